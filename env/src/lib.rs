@@ -52,7 +52,7 @@ impl Env {
             clock: Clock::real(),
             random: Random::from_os(),
             disk: Arc::new(RealDisk::new()),
-            objects: ObjectStores::Real,
+            objects: ObjectStores::Uncached,
             net: Net::Tcp,
             tasks: Tasks::threads(),
             stages: Arc::default(),

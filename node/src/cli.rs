@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use oteld_env::mutant::{self, Mutant};
+use oteld_env::objects::OpenBlockCache;
 use oteld_env::open_files::raise_open_files_max;
-use oteld_env::{Env, machine};
+use oteld_env::{Env, ObjectStores, machine};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info};
 
@@ -88,7 +89,7 @@ const STOP_WAIT: Duration = Duration::from_secs(5);
 
 /// Does what the arguments say. Not async, so that the server's code is generated with this crate and not once more
 /// with the binary.
-pub fn main() -> ExitCode {
+pub fn main(open_cache: OpenBlockCache) -> ExitCode {
     let cli = Cli::parse();
     if let Err(error) = select_mutant() {
         return fail(&error);
@@ -99,13 +100,14 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("cannot start the runtime: {error}")),
     };
+    let objects = ObjectStores::Cached(open_cache);
     let outcome = runtime.block_on(async {
         let signals = Signals::listen().map_err(|error| format!("cannot listen for signals: {error}"))?;
         match cli.command {
-            Command::Dev(options) => {
-                dev::run(Env::real(), options, signals).await.map_err(|error| error.to_string())
-            }
-            Command::Run(options) => run(options, signals).await,
+            Command::Dev(options) => dev::run(Env { objects, ..Env::real() }, options, signals)
+                .await
+                .map_err(|error| error.to_string()),
+            Command::Run(options) => run(options, objects, signals).await,
             Command::Health(options) => health::ask(&Env::real(), &options.endpoint).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
                 let text = inspect::describe(&Env::real(), file).map_err(|error| error.to_string())?;
@@ -134,9 +136,9 @@ fn fail(error: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn run(options: RunOptions, mut signals: Signals) -> Result<(), String> {
+async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -> Result<(), String> {
     let faults = options.faults.as_deref().map(Faults::from_file).transpose()?;
-    let env = faults.as_ref().map_or_else(Env::real, Faults::env);
+    let env = Env { objects, ..faults.as_ref().map_or_else(Env::real, Faults::env) };
     let environment: BTreeMap<String, String> = std::env::vars().collect();
     let mut config = config::load(&*env.disk, options.config.as_deref(), environment, options.set)
         .map_err(|error| error.to_string())?;

@@ -12,12 +12,13 @@ const LINES_MAX: usize = 600;
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("env", &[]),
+    ("cache", &["env"]),
     ("proto", &[]),
     ("store", &["ids", "env"]),
     ("query", &["store", "env"]),
     ("cluster", &["ids", "proto", "env"]),
     ("client", &["proto"]),
-    ("node", &["ids", "env", "store", "query", "cluster", "proto", "client"]),
+    ("node", &["ids", "env", "cache", "store", "query", "cluster", "proto", "client"]),
     ("jepsen-lite", &["ids", "client", "node", "env", "store", "cluster", "query"]),
     ("benches", &["ids", "client", "env"]),
 ];
@@ -89,11 +90,16 @@ const ONLY_IN: &[(&str, &[&str], &str)] = &[
     ("axum", &["node", "client"], "store and query know no network; client only serves itself in tests"),
     ("reqwest", &["client", "node"], "store and query know no network"),
     ("opentelemetry-proto", &["node", "benches", "jepsen-lite"], "OTLP types end at decode"),
+    ("foyer", &["cache"], "the simulator must not link it"),
     ("promql-parser", &["query"], "one crate knows query languages"),
 ];
 
 /// Words that, in code, may stand in one folder only.
-const WORDS_ONLY_IN: &[(&str, &str)] = &[("openraft::", "cluster/src/raft"), ("sled::", "cluster/src/raft")];
+const WORDS_ONLY_IN: &[(&str, &str)] = &[
+    ("openraft::", "cluster/src/raft"),
+    ("sled::", "cluster/src/raft"),
+    ("oteld_cache", "node/src/main.rs"),
+];
 
 const MODULE_NAMES_REFUSED: &[&str] = &["utils", "util", "common", "helpers", "helper", "misc", "manager"];
 
@@ -259,7 +265,7 @@ fn network_consensus_and_otlp_stay_in_their_crates() {
 }
 
 #[test]
-fn openraft_and_sled_are_used_in_the_raft_folder_only() {
+fn confined_crates_are_named_only_in_their_own_modules() {
     let mut findings = Vec::new();
     for file in rust_files() {
         for (word, folder) in WORDS_ONLY_IN {

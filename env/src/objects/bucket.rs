@@ -1,8 +1,8 @@
-//! A bucket, or a directory that all nodes mount.
+//! A real object store: a cloud bucket, or a directory that all nodes mount.
 
-#![allow(clippy::disallowed_methods, reason = "this is the door to object stores")]
+#![allow(clippy::disallowed_methods, reason = "implements the object store abstraction")]
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use futures_util::future::BoxFuture;
 use object_store::buffered::BufWriter;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -19,52 +20,58 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::blocks::Blocks;
 use super::connect::{Mark, connect, parse};
-use super::{BlockCache, Object, ObjectReads, Objects, ReadPart};
+use super::reader::{CachedReader, truncated};
+use super::{BlockCacheOptions, Object, ObjectReads, Objects, OpenBlockCache, ReadPart};
 
-/// Sockets of object stores. Their callers block, so that they need a runtime that does not wait for them.
+/// Dedicated runtime for object store and cache I/O, so that blocking callers cannot starve it.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1).thread_name("oteld-objects").enable_all();
     runtime.build().expect("a process can have one more thread")
 });
 
-/// Longest wait for what a query reads, of which there is less: it asks other replicas next, and has a minute in all.
-const READ_WAIT: Duration = Duration::from_secs(10);
+/// Timeout of one read. It leaves a query enough time to try other replicas.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for which nothing more is read after the store did not answer: each query would wait as long, to no end.
-const AWAY_FOR: Duration = Duration::from_secs(20);
+/// How long reads fail fast after an object store failure, so that not every query waits for a timeout.
+const FAIL_FAST_FOR: Duration = Duration::from_secs(20);
 
-/// Length of the parts in which objects are written. Two are on their way at a time.
+/// Part size of multipart uploads. Two parts are in flight at a time.
 const PART_BYTES: usize = 8 << 20;
 
-/// A store and the blocks of it that are cached.
+/// An object store client and its block cache.
 #[derive(Debug)]
 pub(super) struct Bucket {
     store: Arc<dyn ObjectStore>,
     url: String,
-    /// Where the store is a directory.
+    /// The marker file that detects a missing mount, if the store is a directory.
     mark: Option<Mark>,
-    blocks: Arc<Blocks>,
-    /// Until when it is taken to be away, and why.
-    away: Arc<Mutex<Away>>,
+    /// `None` if reads are uncached.
+    reader: Option<Arc<CachedReader>>,
+    /// The time until which reads fail fast, and the error that they return.
+    outage: Arc<Mutex<Outage>>,
 }
 
-type Away = Option<(Instant, String)>;
+type Outage = Option<(Instant, String)>;
 
 fn wait<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.block_on(work)
 }
 
 impl Bucket {
-    pub(super) fn open(url: &str, cache: &BlockCache) -> io::Result<Bucket> {
+    pub(super) fn open(
+        url: &str,
+        cache: &BlockCacheOptions,
+        open_cache: Option<OpenBlockCache>,
+    ) -> io::Result<Bucket> {
         let cannot = |error: &dyn std::fmt::Display| io::Error::other(format!("cannot open {url}: {error}"));
         let named = parse(url).map_err(|error| cannot(&error))?;
-        let blocks = Arc::new(Blocks::open(cache)?);
+        std::fs::create_dir_all(&cache.dir)?;
         let mark = Mark::put(named, &cache.dir).map_err(|error| cannot(&error))?;
         let store = connect(named).map_err(|error| cannot(&error))?;
-        Ok(Bucket { store, url: url.to_owned(), mark, blocks, away: Arc::default() })
+        let reader = open_cache.map(|open| wait(open(cache.clone()))).transpose()?.map(CachedReader::new);
+        Ok(Bucket { store, url: url.to_owned(), mark, reader, outage: Arc::default() })
     }
 
     fn failed(&self, doing: &'static str, name: &str) -> impl Fn(object_store::Error) -> io::Error + use<> {
@@ -79,33 +86,33 @@ impl Bucket {
         }
     }
 
-    /// Fails where the store is a directory that is not mounted.
+    /// Fails if the store is a directory that is not mounted.
     fn check_mounted(&self) -> io::Result<()> {
         self.mark.as_ref().map_or(Ok(()), Mark::check)
     }
 
-    /// Why nothing is to be read now.
-    fn is_away(&self) -> Option<String> {
-        let away = self.away.lock().clone()?;
-        (away.0 > Instant::now()).then_some(away.1)
+    /// The cause of the last failure, while reads fail fast because of it.
+    fn current_outage(&self) -> Option<String> {
+        let (until, cause) = self.outage.lock().clone()?;
+        (until > Instant::now()).then_some(cause)
     }
 
-    /// Bytes of an object that no block has.
-    fn fetch(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
-        if let Some(why) = self.is_away() {
-            return Err(io::Error::other(why));
+    /// Downloads a byte range, or fails immediately during an outage.
+    fn fetch(&self, name: &str, range: Range<u64>) -> BoxFuture<'static, io::Result<Bytes>> {
+        match self.current_outage() {
+            Some(cause) => Box::pin(ready(Err(io::Error::other(cause)))),
+            None => Box::pin(self.get(name, range)),
         }
-        wait(self.get(name, range))
     }
 
-    /// Gets a part of an object, and notes whether the store answers.
+    /// Downloads a byte range and records whether the object store is reachable.
     fn get(&self, name: &str, part: Range<u64>) -> impl Future<Output = io::Result<Bytes>> + use<> {
-        let (store, path, away) = (self.store.clone(), Path::from(name), self.away.clone());
+        let (store, path, outage) = (self.store.clone(), Path::from(name), self.outage.clone());
         let mark = self.mark.clone();
         let (failed, silent) =
-            (self.failed("read", name), format!("cannot read {name} in {}: no answer came", self.url));
+            (self.failed("read", name), format!("cannot read {name} in {}: the request timed out", self.url));
         async move {
-            let found = match timeout(READ_WAIT, store.get_range(&path, part)).await {
+            let found = match timeout(READ_TIMEOUT, store.get_range(&path, part)).await {
                 Ok(found) => found.map_err(failed),
                 Err(_) => Err(io::Error::other(silent)),
             };
@@ -115,10 +122,11 @@ impl Bucket {
                 }
                 (found, _) => found,
             };
-            // What is wrong with one object says nothing of others.
-            let is_of_one = |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied);
-            let why = found.as_ref().err().filter(|error| !is_of_one(error.kind()));
-            *away.lock() = why.map(|error| (Instant::now() + AWAY_FOR, error.to_string()));
+            // An error that concerns a single object is not an outage.
+            let is_object_error =
+                |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied);
+            let why = found.as_ref().err().filter(|error| !is_object_error(error.kind()));
+            *outage.lock() = why.map(|error| (Instant::now() + FAIL_FAST_FOR, error.to_string()));
             found
         }
     }
@@ -135,7 +143,7 @@ impl Bucket {
         Ok(hash.digest())
     }
 
-    /// Length of an object, and a hash of the bytes that are to be there. In parts: a request has a time limit.
+    /// Reads an object back and returns its size and hash. Reads in parts, because each request has a timeout.
     async fn sum(&self, object: &Object) -> object_store::Result<(u64, u64)> {
         let path = Path::from(object.name.as_str());
         let (mut at, mut hash) = (0, Xxh3::new());
@@ -157,9 +165,9 @@ impl Objects for Bucket {
         let written = match self.write(&mut writer, object, read) {
             Ok(written) => written,
             Err(error) => {
-                // Parts that nobody completes take space, and are seen by nobody.
+                // The parts of an incomplete upload take space but do not appear in listings.
                 if let Err(error) = wait(writer.abort()) {
-                    tracing::warn!(%error, name = object.name, "an upload that failed may have left parts behind");
+                    tracing::warn!(%error, name = object.name, "cannot abort a failed upload; its parts may remain in the bucket");
                 }
                 return Err(error);
             }
@@ -170,7 +178,7 @@ impl Objects for Bucket {
         let found = wait(self.sum(object)).map_err(self.failed("read back", name))?;
         if found != (object.bytes, written) {
             let what = format!(
-                "{name} in {} reads back with {} bytes that are not those written",
+                "cannot verify {name} in {}: the {} bytes read back differ from the upload",
                 self.url, found.0
             );
             return Err(io::Error::other(what));
@@ -178,32 +186,34 @@ impl Objects for Bucket {
         Ok(())
     }
 
-    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], ahead: u64) -> io::Result<()> {
-        self.blocks.read(object, offset, into, ahead, |range| self.fetch(&object.name, range))
-    }
-
-    fn expect(&self, object: &Object, part: Range<u64>) {
-        let coming = if self.is_away().is_some() { None } else { self.blocks.expect(object, part) };
-        let Some(coming) = coming else { return };
-        let part = self.get(&object.name, coming.part.clone());
-        // Whoever reads what did not come is told why it cannot be had.
-        RUNTIME.spawn(async move {
-            if let Ok(found) = part.await {
-                let _ = tokio::task::spawn_blocking(move || coming.keep(&found)).await;
+    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()> {
+        let fetch = |range| self.fetch(&object.name, range);
+        match &self.reader {
+            Some(reader) => wait(reader.read(object, offset, into, readahead, &fetch)),
+            None if into.is_empty() => Ok(()),
+            None => {
+                let bytes = wait(fetch(offset..offset + into.len() as u64))?;
+                into.copy_from_slice(bytes.get(..into.len()).ok_or_else(|| truncated(object))?);
+                Ok(())
             }
-        });
+        }
     }
 
-    fn forget(&self, object: &Object, part: Range<u64>) {
-        self.blocks.forget(object, part);
+    fn prefetch(&self, object: &Object, range: Range<u64>) {
+        if let Some(reader) = &self.reader {
+            let _runtime = RUNTIME.enter();
+            reader.prefetch(object, range, &|range| self.fetch(&object.name, range));
+        }
     }
 
-    fn make_room(&self) {
-        self.blocks.make_room(0);
+    fn invalidate(&self, object: &Object, range: Range<u64>) {
+        if let Some(reader) = &self.reader {
+            wait(reader.invalidate(object, range));
+        }
     }
 
     fn reads(&self) -> ObjectReads {
-        self.blocks.reads()
+        self.reader.as_deref().map(CachedReader::stats).unwrap_or_default()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -228,15 +238,14 @@ impl Objects for Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RealDisk;
 
     #[test]
-    fn what_is_written_into_a_directory_is_read_in_any_order_listed_and_removed() {
+    fn a_directory_store_supports_put_read_list_and_remove() {
         let (dir, cached) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let url = format!("file://{}/bucket", dir.path().display());
-        let (disk, dir) = (Arc::new(RealDisk::new()), cached.path().to_owned());
-        let cache = BlockCache { disk, dir, bytes_max: 256 << 20, min_free_bytes: 0 };
-        let bucket = Bucket::open(&url, &cache).unwrap();
+        let dir = cached.path().to_owned();
+        let cache = BlockCacheOptions { dir, memory_bytes_max: 0, disk_bytes_max: 0, min_free_bytes: 0 };
+        let bucket = Bucket::open(&url, &cache, None).unwrap();
         let bytes: Vec<u8> = (0..20_000_000_u32).map(|at| (at ^ at >> 9) as u8).collect();
         let object = Object { name: "a/b/1.seg".to_owned(), bytes: bytes.len() as u64 };
         let mut read = |offset: u64, into: &mut [u8]| {
@@ -260,7 +269,7 @@ mod tests {
         let other = Object { name: "a/b/2.seg".to_owned(), bytes: 9 };
         let missing = || bucket.read_exact_at(&other, 0, &mut [0; 4], 0).unwrap_err();
         assert_eq!(missing().kind(), io::ErrorKind::NotFound, "{}", missing());
-        // As when the file system is not mounted any more.
+        // Simulate an unmounted file system.
         let root = std::path::PathBuf::from(url.strip_prefix("file://").unwrap());
         std::fs::remove_dir_all(&root).unwrap();
         std::fs::create_dir(&root).unwrap();
@@ -268,7 +277,7 @@ mod tests {
         let refused = bucket.put(&object, &mut read).unwrap_err();
         assert!(refused.to_string().contains("mounted"), "{refused}");
         assert!(bucket.list("a").is_err());
-        assert!(Bucket::open(&url, &cache).unwrap().list("a").is_err(), "after a restart too");
+        assert!(Bucket::open(&url, &cache, None).unwrap().list("a").is_err(), "after a restart too");
         assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
     }
 }

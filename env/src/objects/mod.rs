@@ -1,7 +1,9 @@
-//! Objects: files that are written once into a store that outlives machines, such as a bucket. Calls block: run them on
-//! [`crate::Tasks::blocking`], never on the reactor.
+//! Object storage: immutable files in a bucket or a shared directory.
+//!
+//! All calls block. Run them on [`crate::Tasks::blocking`], never on an async worker thread.
 
-mod blocks;
+mod cache;
+mod reader;
 mod bucket;
 mod connect;
 mod sim;
@@ -9,99 +11,79 @@ mod sim;
 use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Disk;
 use bucket::Bucket;
+pub use cache::{BlockCache, BlockCacheOptions, BlockKey, CacheTier, ObjectReads, OpenBlockCache, TierStats};
 pub use connect::check_url;
 pub use sim::SimObjects;
 
-/// An object. No two ever have the same name: what is cached of one is right for ever.
+/// Name and size of an object. Names are never reused, so cached blocks never go stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
-    /// Parts with `/` between them.
+    /// Path within the object store, separated by `/`.
     pub name: String,
     pub bytes: u64,
 }
 
-/// Bytes of objects that reads found in the cache and that came from the store, since the process began, and those that are
-/// cached now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ObjectReads {
-    pub from_cache: u64,
-    pub fetched: u64,
-    pub cached: u64,
-}
-
-/// Gives the bytes at an offset of what is to be an object.
+/// The source of an upload: fills the buffer with the bytes at the given offset.
 pub type ReadPart<'a> = dyn FnMut(u64, &mut [u8]) -> io::Result<()> + 'a;
 
-/// A store of objects.
+/// An object store.
 pub trait Objects: Send + Sync + Debug {
-    /// Writes an object and reads it back: when this returns, it is there as `read` gave it.
+    /// Uploads an object and verifies it by reading it back.
     ///
     /// # Errors
-    /// Those of `read`, and those of the store. The object may be there then, in part or whole.
+    /// Fails if `read` or the object store does. The object may still exist, partially or completely.
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()>;
 
-    /// Fills `into` from an object. `ahead` is how many of the bytes after that will probably be asked for next.
+    /// Fills `into` from `offset`. `readahead` is the number of following bytes that are likely to be read next.
     ///
     /// # Errors
-    /// `NotFound` where the object is gone, others where the store does not answer.
-    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], ahead: u64) -> io::Result<()>;
+    /// `NotFound` if the object is missing, `UnexpectedEof` if it is too short, or the object store's error.
+    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()>;
 
-    /// Says that a part of an object will be read soon, so that it can be on its way while others are read.
-    fn expect(&self, _object: &Object, _part: Range<u64>) {}
+    /// Hints that a byte range will be read soon, so that it can be downloaded in the background.
+    fn prefetch(&self, _object: &Object, _range: Range<u64>) {}
 
-    /// Gives up what is cached of an object, since it is not what was written.
-    fn forget(&self, _object: &Object, _part: Range<u64>) {}
+    /// Evicts a byte range from the cache, for example after a checksum mismatch.
+    fn invalidate(&self, _object: &Object, _range: Range<u64>) {}
 
-    /// Gives up what is cached where the disk has too little space for others.
-    fn make_room(&self) {}
-
-    /// How much the cache helps; nothing where there is none.
+    /// Cache and download statistics; all zero without a cache.
     fn reads(&self) -> ObjectReads {
         ObjectReads::default()
     }
 
-    /// Removes an object; one that is not there is no error.
+    /// Deletes an object. Deleting a missing object succeeds.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// The objects whose names begin with `folder` and a `/`, in the order of their names.
+    /// Lists the objects below `folder/`, sorted by name.
     fn list(&self, folder: &str) -> io::Result<Vec<Object>>;
 }
 
-/// Where blocks of objects are cached: a directory of their own.
-#[derive(Clone, Debug)]
-pub struct BlockCache {
-    pub disk: Arc<dyn Disk>,
-    pub dir: PathBuf,
-    pub bytes_max: u64,
-    /// Nothing is cached where fewer bytes of the disk would be left.
-    pub min_free_bytes: u64,
-}
-
-/// The object stores that a process can open.
+/// Opens object stores by URL.
 #[derive(Clone, Debug, Default)]
 pub enum ObjectStores {
-    /// Those of the world.
+    /// Real object stores, read without a cache.
     #[default]
-    Real,
-    /// One for all urls.
+    Uncached,
+    /// Real object stores, read through the block cache that the function opens.
+    Cached(OpenBlockCache),
+    /// One in-memory store, whatever the URL.
     Simulated(SimObjects),
 }
 
 impl ObjectStores {
-    /// Opens the store at a url that [`check_url`] takes; whether it answers is not known then.
+    /// Opens the store at a URL that [`check_url`] accepts, without checking that it is reachable.
     ///
     /// # Errors
-    /// Those of the url, of its credentials, and of the disk of the cache.
-    pub fn open(&self, url: &str, cache: &BlockCache) -> io::Result<Arc<dyn Objects>> {
+    /// Fails if the URL or the credentials are malformed, or the cache directory cannot be created.
+    pub fn open(&self, url: &str, cache: &BlockCacheOptions) -> io::Result<Arc<dyn Objects>> {
         Ok(match self {
-            ObjectStores::Real => Arc::new(Bucket::open(url, cache)?),
+            ObjectStores::Uncached => Arc::new(Bucket::open(url, cache, None)?),
+            ObjectStores::Cached(open_cache) => Arc::new(Bucket::open(url, cache, Some(*open_cache))?),
             ObjectStores::Simulated(objects) => Arc::new(objects.clone()),
         })
     }

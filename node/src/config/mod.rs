@@ -139,6 +139,8 @@ pub struct ObjectStoreConfig {
     pub after_ms: u64,
     /// Bytes on the node's disk for what queries read from there.
     pub cache_bytes_max: u64,
+    /// Capacity of the block cache's memory tier.
+    pub cache_memory_bytes_max: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -238,7 +240,12 @@ impl Default for StorageConfig {
 
 impl Default for ObjectStoreConfig {
     fn default() -> Self {
-        ObjectStoreConfig { url: String::new(), after_ms: 2 * 86_400_000, cache_bytes_max: 4 << 30 }
+        ObjectStoreConfig {
+            url: String::new(),
+            after_ms: 2 * 86_400_000,
+            cache_bytes_max: 4 << 30,
+            cache_memory_bytes_max: 256 << 20,
+        }
     }
 }
 
@@ -319,6 +326,12 @@ impl Config {
         if !self.object_store.url.is_empty() {
             check_url(&self.object_store.url)
                 .map_err(|reason| ConfigError::Invalid { key: "object_store.url".into(), reason })?;
+        }
+        if (1..32 << 20).contains(&self.object_store.cache_bytes_max) {
+            return invalid(
+                "object_store.cache_bytes_max",
+                "must be at least 32MiB, or 0 to disable the disk cache".into(),
+            );
         }
         self.check_addresses()?;
         self.check_limits()?;

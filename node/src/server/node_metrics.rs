@@ -104,6 +104,7 @@ impl Inner {
         }
         if let Some(store) = &self.store {
             store_metrics(store, &mut metrics);
+            object_store_metrics(store, &mut metrics);
             // From the start on, when nothing is copied yet: names that come later are not exported.
             catch_up_metrics(self.parts.get(), &mut metrics);
         }
@@ -305,17 +306,7 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
     ] {
         metrics.push(Metric::gauge(name, unit, help, value));
     }
-    let reads = store.object_reads();
-    let help = "Bytes of the object store that are cached on disk.";
-    metrics.push(Metric::gauge("oteld.object_store.cache_size", "By", help, reads.cached));
     for (name, unit, help, value) in [
-        (
-            "oteld.object_store.read_from_cache",
-            "By",
-            "Bytes of the object store that queries found on disk.",
-            reads.from_cache,
-        ),
-        ("oteld.object_store.fetched", "By", "Bytes that queries got from the object store.", reads.fetched),
         ("oteld.store.flushes", "{flush}", "Memtables written as segments.", status.flushes),
         ("oteld.store.compactions", "{compaction}", "Merges of segments.", status.compactions),
         ("oteld.store.tierings", "{segment}", "Segments moved into the object store.", status.tierings),
@@ -352,5 +343,23 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
             rows,
         );
         metrics.push(metric.with("signal", signal.name()));
+    }
+}
+
+fn object_store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
+    let reads = store.object_reads();
+    let help = "Bytes downloaded from the object store on cache misses and by prefetch.";
+    metrics.push(Metric::counter("oteld.object_store.fetched", "By", help, reads.fetched_bytes));
+    for (tier, stats) in [("memory", reads.memory), ("disk", reads.disk)] {
+        let help = "Bytes that a cache tier occupies. The disk tier is reserved in full at startup.";
+        let size = Metric::gauge("oteld.object_store.cache_size", "By", help, stats.size_bytes);
+        metrics.push(size.with("tier", tier));
+        for (name, unit, help, value) in [
+            ("oteld.object_store.cache_hits", "{lookup}", "Block cache hits.", stats.hits),
+            ("oteld.object_store.cache_misses", "{lookup}", "Block cache misses.", stats.misses),
+            ("oteld.object_store.cache_hit", "By", "Bytes served from the block cache.", stats.hit_bytes),
+        ] {
+            metrics.push(Metric::counter(name, unit, help, value).with("tier", tier));
+        }
     }
 }

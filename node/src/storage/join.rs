@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Env;
-use oteld_env::objects::BlockCache;
+use oteld_env::objects::BlockCacheOptions;
 use oteld_ids::ClusterId;
 use oteld_store::column::TableFormat;
 use oteld_store::{OpenError, Store, StoreOptions, Tiering};
@@ -110,12 +110,12 @@ async fn open_objects(
         return Ok(None);
     }
     let (stores, url) = (env.objects.clone(), config.url.clone());
-    let cache = BlockCache {
-        disk: env.disk.clone(),
+    let cache = BlockCacheOptions {
         dir: data_dir.join("object-cache"),
-        bytes_max: config.cache_bytes_max,
-        // Writes are refused where the cache would have taken the rest.
-        min_free_bytes: min_free_bytes.saturating_mul(2),
+        memory_bytes_max: config.cache_memory_bytes_max,
+        disk_bytes_max: config.cache_bytes_max,
+        // Below this threshold the store tiers early; the cache must not cause that.
+        min_free_bytes: min_free_bytes.saturating_mul(4),
     };
     let open = move || stores.open(&url, &cache);
     let opened = env.tasks.blocking(open).await;

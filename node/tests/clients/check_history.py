@@ -8,6 +8,7 @@ import argparse
 import json
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 
@@ -60,8 +61,7 @@ def main():
     moto.kill()
     oteld.stop()
     # Without the blocks that it has in its memory and on its disk.
-    for file in (options.work / "data" / "object-cache").iterdir():
-        file.unlink()
+    shutil.rmtree(options.work / "data" / "object-cache")
     start()
     subprocess.run([*load, "--items", "1000"], check=True, stdout=subprocess.DEVNULL)
     answer = queries.get("/prometheus/api/v1/query", query="count({__name__=~'.+'})")

@@ -109,10 +109,7 @@ impl Engine {
     /// Finds out whether the disk is short of space. Blocks.
     pub(super) fn look_at_disk(&self) {
         let free = self.env.disk.free_bytes(&self.options.dir);
-        // Blocks that are cached give way.
-        let cached = self.home.objects.as_ref().map_or(0, |objects| objects.reads().cached);
-        let is_short =
-            free.is_ok_and(|free| free + cached < self.options.min_free_bytes.saturating_mul(SHORT));
+        let is_short = free.is_ok_and(|free| free < self.options.min_free_bytes.saturating_mul(SHORT));
         if is_short && !self.is_disk_short.swap(is_short, Ordering::Relaxed) {
             tracing::warn!("the disk is short of space: all but the last windows go into the object store");
         }
@@ -221,7 +218,7 @@ impl Engine {
         let mut objects_here =
             segments.0.iter().filter_map(|segment| Some(&segment.meta.tiered.as_ref()?.object));
         let Some(object) = objects_here.find(|object| object.name == name) else { return false };
-        objects.forget(object, 0..1);
+        objects.invalidate(object, 0..1);
         let read = objects.read_exact_at(object, 0, &mut [0], 0);
         read.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }

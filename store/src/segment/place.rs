@@ -102,7 +102,7 @@ impl Place {
     pub(super) fn expect(&self, part: Range<u64>) {
         if let Some((objects, tiered)) = &self.tiered {
             let end = part.end.min(tiered.end_start);
-            objects.expect(&tiered.object, part.start.min(end)..end);
+            objects.prefetch(&tiered.object, part.start.min(end)..end);
         }
     }
 
@@ -199,7 +199,7 @@ impl DiskFile for TieredFile {
     fn forget_cached(&self, offset: u64, len: u64) -> bool {
         let is_cached = offset < self.tiered.end_start;
         if is_cached {
-            self.objects.forget(&self.tiered.object, offset..offset + len);
+            self.objects.invalidate(&self.tiered.object, offset..offset + len);
         }
         is_cached
     }

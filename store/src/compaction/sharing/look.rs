@@ -137,7 +137,7 @@ impl Look {
             }
             let compared = self.compare(&object, wanted, progress);
             // It is read once, and would take the place of what queries read.
-            self.objects.forget(&object, 0..object.bytes);
+            self.objects.invalidate(&object, 0..object.bytes);
             match compared {
                 Ok(Some(segment)) => progress.add(segment),
                 Ok(None) => drop(progress.seen.insert(object.name)),
@@ -308,7 +308,7 @@ impl Look {
         let written = write(&source, &*self.objects, &object, &self.is_over);
         if let Some(Tiered { object, .. }) = &source.meta.tiered {
             // It was read once, to be an object of all.
-            self.objects.forget(object, 0..object.bytes);
+            self.objects.invalidate(object, 0..object.bytes);
         }
         written?;
         engine.env.disk.reach("tiering.uploaded");

@@ -97,12 +97,8 @@ impl Engine {
         sharing: &mut Sharing,
     ) -> Result<Option<Shared>, StoreError> {
         let Some((objects, folder)) = self.object_store() else { return Ok(None) };
-        let (cached, engine) = (objects.clone(), self.clone());
-        let make_room = move || {
-            cached.make_room();
-            engine.look_at_disk();
-        };
-        self.env.tasks.blocking(make_room).await;
+        let engine = self.clone();
+        self.env.tasks.blocking(move || engine.look_at_disk()).await;
         let due = self.due_windows();
         // First of all: what is gone meanwhile is held no longer.
         self.follow(sharing, due);

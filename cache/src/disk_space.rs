@@ -1,0 +1,101 @@
+//! Sizes the disk tier and reserves its space at startup.
+//!
+//! foyer's disk tier cannot shrink at run time. Its files are sparse, so without a reservation a query could later
+//! use up the free space that the WAL needs.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use oteld_env::objects::BlockCacheOptions;
+use oteld_env::{Disk, RealDisk};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+use tracing::warn;
+
+/// Target number of cache files. A file is foyer's unit of eviction, and each stays open.
+const FILES: u64 = 64;
+
+/// Minimum number of cache files: one write can span three, and foyer keeps another one empty.
+const FILES_MIN: u64 = 8;
+
+const MIB: u64 = 1 << 20;
+
+/// Prefix of the directory with the cache files. The file size follows it, so a new size starts an empty cache.
+const DIR_PREFIX: &str = "blocks-";
+
+/// The files of the disk tier.
+#[derive(Debug)]
+pub(crate) struct DiskLayout {
+    pub dir: PathBuf,
+    pub file_bytes: u64,
+    files: u64,
+}
+
+impl DiskLayout {
+    /// Chooses the layout and deletes the cache files outside it. Returns `None` if there is to be no disk tier.
+    ///
+    /// The tier takes at most half of the space that is available beyond `min_free_bytes`.
+    pub(crate) fn prepare(options: &BlockCacheOptions) -> io::Result<Option<DiskLayout>> {
+        let file_bytes = (options.disk_bytes_max / FILES / MIB).clamp(4, 1024) * MIB;
+        let dir = options.dir.join(format!("{DIR_PREFIX}{file_bytes}"));
+        remove_other_layouts(&options.dir, &dir)?;
+        fs::create_dir_all(&dir)?;
+        let existing = list(&dir)?;
+        let mut available = RealDisk::new().free_bytes(&dir)?;
+        for file in &existing {
+            available += file.metadata()?.blocks() * 512;
+        }
+        let capacity = options.disk_bytes_max.min(available.saturating_sub(options.min_free_bytes) / 2);
+        let files = Some(capacity / file_bytes).filter(|files| *files >= FILES_MIN).unwrap_or(0);
+        if files < options.disk_bytes_max / file_bytes {
+            warn!(
+                bytes = files * file_bytes,
+                "not enough free disk space for `object_store.cache_bytes_max`; using a smaller disk cache"
+            );
+        }
+        // foyer numbers its files and leaves the ones beyond its capacity behind.
+        existing.iter().skip(files as usize).try_for_each(fs::remove_file)?;
+        Ok((files > 0).then_some(DiskLayout { dir, file_bytes, files }))
+    }
+
+    /// Capacity of the disk tier in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.files * self.file_bytes
+    }
+
+    /// Allocates the files that foyer created, if the file system supports it.
+    pub(crate) fn reserve(&self) -> io::Result<()> {
+        for path in list(&self.dir)? {
+            let file = OpenOptions::new().write(true).open(path)?;
+            if file.metadata()?.blocks() * 512 < self.file_bytes {
+                match fallocate(&file, FallocateFlags::empty(), 0, self.file_bytes) {
+                    Ok(()) | Err(Errno::OPNOTSUPP) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Deletes caches with another file size, and the one-file-per-block cache of earlier versions.
+fn remove_other_layouts(root: &Path, current: &Path) -> io::Result<()> {
+    for path in list(root)? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with(DIR_PREFIX) && path != current {
+            fs::remove_dir_all(&path)?;
+        } else if name.get(..32).is_some_and(|hash| u128::from_str_radix(hash, 16).is_ok()) {
+            fs::remove_file(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// The entries of a directory, sorted by name.
+pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
+}

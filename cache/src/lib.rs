@@ -1,0 +1,159 @@
+//! The tiered block cache for object storage, built on foyer: memory first, then local disk.
+//!
+//! Only the `main.rs` of `oteld` may name this crate. A dependency of foyer calibrates a clock in a static
+//! initializer, which hangs the simulator at startup (`docs/adr/0017-foyer-block-cache.md`).
+
+#![allow(clippy::disallowed_methods, reason = "foyer uses the real disk and never runs in a simulation")]
+
+mod disk_space;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use foyer::{
+    BlockEngineConfig, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCachePolicy, PsyncIoEngineConfig,
+    S3FifoConfig, Source,
+};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use oteld_env::objects::{BlockCache, BlockCacheOptions, BlockKey, CacheTier};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tracing::warn;
+
+use disk_space::DiskLayout;
+
+/// Size of each of foyer's two write buffers. It holds the largest download (8 MiB) and its padding.
+const WRITE_BUFFER_BYTES: usize = 9 << 20;
+
+/// Upper bound of the header and alignment padding that foyer adds to a block on disk.
+const BLOCK_OVERHEAD_BYTES: usize = 8 << 10;
+
+/// Maximum wait for the write buffer to drain. A stalled disk must not stall queries.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Opens the cache in `options.dir` and recovers the blocks that an earlier process wrote there.
+///
+/// If the disk tier cannot be set up, this logs a warning and caches in memory only. A directory is opened once per
+/// process: a node that restarts in-process gets the same cache, so two instances never write to the same files.
+///
+/// # Errors
+/// Fails only if foyer cannot build a memory-only cache.
+pub fn open(options: BlockCacheOptions) -> BoxFuture<'static, io::Result<Arc<dyn BlockCache>>> {
+    static CACHES: Mutex<BTreeMap<PathBuf, Arc<dyn BlockCache>>> = Mutex::const_new(BTreeMap::new());
+    Box::pin(async move {
+        let mut caches = CACHES.lock().await;
+        if !caches.contains_key(&options.dir) {
+            caches.insert(options.dir.clone(), Arc::new(TieredCache::open(&options).await?));
+        }
+        Ok(caches[&options.dir].clone())
+    })
+}
+
+#[derive(Debug)]
+struct TieredCache {
+    blocks: HybridCache<BlockKey, Bytes>,
+    disk_bytes: u64,
+    /// Bytes inserted since the write buffer was last known to be empty.
+    buffered_bytes: Mutex<usize>,
+}
+
+impl TieredCache {
+    async fn open(options: &BlockCacheOptions) -> io::Result<Self> {
+        let tiered = async { Self::build(options, DiskLayout::prepare(options)?).await };
+        match tiered.await {
+            Ok(cache) => Ok(cache),
+            Err(error) => {
+                let dir = options.dir.display();
+                warn!(%error, %dir, "cannot open the disk tier of the object cache; caching in memory only");
+                Self::build(options, None).await
+            }
+        }
+    }
+
+    async fn build(options: &BlockCacheOptions, disk: Option<DiskLayout>) -> io::Result<Self> {
+        let mut builder = HybridCache::builder()
+            // Writing on eviction would lose exactly the hottest blocks in a crash.
+            .with_policy(HybridCachePolicy::WriteOnInsertion)
+            .with_flush_on_close(false)
+            .memory(options.memory_bytes_max as usize)
+            // S3-FIFO is scan-resistant: one large query does not evict the blocks that dashboards reread.
+            .with_eviction_config(S3FifoConfig::default())
+            .with_weighter(|_: &BlockKey, block: &Bytes| block.len())
+            .storage()
+            .with_io_engine_config(PsyncIoEngineConfig::new());
+        if let Some(disk) = &disk {
+            let device = FsDeviceBuilder::new(&disk.dir).with_capacity(disk.bytes() as usize);
+            let engine = BlockEngineConfig::new(device.build().map_err(io::Error::other)?)
+                .with_block_size(disk.file_bytes as usize)
+                .with_buffer_pool_size(WRITE_BUFFER_BYTES)
+                .with_submit_queue_size_threshold(WRITE_BUFFER_BYTES);
+            builder = builder.with_engine_config(engine);
+        }
+        let blocks = builder.build().await.map_err(io::Error::other)?;
+        disk.as_ref().map_or(Ok(()), DiskLayout::reserve)?;
+        let disk_bytes = disk.map_or(0, |disk| disk.bytes());
+        Ok(TieredCache { blocks, disk_bytes, buffered_bytes: Mutex::new(0) })
+    }
+}
+
+impl BlockCache for TieredCache {
+    fn get(&self, key: BlockKey) -> BoxFuture<'_, Option<(Bytes, CacheTier)>> {
+        // Not `get_or_fetch`: it rewrites a block to disk on every hit (`findings/foyer-rewrites-on-hit.sh`).
+        let lookup = self.blocks.get(&key).map(move |entry| {
+            // foyer evicts a block that fails its checksum, but keeps one that it cannot read.
+            let entry = entry.inspect_err(|_| self.blocks.remove(&key)).ok()??;
+            let tier = if entry.source() == Source::Memory { CacheTier::Memory } else { CacheTier::Disk };
+            Some((entry.value().clone(), tier))
+        });
+        Box::pin(lookup)
+    }
+
+    fn contains(&self, key: BlockKey) -> bool {
+        self.blocks.contains(&key)
+    }
+
+    fn insert(&self, blocks: Vec<(BlockKey, Bytes)>) -> BoxFuture<'_, ()> {
+        let bytes: usize = blocks.iter().map(|(_, block)| block.len() + BLOCK_OVERHEAD_BYTES).sum();
+        // Backpressure: foyer silently drops writes that overflow its buffer.
+        let reserve_buffer = async move {
+            let mut buffered = self.buffered_bytes.lock().await;
+            if *buffered + bytes > WRITE_BUFFER_BYTES {
+                self.blocks.storage().wait().await;
+                *buffered = 0;
+            }
+            *buffered += bytes;
+            buffered
+        };
+        Box::pin(async move {
+            let _reservation = timeout(FLUSH_TIMEOUT, reserve_buffer).await;
+            for (key, block) in blocks {
+                self.blocks.insert(key, block);
+            }
+        })
+    }
+
+    fn invalidate(&self, mut keys: Vec<BlockKey>) -> BoxFuture<'_, ()> {
+        keys.retain(|key| self.contains(*key));
+        Box::pin(async move {
+            if !keys.is_empty() {
+                // foyer keeps serving a removed block while it is in the write buffer.
+                let _ = timeout(FLUSH_TIMEOUT, self.blocks.storage().wait()).await;
+                keys.iter().for_each(|key| self.blocks.remove(key));
+            }
+        })
+    }
+
+    fn size_bytes(&self, tier: CacheTier) -> u64 {
+        match tier {
+            CacheTier::Memory => self.blocks.memory().usage() as u64,
+            CacheTier::Disk => self.disk_bytes,
+        }
+    }
+}

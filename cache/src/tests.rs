@@ -1,0 +1,122 @@
+//! Tests of the tiered cache on a real disk.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::disk_space::list;
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+fn options(dir: &Path) -> BlockCacheOptions {
+    BlockCacheOptions {
+        dir: dir.into(),
+        memory_bytes_max: 8 * MIB,
+        disk_bytes_max: 96 * MIB,
+        min_free_bytes: 0,
+    }
+}
+
+fn block(key: BlockKey) -> Bytes {
+    key.to_le_bytes().repeat(16 << 10).into()
+}
+
+/// Opens the cache and inserts blocks `0..count`, in batches the size of the largest download.
+async fn filled(options: &BlockCacheOptions, count: u128) -> TieredCache {
+    let cache = TieredCache::open(options).await.unwrap();
+    let blocks: Vec<_> = (0..count).map(|key| (key, block(key))).collect();
+    for batch in blocks.chunks(32) {
+        cache.insert(batch.to_vec()).await;
+    }
+    cache
+}
+
+/// Looks a block up, checks its content and returns the tier that served it.
+async fn lookup(cache: &TieredCache, key: BlockKey) -> Option<CacheTier> {
+    let (found, tier) = cache.get(key).await?;
+    assert!(found == block(key), "block {key} has wrong content");
+    Some(tier)
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    list(dir).unwrap().iter().flat_map(|dir| list(dir).unwrap_or_default()).collect()
+}
+
+fn allocated_mib(dir: &Path) -> u64 {
+    files(dir).iter().map(|file| file.metadata().unwrap().blocks() * 512).sum::<u64>() / MIB
+}
+
+// Time is paused so that a slow disk cannot trigger `FLUSH_TIMEOUT`.
+#[tokio::test(start_paused = true)]
+async fn a_burst_larger_than_memory_reaches_the_disk_and_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 256).await;
+    assert!(cache.size_bytes(CacheTier::Memory) <= 8 * MIB);
+    cache.blocks.close().await.unwrap();
+    let cache = filled(&options(dir.path()), 0).await;
+    for key in 0..256 {
+        assert_eq!(lookup(&cache, key).await, Some(CacheTier::Disk), "block {key}");
+        assert_eq!(lookup(&cache, key).await, Some(CacheTier::Memory), "block {key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_smallest_disk_tier_evicts_its_oldest_blocks() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&BlockCacheOptions { disk_bytes_max: 32 * MIB, ..options(dir.path()) }, 512).await;
+    cache.blocks.storage().wait().await;
+    cache.blocks.memory().clear();
+    assert_eq!((lookup(&cache, 0).await, lookup(&cache, 511).await), (None, Some(CacheTier::Disk)));
+    assert_eq!(allocated_mib(dir.path()), 32);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_or_unreadable_block_is_evicted() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 3).await;
+    cache.blocks.storage().wait().await;
+    cache.blocks.memory().clear();
+    for file in files(dir.path()) {
+        // Flip a bit of the first block and cut the third one short.
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[100_000] ^= 1;
+        fs::write(&file, &bytes[..600_000]).unwrap();
+    }
+    for (key, tier) in [(0, None), (1, Some(CacheTier::Disk)), (2, None)] {
+        assert_eq!((lookup(&cache, key).await, cache.contains(key)), (tier, tier.is_some()), "block {key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalidation_reaches_blocks_in_the_write_buffer() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 2).await;
+    cache.invalidate(vec![0]).await;
+    assert_eq!((lookup(&cache, 0).await, lookup(&cache, 1).await), (None, Some(CacheTier::Memory)));
+}
+
+#[tokio::test]
+async fn disk_space_is_reserved_and_released_at_startup() {
+    let dir = tempfile::tempdir().unwrap();
+    let (legacy, unrelated) = (dir.path().join(format!("{:032x}", 7)), dir.path().join("marked-url"));
+    [&legacy, &unrelated].iter().for_each(|file| fs::write(file, "x").unwrap());
+    for (mib, min_free_bytes, expected) in [(320, 0, 320), (96, 0, 96), (40, 0, 40), (40, u64::MAX, 0)] {
+        let options = BlockCacheOptions { disk_bytes_max: mib * MIB, min_free_bytes, ..options(dir.path()) };
+        let cache = filled(&options, 1).await;
+        assert_eq!(
+            (allocated_mib(dir.path()), cache.size_bytes(CacheTier::Disk) / MIB),
+            (expected, expected)
+        );
+        assert_eq!(lookup(&cache, 0).await, Some(CacheTier::Memory));
+        cache.blocks.close().await.unwrap();
+    }
+    assert!(!legacy.exists() && unrelated.exists());
+}
+
+#[tokio::test]
+async fn an_unusable_directory_leaves_the_memory_tier() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let cache = filled(&options(file.path()), 1).await;
+    assert_eq!((lookup(&cache, 0).await, cache.size_bytes(CacheTier::Disk)), (Some(CacheTier::Memory), 0));
+}
