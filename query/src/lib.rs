@@ -4,6 +4,7 @@
 //! [`LeafRequest`]; every node that holds shards answers it over its own rows with [`leaf`]; the front merges the
 //! replies into the answer. Requests and replies are plain data, so that the node can carry them.
 
+pub mod duration;
 pub mod error;
 pub mod limits;
 pub mod logql;

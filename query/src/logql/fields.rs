@@ -8,6 +8,7 @@ use super::evaluate::Entry;
 use super::pipeline::{ERROR, ERROR_DETAILS, RowLabels, logfmt};
 use super::quantity;
 use super::view::{EXTRACTED, sanitized};
+use crate::duration::duration_seconds;
 
 /// One field of some entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +30,7 @@ impl DetectedField {
             () if all(|value| value.parse::<i64>().is_ok()) => "int",
             () if all(|value| value.parse::<f64>().is_ok()) => "float",
             () if all(|value| value.parse::<bool>().is_ok()) => "boolean",
-            () if all(|value| quantity::duration_seconds(value).is_some()) => "duration",
+            () if all(|value| duration_seconds(value).is_some()) => "duration",
             () if all(|value| quantity::bytes(value).is_some()) => "bytes",
             () => "string",
         }

@@ -23,7 +23,6 @@ pub use fields::{DetectedField, detect_fields};
 pub use leaf::{LeafReply, StreamVolume, leaf};
 pub use parse::{parse, parse_selector};
 pub use plan::{Direction, LeafRequest, Plan, QueryParameters, QueryTime, plan};
-pub use quantity::duration_nanos;
 pub use view::Labels;
 
 #[cfg(test)]

@@ -1,56 +1,4 @@
-//! Durations, byte sizes and numbers as LogQL and log lines write them.
-
-/// Units and their seconds. A unit stands before its prefixes, so that `ms` is not read as `m`.
-const DURATION_UNITS: [(&str, f64); 10] = [
-    ("ns", 1e-9),
-    ("us", 1e-6),
-    ("µs", 1e-6),
-    ("μs", 1e-6),
-    ("ms", 1e-3),
-    ("s", 1.0),
-    ("m", 60.0),
-    ("h", 3600.0),
-    ("d", 86_400.0),
-    ("w", 604_800.0),
-];
-
-const YEAR_SECONDS: f64 = 365.0 * 86_400.0;
-
-/// Seconds of a duration such as `1h30m`, `1.5s` or `-3ms`. `None` when it is not one; a bare number is not,
-/// except `0`.
-pub(super) fn duration_seconds(text: &str) -> Option<f64> {
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1.0, rest),
-        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0.0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut seconds = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let unit = DURATION_UNITS.iter().find(|(unit, _)| rest.starts_with(unit));
-        let (length, scale) = match unit {
-            Some((unit, scale)) => (unit.len(), *scale),
-            None if rest.starts_with('y') => (1, YEAR_SECONDS),
-            None => return None,
-        };
-        seconds += number * scale;
-        rest = &rest[length..];
-    }
-    Some(sign * seconds)
-}
-
-/// Nanoseconds of a duration; exact for whole units up to 2^53.
-pub fn duration_nanos(text: &str) -> Option<i64> {
-    let nanos = (duration_seconds(text)? * 1e9).round();
-    (nanos.abs() < i64::MAX as f64).then_some(nanos as i64)
-}
+//! Parses byte sizes in LogQL queries and log lines.
 
 /// Bytes of a size such as `5KB`, `1.5MiB` or `42B`; powers of 1000, or of 1024 with an `i`. A bare number is a
 /// number of bytes.
@@ -81,25 +29,6 @@ pub(super) fn bytes(text: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_read_as_go_and_prometheus_write_them() {
-        for (text, seconds) in [
-            ("5m", 300.0),
-            ("1h30m", 5400.0),
-            ("1.5s", 1.5),
-            ("250ms", 0.25),
-            ("-2s", -2.0),
-            ("1y", 31_536_000.0),
-        ] {
-            assert_eq!(duration_seconds(text), Some(seconds), "{text}");
-        }
-        for text in ["", "5", "m", "5x", "-", "1.2.3s", "NaN"] {
-            assert_eq!(duration_seconds(text), None, "{text}");
-        }
-        assert_eq!(duration_nanos("5m"), Some(300_000_000_000));
-        assert_eq!(duration_nanos("99999999999w"), None);
-    }
 
     #[test]
     fn sizes_know_decimal_and_binary_units() {

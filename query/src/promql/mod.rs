@@ -9,7 +9,6 @@
 //! `_sum`. A query for their classic buckets, which do not exist, carries a warning.
 
 mod ast;
-pub mod calendar;
 mod evaluate;
 mod exemplars;
 mod families;

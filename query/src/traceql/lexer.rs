@@ -1,8 +1,8 @@
 //! TraceQL's tokens. Attribute names run up to a character that cannot be part of one, so `span.a-b/c` is one token.
 
 use super::ast::AttributeScope;
-use super::duration::parse_duration;
 use crate::QueryError;
+use crate::duration::parse_duration;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {

@@ -5,7 +5,6 @@
 //! was under way when the number of shards changed lies in two, and each judges what it has.
 
 pub mod ast;
-pub mod duration;
 mod lexer;
 pub mod parser;
 

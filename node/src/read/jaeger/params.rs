@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_query::QueryError;
+use oteld_query::duration::parse_duration;
 use oteld_query::traceql::SearchRequest;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, KIND_NAMES, Op, Spanset, Value};
-use oteld_query::traceql::duration::parse_duration;
 
 use super::shape::NO_SERVICE_NAME;
 use crate::read::traces::{EVER, Params, trace_id};

@@ -2,8 +2,9 @@
 
 use axum::Form;
 use axum::extract::{FromRequest, Query, Request};
+use chrono::DateTime;
 use http::{Method, header};
-use oteld_query::promql::calendar::{days_from_civil, days_in_month};
+use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::promql::{Matcher, parse_selector};
 use oteld_query::{Limits, QueryError};
 use oteld_store::model::Tenant;
@@ -119,46 +120,9 @@ fn parse_time_ms(text: &str) -> Option<i64> {
         let ms = (seconds * 1000.0).round();
         return (ms.abs() <= TIME_MS_MAX).then_some(ms as i64);
     }
-    parse_rfc3339_ms(text)
-}
-
-fn parse_rfc3339_ms(text: &str) -> Option<i64> {
-    let digits = |from: usize, to: usize| -> Option<u32> {
-        let field = text.get(from..to)?;
-        field.bytes().all(|byte| byte.is_ascii_digit()).then(|| field.parse().ok())?
-    };
-    let separated = |at: usize, by: &[u8]| text.as_bytes().get(at).is_some_and(|byte| by.contains(byte));
-    let punctuated = separated(4, b"-") && separated(7, b"-") && separated(10, b"Tt");
-    if !(punctuated && separated(13, b":") && separated(16, b":")) {
-        return None;
-    }
-    let (year, month, day) = (digits(0, 4)?, digits(5, 7)?, digits(8, 10)?);
-    let (hour, minute, second) = (digits(11, 13)?, digits(14, 16)?, digits(17, 19)?);
-    let year = i64::from(year);
-    let in_calendar = (1..=12).contains(&month) && (1..=days_in_month(year, month)).contains(&day);
-    if !in_calendar || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
-    let mut rest = &text[19..];
-    let mut ms = 0.0;
-    if let Some(fraction) = rest.strip_prefix('.') {
-        let length = fraction.bytes().take_while(u8::is_ascii_digit).count();
-        ms = format!("0.{}", &fraction[..length]).parse::<f64>().ok().filter(|_| length > 0)? * 1000.0;
-        rest = &fraction[length..];
-    }
-    let offset_minutes = match rest.as_bytes() {
-        b"Z" | b"z" => 0,
-        [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2]
-            if [h1, h2, m1, m2].iter().all(|b| b.is_ascii_digit()) =>
-        {
-            let number = |a: &u8, b: &u8| i64::from(a - b'0') * 10 + i64::from(b - b'0');
-            let minutes = number(h1, h2) * 60 + number(m1, m2);
-            if *sign == b'+' { minutes } else { -minutes }
-        }
-        _ => return None,
-    };
-    let minutes = (days_from_civil(year, month, day) * 24 + i64::from(hour)) * 60 + i64::from(minute);
-    Some(((minutes - offset_minutes) * 60 + i64::from(second)) * 1000 + ms.floor() as i64)
+    // chrono also accepts a space between date and time; Prometheus does not.
+    let time = DateTime::parse_from_rfc3339(text).ok().filter(|_| !text.contains(' '))?;
+    Some(time.timestamp_millis())
 }
 
 /// Seconds with decimals, or a Prometheus duration such as `1h30m`: units from the greatest to the least, each once.
@@ -167,27 +131,7 @@ fn parse_duration_ms(text: &str) -> Option<i64> {
         let ms = seconds * 1000.0;
         return (ms.abs() <= TIME_MS_MAX).then_some(ms as i64);
     }
-    const UNITS: [(&str, i64); 7] = [
-        ("y", 365 * 86_400_000),
-        ("w", 7 * 86_400_000),
-        ("d", 86_400_000),
-        ("h", 3_600_000),
-        ("m", 60_000),
-        ("s", 1000),
-        ("ms", 1),
-    ];
-    let (mut rest, mut units, mut total) = (text, &UNITS[..], 0_i64);
-    while !rest.is_empty() {
-        let length = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number: i64 = rest[..length].parse().ok()?;
-        rest = &rest[length..];
-        let unit = &rest[..rest.bytes().take_while(u8::is_ascii_alphabetic).count()];
-        let place = units.iter().position(|(name, _)| *name == unit)?;
-        total = total.checked_add(number.checked_mul(units[place].1)?)?;
-        units = &units[place + 1..];
-        rest = &rest[unit.len()..];
-    }
-    (!text.is_empty() && total as f64 <= TIME_MS_MAX).then_some(total)
+    prometheus_duration_ms(text)
 }
 
 /// A label name in a URL: `U__` marks one with escaped characters, `_2E_` for a dot and `__` for an underscore
@@ -252,6 +196,8 @@ mod tests {
             ("5m", Some(300_000)),
             ("1h30m", Some(5_400_000)),
             ("1y2w3d4h5m6s7ms", Some(33_019_506_007)),
+            ("0s", Some(0)),
+            ("1s5000000000ms", Some(5_000_001_000)),
             ("30m1h", None),
             ("1m1m", None),
             ("5", Some(5_000)),

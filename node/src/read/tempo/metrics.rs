@@ -4,8 +4,8 @@
 
 use std::ops::Range;
 
+use oteld_query::duration::parse_duration;
 use oteld_query::traceql::ast::MetricsQuery;
-use oteld_query::traceql::duration::parse_duration;
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::{Series, series};
 use oteld_query::traceql::{self, MetricsReply};

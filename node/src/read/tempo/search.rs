@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use oteld_query::duration::parse_duration;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, Op, STATUS_NAMES, Spanset, Value};
-use oteld_query::traceql::duration::parse_duration;
 use oteld_query::traceql::search::SPANS_PER_TRACE_MAX;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, SpanSummary, TraceSummary};
 use oteld_query::{Limits, QueryError};

@@ -11,6 +11,7 @@ use winnow::token::{any, literal, one_of, take_till, take_while};
 use super::super::ast::Quantity;
 use super::super::quantity;
 use crate::QueryError;
+use crate::duration::duration_seconds;
 
 /// One token of a query, and the byte at which it starts.
 #[derive(Clone, Debug, PartialEq)]
@@ -229,7 +230,7 @@ fn number(input: &mut &str) -> Result<Quantity> {
     };
     value
         .map(Quantity::Number)
-        .or_else(|| quantity::duration_seconds(word).map(Quantity::Duration))
+        .or_else(|| duration_seconds(word).map(Quantity::Duration))
         .or_else(|| quantity::bytes(word).map(Quantity::Bytes))
         .ok_or_else(|| ContextError::from_input(input))
 }

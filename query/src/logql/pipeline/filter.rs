@@ -6,6 +6,7 @@ use super::super::quantity;
 use super::RowLabels;
 use super::ip::IpRange;
 use crate::QueryError;
+use crate::duration::duration_seconds;
 
 /// A label filter with its expressions compiled.
 pub(super) enum CompiledFilter {
@@ -81,7 +82,7 @@ pub(super) fn compares(text: &str, op: CompareOp, value: &Quantity) -> Option<bo
 fn read(text: &str, value: &Quantity) -> Option<(f64, f64)> {
     match value {
         Quantity::Number(wanted) => Some((text.parse().ok()?, *wanted)),
-        Quantity::Duration(wanted) => Some((quantity::duration_seconds(text)?, *wanted)),
+        Quantity::Duration(wanted) => Some((duration_seconds(text)?, *wanted)),
         Quantity::Bytes(wanted) => Some((quantity::bytes(text)?, *wanted)),
     }
 }

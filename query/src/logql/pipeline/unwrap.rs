@@ -5,6 +5,7 @@ use super::super::quantity;
 use super::RowLabels;
 use super::filter::CompiledFilter;
 use crate::QueryError;
+use crate::duration::duration_seconds;
 
 pub(in super::super) struct CompiledUnwrap {
     label: String,
@@ -24,7 +25,7 @@ impl CompiledUnwrap {
         let text = labels.get(&self.label).filter(|text| !text.is_empty())?.to_owned();
         let value = match self.conversion {
             Conversion::None => text.parse().ok(),
-            Conversion::Duration => quantity::duration_seconds(&text),
+            Conversion::Duration => duration_seconds(&text),
             Conversion::Bytes => quantity::bytes(&text),
         };
         match value {

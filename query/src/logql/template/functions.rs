@@ -12,6 +12,7 @@ use super::super::quantity;
 use super::printf::printf;
 use super::time;
 use super::value::Value;
+use crate::duration::duration_seconds;
 
 /// Longest text that a function may make: a template runs for every line.
 const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -163,10 +164,8 @@ const FUNCTIONS: &[Function] = &[
     function("bytes", 1, 1, |_, a| {
         Ok(Value::Int(measured(quantity::bytes, text(a, 0)?, "a size in bytes")?.float() as i64))
     }),
-    function("duration", 1, 1, |_, a| measured(quantity::duration_seconds, text(a, 0)?, "a duration")),
-    function("duration_seconds", 1, 1, |_, a| {
-        measured(quantity::duration_seconds, text(a, 0)?, "a duration")
-    }),
+    function("duration", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
+    function("duration_seconds", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
     // Times.
     function("date", 2, 2, |_, a| Ok(Value::Text(time::format(text(a, 0)?, nanos(&a[1])?)))),
     function("unixEpoch", 1, 1, |_, a| Ok(Value::Text((nanos(&a[0])? / 1_000_000_000).to_string()))),

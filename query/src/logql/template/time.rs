@@ -1,161 +1,58 @@
 //! Times in Go's layouts, which are the time 2006-01-02 15:04:05 -0700 written in the wanted form. Always UTC.
 
-const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
+use chrono::{DateTime, Utc};
+
+/// The elements of a Go time layout and their `strftime` equivalents. Longer elements precede their prefixes.
+const ELEMENTS: [(&str, &str); 30] = [
+    ("January", "%B"),
+    ("Jan", "%b"),
+    ("Monday", "%A"),
+    ("Mon", "%a"),
+    ("MST", "UTC"),
+    ("2006", "%Y"),
+    ("-07:00:00", "+00:00:00"),
+    ("-07:00", "+00:00"),
+    ("-0700", "+0000"),
+    ("-07", "+00"),
+    ("Z07:00", "Z"),
+    ("Z0700", "Z"),
+    ("Z07", "Z"),
+    ("__2", "%_j"),
+    ("_2", "%e"),
+    ("002", "%j"),
+    ("01", "%m"),
+    ("02", "%d"),
+    ("03", "%I"),
+    ("04", "%M"),
+    ("05", "%S"),
+    ("06", "%y"),
+    ("15", "%H"),
+    ("PM", "%p"),
+    ("pm", "%P"),
+    ("1", "%-m"),
+    ("2", "%-d"),
+    ("3", "%-I"),
+    ("4", "%-M"),
+    ("5", "%-S"),
 ];
 
-/// From the day of the epoch on.
-const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
-
-const DAY_SECONDS: i64 = 86_400;
-
-/// The pieces of a layout, longer ones before their prefixes.
-const PIECES: [&str; 31] = [
-    "January",
-    "Jan",
-    "Monday",
-    "Mon",
-    "MST",
-    "2006",
-    "-07:00:00",
-    "-07:00",
-    "-0700",
-    "-07",
-    "Z07:00",
-    "Z0700",
-    "Z07",
-    "__2",
-    "_2",
-    "002",
-    "01",
-    "02",
-    "03",
-    "04",
-    "05",
-    "06",
-    "15",
-    "PM",
-    "pm",
-    "1",
-    "2",
-    "3",
-    "4",
-    "5",
-    "0",
-];
-
-/// A time in its parts.
-struct Civil {
-    year: i64,
-    /// From 1.
-    month: i64,
-    day: i64,
-    day_of_year: i64,
-    weekday: &'static str,
-    hour: i64,
-    minute: i64,
-    second: i64,
-    nanos: i64,
-}
-
-impl Civil {
-    fn new(unix_nano: i128) -> Self {
-        let seconds = unix_nano.div_euclid(1_000_000_000) as i64;
-        let (days, of_day) = (seconds.div_euclid(DAY_SECONDS), seconds.rem_euclid(DAY_SECONDS));
-        let (mut year, mut rest) = (1970 + days / 366, days);
-        // The first guess is early by a few years at most in 2,500 years.
-        let start = |year: i64| {
-            let before = year - 1;
-            before * 365 + before / 4 - before / 100 + before / 400 - 719_162
-        };
-        while start(year + 1) <= days {
-            year += 1;
-        }
-        while start(year) > days {
-            year -= 1;
-        }
-        rest -= start(year);
-        let day_of_year = rest + 1;
-        let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-        let lengths = [31, if is_leap { 29 } else { 28 }, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-        let mut month = 0;
-        while rest >= lengths[month] {
-            rest -= lengths[month];
-            month += 1;
-        }
-        Civil {
-            year,
-            month: month as i64 + 1,
-            day: rest + 1,
-            day_of_year,
-            weekday: WEEKDAYS[days.rem_euclid(7) as usize],
-            hour: of_day / 3600,
-            minute: of_day / 60 % 60,
-            second: of_day % 60,
-            nanos: unix_nano.rem_euclid(1_000_000_000) as i64,
-        }
-    }
-
-    fn piece(&self, piece: &str) -> String {
-        let month = MONTHS[self.month as usize - 1];
-        let hour = (self.hour + 11) % 12 + 1;
-        match piece {
-            "January" => month.to_owned(),
-            "Jan" => month[..3].to_owned(),
-            "Monday" => self.weekday.to_owned(),
-            "Mon" => self.weekday[..3].to_owned(),
-            "MST" => "UTC".to_owned(),
-            "2006" => format!("{:04}", self.year),
-            "06" => format!("{:02}", self.year % 100),
-            "01" => format!("{:02}", self.month),
-            "1" => self.month.to_string(),
-            "02" => format!("{:02}", self.day),
-            "_2" => format!("{:2}", self.day),
-            "2" => self.day.to_string(),
-            "002" => format!("{:03}", self.day_of_year),
-            "__2" => format!("{:3}", self.day_of_year),
-            "15" => format!("{:02}", self.hour),
-            "03" => format!("{hour:02}"),
-            "3" => hour.to_string(),
-            "04" => format!("{:02}", self.minute),
-            "4" => self.minute.to_string(),
-            "05" => format!("{:02}", self.second),
-            "5" => self.second.to_string(),
-            "PM" => if self.hour < 12 { "AM" } else { "PM" }.to_owned(),
-            "pm" => if self.hour < 12 { "am" } else { "pm" }.to_owned(),
-            "-07:00:00" => "+00:00:00".to_owned(),
-            "-07:00" => "+00:00".to_owned(),
-            "-0700" => "+0000".to_owned(),
-            "-07" => "+00".to_owned(),
-            "Z07:00" | "Z0700" | "Z07" => "Z".to_owned(),
-            other => other.to_owned(),
-        }
-    }
-}
-
-/// A time in a layout; what is no piece of one stands as it is.
+/// Formats a time with a Go layout. Text that is not a layout element is copied unchanged.
 pub(super) fn format(layout: &str, unix_nano: i128) -> String {
-    let time = Civil::new(unix_nano);
+    let (seconds, nanos) =
+        (unix_nano.div_euclid(1_000_000_000) as i64, unix_nano.rem_euclid(1_000_000_000) as i64);
+    let limit = if seconds < 0 { DateTime::<Utc>::MIN_UTC } else { DateTime::<Utc>::MAX_UTC };
+    let time = DateTime::from_timestamp(seconds, 0).unwrap_or(limit);
     let mut out = String::new();
     let mut rest = layout;
     while let Some(c) = rest.chars().next() {
-        if let Some((length, text)) = fraction(rest, time.nanos) {
+        if let Some((length, text)) = fraction(rest, nanos) {
             out.push_str(&text);
             rest = &rest[length..];
-        } else if let Some(piece) = PIECES.iter().find(|piece| rest.starts_with(**piece)) {
-            out.push_str(&time.piece(piece));
-            rest = &rest[piece.len()..];
+        } else if let Some((element, strftime)) =
+            ELEMENTS.iter().find(|(element, _)| rest.starts_with(element))
+        {
+            out.push_str(&time.format(strftime).to_string());
+            rest = &rest[element.len()..];
         } else {
             out.push(c);
             rest = &rest[c.len_utf8()..];
@@ -194,6 +91,7 @@ mod tests {
             ("2006-01-02 15:04:05.999999999 -0700 MST", "2020-02-29 15:04:05.067 +0000 UTC"),
             ("Mon Jan _2 3:04PM 06", "Sat Feb 29 3:04PM 20"),
             ("Monday, 2 January 2006, day 002", "Saturday, 29 February 2020, day 060"),
+            ("__2 1/2 3:4:5pm 03", " 60 2/29 3:4:5pm 03"),
             ("15h04", "15h04"),
         ] {
             assert_eq!(format(layout, time), text, "{layout}");

@@ -2,8 +2,9 @@
 
 use std::cmp::Ordering;
 
+use chrono::{DateTime, Datelike, Timelike, Utc};
+
 use super::super::ast::Node;
-use super::super::calendar::{civil_from_days, days_from_civil, days_in_month};
 use super::super::labels::Labels;
 use super::{Column, Evaluator, Timeline, Value, drop_empty, map, map_steps, native, without_names};
 use crate::QueryError;
@@ -65,24 +66,23 @@ fn math(name: &str) -> Option<fn(f64) -> f64> {
 
 /// Functions of a time in seconds since the Unix epoch, in UTC.
 fn date(name: &str) -> Option<fn(f64) -> f64> {
-    fn civil(seconds: f64) -> (i64, u32, u32) {
-        civil_from_days(days(seconds))
-    }
-    fn days(seconds: f64) -> i64 {
-        (seconds as i64).div_euclid(86_400)
-    }
-    fn second_of_day(seconds: f64) -> i64 {
-        (seconds as i64).rem_euclid(86_400)
+    // The Gregorian calendar repeats every 400 years, which extends chrono's range to every `i64`.
+    const CYCLE_SECONDS: i64 = 146_097 * 86_400;
+    fn utc(seconds: f64) -> DateTime<Utc> {
+        DateTime::from_timestamp((seconds as i64).rem_euclid(CYCLE_SECONDS), 0)
+            .expect("is before the year 2370")
     }
     Some(match name {
-        "year" => |seconds| civil(seconds).0 as f64,
-        "month" => |seconds| f64::from(civil(seconds).1),
-        "day_of_month" => |seconds| f64::from(civil(seconds).2),
-        "day_of_week" => |seconds| (days(seconds) + 4).rem_euclid(7) as f64,
-        "day_of_year" => |seconds| (days(seconds) - days_from_civil(civil(seconds).0, 1, 1) + 1) as f64,
-        "days_in_month" => |seconds| f64::from(days_in_month(civil(seconds).0, civil(seconds).1)),
-        "hour" => |seconds| (second_of_day(seconds) / 3600) as f64,
-        "minute" => |seconds| (second_of_day(seconds) / 60 % 60) as f64,
+        "year" => |seconds| {
+            ((seconds as i64).div_euclid(CYCLE_SECONDS) * 400 + i64::from(utc(seconds).year())) as f64
+        },
+        "month" => |seconds| utc(seconds).month().into(),
+        "day_of_month" => |seconds| utc(seconds).day().into(),
+        "day_of_week" => |seconds| utc(seconds).weekday().num_days_from_sunday().into(),
+        "day_of_year" => |seconds| utc(seconds).ordinal().into(),
+        "days_in_month" => |seconds| utc(seconds).num_days_in_month().into(),
+        "hour" => |seconds| utc(seconds).hour().into(),
+        "minute" => |seconds| utc(seconds).minute().into(),
         _ => return None,
     })
 }

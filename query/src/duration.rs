@@ -1,0 +1,109 @@
+//! Parses durations in queries and API parameters, such as `1.5s`, `300ms` or `2h45m`.
+
+use crate::QueryError;
+
+/// Seconds per unit: the units of Go's `time.ParseDuration`, then the ones that Prometheus adds.
+const UNITS: [(&str, f64); 11] = [
+    ("ns", 1e-9),
+    ("us", 1e-6),
+    ("µs", 1e-6),
+    ("μs", 1e-6),
+    ("ms", 1e-3),
+    ("s", 1.0),
+    ("m", 60.0),
+    ("h", 3600.0),
+    ("d", 86_400.0),
+    ("w", 7.0 * 86_400.0),
+    ("y", 365.0 * 86_400.0),
+];
+
+/// Parses a Go-style duration into seconds: an optional sign, then numbers with units in any order, or a bare `0`.
+pub fn duration_seconds(text: &str) -> Option<f64> {
+    let (sign, mut rest) = match text.strip_prefix('-') {
+        Some(rest) => (-1.0, rest),
+        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if rest == "0" {
+        return Some(0.0);
+    }
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut seconds = 0.0;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        seconds += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
+        if tail.is_empty() {
+            return Some(sign * seconds);
+        }
+        rest = tail;
+    }
+}
+
+/// Parses a Go-style duration into nanoseconds. Returns `None` if it is malformed or overflows.
+pub fn duration_nanos(text: &str) -> Option<i64> {
+    let nanos = (duration_seconds(text)? * 1e9).round();
+    (nanos.abs() < i64::MAX as f64).then_some(nanos as i64)
+}
+
+/// Same as [`duration_nanos`], with an error that quotes the text.
+pub fn parse_duration(text: &str) -> Result<i64, QueryError> {
+    duration_nanos(text).ok_or_else(|| QueryError::bad(format!("invalid duration {text:?}")))
+}
+
+/// Parses a Prometheus duration into milliseconds: whole numbers with units in descending order, each at most once.
+pub fn prometheus_duration_ms(text: &str) -> Option<i64> {
+    // promql-parser only checks the syntax. It rejects `0s` and skips large components
+    // (`findings/promql-parser-skips-large-components.sh`).
+    let nanos = duration_nanos(text)?;
+    (nanos == 0 || promql_parser::util::parse_duration(text).is_ok())
+        .then_some((nanos as f64 / 1e6).round() as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_parse_into_seconds() {
+        for (text, seconds) in [
+            ("5m", 300.0),
+            ("1h30m", 5400.0),
+            ("1.5s", 1.5),
+            ("250ms", 0.25),
+            ("-2s", -2.0),
+            ("1y", 31_536_000.0),
+        ] {
+            assert_eq!(duration_seconds(text), Some(seconds), "{text}");
+        }
+        for text in ["", "5", "m", "5x", "-", "1.2.3s", "NaN"] {
+            assert_eq!(duration_seconds(text), None, "{text}");
+        }
+        assert_eq!(duration_nanos("5m"), Some(300_000_000_000));
+        assert_eq!(duration_nanos("99999999999w"), None);
+    }
+
+    #[test]
+    fn durations_parse_into_nanoseconds() {
+        let table = [
+            ("0", Some(0)),
+            ("1ns", Some(1)),
+            ("5us", Some(5_000)),
+            ("5µs", Some(5_000)),
+            ("300ms", Some(300_000_000)),
+            ("1.5s", Some(1_500_000_000)),
+            ("2h45m", Some(9_900_000_000_000)),
+            ("-1s", Some(-1_000_000_000)),
+            ("1d", Some(86_400_000_000_000)),
+            ("", None),
+            ("5", None),
+            ("s", None),
+            ("1 s", None),
+            ("1x", None),
+            ("1..5s", None),
+            ("9999999y", None),
+        ];
+        for (text, nanos) in table {
+            assert_eq!(duration_nanos(text), nanos, "{text:?}");
+        }
+    }
+}
