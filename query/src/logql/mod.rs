@@ -12,6 +12,7 @@ pub mod view;
 mod level;
 mod template;
 mod pipeline;
+pub mod request;
 pub mod plan;
 pub mod leaf;
 pub mod evaluate;
@@ -22,7 +23,8 @@ pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};
 pub use fields::{DetectedField, detect_fields};
 pub use leaf::{LeafReply, StreamVolume, leaf};
 pub use parse::{parse, parse_selector};
-pub use plan::{Direction, LeafRequest, Plan, QueryParameters, QueryTime, plan};
+pub use plan::{Plan, QueryParameters, QueryTime, plan};
+pub use request::{Direction, LeafRequest};
 pub use view::Labels;
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use oteld_store::model::RequestId;
 
 use super::ast::VectorOp;
 use super::leaf::{EntriesReply, LeafReply, SeriesPartials};
-use super::plan::{Direction, EntriesRequest, Node, SamplesRequest};
+use super::request::{Direction, EntriesRequest, Node, SamplesRequest};
 use super::view::Labels;
 use crate::{Limits, QueryError, QueryErrorKind};
 

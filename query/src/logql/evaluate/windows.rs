@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use super::super::ast::{RangeAggregation, RangeOp};
 use super::super::leaf::{self, Partial, SeriesPartials};
-use super::super::plan::Steps;
+use super::super::request::Steps;
 use super::super::view::Labels;
 use super::Values;
 use crate::{Limits, QueryError};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::matcher::CompiledSelector;
 use super::super::pipeline::Pipeline;
-use super::super::plan::{Direction, EntriesRequest};
+use super::super::request::{Direction, EntriesRequest};
 use super::super::view::Labels;
 use super::{Views, scope, selects};
 use crate::{LeafContext, QueryError, QueryErrorKind};

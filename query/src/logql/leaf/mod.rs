@@ -13,7 +13,7 @@ use oteld_store::scan::ScanScope;
 use serde::{Deserialize, Serialize};
 
 use super::matcher::CompiledSelector;
-use super::plan::LeafRequest;
+use super::request::LeafRequest;
 use super::view::{Labels, StreamKey, StreamView, key_of};
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 

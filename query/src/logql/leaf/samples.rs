@@ -14,7 +14,7 @@ use super::super::matcher::CompiledSelector;
 use super::super::pipeline::{
     CompiledUnwrap, ERROR, PARSER_ERROR, Pipeline, RowLabels, add_originals, reads,
 };
-use super::super::plan::Steps;
+use super::super::request::Steps;
 use super::super::view::{self, Labels, StreamKey, key_of};
 use super::{Views, scope, selects, too_many_series};
 use crate::{LeafContext, QueryError, QueryErrorKind};
