@@ -1,8 +1,11 @@
 //! The tenant of a request: the one that the `X-Scope-OrgID` header names, else `default`.
 
-use http::HeaderMap;
+use axum::Router;
+use axum::extract::Request;
+use http::{Extensions, HeaderMap};
 use oteld_store::model::Tenant;
 use thiserror::Error;
+use tower::util::MapRequestLayer;
 
 /// The header that names the tenant, as Mimir, Loki and Tempo have it.
 pub const TENANT_HEADER: &str = "x-scope-orgid";
@@ -10,7 +13,7 @@ pub const TENANT_HEADER: &str = "x-scope-orgid";
 /// Longest tenant name, in bytes.
 pub const TENANT_LENGTH_MAX: usize = 150;
 
-#[derive(Debug, Error, PartialEq, Eq)]
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum TenantError {
     #[error("the X-Scope-OrgID header is not valid ASCII")]
     NotAscii,
@@ -20,8 +23,36 @@ pub enum TenantError {
     BadCharacter,
 }
 
+/// The identity of a request, resolved once by the layer that [`with_context`] adds.
+#[derive(Clone, Debug)]
+pub struct RequestContext {
+    /// An error is left to the handler, because each API has its own error format.
+    tenant: Result<Tenant, TenantError>,
+}
+
+impl RequestContext {
+    /// Returns the context of a request. Panics if its route lacks the [`with_context`] layer.
+    pub fn of(extensions: &Extensions) -> &Self {
+        extensions.get().expect("routes that need a tenant are wrapped by `with_context`")
+    }
+
+    /// Returns the request's tenant, or the reason why its `X-Scope-OrgID` header is invalid.
+    pub fn tenant(&self) -> Result<Tenant, TenantError> {
+        self.tenant.clone()
+    }
+}
+
+/// Adds a layer that stores a [`RequestContext`] in the extensions of every request.
+pub fn with_context(router: Router) -> Router {
+    router.route_layer(MapRequestLayer::new(|mut request: Request| {
+        let context = RequestContext { tenant: tenant_of(request.headers()) };
+        request.extensions_mut().insert(context);
+        request
+    }))
+}
+
 /// The tenant of a request by its headers (gRPC metadata included).
-pub fn tenant_of(headers: &HeaderMap) -> Result<Tenant, TenantError> {
+fn tenant_of(headers: &HeaderMap) -> Result<Tenant, TenantError> {
     let Some(value) = headers.get(TENANT_HEADER) else { return Ok(Tenant::default()) };
     let name = value.to_str().map_err(|_| TenantError::NotAscii)?;
     if name.is_empty() {

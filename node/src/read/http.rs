@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{jaeger, loki, prometheus, tempo};
 use crate::read::leaf_client::ReadState;
+use crate::tenancy::with_context;
 
 /// Longest wait for a query's turn: then its sender learns why, before it gives up by itself.
 const TURN_MAX: Duration = Duration::from_secs(20);
@@ -21,13 +22,13 @@ const TURN_MAX: Duration = Duration::from_secs(20);
 /// Routes of all query APIs.
 pub fn router(state: ReadState) -> Router {
     let places = Arc::new(Semaphore::new(state.limits.queries_max));
-    Router::new()
+    let apis = Router::new()
         .merge(prometheus::router())
         .merge(loki::router())
         .merge(jaeger::router())
         .merge(tempo::router())
-        .with_state(state)
-        .layer(from_fn_with_state(places, in_turn))
+        .with_state(state);
+    with_context(apis).layer(from_fn_with_state(places, in_turn))
 }
 
 /// Lets so many queries run as there are places: each holds what storage nodes answered until its own answer is made.

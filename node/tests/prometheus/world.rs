@@ -109,7 +109,7 @@ impl World {
             ask: Arc::new(Cluster(self.clone())),
             limits: Arc::new(self.limits.clone()),
         };
-        prometheus::router().with_state(state)
+        oteld::tenancy::with_context(prometheus::router().with_state(state))
     }
 
     pub(crate) async fn send(&self, request: Request<Body>) -> (StatusCode, String) {

@@ -94,7 +94,10 @@ impl Api {
             request = request.header(*name, *value);
         }
         let request = request.body(Body::empty()).unwrap();
-        let response = self.router.clone().with_state(state).oneshot(request).await.unwrap();
+        let response = oteld::tenancy::with_context(self.router.clone().with_state(state))
+            .oneshot(request)
+            .await
+            .unwrap();
         let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         Reply { status: parts.status, headers: parts.headers, body }

@@ -8,11 +8,11 @@ mod shape;
 
 use std::collections::BTreeSet;
 
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Extension, Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use http::{HeaderMap, header};
+use http::header;
 use oteld_query::QueryError;
 use oteld_query::traceql::ast::KIND_NAMES;
 use oteld_query::traceql::{Name, NamesOf, NamesRequest};
@@ -25,7 +25,7 @@ use self::shape::{
 };
 use super::traces::{self, EVER, Failure, NOT_FOUND, Params};
 use crate::read::leaf_client::ReadState;
-use crate::tenancy::tenant_of;
+use crate::tenancy::RequestContext;
 
 /// The routes, with their prefix.
 pub fn router() -> Router<ReadState> {
@@ -73,9 +73,12 @@ fn success<T: Serialize>(
     if partial { ([(header::CACHE_CONTROL, "no-store")], body).into_response() } else { body.into_response() }
 }
 
-async fn services(State(state): State<ReadState>, headers: HeaderMap) -> Result<Response, Failed> {
+async fn services(
+    State(state): State<ReadState>,
+    Extension(context): Extension<RequestContext>,
+) -> Result<Response, Failed> {
     let request = NamesRequest { of: NamesOf::Services, time_unix_nano: EVER };
-    let found = traces::names(&state, &tenant_of(&headers)?, request, usize::MAX).await?;
+    let found = traces::names(&state, &context.tenant()?, request, usize::MAX).await?;
     let names: BTreeSet<String> = found
         .value
         .names
@@ -92,12 +95,12 @@ async fn services(State(state): State<ReadState>, headers: HeaderMap) -> Result<
 /// Span names and kinds of a service in Jaeger's words.
 async fn operations_of(
     state: &ReadState,
-    headers: &HeaderMap,
+    context: &RequestContext,
     service: &str,
 ) -> Result<(Vec<(String, u8)>, Vec<String>), Failed> {
     let service = if service == NO_SERVICE_NAME { String::new() } else { service.to_owned() };
     let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: EVER };
-    let found = traces::names(state, &tenant_of(headers)?, request, usize::MAX).await?;
+    let found = traces::names(state, &context.tenant()?, request, usize::MAX).await?;
     let pair = |name| match name {
         Name::Operation { name, kind } => Some((name, kind)),
         _ => None,
@@ -108,9 +111,9 @@ async fn operations_of(
 async fn operation_names(
     State(state): State<ReadState>,
     Path(service): Path<String>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
 ) -> Result<Response, Failed> {
-    let (operations, incomplete) = operations_of(&state, &headers, &service).await?;
+    let (operations, incomplete) = operations_of(&state, &context, &service).await?;
     let names: BTreeSet<String> = operations.into_iter().map(|(name, _)| name).collect();
     let total = names.len();
     Ok(success(names, total, Vec::new(), incomplete))
@@ -118,7 +121,7 @@ async fn operation_names(
 
 async fn operations(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
     let params = Params::parse(query)?;
@@ -128,7 +131,7 @@ async fn operations(
     let kind = params.read("spanKind", |text| {
         KIND_NAMES.iter().position(|name| *name == text).ok_or("it is not the name of a span kind")
     })?;
-    let (operations, incomplete) = operations_of(&state, &headers, service).await?;
+    let (operations, incomplete) = operations_of(&state, &context, service).await?;
     let operations: Vec<Operation> = operations
         .into_iter()
         .filter(|(_, of)| kind.is_none_or(|kind| usize::from(*of) == kind))
@@ -140,10 +143,10 @@ async fn operations(
 
 async fn find_traces(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
-    let tenant = tenant_of(&headers)?;
+    let tenant = context.tenant()?;
     match traces_query(&Params::parse(query)?, state.env.clock.now_unix_nanos())? {
         TracesQuery::Find(request) => {
             let found = traces::search(&state, &tenant, request).await?;
@@ -172,12 +175,12 @@ async fn find_traces(
 async fn get_trace(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
     let trace_id = traces::trace_id(&trace_id)?;
     let time = time_of_trace(&Params::parse(query)?)?;
-    let found = traces::by_id(&state, &tenant_of(&headers)?, [trace_id].into(), time).await?;
+    let found = traces::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
     match found.value.get(&trace_id) {
         Some(rows) => Ok(success(vec![shape::trace(rows)], 0, Vec::new(), found.incomplete)),
         None => Err(Failure::of_missing_trace(&found.incomplete).into()),
@@ -186,11 +189,11 @@ async fn get_trace(
 
 async fn dependencies(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
     let time = dependencies_time(&Params::parse(query)?, state.env.clock.now_unix_nanos())?;
-    let found = traces::dependencies(&state, &tenant_of(&headers)?, time).await?;
+    let found = traces::dependencies(&state, &context.tenant()?, time).await?;
     let links: Vec<DependencyLink> = found
         .value
         .calls

@@ -13,7 +13,7 @@ use oteld_store::model::Tenant;
 use super::error::LokiError;
 use super::time::{parse_step, parse_time};
 use crate::read::leaf_client::ReadState;
-use crate::tenancy::tenant_of;
+use crate::tenancy::RequestContext;
 
 /// Says that clients want structured metadata and parsed labels apart from stream labels.
 const ENCODING_FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
@@ -40,7 +40,9 @@ impl FromRequest<ReadState> for Parameters {
     type Rejection = LokiError;
 
     async fn from_request(request: Request, state: &ReadState) -> Result<Self, LokiError> {
-        let tenant = tenant_of(request.headers()).map_err(|error| LokiError::bad(error.to_string()))?;
+        let tenant = RequestContext::of(request.extensions())
+            .tenant()
+            .map_err(|error| LokiError::bad(error.to_string()))?;
         let flags = request.headers().get(ENCODING_FLAGS_HEADER).and_then(|flags| flags.to_str().ok());
         let categorized =
             flags.is_some_and(|flags| flags.split(',').any(|flag| flag.trim() == "categorize-labels"));

@@ -87,7 +87,10 @@ fn leaves() -> Leaves {
 
 async fn send(leaves: Leaves, request: Request<Body>) -> (StatusCode, String) {
     let state = ReadState { env: Env::real(), ask: Arc::new(leaves), limits: Arc::new(Limits::default()) };
-    let response = router().with_state(state).oneshot(request).await.expect("a router cannot fail");
+    let response = crate::tenancy::with_context(router().with_state(state))
+        .oneshot(request)
+        .await
+        .expect("a router cannot fail");
     let status = response.status();
     let body = response.into_body().collect().await.expect("a body in memory").to_bytes();
     (status, String::from_utf8(body.to_vec()).expect("text"))

@@ -11,7 +11,7 @@ use oteld_store::model::Tenant;
 
 use super::error::ApiError;
 use crate::read::leaf_client::LeafOptions;
-use crate::tenancy::tenant_of;
+use crate::tenancy::RequestContext;
 
 /// Milliseconds farther from the epoch than this are refused: far beyond what a point's time can say.
 const TIME_MS_MAX: f64 = 1e17;
@@ -27,7 +27,9 @@ impl<S: Send + Sync> FromRequest<S> for Params {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        let tenant = tenant_of(request.headers()).map_err(|error| ApiError::bad_data(error.to_string()))?;
+        let tenant = RequestContext::of(request.extensions())
+            .tenant()
+            .map_err(|error| ApiError::bad_data(error.to_string()))?;
         let Query(in_url) = Query::<Vec<(String, String)>>::try_from_uri(request.uri())
             .map_err(|error| ApiError::bad_data(error.to_string()))?;
         let content_type = request.headers().get(header::CONTENT_TYPE);

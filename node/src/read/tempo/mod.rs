@@ -11,7 +11,7 @@ mod otlp;
 mod search;
 mod tags;
 
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Extension, Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -24,7 +24,7 @@ use serde_json::json;
 use self::otlp::{PartialStatus, TraceByIdMetrics, TraceByIdResponse};
 use super::traces::{self, Failure, Found, Params};
 use crate::read::leaf_client::ReadState;
-use crate::tenancy::tenant_of;
+use crate::tenancy::RequestContext;
 
 const PROTOBUF: &str = "application/protobuf";
 
@@ -40,19 +40,19 @@ pub fn router() -> Router<ReadState> {
         .route("/tempo/api/v2/search/tags", get(tags_v2))
         .route(
             "/tempo/api/search/tag/{tag}/values",
-            get(async |state, tag, headers, query| values(state, tag, headers, query, tags::values_v1).await),
+            get(async |state, tag, context, query| values(state, tag, context, query, tags::values_v1).await),
         )
         .route(
             "/tempo/api/v2/search/tag/{tag}/values",
-            get(async |state, tag, headers, query| values(state, tag, headers, query, tags::values_v2).await),
+            get(async |state, tag, context, query| values(state, tag, context, query, tags::values_v2).await),
         )
         .route(
             "/tempo/api/metrics/query_range",
-            get(async |state, headers, query| metrics(state, headers, query, true).await),
+            get(async |state, context, query| metrics(state, context, query, true).await),
         )
         .route(
             "/tempo/api/metrics/query",
-            get(async |state, headers, query| metrics(state, headers, query, false).await),
+            get(async |state, context, query| metrics(state, context, query, false).await),
         )
 }
 
@@ -103,12 +103,12 @@ async fn buildinfo() -> Response {
 async fn found_trace(
     state: &ReadState,
     trace_id: &str,
-    headers: &HeaderMap,
+    context: &RequestContext,
     query: RawQuery,
 ) -> Result<Found<otlp::Trace>, Failed> {
     let trace_id = traces::trace_id(trace_id)?;
     let time = search::time(&Params::parse(query)?)?;
-    let mut found = traces::by_id(state, &tenant_of(headers)?, [trace_id].into(), time).await?;
+    let mut found = traces::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
     match found.value.remove(&trace_id) {
         Some(rows) => Ok(Found {
             value: otlp::trace(&rows),
@@ -132,10 +132,11 @@ fn protobuf(message: &impl Message) -> Response {
 async fn trace_v1(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
+    Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
     query: RawQuery,
 ) -> Result<Response, Failed> {
-    let found = found_trace(&state, &trace_id, &headers, query).await?;
+    let found = found_trace(&state, &trace_id, &context, query).await?;
     let mut response = if wants_protobuf(&headers) {
         protobuf(&found.value)
     } else {
@@ -152,10 +153,11 @@ async fn trace_v1(
 async fn trace_v2(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
+    Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
     query: RawQuery,
 ) -> Result<Response, Failed> {
-    let found = found_trace(&state, &trace_id, &headers, query).await?;
+    let found = found_trace(&state, &trace_id, &context, query).await?;
     let partial = !found.incomplete.is_empty();
     let message = found.incomplete.join("; ");
     let response = if wants_protobuf(&headers) {
@@ -190,12 +192,12 @@ async fn read<T: Send + 'static>(
 
 async fn search(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
     let params = Params::parse(query)?;
     let request = read(&state, &params, search::search_request).await?;
-    let found = traces::search(&state, &tenant_of(&headers)?, request).await?;
+    let found = traces::search(&state, &context.tenant()?, request).await?;
     let body = Json(search::response(&found, params.get("q").is_some()));
     list(body.into_response(), found.value.traces.is_empty(), &found.incomplete)
 }
@@ -215,36 +217,36 @@ fn list(mut response: Response, is_empty: bool, incomplete: &[String]) -> Result
 
 async fn names(
     state: &ReadState,
-    headers: &HeaderMap,
+    context: &RequestContext,
     params: &Params,
     request: Option<NamesRequest>,
 ) -> Result<Found<NamesReply>, Failed> {
     match request {
-        Some(request) => Ok(traces::names(state, &tenant_of(headers)?, request, tags::limit(params)?).await?),
+        Some(request) => Ok(traces::names(state, &context.tenant()?, request, tags::limit(params)?).await?),
         None => Ok(Found::default()),
     }
 }
 
 async fn tags_v1(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
     let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
     let only_intrinsics = query.request.is_none();
-    let found = names(&state, &headers, &params, query.request).await?;
+    let found = names(&state, &context, &params, query.request).await?;
     Ok(marked(Json(tags::tags_v1(found.value, only_intrinsics)).into_response(), &found.incomplete))
 }
 
 async fn tags_v2(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, Failed> {
     let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
-    let found = names(&state, &headers, &params, query.request).await?;
+    let found = names(&state, &context, &params, query.request).await?;
     Ok(marked(Json(tags::tags_v2(found.value, query.with_intrinsics)).into_response(), &found.incomplete))
 }
 
@@ -252,21 +254,21 @@ async fn tags_v2(
 async fn values(
     State(state): State<ReadState>,
     Path(tag): Path<String>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
     shape: fn(NamesReply) -> serde_json::Value,
 ) -> Result<Response, Failed> {
     let params = Params::parse(query)?;
     let request =
         read(&state, &params, move |params, limits| tags::values_request(&tag, params, limits)).await?;
-    let found = names(&state, &headers, &params, Some(request)).await?;
+    let found = names(&state, &context, &params, Some(request)).await?;
     Ok(marked(Json(shape(found.value)).into_response(), &found.incomplete))
 }
 
 /// Numbers over a time range, or one for all of it.
 async fn metrics(
     State(state): State<ReadState>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
     query: RawQuery,
     is_range: bool,
 ) -> Result<Response, Failed> {
@@ -275,7 +277,7 @@ async fn metrics(
     let question =
         read(&state, &params, move |params, limits| metrics::question(params, limits, is_range, now)).await?;
     let request = traceql::series::request(&question.query, question.intervals);
-    let found = traces::metrics(&state, &tenant_of(&headers)?, request).await?;
+    let found = traces::metrics(&state, &context.tenant()?, request).await?;
     let (is_empty, incomplete) = (found.value.series.is_empty(), found.incomplete.clone());
     let limits = state.limits.clone();
     // Millions of samples take seconds to write.

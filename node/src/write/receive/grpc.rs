@@ -27,6 +27,7 @@ use super::failure::Failure;
 use super::http::ExportResponse;
 use super::metrics::Protocol;
 use super::{Export, ReceiveState};
+use crate::tenancy::with_context;
 use crate::write::request::Ingested;
 
 /// Bytes before a message: the compressed flag and the length.
@@ -50,7 +51,7 @@ pub fn grpc_routes(state: ReceiveState) -> Router {
     ] {
         router = router.route(method, route(signal));
     }
-    router.with_state(state)
+    with_context(router.with_state(state))
 }
 
 async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Response {

@@ -20,6 +20,7 @@ use super::browsers::cors;
 use super::failure::Failure;
 use super::metrics::{Counters, Protocol};
 use super::{Export, ReceiveState};
+use crate::tenancy::with_context;
 use crate::write::request::{Ingested, Rejection};
 
 pub(super) const PROTOBUF: &str = "application/x-protobuf";
@@ -38,6 +39,7 @@ pub fn http_router(state: ReceiveState) -> Router {
         .route("/v1/logs", route(Signal::Logs))
         .route("/v1/traces", route(Signal::Traces))
         .with_state(state);
+    let router = with_context(router);
     if origins.is_empty() { router } else { router.layer(cors(&origins)) }
 }
 

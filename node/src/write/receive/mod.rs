@@ -33,7 +33,7 @@ pub use self::metrics::{Protocol, ReceiveCount, ReceiveMetrics};
 pub use self::remote_write::remote_write_router;
 use self::times::Clocks;
 pub use self::times::EventTimes;
-use crate::tenancy;
+use crate::tenancy::RequestContext;
 use crate::write::admit::{Admission, Ticket};
 use crate::write::decode;
 use crate::write::repeats::{Occurrence, OnConnection, Repeats, Turn};
@@ -191,8 +191,9 @@ struct Prepared {
 
 impl Export {
     fn new(signal: Signal, protocol: Protocol, encoding: Encoding, head: &Parts) -> Result<Self, Failure> {
-        let tenant =
-            tenancy::tenant_of(&head.headers).map_err(|error| Failure::invalid(error.to_string()))?;
+        let tenant = RequestContext::of(&head.extensions)
+            .tenant()
+            .map_err(|error| Failure::invalid(error.to_string()))?;
         let idempotency_key = idempotency_key(&head.headers)?;
         let client = head.extensions.get::<OnConnection>().cloned();
         Ok(Export { signal, protocol, encoding, tenant, idempotency_key, client })

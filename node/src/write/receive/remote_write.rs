@@ -13,6 +13,7 @@ use super::body::Encoding;
 use super::failure::Failure;
 use super::http::{PROTOBUF, export, refuse, retry_after, unsupported};
 use super::metrics::Protocol;
+use crate::tenancy::with_context;
 use crate::write::request::Ingested;
 
 /// The routes of remote write, where Prometheus has it and below the address of a Prometheus data source.
@@ -22,7 +23,8 @@ pub fn remote_write_router(state: ReceiveState) -> Router {
             |State(state): State<ReceiveState>, request: Request| async move { handle(&state, request).await },
         )
     };
-    Router::new().route("/api/v1/write", route()).route("/prometheus/api/v1/write", route()).with_state(state)
+    let router = Router::new().route("/api/v1/write", route()).route("/prometheus/api/v1/write", route());
+    with_context(router.with_state(state))
 }
 
 async fn handle(state: &ReceiveState, request: Request) -> Response {
