@@ -12,6 +12,7 @@ use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::stored::Stored;
 use oteld_store::{Store, StoreStatus};
 use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -19,8 +20,8 @@ use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 use crate::server::connections::Connections;
 use crate::server::front::Front;
 use crate::storage::service::StorageParts;
-use crate::telemetry::metrics::{Metric, MetricSource, to_prometheus_text};
-use crate::telemetry::stages;
+use crate::telemetry::metrics::{Metric, MetricSource, to_text};
+use crate::telemetry::stages::StageCollector;
 
 /// Time over which the ingest rate is taken.
 const RATE_SPAN: Duration = Duration::from_secs(10);
@@ -85,13 +86,14 @@ impl NodeMetrics {
         OwnStatusSource::new(inner.config.node.name.clone(), move || inner.own_status())
     }
 
-    /// The route `/metrics`, in Prometheus' text format.
+    /// The route `/metrics`, in the OpenMetrics text format.
     pub(super) fn router(&self) -> Router {
-        let (source, stages) = (self.source(), self.0.env.stages.clone());
-        let show = move || async move {
-            let text = to_prometheus_text(source.read()) + &stages::to_prometheus_text(&stages);
-            ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
-        };
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self.source()));
+        registry.register_collector(Box::new(StageCollector(self.0.env.stages.clone())));
+        let registry = Arc::new(registry);
+        let content_type = [(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];
+        let show = move || async move { (content_type, to_text(&registry)) };
         Router::new().route("/metrics", get(show))
     }
 }

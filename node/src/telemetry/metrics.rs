@@ -1,9 +1,14 @@
-//! The node's own metrics: one list, shown at `/metrics` and sent over OTLP.
+//! The node's own metrics: one list, served at `/metrics` and exported over OTLP.
 
-use std::fmt::Write;
+use std::fmt;
 use std::sync::Arc;
 
-/// The kind of a metric: a counter only grows.
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::{Registry, Unit};
+
+/// Whether a metric is a monotonic counter or a gauge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Counter,
@@ -16,7 +21,7 @@ pub struct Metric {
     /// Name in OpenTelemetry's style, with dots.
     pub name: &'static str,
     pub help: &'static str,
-    /// Unit in UCUM, as OpenTelemetry has it: `By`, `s`, `{request}`.
+    /// UCUM unit, as in OpenTelemetry: `By`, `s`, `{request}`.
     pub unit: &'static str,
     pub kind: Kind,
     pub labels: Vec<(&'static str, String)>,
@@ -53,45 +58,49 @@ impl MetricSource {
     }
 }
 
-/// The metrics in Prometheus' text exposition format, version 0.0.4.
-pub fn to_prometheus_text(mut metrics: Vec<Metric>) -> String {
-    metrics.sort_by(|a, b| a.name.cmp(b.name));
-    let mut text = String::new();
-    let mut last = "";
-    for metric in &metrics {
-        let name = prometheus_name(metric);
-        if last != metric.name {
-            last = metric.name;
-            let kind = match metric.kind {
-                Kind::Counter => "counter",
-                Kind::Gauge => "gauge",
+impl fmt::Debug for MetricSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MetricSource")
+    }
+}
+
+impl Collector for MetricSource {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metrics = self.read();
+        metrics.sort_by_key(|metric| metric.name);
+        for family in metrics.chunk_by(|a, b| a.name == b.name) {
+            let Metric { name, help, unit, kind, .. } = family[0];
+            let unit = match unit {
+                "By" => Some(Unit::Bytes),
+                "s" => Some(Unit::Seconds),
+                _ => None,
             };
-            let _ = writeln!(text, "# HELP {name} {}\n# TYPE {name} {kind}", metric.help);
+            let kind = if kind == Kind::Counter { MetricType::Counter } else { MetricType::Gauge };
+            let name = name.replace('.', "_");
+            let mut encoder = encoder.encode_descriptor(&name, help, unit.as_ref(), kind)?;
+            for metric in family {
+                match metric.labels.is_empty() {
+                    true => encode_value(metric, &mut encoder)?,
+                    false => encode_value(metric, &mut encoder.encode_family(&metric.labels)?)?,
+                }
+            }
         }
-        let labels: Vec<String> = (metric.labels.iter())
-            .map(|(key, value)| format!("{}=\"{}\"", key.replace('.', "_"), escape(value)))
-            .collect();
-        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        let _ = writeln!(text, "{name}{labels} {}", metric.value);
+        Ok(())
     }
-    text
 }
 
-fn prometheus_name(metric: &Metric) -> String {
-    let mut name = metric.name.replace('.', "_");
-    match metric.unit {
-        "By" => name.push_str("_bytes"),
-        "s" => name.push_str("_seconds"),
-        _ => {}
+fn encode_value(metric: &Metric, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
+    match metric.kind {
+        Kind::Counter => encoder.encode_counter::<NoLabelSet, _, u64>(&(metric.value as u64), None),
+        Kind::Gauge => encoder.encode_gauge(&(metric.value as i64)),
     }
-    if metric.kind == Kind::Counter {
-        name.push_str("_total");
-    }
-    name
 }
 
-fn escape(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+/// Encodes a registry in the OpenMetrics text format.
+pub fn to_text(registry: &Registry) -> String {
+    let mut output = String::new();
+    text::encode(&mut output, registry).expect("writing to a string cannot fail");
+    output
 }
 
 #[cfg(test)]
@@ -105,11 +114,14 @@ mod tests {
             Metric::gauge("oteld.store.disk", "By", "Bytes.", 7),
             Metric::counter("oteld.write.items", "{item}", "Items.", 4).with("signal", "a\"b"),
         ];
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(MetricSource::new(move || metrics.clone())));
         assert_eq!(
-            to_prometheus_text(metrics),
-            "# HELP oteld_store_disk_bytes Bytes.\n# TYPE oteld_store_disk_bytes gauge\noteld_store_disk_bytes 7\n\
-             # HELP oteld_write_items_total Items.\n# TYPE oteld_write_items_total counter\n\
-             oteld_write_items_total{signal=\"logs\"} 3\noteld_write_items_total{signal=\"a\\\"b\"} 4\n"
+            to_text(&registry),
+            "# HELP oteld_store_disk_bytes Bytes.\n# TYPE oteld_store_disk_bytes gauge\n\
+             # UNIT oteld_store_disk_bytes bytes\noteld_store_disk_bytes 7\n\
+             # HELP oteld_write_items Items.\n# TYPE oteld_write_items counter\n\
+             oteld_write_items_total{signal=\"logs\"} 3\noteld_write_items_total{signal=\"a\\\"b\"} 4\n# EOF\n"
         );
     }
 }

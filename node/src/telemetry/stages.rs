@@ -1,45 +1,47 @@
 //! The durations of a node's stages, as histograms in `/metrics` and over OTLP.
 
-use std::fmt::Write;
+use std::fmt;
+use std::sync::Arc;
 
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::{Histogram, Meter};
 use oteld_env::stages::{BOUNDS, Stage, Stages};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Unit;
 
-/// Name and help of the histogram that has a stage.
-fn family(is_of_write: bool) -> (&'static str, &'static str) {
-    match is_of_write {
-        true => ("oteld.write.duration", "How long the stages of writes take."),
-        false => ("oteld.query.duration", "How long the stages of queries take."),
+/// Name and description of the write or the query histogram.
+fn family(is_write: bool) -> (&'static str, &'static str) {
+    match is_write {
+        true => ("oteld.write.duration", "Latency of each write stage."),
+        false => ("oteld.query.duration", "Latency of each query stage."),
     }
 }
 
-/// All stages in Prometheus' text exposition format, version 0.0.4.
-pub fn to_prometheus_text(stages: &Stages) -> String {
-    let mut text = String::new();
-    for is_of_write in [true, false] {
-        let (name, help) = family(is_of_write);
-        let name = format!("{}_seconds", name.replace('.', "_"));
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
-        for stage in Stage::ALL.into_iter().filter(|stage| stage.is_of_write() == is_of_write) {
-            let (stage, durations) = (stage.name(), stages.read(stage));
-            let bounds = BOUNDS.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
-            let mut count = 0;
-            for (bound, in_bucket) in bounds.zip(durations.counts) {
-                count += in_bucket;
-                let _ = writeln!(text, "{name}_bucket{{stage=\"{stage}\",le=\"{bound}\"}} {count}");
+/// Exposes the stage histograms in a Prometheus registry, labelled by `stage`.
+#[derive(Debug)]
+pub struct StageCollector(pub Arc<Stages>);
+
+impl Collector for StageCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for is_write in [true, false] {
+            let (name, help) = family(is_write);
+            let name = name.replace('.', "_");
+            let mut family =
+                encoder.encode_descriptor(&name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
+            for stage in Stage::ALL.into_iter().filter(|stage| stage.is_write() == is_write) {
+                self.0.histogram(stage).encode(family.encode_family(&[("stage", stage.name())])?)?;
             }
-            let _ = writeln!(text, "{name}_sum{{stage=\"{stage}\"}} {}", durations.sum_seconds);
-            let _ = writeln!(text, "{name}_count{{stage=\"{stage}\"}} {count}");
         }
+        Ok(())
     }
-    text
 }
 
-/// Exports every duration from now on.
+/// Starts exporting stage durations over OTLP.
 pub(super) fn export(stages: &Stages, meter: &Meter, node: &str) {
-    let histogram = |is_of_write| -> Histogram<f64> {
-        let (name, help) = family(is_of_write);
+    let histogram = |is_write| -> Histogram<f64> {
+        let (name, help) = family(is_write);
         let built = meter.f64_histogram(name).with_description(help).with_unit("s");
         built.with_boundaries(BOUNDS.to_vec()).build()
     };
@@ -47,7 +49,7 @@ pub(super) fn export(stages: &Stages, meter: &Meter, node: &str) {
     let attributes = Stage::ALL
         .map(|stage| [KeyValue::new("oteld.node", node.to_owned()), KeyValue::new("stage", stage.name())]);
     stages.send_to(Box::new(move |stage, seconds| {
-        let histogram = if stage.is_of_write() { &writes } else { &queries };
+        let histogram = if stage.is_write() { &writes } else { &queries };
         histogram.record(seconds, &attributes[stage as usize]);
     }));
 }
@@ -56,7 +58,10 @@ pub(super) fn export(stages: &Stages, meter: &Meter, node: &str) {
 mod tests {
     use std::time::Duration;
 
+    use prometheus_client::registry::Registry;
+
     use super::*;
+    use crate::telemetry::metrics::to_text;
 
     #[test]
     fn buckets_of_the_text_are_cumulative() {
@@ -64,12 +69,14 @@ mod tests {
         for millis in [3, 4, 700] {
             stages.record(Stage::Fsync, Duration::from_millis(millis));
         }
-        let text = to_prometheus_text(&stages);
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(StageCollector(stages.into())));
+        let text = to_text(&registry);
         for line in [
             "# TYPE oteld_write_duration_seconds histogram",
-            "oteld_write_duration_seconds_bucket{stage=\"fsync\",le=\"0.0025\"} 0",
-            "oteld_write_duration_seconds_bucket{stage=\"fsync\",le=\"0.005\"} 2",
-            "oteld_write_duration_seconds_bucket{stage=\"fsync\",le=\"+Inf\"} 3",
+            "oteld_write_duration_seconds_bucket{le=\"0.0025\",stage=\"fsync\"} 0",
+            "oteld_write_duration_seconds_bucket{le=\"0.005\",stage=\"fsync\"} 2",
+            "oteld_write_duration_seconds_bucket{le=\"+Inf\",stage=\"fsync\"} 3",
             "oteld_write_duration_seconds_sum{stage=\"fsync\"} 0.707",
             "oteld_write_duration_seconds_count{stage=\"fsync\"} 3",
             "oteld_query_duration_seconds_count{stage=\"merge\"} 0",

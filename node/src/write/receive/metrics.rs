@@ -1,13 +1,12 @@
 //! Counters of the receivers, by signal and protocol.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use oteld_store::model::Signal;
+use prometheus_client::metrics::counter::Counter;
 
 use super::failure::{Failure, Stage};
 use crate::write::request::Ingested;
 
-/// The protocol and encoding by which a request came.
+/// The protocol and encoding of an export request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
     Grpc,
@@ -21,7 +20,7 @@ impl Protocol {
     pub const ALL: [Protocol; 4] =
         [Protocol::Grpc, Protocol::HttpProtobuf, Protocol::HttpJson, Protocol::RemoteWrite];
 
-    /// The name in metrics, as OTLP exporters are configured (`OTEL_EXPORTER_OTLP_PROTOCOL`).
+    /// The value of the `protocol` label, spelled as in `OTEL_EXPORTER_OTLP_PROTOCOL`.
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Grpc => "grpc",
@@ -35,27 +34,27 @@ impl Protocol {
 /// Counters of one signal and protocol.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    requests: AtomicU64,
-    bytes_received: AtomicU64,
-    bytes_decoded: AtomicU64,
-    refused: AtomicU64,
-    invalid: AtomicU64,
-    unwritten: AtomicU64,
-    items_accepted: AtomicU64,
-    items_rejected: AtomicU64,
+    requests: Counter,
+    bytes_received: Counter,
+    bytes_decoded: Counter,
+    refused: Counter,
+    invalid: Counter,
+    unwritten: Counter,
+    items_accepted: Counter,
+    items_rejected: Counter,
 }
 
 impl Counters {
     pub(super) fn requested(&self) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.requests.inc();
     }
 
     pub(super) fn received(&self, bytes: usize) {
-        self.bytes_received.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes_received.inc_by(bytes as u64);
     }
 
     pub(super) fn decoded(&self, bytes: usize) {
-        self.bytes_decoded.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes_decoded.inc_by(bytes as u64);
     }
 
     pub(super) fn failed(&self, failure: &Failure) {
@@ -64,13 +63,13 @@ impl Counters {
             Stage::Receive => &self.invalid,
             Stage::Write => &self.unwritten,
         };
-        counter.fetch_add(1, Ordering::Relaxed);
+        counter.inc();
     }
 
     pub(super) fn acknowledged(&self, ingested: &Ingested) {
-        self.items_accepted.fetch_add(ingested.accepted, Ordering::Relaxed);
+        self.items_accepted.inc_by(ingested.accepted);
         let rejected = ingested.rejection.as_ref().map_or(0, |rejection| rejection.rejected);
-        self.items_rejected.fetch_add(rejected, Ordering::Relaxed);
+        self.items_rejected.inc_by(rejected);
     }
 }
 
@@ -85,21 +84,21 @@ pub struct ReceiveMetrics {
 pub struct ReceiveCount {
     pub signal: Signal,
     pub protocol: Protocol,
-    /// Requests that began, whatever came of them.
+    /// Requests received, regardless of outcome.
     pub requests: u64,
-    /// Bytes of whole bodies, as they came.
+    /// Bytes of complete request bodies, before decompression.
     pub bytes_received: u64,
     /// Bytes of valid bodies, uncompressed.
     pub bytes_decoded: u64,
     /// Requests refused for size or memory.
     pub refused: u64,
-    /// Requests refused as not valid, or not received whole.
+    /// Requests rejected as invalid or incomplete.
     pub invalid: u64,
-    /// Requests that could not be written.
+    /// Requests that failed to replicate.
     pub unwritten: u64,
     /// Points, log records or spans of acknowledged requests.
     pub items_accepted: u64,
-    /// Items of acknowledged requests that could not be kept.
+    /// Items rejected from otherwise successful requests (partial success).
     pub items_rejected: u64,
 }
 
@@ -110,7 +109,6 @@ impl ReceiveMetrics {
 
     /// All counters, ordered by signal and protocol.
     pub fn snapshot(&self) -> Vec<ReceiveCount> {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let pairs =
             Signal::ALL.into_iter().flat_map(|signal| Protocol::ALL.map(|protocol| (signal, protocol)));
         pairs
@@ -120,14 +118,14 @@ impl ReceiveMetrics {
                 ReceiveCount {
                     signal,
                     protocol,
-                    requests: read(&counters.requests),
-                    bytes_received: read(&counters.bytes_received),
-                    bytes_decoded: read(&counters.bytes_decoded),
-                    refused: read(&counters.refused),
-                    invalid: read(&counters.invalid),
-                    unwritten: read(&counters.unwritten),
-                    items_accepted: read(&counters.items_accepted),
-                    items_rejected: read(&counters.items_rejected),
+                    requests: counters.requests.get(),
+                    bytes_received: counters.bytes_received.get(),
+                    bytes_decoded: counters.bytes_decoded.get(),
+                    refused: counters.refused.get(),
+                    invalid: counters.invalid.get(),
+                    unwritten: counters.unwritten.get(),
+                    items_accepted: counters.items_accepted.get(),
+                    items_rejected: counters.items_rejected.get(),
                 }
             })
             .collect()
