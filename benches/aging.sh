@@ -50,7 +50,7 @@ start() { # prints the milliseconds until it serves
   begun=$(date +%s%3N)
   "$binaries/oteld" run --set node.name=aging --set "node.data_dir=$work/data" --set meta.replication_factor=1 \
     --set listen.node=127.0.0.1:27271 --set listen.query=${query#http://} --set listen.otlp_grpc= \
-    --set listen.otlp_http=${otlp#http://} --set "object_store.url=$objects" --set storage.settled_after_ms=5s \
+    --set listen.otlp_http=${otlp#http://} --set "object_store.url=$objects" --set storage.full_compaction_after=5s \
     >>"$work/log" 2>&1 &
   node=$!
   for _ in $(seq 6000); do

@@ -16,30 +16,24 @@ pub const LEAP_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Time for which the clocks must say so before a longer step is believed: a day in which somebody can set them right.
 pub const LEAP_WAIT: Duration = Duration::from_secs(24 * 3600);
 
-/// A text that is not a time to keep data for.
+/// A malformed or too short retention period.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[error("`{0}` is not a time to keep data for: write a number with h, d or w, such as 30d, or `forever`")]
+#[error(
+    "`{0}` is not a retention period; use `forever` or a duration of at least 1h, such as 36h, 30d or 2w"
+)]
 pub struct RetentionError(String);
 
-/// Seconds of `36h`, `30d` or `2w`; 0 is for ever, written `forever`.
+/// Parses a retention period into seconds, rounded up to whole hours. `forever` yields 0.
 ///
 /// # Errors
-/// For any other text, and for 0 of a unit: it would keep nothing.
+/// Fails for a malformed duration, and for one below an hour: `6m`, meant as months, would delete nearly everything.
 pub fn parse_retention(text: &str) -> Result<u64, RetentionError> {
-    let wrong = || RetentionError(text.to_owned());
     if text == "forever" {
         return Ok(0);
     }
-    let unit_seconds = match text.as_bytes().last() {
-        Some(b'h') => 3600,
-        Some(b'd') => 24 * 3600,
-        Some(b'w') => 7 * 24 * 3600,
-        _ => return Err(wrong()),
-    };
-    let digits = &text[..text.len() - 1];
-    let number: u64 =
-        if digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().map_err(|_| wrong())? } else { 0 };
-    number.checked_mul(unit_seconds).filter(|seconds| *seconds > 0).ok_or_else(wrong)
+    let seconds = humantime::parse_duration(text).map_or(0, |duration| duration.as_secs());
+    let rounded = seconds.checked_next_multiple_of(3600).filter(|_| seconds >= 3600);
+    rounded.ok_or_else(|| RetentionError(text.to_owned()))
 }
 
 /// The text that [`parse_retention`] reads.
@@ -94,11 +88,17 @@ mod tests {
     #[test]
     fn a_time_to_keep_has_a_unit() {
         let hour = 3600;
-        for (text, seconds) in [("36h", 36 * hour), ("30d", 720 * hour), ("2w", 336 * hour), ("forever", 0)] {
+        for (text, seconds) in [
+            ("36h", 36 * hour),
+            ("30d", 720 * hour),
+            ("2w", 336 * hour),
+            ("1d12h", 36 * hour),
+            ("forever", 0),
+        ] {
             assert_eq!(parse_retention(text), Ok(seconds));
             assert_eq!(parse_retention(&retention_text(seconds)), Ok(seconds));
         }
-        for text in ["", "30", "d", "0d", "-1d", "+1d", "1.5d", "30D", "99999999999999999d", "1é"] {
+        for text in ["", "30", "d", "0d", "-1d", "+1d", "6m", "30D", "99999999999999999d", "1é"] {
             assert!(parse_retention(text).is_err(), "{text}");
         }
     }

@@ -206,16 +206,17 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
         meta: meta.clone(),
         storage: StorageConfig {
             // Old data that is sent to try an object store is to be seen there soon.
-            settled_after_ms: 60_000,
+            full_compaction_after: Duration::from_mins(1),
             // A laptop has other uses for its memory and disk, and nodes that stop and start together need little of each
             // other's logs: one file of 64 MiB and a part of the next, for one that is behind while much comes.
-            wal_keep_bytes: 96 << 20,
+            wal_retention_bytes: 96 << 20,
             memtable_bytes_max: 64 << 20,
             ..StorageConfig::default()
         },
         retention: RetentionConfig::all(&options.retention),
         object_store: ObjectStoreConfig {
             url: options.object_store.clone().unwrap_or_default(),
+            upload_takeover_after: Duration::from_mins(1),
             ..ObjectStoreConfig::default()
         },
         ..Config::default()

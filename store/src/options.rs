@@ -70,6 +70,8 @@ pub struct Tiering {
     pub objects: Arc<dyn Objects>,
     /// Age at which a settled window goes there, from its start.
     pub after: Duration,
+    /// Time that a replica waits for each higher-ranked replica to upload a window before it does so itself.
+    pub takeover_after: Duration,
 }
 
 impl StoreOptions {

@@ -30,9 +30,9 @@ pub(crate) struct Arguments {
     /// Tenant to ask as; sent as X-Scope-OrgID.
     #[arg(long, global = true)]
     pub(crate) tenant: Option<String>,
-    /// Seconds to wait for an answer.
-    #[arg(long, global = true, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) timeout: u64,
+    /// Wait this long for a response, such as 90s or 5m; a bare number is in seconds.
+    #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = time::parse_timeout)]
+    pub(crate) timeout: Duration,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

@@ -8,7 +8,6 @@ mod time;
 mod topology;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Parser;
 use oteld_client::admin::{ChangeRetention, OrphanedObjects, RecoverMeta, Verdict};
@@ -47,7 +46,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
-    let mut client = Client::new(&arguments.endpoint, Duration::from_secs(arguments.timeout))?;
+    let mut client = Client::new(&arguments.endpoint, arguments.timeout)?;
     if let Some(tenant) = &arguments.tenant {
         client = client.with_tenant(tenant);
     }

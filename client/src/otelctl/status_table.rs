@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::HumanDuration;
 use oteld_client::admin::{
@@ -274,16 +275,9 @@ fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), |value| value.to_string())
 }
 
-/// Binary units, three significant digits or so.
+/// Formats a size with binary units and one decimal.
 fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let (mut value, mut unit) = (bytes as f64, 0);
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    let digits = usize::from(unit > 0 && value < 100.0);
-    format!("{value:.digits$} {}", UNITS[unit])
+    ByteSize(bytes).to_string()
 }
 
 fn age(millis: u64) -> String {
@@ -303,8 +297,8 @@ mod tests {
     fn sizes_and_ages_have_the_unit_that_reads_best() {
         assert_eq!(bytes(512), "512 B");
         assert_eq!(bytes(1_536), "1.5 KiB");
-        assert_eq!(bytes(700 << 20), "700 MiB");
-        assert_eq!(bytes(u64::MAX), "16384 PiB");
+        assert_eq!(bytes(700 << 20), "700.0 MiB");
+        assert_eq!(bytes(u64::MAX), "16.0 EiB");
         assert_eq!(age(999), "999 ms ago");
         assert_eq!(age(119_999), "119 s ago");
         assert_eq!(age(7_200_000), "2 h ago");

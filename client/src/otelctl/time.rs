@@ -1,4 +1,4 @@
-//! Times as people write and read them. Everything is UTC.
+//! Parses and formats times and durations for the command line, in UTC.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
     }
     let seconds = text.parse::<f64>().ok().filter(|seconds| (0.0..1.8e10).contains(seconds));
     if let Some(seconds) = seconds {
-        // Whole seconds apart from the fraction: a double has no room for nanoseconds since 1970.
+        // Convert the fraction separately: an `f64` lacks the precision for nanoseconds since 1970.
         return Ok(seconds.trunc() as u64 * NANOS_PER_SECOND + (seconds.fract() * 1e9) as u64);
     }
     parse_moment(text).ok_or_else(|| {
@@ -24,38 +24,28 @@ pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
     })
 }
 
-/// A sum of numbers with units (`ms`, `s`, `m`, `h`, `d`), like `90s` or `1h30m`.
+/// Parses a positive duration, such as `90s` or `1h30m`, in the same grammar as the server's configuration.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let bad = || format!("{text:?} is not a duration like 30s, 15m or 1h30m");
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(bad)?;
-        let number: u64 = rest[..digits].parse().map_err(|_| bad())?;
-        rest = &rest[digits..];
-        let unit_end = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let millis = match &rest[..unit_end] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(bad()),
-        };
-        rest = &rest[unit_end..];
-        total += Duration::from_millis(number.checked_mul(millis).ok_or_else(bad)?);
-    }
-    if total.is_zero() { Err(bad()) } else { Ok(total) }
+    let duration = humantime::parse_duration(text).ok().filter(|duration| !duration.is_zero());
+    duration.ok_or_else(|| format!("{text:?} is not a duration like 30s, 15m or 1h30m"))
 }
 
-/// RFC 3339, or a day, which begins at midnight in UTC.
+/// Same as [`parse_duration`], but also accepts a bare number of seconds.
+pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match text.parse() {
+        Ok(seconds @ 1..) => Ok(Duration::from_secs(seconds)),
+        _ => parse_duration(text),
+    }
+}
+
+/// Parses an RFC 3339 timestamp, or a date as midnight UTC.
 fn parse_moment(text: &str) -> Option<u64> {
     let moment = DateTime::parse_from_rfc3339(text).map(|moment| moment.to_utc()).ok();
     let day = || Some(text.parse::<NaiveDate>().ok()?.and_time(NaiveTime::MIN).and_utc());
     moment.or_else(day)?.timestamp_nanos_opt()?.try_into().ok()
 }
 
-/// RFC 3339 with milliseconds, in UTC.
+/// Formats a timestamp as RFC 3339 with milliseconds, in UTC.
 pub(crate) fn format(unix_nano: u64) -> String {
     let moment = DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX));
     moment.to_rfc3339_opts(SecondsFormat::Millis, true)
@@ -83,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused_with_the_forms_that_are() {
+    fn the_error_for_an_invalid_time_lists_the_valid_forms() {
         for text in
             ["", "yesterday", "2023-13-01T00:00:00Z", "2023-11-14T22:13:20", "2023-11-14T22:13:20+1", "-5"]
         {

@@ -34,7 +34,7 @@ pub(crate) fn settings(items_per_second: u64) -> [(&'static str, String); 7] {
     let log_bytes = items_per_second.saturating_mul(LOG_BYTES_AN_ITEM).max(LOG_BYTES_MIN);
     [
         ("storage.memtable_bytes_max", log_bytes.to_string()),
-        ("storage.wal_keep_bytes", log_bytes.to_string()),
+        ("storage.wal_retention_bytes", log_bytes.to_string()),
         ("storage.min_free_bytes", "64MiB".to_owned()),
         ("ingest.request_bytes_max", REQUEST_BYTES_MAX.to_string()),
         // Less than a burst holds.

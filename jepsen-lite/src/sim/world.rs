@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld::config::{
-    Config, IngestConfig, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, RetentionConfig, Role,
-    StorageConfig,
+    Config, IngestConfig, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, QueryConfig,
+    RetentionConfig, Role, StorageConfig,
 };
 use oteld::server::Node;
 use oteld_cluster::handle::MetaLog;
@@ -20,7 +20,6 @@ use oteld_env::clock::SIMULATION_EPOCH_NANOS;
 use oteld_env::disk::SimDisk;
 use oteld_env::{Clock, Env, ObjectStores, Random, SimObjects, Tasks, WorkQueue};
 use oteld_ids::Window;
-use oteld_query::Limits;
 use tokio::sync::watch;
 
 use crate::clients::{Front, NodeAddress, Plan, Targets};
@@ -455,7 +454,7 @@ fn config(name: &str, shape: &Shape) -> Config {
             ..MetaConfig::default()
         },
         ingest: IngestConfig {
-            timeout_ms: shape.ingest_timeout_ms,
+            timeout: Duration::from_millis(shape.ingest_timeout_ms),
             request_bytes_max: REQUEST_BYTES_MAX as usize,
             memory_bytes_max: MEMORY_BYTES_MAX,
             ..IngestConfig::default()
@@ -463,19 +462,20 @@ fn config(name: &str, shape: &Shape) -> Config {
         storage: StorageConfig {
             memtable_bytes_max: shape.memtable_bytes_max,
             min_free_bytes: 1 << 20,
-            wal_keep_bytes: shape.wal_keep_bytes,
+            wal_retention_bytes: shape.wal_keep_bytes,
             // A few segments: others are read anew.
             segment_cache_bytes_max: 64 << 10,
-            settled_after_ms: if shape.tiers { 0 } else { 3_600_000 },
+            full_compaction_after: if shape.tiers { Duration::ZERO } else { Duration::from_hours(1) },
             ..StorageConfig::default()
         },
         object_store: ObjectStoreConfig {
             url: if shape.tiers { "s3://simulated".to_owned() } else { String::new() },
-            after_ms: 0,
+            tier_after: Duration::ZERO,
+            upload_takeover_after: Duration::ZERO,
             ..ObjectStoreConfig::default()
         },
         retention: RetentionConfig::all(shape.retention),
-        query: Limits { entries_max: 100_000_000, ..Limits::default() },
+        query: QueryConfig { entries_max: 100_000_000, ..QueryConfig::default() },
         ..Config::default()
     }
 }

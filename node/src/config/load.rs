@@ -1,11 +1,10 @@
-//! Puts the layers of a configuration together: file, environment, flags. An unknown key is an error that names it and
-//! the nearest known one.
+//! Merges the configuration layers: file, environment, flags. The error for an unknown key suggests a known one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use oteld_env::Disk;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use thiserror::Error;
 
 use super::Config;
@@ -13,14 +12,29 @@ use super::Config;
 /// Variables that start with `OTELD_` and are not configuration.
 const OTHER_VARIABLES: &[&str] = &["OTELD_LOG", "OTELD_HEALTH_ENDPOINT", "OTELD_MUTANT"];
 
+/// Renamed keys that are still accepted, as (old, new).
+const ALIASES: &[(&str, &str)] = &[
+    ("ingest.timeout_ms", "ingest.timeout"),
+    ("ingest.past_max_ms", "ingest.age_max"),
+    ("ingest.future_max_ms", "ingest.clock_skew_max"),
+    ("meta.replace_after_seconds", "meta.replace_after"),
+    ("storage.settled_after_ms", "storage.full_compaction_after"),
+    ("storage.settled_after_ms", "object_store.upload_takeover_after"),
+    ("storage.wal_keep_bytes", "storage.wal_retention_bytes"),
+    ("object_store.after_ms", "object_store.tier_after"),
+    ("query.timeout_ms", "query.timeout"),
+    ("query.queries_max", "query.concurrency_max"),
+    ("telemetry.interval_ms", "telemetry.interval"),
+];
+
 #[derive(Debug, Error)]
 pub enum ConfigError {
     #[error("cannot read the configuration file {path}: {reason}")]
     Unreadable { path: PathBuf, reason: std::io::Error },
     #[error("the configuration file {path} is not valid YAML: {reason}")]
     NotYaml { path: PathBuf, reason: serde_yaml_ng::Error },
-    #[error("unknown key `{key}` in {place}{}", nearest_text(.nearest))]
-    UnknownKey { key: String, place: String, nearest: Option<String> },
+    #[error("unknown key `{key}` in {layer}{}", nearest_text(.nearest))]
+    UnknownKey { key: String, layer: String, nearest: Option<String> },
     #[error("`{key}`: {reason}")]
     Invalid { key: String, reason: String },
 }
@@ -29,7 +43,7 @@ fn nearest_text(nearest: &Option<String>) -> String {
     nearest.as_ref().map_or(String::new(), |nearest| format!("; did you mean `{nearest}`?"))
 }
 
-/// Loads the file (where one is given), then `environment` (name, value), then `flags` (key with dots, value).
+/// Loads the file (if one is given), then `environment` (name, value), then `flags` (key with dots, value).
 ///
 /// # Errors
 /// Names the key or the file that is wrong and why.
@@ -46,37 +60,16 @@ pub fn load(
             disk.read(path).map_err(|reason| ConfigError::Unreadable { path: path.to_owned(), reason })?;
         let not_yaml = |reason| ConfigError::NotYaml { path: path.to_owned(), reason };
         let overlay: Value = serde_yaml_ng::from_slice(&bytes).map_err(not_yaml)?;
-        merge(&mut tree, overlay, "", &path.display().to_string(), &known)?;
+        let source = path.display().to_string();
+        apply(&mut tree, flatten(overlay, &source)?, &source, &known)?;
     }
-    for (name, text) in environment {
-        if !name.starts_with("OTELD_") || OTHER_VARIABLES.contains(&name.as_str()) {
-            continue;
-        }
-        let variables: BTreeMap<String, &String> = known.keys().map(|key| (variable_of(key), key)).collect();
-        let Some(key) = variables.get(&name) else {
-            if is_of_a_kubernetes_service(&name, &text) {
-                continue;
-            }
-            return Err(ConfigError::UnknownKey {
-                nearest: nearest(&name, variables.keys().map(String::as_str)),
-                key: name,
-                place: "the environment".into(),
-            });
-        };
-        set(&mut tree, key, &text, &known)?;
-    }
-    for (key, text) in flags {
-        if !known.contains_key(&key) {
-            return Err(ConfigError::UnknownKey {
-                nearest: nearest(&key, known.keys().map(String::as_str)),
-                key,
-                place: "the flags".into(),
-            });
-        }
-        set(&mut tree, &key, &text, &known)?;
-    }
-    read_units(&mut tree, "")?;
-    let config: Config = serde_path_to_error(tree)?;
+    apply(&mut tree, from_environment(environment, &known)?, "the environment", &known)?;
+    let flags = flags.into_iter().map(|(key, text)| (key, Value::String(text)));
+    apply(&mut tree, flags.collect(), "the flags", &known)?;
+    let config: Config = serde_path_to_error::deserialize(tree).map_err(|error| ConfigError::Invalid {
+        key: error.path().to_string(),
+        reason: error.inner().to_string(),
+    })?;
     config.check()?;
     Ok(config)
 }
@@ -85,7 +78,7 @@ fn defaults() -> Value {
     serde_json::to_value(Config::default()).expect("the defaults are plain data")
 }
 
-/// The keys that can be set, with dots between their levels, each with its default.
+/// Maps every dotted configuration key to its default value.
 fn leaves(tree: &Value) -> BTreeMap<String, Value> {
     fn walk(value: &Value, path: String, into: &mut BTreeMap<String, Value>) {
         match value {
@@ -117,65 +110,100 @@ fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<Strin
         .map(|(_, candidate)| candidate.to_owned())
 }
 
-fn merge(
-    base: &mut Value,
-    overlay: Value,
-    path: &str,
-    place: &str,
-    known: &BTreeMap<String, Value>,
-) -> Result<(), ConfigError> {
-    match (base, overlay) {
-        (Value::Object(base), Value::Object(overlay)) => {
-            for (key, value) in overlay {
-                let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                let Some(slot) = base.get_mut(&key) else {
-                    let sections =
-                        known.keys().filter_map(|key| key.split_once('.')).map(|(section, _)| section);
-                    let candidates = known.keys().map(String::as_str).chain(sections);
-                    let nearest = nearest(&path, candidates);
-                    return Err(ConfigError::UnknownKey { key: path, place: place.into(), nearest });
-                };
-                merge(slot, value, &path, place, known)?;
-            }
-            Ok(())
-        }
-        (Value::Object(_), Value::Null) => Ok(()),
-        (Value::Object(_), other) => Err(ConfigError::Invalid {
-            key: if path.is_empty() { place.into() } else { path.into() },
+/// Flattens a YAML document into dotted keys. `source` names the file in errors.
+fn flatten(document: Value, source: &str) -> Result<Vec<(String, Value)>, ConfigError> {
+    let entries = |key: &str, value| match value {
+        Value::Object(map) => Ok(map),
+        Value::Null => Ok(Map::new()),
+        other => Err(ConfigError::Invalid {
+            key: key.into(),
             reason: format!("expected a section with keys, found `{other}`"),
         }),
-        (slot, value) => {
-            *slot = value;
-            Ok(())
+    };
+    let (defaults, mut settings) = (defaults(), Vec::new());
+    for (name, value) in entries(source, document)? {
+        if defaults[&name].is_object() {
+            settings.extend(
+                entries(&name, value)?.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)),
+            );
+        } else {
+            settings.push((name, value));
         }
     }
+    Ok(settings)
 }
 
-/// Sets one key from text: lists by commas, numbers and booleans by the type of the default.
-fn set(tree: &mut Value, key: &str, text: &str, known: &BTreeMap<String, Value>) -> Result<(), ConfigError> {
-    let invalid =
-        |what: &str| ConfigError::Invalid { key: key.into(), reason: format!("`{text}` is not {what}") };
-    let value = match &known[key] {
-        Value::Array(_) => {
-            let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-            Value::Array(items.map(|item| Value::String(item.into())).collect())
+/// Maps the `OTELD_*` variables to their keys.
+fn from_environment(
+    environment: impl IntoIterator<Item = (String, String)>,
+    known: &BTreeMap<String, Value>,
+) -> Result<Vec<(String, Value)>, ConfigError> {
+    let mut settings = Vec::new();
+    for (name, text) in environment {
+        if !name.starts_with("OTELD_") || OTHER_VARIABLES.contains(&name.as_str()) {
+            continue;
         }
-        Value::Number(_) => match text.parse::<u64>() {
-            Ok(number) => Value::Number(number.into()),
-            Err(_) if Unit::of(key).is_some() => Value::String(text.into()),
-            Err(_) => return Err(invalid("a whole number")),
-        },
-        Value::Bool(_) => Value::Bool(text.parse().map_err(|_| invalid("true or false"))?),
-        _ => Value::String(text.into()),
-    };
-    let slot = key.split('.').try_fold(&mut *tree, |node, level| node.get_mut(level));
-    *slot.expect("a known key is in the tree") = value;
+        let mut keys = known.keys().map(String::as_str).chain(ALIASES.iter().map(|(old, _)| *old));
+        if let Some(key) = keys.find(|key| variable_of(key) == name) {
+            settings.push((key.to_owned(), Value::String(text)));
+        } else if !is_kubernetes_service_variable(&name, &text) {
+            let variables: Vec<String> = known.keys().map(|key| variable_of(key)).collect();
+            let nearest = nearest(&name, variables.iter().map(String::as_str));
+            return Err(ConfigError::UnknownKey { key: name, layer: "the environment".into(), nearest });
+        }
+    }
+    Ok(settings)
+}
+
+/// Replaces old keys by current ones. They come first in the result, so that a current key overrides its alias.
+fn resolve_aliases(settings: Vec<(String, Value)>) -> Vec<(String, Value)> {
+    let (old, current): (Vec<_>, Vec<_>) =
+        settings.into_iter().partition(|(key, _)| ALIASES.iter().any(|(old, _)| old == key));
+    let renamed = old.into_iter().flat_map(|(key, value)| {
+        let number = value.as_u64().or_else(|| value.as_str()?.trim().parse().ok());
+        let value = match (number, key.rsplit('_').next()) {
+            (Some(number), Some(unit @ ("ms" | "seconds"))) => format!("{number}{unit}").into(),
+            _ => value,
+        };
+        ALIASES
+            .iter()
+            .filter(move |(old, _)| *old == key)
+            .map(move |(_, new)| ((*new).to_owned(), value.clone()))
+    });
+    renamed.chain(current).collect()
+}
+
+/// Applies one layer to `tree`. Text is converted to a list or a number if the key's default is one.
+fn apply(
+    tree: &mut Value,
+    settings: Vec<(String, Value)>,
+    layer: &str,
+    known: &BTreeMap<String, Value>,
+) -> Result<(), ConfigError> {
+    for (key, value) in resolve_aliases(settings) {
+        let Some(default) = known.get(&key) else {
+            let sections = known.keys().filter_map(|key| key.split_once('.')).map(|(section, _)| section);
+            let candidates = known.keys().map(String::as_str).chain(sections);
+            let nearest = nearest(&key, candidates.filter(|candidate| *candidate != key));
+            return Err(ConfigError::UnknownKey { key, layer: layer.into(), nearest });
+        };
+        *key.split('.').fold(&mut *tree, |node, name| &mut node[name]) = match (default, value) {
+            (Value::Array(_), Value::String(text)) => {
+                text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+            }
+            (Value::Number(_), Value::String(text)) => {
+                let reason = format!("`{text}` is not a whole number");
+                text.parse::<u64>().map_err(|_| ConfigError::Invalid { key: key.clone(), reason })?.into()
+            }
+            (_, value) => value,
+        };
+    }
     Ok(())
 }
 
 /// True for variables of a Kubernetes service: every container gets them for every service of its namespace, and a
 /// service may be called `oteld` (kubernetes.io/docs/concepts/services-networking/service, "Environment variables").
-fn is_of_a_kubernetes_service(name: &str, value: &str) -> bool {
+fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     let is_link = |name: &str| {
         let mut end = name.rsplit("_PORT_").next().unwrap_or_default().split('_');
         let is_port = end.next().is_some_and(|port| port.parse::<u16>().is_ok());
@@ -188,103 +216,6 @@ fn is_of_a_kubernetes_service(name: &str, value: &str) -> bool {
         || name.contains("_SERVICE_PORT_")
         || (name.ends_with("_PORT") && is_url)
         || is_link(name)
-}
-
-/// The unit of a key's number: the key's name has the word `bytes` or `ms`.
-#[derive(Clone, Copy)]
-enum Unit {
-    Bytes,
-    Milliseconds,
-}
-
-impl Unit {
-    fn of(key: &str) -> Option<Unit> {
-        let name = key.rsplit('.').next().unwrap_or(key);
-        let words = || name.split('_');
-        if words().any(|word| word == "bytes") {
-            Some(Unit::Bytes)
-        } else if words().any(|word| word == "ms") {
-            Some(Unit::Milliseconds)
-        } else {
-            None
-        }
-    }
-
-    fn factor(self, unit: &str) -> Option<u64> {
-        let factors: &[(&str, u64)] = match self {
-            Unit::Bytes => &[
-                ("B", 1),
-                ("KiB", 1 << 10),
-                ("MiB", 1 << 20),
-                ("GiB", 1 << 30),
-                ("TiB", 1 << 40),
-                ("kB", 1_000),
-                ("MB", 1_000_000),
-                ("GB", 1_000_000_000),
-                ("TB", 1_000_000_000_000),
-            ],
-            Unit::Milliseconds => {
-                &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)]
-            }
-        };
-        factors.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor)
-    }
-
-    /// A number with an optional unit, such as `256MiB` or `30s`.
-    fn parse(self, text: &str) -> Option<u64> {
-        let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let number: u64 = text[..end].parse().ok()?;
-        match text[end..].trim_start() {
-            "" => Some(number),
-            unit => number.checked_mul(self.factor(unit)?),
-        }
-    }
-}
-
-/// Turns sizes and durations that are written with units into the numbers that they are.
-fn read_units(value: &mut Value, path: &str) -> Result<(), ConfigError> {
-    match value {
-        Value::Object(map) => {
-            for (key, value) in map {
-                let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                read_units(value, &path)?;
-            }
-        }
-        Value::String(text) => {
-            let Some(unit) = Unit::of(path) else { return Ok(()) };
-            let number = unit.parse(text.trim()).ok_or_else(|| ConfigError::Invalid {
-                key: path.to_owned(),
-                reason: match unit {
-                    Unit::Bytes => {
-                        format!("`{text}` is not a size in bytes, or such as 64KiB, 256MiB or 1GiB")
-                    }
-                    Unit::Milliseconds => {
-                        format!("`{text}` is not a time in milliseconds, or such as 500ms, 30s or 5m")
-                    }
-                },
-            })?;
-            *value = Value::Number(number.into());
-        }
-        _ => {}
-    }
-    Ok(())
-}
-
-/// Deserialises section by section, so that an error names the key.
-fn serde_path_to_error(tree: Value) -> Result<Config, ConfigError> {
-    let Value::Object(sections) = &tree else { unreachable!("the defaults are a map") };
-    for (name, section) in sections {
-        let mut probe = defaults();
-        let Value::Object(keys) = section else { continue };
-        for (key, value) in keys {
-            probe[name][key] = value.clone();
-            if let Err(error) = serde_json::from_value::<Config>(probe.clone()) {
-                return Err(ConfigError::Invalid { key: format!("{name}.{key}"), reason: error.to_string() });
-            }
-        }
-    }
-    serde_json::from_value(tree)
-        .map_err(|error| ConfigError::Invalid { key: "configuration".into(), reason: error.to_string() })
 }
 
 #[cfg(test)]
@@ -345,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_says_of_a_service_called_oteld_is_no_configuration() {
+    fn kubernetes_service_variables_are_ignored() {
         let injected = [
             ("OTELD_SERVICE_HOST", "10.0.0.1"),
             ("OTELD_SERVICE_PORT", "8081"),
@@ -367,23 +298,26 @@ mod tests {
     #[test]
     fn sizes_and_times_may_have_units() {
         let config = load_text(
-            "storage: {memtable_bytes_max: 256MiB, min_free_bytes: 1 GB, wal_keep_bytes: 17}",
-            &[("OTELD_INGEST_TIMEOUT_MS", "30s"), ("OTELD_QUERY_BYTES_SCANNED_MAX", "2GiB")],
+            "storage: {memtable_bytes_max: 256MiB, min_free_bytes: 1 GB, wal_retention_bytes: 17}",
+            &[("OTELD_INGEST_TIMEOUT", "30s"), ("OTELD_QUERY_BYTES_SCANNED_MAX", "2GiB")],
         )
         .expect("a valid configuration");
         assert_eq!(config.storage.memtable_bytes_max, 256 << 20);
-        assert_eq!((config.storage.min_free_bytes, config.storage.wal_keep_bytes), (1_000_000_000, 17));
-        assert_eq!((config.ingest.timeout_ms, config.query.bytes_scanned_max), (30_000, 2 << 30));
-        for yaml in
-            ["storage: {min_free_bytes: 1 XB}", "ingest: {timeout_ms: 5MiB}", "storage: {min_free_bytes: -1}"]
-        {
+        assert_eq!((config.storage.min_free_bytes, config.storage.wal_retention_bytes), (1_000_000_000, 17));
+        assert_eq!((config.ingest.timeout.as_millis(), config.query.bytes_scanned_max), (30_000, 2 << 30));
+        for yaml in [
+            "storage: {min_free_bytes: 1 XB}",
+            "ingest: {timeout: 5MiB}",
+            "ingest: {timeout: 5}",
+            "storage: {min_free_bytes: -1}",
+        ] {
             let error = load_text(yaml, &[]).expect_err("no such unit");
-            assert!(error.contains("min_free_bytes") || error.contains("timeout_ms"), "{error}");
+            assert!(error.contains("min_free_bytes") || error.contains("ingest.timeout"), "{error}");
         }
     }
 
     #[test]
-    fn what_cannot_work_is_refused_before_anything_starts() {
+    fn invalid_values_are_rejected_with_their_key() {
         for (key, yaml) in [
             ("listen.otlp_grpc", "listen: {otlp_grpc: nonsense}"),
             ("listen.otlp_http", "listen: {otlp_http: ':4318'}"),
@@ -391,7 +325,7 @@ mod tests {
             ("listen.node", "listen: {node: '127.0.0.1:70700'}"),
             ("advertise", "advertise: a:b"),
             ("telemetry.endpoint", "telemetry: {endpoint: 'ftp://x:1'}"),
-            ("telemetry.interval_ms", "telemetry: {interval_ms: 0}"),
+            ("telemetry.interval", "telemetry: {interval: 0}"),
             ("storage.memtable_bytes_max", "storage: {memtable_bytes_max: 0}"),
             ("meta.members", "meta: {members: [node-1=x:y]}"),
         ] {
@@ -406,27 +340,40 @@ mod tests {
         }
     }
 
-    /// A default as docs/configuration.md writes it: with the largest unit that leaves a whole number.
-    fn default_text(key: &str, default: &Value) -> String {
-        let text = match default {
-            Value::Number(number) => {
-                let number = number.as_u64().expect("a whole number");
-                let units: &[&str] = match Unit::of(key) {
-                    Some(Unit::Bytes) => &["TiB", "GiB", "MiB", "KiB", "B"],
-                    Some(Unit::Milliseconds) => &["d", "h", "m", "s", "ms"],
-                    None => return format!("`{number}`"),
-                };
-                let with_unit = units.iter().find_map(|unit| {
-                    let factor = Unit::of(key)?.factor(unit)?;
-                    (number >= factor && number % factor == 0).then(|| format!("{}{unit}", number / factor))
-                });
-                with_unit.unwrap_or_else(|| number.to_string())
-            }
-            Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
+    #[test]
+    fn old_keys_remain_aliases_and_keep_their_units() {
+        let load_flags = |flags: &[(&str, &str)]| {
+            load(
+                &RealDisk::new(),
+                None,
+                [],
+                flags.iter().map(|(key, text)| (key.to_string(), text.to_string())),
+            )
+            .unwrap()
         };
-        if text.is_empty() { "empty".into() } else { format!("`{text}`") }
+        for (old, _) in ALIASES {
+            let text = match old.rsplit('_').next() {
+                Some("ms") => "1m30s",
+                Some("seconds") => "25h",
+                _ => "90000",
+            };
+            let new: Vec<_> =
+                ALIASES.iter().filter(|alias| alias.0 == *old).map(|alias| (alias.1, text)).collect();
+            let expected = load_flags(&new);
+            assert_ne!(expected, Config::default());
+            assert_eq!(load_flags(&[(old, "90000")]), expected, "{old}");
+            assert_eq!(
+                load_flags(&[&new[..], &[(old, "7")]].concat()),
+                expected,
+                "the new key overrides {old}"
+            );
+            assert_eq!(load_text("", &[(&variable_of(old), text)]).unwrap(), expected, "{old}");
+            assert_eq!(
+                load_text(&format!("{}: 90000", old.replace('.', ":\n  ")), &[]).unwrap(),
+                expected,
+                "{old}"
+            );
+        }
     }
 
     #[test]
@@ -434,9 +381,17 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
         let document = String::from_utf8(RealDisk::new().read(&path).expect("the document")).expect("UTF-8");
         let known = leaves(&defaults());
-        for (key, default) in &known {
-            let row = format!("| `{key}` | `{}` | {} | ", variable_of(key), default_text(key, default));
-            assert!(document.contains(&row), "docs/configuration.md has no row that begins with\n{row}");
+        for key in known.keys() {
+            let start = format!("| `{key}` | `{}` | ", variable_of(key));
+            let row = document.lines().find_map(|line| line.strip_prefix(&start));
+            let row =
+                row.unwrap_or_else(|| panic!("docs/configuration.md has no row that begins with\n{start}"));
+            let default = if row.starts_with("empty") { "" } else { row.split('`').nth(1).unwrap() };
+            assert_eq!(
+                load_text("", &[(&variable_of(key), default)]),
+                Ok(Config::default()),
+                "default of {key}"
+            );
         }
         let rows = document.lines().filter(|line| line.starts_with("| `")).count();
         assert_eq!(rows, known.len(), "docs/configuration.md has rows of keys that do not exist");

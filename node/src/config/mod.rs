@@ -1,20 +1,23 @@
 //! The configuration of one node: YAML file, then `OTELD_*` environment, then flags.
 
+mod units;
 mod load;
+mod validate;
 mod memory;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use oteld_cluster::retention::parse_retention;
-use oteld_env::objects::check_url;
 use oteld_ids::Signal;
 use oteld_query::Limits;
 use serde::{Deserialize, Serialize};
 
 pub use load::{ConfigError, load};
+pub use validate::{check_address, check_origin};
 
-/// A role of a node, which can have any set of the three.
+/// A role of a node, which can have any combination of roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -28,14 +31,14 @@ pub enum Role {
 pub struct Config {
     pub node: NodeConfig,
     pub listen: ListenConfig,
-    /// `host:port` under which other nodes reach this node's `listen.node`; empty: the listening address itself.
+    /// Address at which other nodes reach `listen.node`. If empty, the listen address is used.
     pub advertise: String,
     pub meta: MetaConfig,
     pub retention: RetentionConfig,
     pub ingest: IngestConfig,
     pub storage: StorageConfig,
     pub object_store: ObjectStoreConfig,
-    pub query: Limits,
+    pub query: QueryConfig,
     pub telemetry: TelemetryConfig,
 }
 
@@ -44,111 +47,212 @@ pub struct Config {
 pub struct NodeConfig {
     /// Name of the node, unique in the cluster.
     pub name: String,
+    /// Any combination of `front`, `storage` and `meta`.
     pub roles: Vec<Role>,
+    /// Data directory; created if missing.
     pub data_dir: PathBuf,
-    /// Failure domain: two replicas of a shard are not put in one zone while zones allow. Empty: the node alone.
+    /// Failure domain. Replicas of a shard are spread over as many zones as possible. If empty, the node is
+    /// its own zone.
     pub zone: String,
-    /// Bound for all that the node holds in memory, in bytes; 0: half of what the machine or its container has. It lowers
-    /// the limits of single parts, see [`Config::share_memory`].
+    /// Memory budget that caps the other memory limits. 0 means half of the machine's or container's memory.
+    #[serde(with = "units::size")]
     pub memory_bytes_max: u64,
 }
 
-/// Addresses to listen on, `host:port`. An empty one is off.
+/// Addresses to listen on, `host:port`. An empty address disables the listener.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListenConfig {
+    /// Listen address for OTLP over gRPC, on fronts.
     pub otlp_grpc: String,
+    /// Listen address for OTLP over HTTP, on fronts.
     pub otlp_http: String,
-    /// For queries and administration.
+    /// Listen address for the admin API, `/readyz` and `/metrics`; on fronts also for queries and remote
+    /// write.
     pub query: String,
-    /// For other nodes.
+    /// Listen address for traffic between nodes. It has no authentication, so keep it on a private network.
     pub node: String,
-    /// The most connections of each address; 0: a share of the files that the process may have open. Beyond that the
-    /// idlest one is closed for each new one.
+    /// Connection limit per listener; at the limit, a new connection replaces the longest-idle one. 0 means
+    /// an eighth of the open file limit, at most 8192.
     pub connections_max: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MetaConfig {
-    /// The meta members of a new cluster, `name=host:port` each, the same list on every node.
+    /// Initial members of the meta group, each `name=host:port` with the port of `listen.node`. Use the same
+    /// list on every node. If empty, this node forms the group alone.
     pub members: Vec<String>,
-    /// Shards are placed when this many storage nodes have joined; 0: as many as `replication_factor`.
+    /// Number of storage nodes that a new cluster waits for before it places shards. 0 means
+    /// `meta.replication_factor`, which is also the minimum.
     pub expected_storage_nodes: u32,
-    /// Replicas of each shard of a new cluster. 1, for a node by itself, keeps a single copy of everything.
+    /// Replicas per shard in a new cluster, from 1 (no redundancy) to 7.
     pub replication_factor: u32,
-    /// Shards of a new cluster.
+    /// Initial shard count, a power of two. `otelctl shards count` can later change it, also to other
+    /// numbers.
     pub shards: u32,
-    /// Seconds without a heartbeat after which other nodes get the replicas of a storage node; 0 is never.
-    pub replace_after_seconds: u64,
+    /// Time without heartbeats after which a storage node is declared dead and its replicas are rebuilt
+    /// elsewhere, if no other node is unreachable. The meta leader's value applies. 0 disables replacement.
+    #[serde(with = "units::duration")]
+    pub replace_after: Duration,
 }
 
-/// Time that a new cluster keeps each signal: `36h`, `30d`, `2w` or `forever`. Whole windows of two hours are dropped.
+/// Initial retention of each signal: `36h`, `30d`, `2w` or `forever`. Whole windows of two hours are dropped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RetentionConfig {
+    /// Initial retention of metrics: `forever`, or a duration of at least `1h`.
     pub metrics: String,
+    /// Initial retention of logs.
     pub logs: String,
+    /// Initial retention of traces.
     pub traces: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IngestConfig {
-    /// Largest request, uncompressed, in bytes.
+    /// Maximum uncompressed request size. Larger requests get 413 or `RESOURCE_EXHAUSTED`.
+    #[serde(with = "units::size")]
     pub request_bytes_max: usize,
-    /// Requests in memory at once, uncompressed, in bytes; more wait, and are then refused with a retry delay.
+    /// Memory limit for requests in flight. Further requests wait for up to half of `ingest.timeout`, then
+    /// get 503 or `UNAVAILABLE`.
+    #[serde(with = "units::size")]
     pub memory_bytes_max: usize,
-    /// Longest time until a front that is busy, or reaches no majority, answers that the sender must try again. OTLP
-    /// exporters wait 10 s for an answer.
-    pub timeout_ms: u64,
-    /// Items with event times further behind the node's clock are rejected. With `future_max_ms` this bounds how many
-    /// windows of two hours, and so how many files, senders can make.
-    pub past_max_ms: u64,
-    /// Items with event times further ahead of the node's clock are rejected.
-    pub future_max_ms: u64,
-    /// Origins of web pages that may send over HTTP (CORS), such as `https://shop.example`; `*` is any, empty none.
+    /// Time after which an unacknowledged write gets 503 or `UNAVAILABLE`. Keep it below the 10 s timeout of
+    /// OTLP exporters.
+    #[serde(with = "units::duration")]
+    pub timeout: Duration,
+    /// Items older than this are rejected and reported in `partial_success`.
+    #[serde(with = "units::duration")]
+    pub age_max: Duration,
+    /// Items further ahead of the node's clock than this are rejected and reported in `partial_success`.
+    #[serde(with = "units::duration")]
+    pub clock_skew_max: Duration,
+    /// Web origins allowed to send OTLP over HTTP, such as `https://shop.example`; `*` allows all.
     pub cors_origins: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StorageConfig {
-    /// Rows in memory until they are flushed, in bytes.
+    /// Memtable size that triggers a flush. Writes are refused at twice this size.
+    #[serde(with = "units::size")]
     pub memtable_bytes_max: u64,
-    /// Free space below which the node refuses writes, in bytes.
+    /// Free disk space below which the node refuses writes.
+    #[serde(with = "units::size")]
     pub min_free_bytes: u64,
-    /// Flushed WAL that is kept so that a peer that was away can catch up from it, in bytes.
-    pub wal_keep_bytes: u64,
-    /// What all queries together may hold in memory of what they found, in bytes.
+    /// Amount of flushed WAL that is retained so that lagging replicas can catch up without a snapshot.
+    #[serde(with = "units::size")]
+    pub wal_retention_bytes: u64,
+    /// Limit on the tracked memory of all queries on a storage node. The query that exceeds it fails.
+    #[serde(with = "units::size")]
     pub query_memory_bytes_max: u64,
-    /// Memory for what segments that were read lately hold, their directories and their series or streams, in bytes.
+    /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries).
+    #[serde(with = "units::size")]
     pub segment_cache_bytes_max: u64,
-    /// Time after which a window of two hours that nothing came for is settled: its files become one for each signal.
-    pub settled_after_ms: u64,
+    /// Time without writes after which a window is compacted into one segment per signal.
+    #[serde(with = "units::duration")]
+    pub full_compaction_after: Duration,
 }
 
-/// Where segments of old windows go.
+/// Tiering of cold data to object storage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ObjectStoreConfig {
-    /// `s3://bucket/folder`, `gs://bucket/folder` or `az://container/folder`, or `file:///directory` for one that is mounted;
-    /// empty: everything stays on the node's disk.
+    /// Destination of cold data: `s3://bucket/folder`, `gs://bucket/folder`, `az://container/folder` or
+    /// `file:///directory`. If empty, tiering is disabled.
     pub url: String,
-    /// Age at which data goes there, once its window is settled.
-    pub after_ms: u64,
-    /// Bytes on the node's disk for what queries read from there.
+    /// Age at which an idle window is tiered to the object store.
+    #[serde(with = "units::duration")]
+    pub tier_after: Duration,
+    /// Time that a replica waits for each higher-ranked replica to upload a window, before it uploads the
+    /// window itself.
+    #[serde(with = "units::duration")]
+    pub upload_takeover_after: Duration,
+    /// Capacity of the block cache's disk tier, allocated at startup and capped at half of the free space. At
+    /// least `32MiB`; 0 disables the tier.
+    #[serde(with = "units::size")]
     pub cache_bytes_max: u64,
     /// Capacity of the block cache's memory tier.
+    #[serde(with = "units::size")]
     pub cache_memory_bytes_max: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TelemetryConfig {
-    /// OTLP/gRPC endpoint that the node's own metrics, logs and traces go to; empty: nowhere.
+    /// OTLP/gRPC `host:port` that receives the node's own metrics, logs and traces, for example a front of
+    /// this cluster. If empty, nothing is exported.
     pub endpoint: String,
-    pub interval_ms: u64,
+    /// Interval between exports of the node's own metrics.
+    #[serde(with = "units::duration")]
+    pub interval: Duration,
+}
+
+/// Query limits. Separate from [`Limits`], whose serialized form is part of the protocol between nodes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueryConfig {
+    /// Maximum duration of a query.
+    #[serde(with = "units::duration")]
+    pub timeout: Duration,
+    /// Maximum number of concurrent queries on a front. Further queries queue for up to 20 s.
+    pub concurrency_max: usize,
+    /// Maximum length of the query text, in bytes.
+    pub query_length_max: usize,
+    /// Maximum number of series that a query selects, per node and in total.
+    pub series_max: usize,
+    /// Maximum number of samples that a query holds in memory, per node and in total.
+    pub samples_max: usize,
+    /// Limit on the tracked memory of all queries on a front. The query that exceeds it fails.
+    #[serde(with = "units::size")]
+    pub memory_bytes_max: u64,
+    /// Maximum number of log lines or traces in a response.
+    pub entries_max: usize,
+    /// Maximum number of steps in a range query.
+    pub steps_max: usize,
+    /// Maximum number of rows that a query decodes on one node.
+    pub rows_scanned_max: u64,
+    /// Maximum number of stored bytes that a query reads on one node.
+    #[serde(with = "units::size")]
+    pub bytes_scanned_max: u64,
+}
+
+impl QueryConfig {
+    /// The limits in the form that the query engines take.
+    pub fn limits(&self) -> Limits {
+        Limits {
+            timeout_ms: self.timeout.as_millis() as u64,
+            queries_max: self.concurrency_max,
+            query_length_max: self.query_length_max,
+            series_max: self.series_max,
+            samples_max: self.samples_max,
+            memory_bytes_max: self.memory_bytes_max,
+            entries_max: self.entries_max,
+            steps_max: self.steps_max,
+            rows_scanned_max: self.rows_scanned_max,
+            bytes_scanned_max: self.bytes_scanned_max,
+        }
+    }
+}
+
+impl Default for QueryConfig {
+    fn default() -> Self {
+        let limits = Limits::default();
+        QueryConfig {
+            timeout: Duration::from_millis(limits.timeout_ms),
+            concurrency_max: limits.queries_max,
+            query_length_max: limits.query_length_max,
+            series_max: limits.series_max,
+            samples_max: limits.samples_max,
+            memory_bytes_max: limits.memory_bytes_max,
+            entries_max: limits.entries_max,
+            steps_max: limits.steps_max,
+            rows_scanned_max: limits.rows_scanned_max,
+            bytes_scanned_max: limits.bytes_scanned_max,
+        }
+    }
 }
 
 impl Default for NodeConfig {
@@ -182,7 +286,7 @@ impl Default for MetaConfig {
             expected_storage_nodes: 0,
             replication_factor: 3,
             shards: 64,
-            replace_after_seconds: 900,
+            replace_after: Duration::from_mins(15),
         }
     }
 }
@@ -197,7 +301,7 @@ impl RetentionConfig {
         [(Signal::Metrics, &self.metrics), (Signal::Logs, &self.logs), (Signal::Traces, &self.traces)]
     }
 
-    /// Seconds by signal, 0 for ever; what does not parse is left out, and [`Config::check`] refuses it.
+    /// Retention per signal in seconds; 0 means forever. Omits malformed values, which [`Config::check`] rejects.
     pub fn seconds(&self) -> BTreeMap<Signal, u64> {
         let parsed = self.texts().map(|(signal, text)| Some((signal, parse_retention(text).ok()?)));
         parsed.into_iter().flatten().collect()
@@ -205,7 +309,7 @@ impl RetentionConfig {
 }
 
 impl Default for RetentionConfig {
-    /// Keeps everything: no data is dropped that nobody asked to drop (docs/adr/0005).
+    /// Keeps data forever, so that nothing is deleted unless the operator asks for it (docs/adr/0005).
     fn default() -> Self {
         RetentionConfig::all("forever")
     }
@@ -213,13 +317,12 @@ impl Default for RetentionConfig {
 
 impl Default for IngestConfig {
     fn default() -> Self {
-        const DAY_MS: u64 = 86_400_000;
         IngestConfig {
             request_bytes_max: 64 << 20,
             memory_bytes_max: 512 << 20,
-            timeout_ms: 8_000,
-            past_max_ms: 20 * 365 * DAY_MS,
-            future_max_ms: DAY_MS,
+            timeout: Duration::from_secs(8),
+            age_max: Duration::from_hours(20 * 365 * 24),
+            clock_skew_max: Duration::from_hours(24),
             cors_origins: Vec::new(),
         }
     }
@@ -230,10 +333,10 @@ impl Default for StorageConfig {
         StorageConfig {
             memtable_bytes_max: 256 << 20,
             min_free_bytes: 256 << 20,
-            wal_keep_bytes: 256 << 20,
+            wal_retention_bytes: 256 << 20,
             query_memory_bytes_max: 1 << 30,
             segment_cache_bytes_max: 256 << 20,
-            settled_after_ms: 3_600_000,
+            full_compaction_after: Duration::from_hours(1),
         }
     }
 }
@@ -242,7 +345,8 @@ impl Default for ObjectStoreConfig {
     fn default() -> Self {
         ObjectStoreConfig {
             url: String::new(),
-            after_ms: 2 * 86_400_000,
+            tier_after: Duration::from_hours(48),
+            upload_takeover_after: Duration::from_hours(1),
             cache_bytes_max: 4 << 30,
             cache_memory_bytes_max: 256 << 20,
         }
@@ -251,7 +355,7 @@ impl Default for ObjectStoreConfig {
 
 impl Default for TelemetryConfig {
     fn default() -> Self {
-        TelemetryConfig { endpoint: String::new(), interval_ms: 15_000 }
+        TelemetryConfig { endpoint: String::new(), interval: Duration::from_secs(15) }
     }
 }
 
@@ -268,177 +372,5 @@ impl MetaConfig {
 impl Config {
     pub fn has(&self, role: Role) -> bool {
         self.node.roles.contains(&role)
-    }
-
-    /// Refuses a configuration that cannot work, before anything starts.
-    pub fn check(&self) -> Result<(), ConfigError> {
-        let invalid = |key: &str, reason: String| Err(ConfigError::Invalid { key: key.into(), reason });
-        if self.node.name.is_empty() {
-            return invalid("node.name", "a node needs a name that is unique in its cluster".into());
-        }
-        if self.node.roles.is_empty() {
-            return invalid("node.roles", "give at least one of front, storage, meta".into());
-        }
-        if self.meta.shards == 0 || !self.meta.shards.is_power_of_two() || self.meta.shards > 65_536 {
-            return invalid("meta.shards", format!("{} is not a power of two up to 65536", self.meta.shards));
-        }
-        if self.meta.replication_factor == 0 || self.meta.replication_factor > 7 {
-            return invalid("meta.replication_factor", "it must be between 1 and 7".into());
-        }
-        for (signal, text) in self.retention.texts() {
-            if let Err(error) = parse_retention(text) {
-                return invalid(&format!("retention.{}", signal.name()), error.to_string());
-            }
-        }
-        if self.meta.founding_storage_nodes() < self.meta.replication_factor {
-            let MetaConfig { expected_storage_nodes: expected, replication_factor: wanted, .. } = self.meta;
-            let reason = format!(
-                "{expected} storage nodes cannot hold the {wanted} replicas of meta.replication_factor; leave it at 0 \
-                 to wait for {wanted}, or ask for fewer replicas"
-            );
-            return invalid("meta.expected_storage_nodes", reason);
-        }
-        if self.listen.node.is_empty() {
-            return invalid("listen.node", "every node needs an address for other nodes".into());
-        }
-        let mut names = Vec::new();
-        for member in &self.meta.members {
-            match member.split_once('=') {
-                Some((name, address)) if !name.is_empty() && check_address(address).is_ok() => {
-                    names.push(name);
-                }
-                _ => return invalid("meta.members", format!("`{member}` is not of the form name=host:port")),
-            }
-        }
-        let listens = self.listen.node.rsplit_once(':').map_or("", |(host, _)| host);
-        if self.advertise.is_empty() && ["0.0.0.0", "[::]"].contains(&listens) && self.meta.members.len() > 1
-        {
-            let reason = format!(
-                "other nodes cannot reach this one at `{}`: give an address that they can",
-                self.listen.node
-            );
-            return invalid("advertise", reason);
-        }
-        for origin in &self.ingest.cors_origins {
-            check_origin(origin)
-                .map_err(|reason| ConfigError::Invalid { key: "ingest.cors_origins".into(), reason })?;
-        }
-        if !self.object_store.url.is_empty() {
-            check_url(&self.object_store.url)
-                .map_err(|reason| ConfigError::Invalid { key: "object_store.url".into(), reason })?;
-        }
-        if (1..32 << 20).contains(&self.object_store.cache_bytes_max) {
-            return invalid(
-                "object_store.cache_bytes_max",
-                "must be at least 32MiB, or 0 to disable the disk cache".into(),
-            );
-        }
-        self.check_addresses()?;
-        self.check_limits()?;
-        if self.meta.members.is_empty() && !self.has(Role::Meta) {
-            return invalid("meta.members", "a node without the meta role must know the meta members".into());
-        }
-        if self.has(Role::Meta) && !names.is_empty() && !names.contains(&self.node.name.as_str()) {
-            return invalid(
-                "meta.members",
-                format!("this node has the meta role, but its name `{}` is not in the list", self.node.name),
-            );
-        }
-        Ok(())
-    }
-
-    fn check_addresses(&self) -> Result<(), ConfigError> {
-        let ListenConfig { otlp_grpc, otlp_http, query, node, .. } = &self.listen;
-        let endpoint = self.telemetry.endpoint.trim_start_matches("http://").trim_end_matches('/');
-        for (key, address) in [
-            ("listen.otlp_grpc", otlp_grpc.as_str()),
-            ("listen.otlp_http", otlp_http),
-            ("listen.query", query),
-            ("listen.node", node),
-            ("advertise", &self.advertise),
-            ("telemetry.endpoint", endpoint),
-        ] {
-            if !address.is_empty() {
-                check_address(address)
-                    .map_err(|reason| ConfigError::Invalid { key: key.to_owned(), reason })?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses limits of 0: they would refuse every request, or repeat without a pause what is done now and then.
-    fn check_limits(&self) -> Result<(), ConfigError> {
-        for (key, value) in [
-            ("ingest.request_bytes_max", self.ingest.request_bytes_max as u64),
-            ("ingest.memory_bytes_max", self.ingest.memory_bytes_max as u64),
-            ("ingest.timeout_ms", self.ingest.timeout_ms),
-            ("storage.memtable_bytes_max", self.storage.memtable_bytes_max),
-            ("storage.query_memory_bytes_max", self.storage.query_memory_bytes_max),
-            ("query.timeout_ms", self.query.timeout_ms),
-            ("query.queries_max", self.query.queries_max as u64),
-            ("query.memory_bytes_max", self.query.memory_bytes_max),
-            ("telemetry.interval_ms", self.telemetry.interval_ms),
-        ] {
-            if value == 0 {
-                let reason = "it must be more than 0".to_owned();
-                return Err(ConfigError::Invalid { key: key.to_owned(), reason });
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Checks that `address` is a `host:port` that can be listened on or connected to; the name is not looked up.
-///
-/// # Errors
-/// The text says what is wrong with it.
-pub fn check_address(address: &str) -> Result<(), String> {
-    let bad = || format!("`{address}` is not of the form host:port, such as 127.0.0.1:4317");
-    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
-    let is_ipv6 = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some();
-    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-    port.parse::<u16>().map_err(|_| bad())?;
-    if is_ipv6 || is_name { Ok(()) } else { Err(bad()) }
-}
-
-/// Checks that `origin` is as browsers send it, or `*`.
-pub fn check_origin(origin: &str) -> Result<(), String> {
-    let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
-    let is_origin = |host: &str| {
-        let is_allowed =
-            |byte: u8| byte.is_ascii_graphic() && !byte.is_ascii_uppercase() && !b"/?#*@,".contains(&byte);
-        let port = if origin.starts_with("https") { ":443" } else { ":80" };
-        !host.is_empty() && host.bytes().all(is_allowed) && !host.ends_with(port)
-    };
-    match origin == "*" || host.is_some_and(is_origin) {
-        true => Ok(()),
-        false => Err(format!(
-            "`{origin}` is no origin: write scheme, host and port as browsers send them, in lower case and without the usual port, like https://shop.example or \
-             http://localhost:3000, or `*` for any"
-        )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_origin_is_what_browsers_send() {
-        for origin in ["*", "https://shop.example", "http://localhost:3000", "http://[::1]:8080"] {
-            assert_eq!(check_origin(origin), Ok(()), "{origin}");
-        }
-        for origin in [
-            "",
-            "shop.example",
-            "https://",
-            "https://shop.example/",
-            "https://*.example",
-            "null",
-            "https://Shop.example",
-            "https://a:443",
-        ] {
-            assert!(check_origin(origin).is_err(), "{origin}");
-        }
     }
 }

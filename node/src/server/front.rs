@@ -1,7 +1,6 @@
 //! The front's parts: receivers with their budget, the replicator, and the query APIs.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::Router;
 use oteld_env::Env;
@@ -38,7 +37,7 @@ impl Front {
         peers: &Peers,
         local: Arc<OnceLock<StorageParts>>,
     ) -> Self {
-        let timeout = Duration::from_millis(config.ingest.timeout_ms);
+        let timeout = config.ingest.timeout;
         let replicator =
             Replicator::new(env.clone(), view.clone(), peers.clone(), local, timeout, BATCH_BYTES_MAX);
         let admission = Admission::new(AdmitOptions {
@@ -57,13 +56,14 @@ impl Front {
         receive.repeats = Repeats::new(env.tasks.clone(), env.random.clone(), Some(Box::new(others)));
         receive.times = Some(EventTimes {
             clock: env.clock.clone(),
-            past_max: Duration::from_millis(config.ingest.past_max_ms),
-            future_max: Duration::from_millis(config.ingest.future_max_ms),
+            past_max: config.ingest.age_max,
+            future_max: config.ingest.clock_skew_max,
         });
         receive.origins = config.ingest.cors_origins.clone().into();
-        let ask = FanOut::new(env.stages.clone(), view.clone(), peers.clone(), config.query.clone());
+        let ask = FanOut::new(env.stages.clone(), view.clone(), peers.clone(), config.query.limits());
         let query_memory = ask.memory().clone();
-        let read = ReadState { env: env.clone(), ask: Arc::new(ask), limits: Arc::new(config.query.clone()) };
+        let read =
+            ReadState { env: env.clone(), ask: Arc::new(ask), limits: Arc::new(config.query.limits()) };
         Front { receive, read, query_memory, restore }
     }
 

@@ -548,6 +548,6 @@ fn meta_options(config: &Config, log: MetaLog) -> MetaOptions {
         split_version: 1,
         retention_seconds: config.retention.seconds(),
     };
-    let replace_after = Duration::from_secs(config.meta.replace_after_seconds);
+    let replace_after = config.meta.replace_after;
     MetaOptions { log, replace_after, ..MetaOptions::new(founders(config), settings) }
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use oteld_env::Env;
 use oteld_env::objects::BlockCacheOptions;
@@ -62,10 +61,10 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             dir: current.clone(),
             memtable_bytes_max: config.memtable_bytes_max,
             min_free_bytes: config.min_free_bytes,
-            wal_keep_bytes: config.wal_keep_bytes,
+            wal_keep_bytes: config.wal_retention_bytes,
             query_memory_bytes_max: config.query_memory_bytes_max,
             segment_cache_bytes_max: usize::try_from(config.segment_cache_bytes_max).unwrap_or(usize::MAX),
-            settled_after: Duration::from_millis(config.settled_after_ms),
+            settled_after: config.full_compaction_after,
             tiering: tiering.clone(),
             // Until the metadata says that its peers can read more.
             table_format: TableFormat::ByPlace,
@@ -123,7 +122,7 @@ async fn open_objects(
         what: "cannot open what object_store.url names".to_owned(),
         source,
     })?;
-    Ok(Some(Tiering { objects, after: Duration::from_millis(config.after_ms) }))
+    Ok(Some(Tiering { objects, after: config.tier_after, takeover_after: config.upload_takeover_after }))
 }
 
 /// Binds the store to its cluster, for good, and starts the tasks of a replica.

@@ -156,7 +156,7 @@ impl Exporters {
         let metrics = MetricExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
         let logs = LogExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
         let spans = SpanExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
-        let interval = Duration::from_millis(config.interval_ms.max(100));
+        let interval = config.interval.max(Duration::from_millis(100));
         let reader =
             PeriodicReader::builder(Watched::new(metrics, &endpoint)).with_interval(interval).build();
         Ok(Exporters {

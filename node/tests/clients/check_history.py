@@ -31,8 +31,8 @@ def main():
         "listen": {"otlp_grpc": grpc, "otlp_http": http, "query": query, "node": node},
         "meta": {"replication_factor": 1, "shards": 4},
         # Everything moves as soon as it is in a file.
-        "storage": {"memtable_bytes_max": "1MiB", "settled_after_ms": 0},
-        "object_store": {"url": "s3://history/oteld", "after_ms": 0},
+        "storage": {"memtable_bytes_max": "1MiB", "full_compaction_after": 0},
+        "object_store": {"url": "s3://history/oteld", "tier_after": 0},
     }
     config.write_text(json.dumps(settings))
     oteld, queries = Oteld(options.binaries / "oteld", options.work / "oteld.log"), Queries(query)

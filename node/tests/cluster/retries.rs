@@ -175,7 +175,7 @@ async fn a_record_far_from_now_costs_no_other_and_a_retry_that_a_later_clock_jud
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
     let time = now();
-    // `ingest.future_max_ms`, and some seconds in which it is too far ahead.
+    // `ingest.clock_skew_max`, and some seconds in which it is too far ahead.
     let ahead = time + 24 * 3600 * 1_000_000_000 + 10_000_000_000;
     let export = logs(
         "clocks",

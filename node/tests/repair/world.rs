@@ -104,7 +104,7 @@ impl Cluster {
             storage: StorageConfig {
                 memtable_bytes_max: 64 << 10,
                 min_free_bytes: self.min_free_bytes.get(index).copied().unwrap_or_default(),
-                wal_keep_bytes: 0,
+                wal_retention_bytes: 0,
                 ..StorageConfig::default()
             },
             ..Config::default()

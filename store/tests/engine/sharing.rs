@@ -255,9 +255,11 @@ async fn one_brings_a_window_and_each_of_the_others_waits_a_turn_longer() {
         }
         for world in &mut replicas.worlds {
             (world.options.background, world.options.settled_after) = (true, TURN);
+            world.options.tiering.as_mut().unwrap().takeover_after = TURN;
             if is_alone {
                 let objects = Arc::new(SimObjects::new(world.random.clone()));
-                world.options.tiering = Some(Tiering { objects, after: Duration::ZERO });
+                world.options.tiering =
+                    Some(Tiering { objects, after: Duration::ZERO, takeover_after: TURN });
             }
             let env = world.env();
             // A day later.

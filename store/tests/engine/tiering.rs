@@ -22,7 +22,11 @@ pub(crate) fn world(seed: u64) -> (World, SimObjects) {
     // Peers find nothing in its log.
     world.options.wal_keep_bytes = 0;
     world.options.settled_after = Duration::ZERO;
-    world.options.tiering = Some(Tiering { objects: Arc::new(objects.clone()), after: Duration::ZERO });
+    world.options.tiering = Some(Tiering {
+        objects: Arc::new(objects.clone()),
+        after: Duration::ZERO,
+        takeover_after: Duration::ZERO,
+    });
     (world, objects)
 }
 
@@ -373,7 +377,11 @@ async fn what_a_replica_that_is_gone_left_is_found_and_removed_by_others() {
 #[tokio::test]
 async fn a_disk_that_is_short_of_space_gives_younger_rows_away() {
     let (mut world, objects) = world(130);
-    world.options.tiering = Some(Tiering { objects: Arc::new(objects.clone()), after: Duration::MAX });
+    world.options.tiering = Some(Tiering {
+        objects: Arc::new(objects.clone()),
+        after: Duration::MAX,
+        takeover_after: Duration::ZERO,
+    });
     world.options.min_free_bytes = 64 << 10;
     let store = filled(&mut world, 30).await;
     tier(&store).await;

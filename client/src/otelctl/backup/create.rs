@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use indicatif::{HumanBytes, ProgressBar};
+use indicatif::ProgressBar;
 use oteld_client::admin::backup::{BackupStore, SegmentFile, StoreSnapshot};
 use oteld_client::client::{Client, ClientError};
 use tokio::io::AsyncWriteExt;
@@ -44,9 +45,9 @@ pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -
     target.write(&format!("{BACKUPS}/{name}.json"), list).await?;
     println!(
         "backup {name}: {} in {} files, {} of them new",
-        HumanBytes(backup.bytes()),
+        ByteSize(backup.bytes()),
         backup.files.len(),
-        HumanBytes(copied)
+        ByteSize(copied)
     );
     if let Some(keep) = keep {
         remove_old(target, &cluster_id, keep as usize).await?;

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::process::ExitCode;
 
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use bytesize::ByteSize;
+use indicatif::{ProgressBar, ProgressStyle};
 use oteld_client::admin::backup::{BackupSources, SegmentFile};
 use oteld_client::client::ClientError;
 use serde::{Deserialize, Serialize};
@@ -161,7 +162,7 @@ async fn list(target: &Target, output: Output) -> Result<bool, Failed> {
         listed.push(Listed { name, bytes, files, cluster_id });
     }
     let line = |Listed { name, bytes, files, cluster_id }: &Listed| {
-        format!("{name}  {} in {files} files, of cluster {cluster_id}\n", HumanBytes(*bytes))
+        format!("{name}  {} in {files} files, of cluster {cluster_id}\n", ByteSize(*bytes))
     };
     print(output, &listed, || match listed.is_empty() {
         true => format!("{} has no backup that can be read.", target.name),

@@ -125,9 +125,7 @@ impl RunOptions {
 
 /// `90s`, `10m`, `2h`.
 fn time(text: &str) -> Result<Duration, String> {
-    let number = |unit: char| text.strip_suffix(unit).and_then(|number| number.parse::<u64>().ok());
-    let seconds = number('s').or_else(|| Some(number('m')? * 60)).or_else(|| Some(number('h')? * 3_600));
-    match seconds {
+    match humantime::parse_duration(text).ok().map(|duration| duration.as_secs()) {
         Some(seconds @ 10..=864_000) => Ok(Duration::from_secs(seconds)),
         Some(seconds) => Err(format!("{seconds} s is not between 10 s and 10 days")),
         None => Err(format!("`{text}` is no time such as 90s, 10m or 2h")),

@@ -102,8 +102,8 @@ fn take_out(rows: &mut Rows, times: &EventTimes, clocks: Clocks) -> Result<Optio
     }
     let time = rows.event_time_unix_nano(first);
     let (distance, direction, key) = match time > now {
-        true => (time - now, "ahead of", "ingest.future_max_ms"),
-        false => (now - time, "behind", "ingest.past_max_ms"),
+        true => (time - now, "ahead of", "ingest.clock_skew_max"),
+        false => (now - time, "behind", "ingest.age_max"),
     };
     let unit = [("seconds", 1_000_000_000), ("milliseconds", 1_000_000), ("microseconds", 1000)]
         .into_iter()
@@ -174,11 +174,11 @@ mod tests {
         let good = [now, now - 29 * day, now + day / 2];
         assert_eq!(judge(&good), (good.to_vec(), None));
         for (wrong, key, hint) in [
-            (now + 2 * day, "ingest.future_max_ms", None),
-            (now - 31 * day, "ingest.past_max_ms", None),
-            (now / 1_000_000_000, "ingest.past_max_ms", Some("(it looks like seconds)")),
-            (now / 1_000_000, "ingest.past_max_ms", Some("(it looks like milliseconds)")),
-            (now / 1000, "ingest.past_max_ms", Some("(it looks like microseconds)")),
+            (now + 2 * day, "ingest.clock_skew_max", None),
+            (now - 31 * day, "ingest.age_max", None),
+            (now / 1_000_000_000, "ingest.age_max", Some("(it looks like seconds)")),
+            (now / 1_000_000, "ingest.age_max", Some("(it looks like milliseconds)")),
+            (now / 1000, "ingest.age_max", Some("(it looks like microseconds)")),
         ] {
             let (left, strange) = judge(&[now, wrong, now - day, wrong]);
             let Strange { items, message, .. } = strange.unwrap();

@@ -122,8 +122,8 @@ impl Engine {
                     ready.push(Ready { inputs, compared, outputs: progress.into_outputs() });
                     continue;
                 }
-                Ok(false) => pending.wait(self.options.settled_after, None),
-                Err(error) => pending.wait(self.options.settled_after, Some(error)),
+                Ok(false) => pending.wait(self.takeover_after(), None),
+                Err(error) => pending.wait(self.takeover_after(), Some(error)),
             }
             let has_failed = pending.failure.is_some();
             sharing.0.insert(key, pending);
@@ -266,7 +266,7 @@ impl Engine {
                 continue;
             }
             let turn = known.map(|known| known.turn);
-            let turn = turn.unwrap_or_else(|| now + self.options.settled_after * self.rank(signal, window));
+            let turn = turn.unwrap_or_else(|| now + self.takeover_after() * self.rank(signal, window));
             let (pause, failure, progress) = Default::default();
             let pending = Pending { turn, next: now, pause, failure, inputs, compared, progress };
             sharing.0.insert((signal, window), pending);
@@ -280,6 +280,10 @@ impl Engine {
         let state = self.state.lock();
         let peers = state.cursors.iter().filter(|(_, shards)| !shards.is_empty());
         peers.filter(|(replica, _)| hash(**replica) < own).count() as u32
+    }
+
+    fn takeover_after(&self) -> Duration {
+        self.options.tiering.as_ref().map_or(Duration::ZERO, |tiering| tiering.takeover_after)
     }
 }
 

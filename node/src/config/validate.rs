@@ -1,0 +1,184 @@
+//! Rejects configurations that cannot work, before the node starts.
+
+use oteld_cluster::retention::parse_retention;
+use oteld_env::objects::check_url;
+
+use super::{Config, ConfigError, ListenConfig, MetaConfig, Role};
+
+impl Config {
+    /// Validates the configuration. The error names the first invalid key.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        let invalid = |key: &str, reason: String| Err(ConfigError::Invalid { key: key.into(), reason });
+        if self.node.name.is_empty() {
+            return invalid("node.name", "a node needs a name that is unique in its cluster".into());
+        }
+        if self.node.roles.is_empty() {
+            return invalid("node.roles", "give at least one of front, storage, meta".into());
+        }
+        if self.meta.shards == 0 || !self.meta.shards.is_power_of_two() || self.meta.shards > 65_536 {
+            return invalid("meta.shards", format!("{} is not a power of two up to 65536", self.meta.shards));
+        }
+        if self.meta.replication_factor == 0 || self.meta.replication_factor > 7 {
+            return invalid("meta.replication_factor", "must be between 1 and 7".into());
+        }
+        for (signal, text) in self.retention.texts() {
+            if let Err(error) = parse_retention(text) {
+                return invalid(&format!("retention.{}", signal.name()), error.to_string());
+            }
+        }
+        if self.meta.founding_storage_nodes() < self.meta.replication_factor {
+            let MetaConfig { expected_storage_nodes: expected, replication_factor: wanted, .. } = self.meta;
+            let reason = format!(
+                "{expected} storage nodes cannot hold the {wanted} replicas of meta.replication_factor; leave it at 0 \
+                 to wait for {wanted}, or lower the replication factor"
+            );
+            return invalid("meta.expected_storage_nodes", reason);
+        }
+        if self.listen.node.is_empty() {
+            return invalid("listen.node", "every node needs an address for other nodes".into());
+        }
+        let mut names = Vec::new();
+        for member in &self.meta.members {
+            match member.split_once('=') {
+                Some((name, address)) if !name.is_empty() && check_address(address).is_ok() => {
+                    names.push(name);
+                }
+                _ => return invalid("meta.members", format!("`{member}` is not of the form name=host:port")),
+            }
+        }
+        let listens = self.listen.node.rsplit_once(':').map_or("", |(host, _)| host);
+        if self.advertise.is_empty() && ["0.0.0.0", "[::]"].contains(&listens) && self.meta.members.len() > 1
+        {
+            let reason = format!(
+                "other nodes cannot reach this one at `{}`: set it to a reachable host:port",
+                self.listen.node
+            );
+            return invalid("advertise", reason);
+        }
+        for origin in &self.ingest.cors_origins {
+            check_origin(origin)
+                .map_err(|reason| ConfigError::Invalid { key: "ingest.cors_origins".into(), reason })?;
+        }
+        if !self.object_store.url.is_empty() {
+            check_url(&self.object_store.url)
+                .map_err(|reason| ConfigError::Invalid { key: "object_store.url".into(), reason })?;
+        }
+        if (1..32 << 20).contains(&self.object_store.cache_bytes_max) {
+            return invalid(
+                "object_store.cache_bytes_max",
+                "must be at least 32MiB, or 0 to disable the disk cache".into(),
+            );
+        }
+        self.check_addresses()?;
+        self.check_limits()?;
+        if self.meta.members.is_empty() && !self.has(Role::Meta) {
+            return invalid(
+                "meta.members",
+                "a node without the meta role needs the list of meta members".into(),
+            );
+        }
+        if self.has(Role::Meta) && !names.is_empty() && !names.contains(&self.node.name.as_str()) {
+            return invalid(
+                "meta.members",
+                format!("this node has the meta role, but its name `{}` is not in the list", self.node.name),
+            );
+        }
+        Ok(())
+    }
+
+    fn check_addresses(&self) -> Result<(), ConfigError> {
+        let ListenConfig { otlp_grpc, otlp_http, query, node, .. } = &self.listen;
+        let endpoint = self.telemetry.endpoint.trim_start_matches("http://").trim_end_matches('/');
+        for (key, address) in [
+            ("listen.otlp_grpc", otlp_grpc.as_str()),
+            ("listen.otlp_http", otlp_http),
+            ("listen.query", query),
+            ("listen.node", node),
+            ("advertise", &self.advertise),
+            ("telemetry.endpoint", endpoint),
+        ] {
+            if !address.is_empty() {
+                check_address(address)
+                    .map_err(|reason| ConfigError::Invalid { key: key.to_owned(), reason })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects zero limits and intervals, which would refuse every request or cause a busy loop.
+    fn check_limits(&self) -> Result<(), ConfigError> {
+        for (key, value) in [
+            ("ingest.request_bytes_max", self.ingest.request_bytes_max as u64),
+            ("ingest.memory_bytes_max", self.ingest.memory_bytes_max as u64),
+            ("ingest.timeout", self.ingest.timeout.as_millis() as u64),
+            ("storage.memtable_bytes_max", self.storage.memtable_bytes_max),
+            ("storage.query_memory_bytes_max", self.storage.query_memory_bytes_max),
+            ("query.timeout", self.query.timeout.as_millis() as u64),
+            ("query.concurrency_max", self.query.concurrency_max as u64),
+            ("query.memory_bytes_max", self.query.memory_bytes_max),
+            ("telemetry.interval", self.telemetry.interval.as_millis() as u64),
+        ] {
+            if value == 0 {
+                let reason = "must be greater than 0".to_owned();
+                return Err(ConfigError::Invalid { key: key.to_owned(), reason });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that `address` is a `host:port` that can be listened on or connected to; the name is not looked up.
+///
+/// # Errors
+/// Returns a message with the expected format.
+pub fn check_address(address: &str) -> Result<(), String> {
+    let bad = || format!("`{address}` is not of the form host:port, such as 127.0.0.1:4317");
+    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
+    let is_ipv6 = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some();
+    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    port.parse::<u16>().map_err(|_| bad())?;
+    if is_ipv6 || is_name { Ok(()) } else { Err(bad()) }
+}
+
+/// Checks that `origin` has the form of an `Origin` header, or is `*`.
+pub fn check_origin(origin: &str) -> Result<(), String> {
+    let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
+    let is_origin = |host: &str| {
+        let is_allowed =
+            |byte: u8| byte.is_ascii_graphic() && !byte.is_ascii_uppercase() && !b"/?#*@,".contains(&byte);
+        let port = if origin.starts_with("https") { ":443" } else { ":80" };
+        !host.is_empty() && host.bytes().all(is_allowed) && !host.ends_with(port)
+    };
+    match origin == "*" || host.is_some_and(is_origin) {
+        true => Ok(()),
+        false => Err(format!(
+            "`{origin}` is not a web origin; use a lower-case scheme and host without a path or a default \
+             port, such as https://shop.example or \
+             http://localhost:3000, or `*` for any"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_is_what_browsers_send() {
+        for origin in ["*", "https://shop.example", "http://localhost:3000", "http://[::1]:8080"] {
+            assert_eq!(check_origin(origin), Ok(()), "{origin}");
+        }
+        for origin in [
+            "",
+            "shop.example",
+            "https://",
+            "https://shop.example/",
+            "https://*.example",
+            "null",
+            "https://Shop.example",
+            "https://a:443",
+        ] {
+            assert!(check_origin(origin).is_err(), "{origin}");
+        }
+    }
+}
