@@ -6,16 +6,17 @@
 
 #![allow(clippy::disallowed_methods, reason = "it measures real time")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use oteld_cluster::balance::{Weights, loads};
 use oteld_cluster::command::Command;
 use oteld_cluster::handle::patch;
-use oteld_cluster::leveling::Weights;
 use oteld_cluster::plan::{PlannedMove, next_moves, place_new};
-use oteld_cluster::rebalance::{next_rebalance, next_rebalance_moves};
+use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
 use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, MoveStep, NodeState, Roles, Settings, ShardEntry};
-use oteld_ids::{ClusterId, LogPrefix, MetaId, MoveId, NodeId, ReplicaId};
+use oteld_ids::{ClusterId, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard};
+use xxhash_rust::xxh3::xxh3_64;
 
 const ROUND: Duration = Duration::from_millis(200);
 const MOVES_MAX: usize = 64;
@@ -24,6 +25,7 @@ struct World {
     state: ClusterState,
     index: u64,
     moves: u128,
+    weights: Weights,
 }
 
 /// What one change of the cluster took.
@@ -75,12 +77,12 @@ impl World {
 
     /// The replicas that begin to move.
     fn round(&mut self) -> usize {
-        if let Some(command) = next_rebalance(&self.state, &Weights::EVEN) {
+        if let Some(command) = next_rebalance(&self.state, &self.weights) {
             self.apply(command);
         }
-        let mut moves = next_moves(&self.state, MOVES_MAX, &Weights::EVEN);
+        let mut moves = next_moves(&self.state, MOVES_MAX, &self.weights);
         if moves.is_empty() {
-            moves = next_rebalance_moves(&self.state, &Weights::EVEN);
+            moves = next_rebalance_moves(&self.state, &self.weights);
         }
         let copied = moves.len();
         let start = |PlannedMove { shard, expect, new }| {
@@ -127,7 +129,7 @@ fn timed<T>(work: impl Fn() -> T) -> (T, f64) {
 fn main() {
     let mut numbers = std::env::args().skip(1).map(|number| number.parse::<u32>().expect("a number"));
     let (nodes, shards) = (numbers.next().unwrap_or(200), numbers.next().unwrap_or(4096));
-    let mut world = World { state: ClusterState::default(), index: 0, moves: 0 };
+    let mut world = World { state: ClusterState::default(), index: 0, moves: 0, weights: Weights::EVEN };
     let settings = Settings { replication_factor: 3, shards, ..Settings::default() };
     world.apply(Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2) });
     (0..nodes).for_each(|_| world.join());
@@ -140,7 +142,7 @@ fn main() {
     let (encoded, encode_ms) = timed(|| world.state.encode());
     let (_, decode_ms) = timed(|| ClusterState::decode(&encoded).expect("it was encoded"));
     let (_, clone_ms) = timed(|| world.state.clone());
-    let (_, plan_ms) = timed(|| next_moves(&world.state, MOVES_MAX, &Weights::EVEN));
+    let (_, plan_ms) = timed(|| next_moves(&world.state, MOVES_MAX, &world.weights));
     println!("{nodes} nodes, {shards} shards: a state of {} KiB", encoded.len() / 1024);
     println!(
         "encode {encode_ms:.1} ms, decode {decode_ms:.1} ms, clone {clone_ms:.1} ms, look for moves {plan_ms:.1} ms"
@@ -163,4 +165,41 @@ fn main() {
         let (expect, to) = (NodeState::Active, NodeState::Down);
         world.apply(Command::SetNodeState { node: NodeId(7), expect, to });
     });
+    world.join();
+    world.settle();
+    drain_and_return(&mut world, "equal shards");
+    let sizes = (0..shards).map(|shard| (Shard(shard), (1 + xxh3_64(&shard.to_le_bytes()) % 10) << 30));
+    world.weights = Weights::of_bytes(sizes.collect());
+    world.apply(Rebalance::Running.set(&world.state));
+    world.settle();
+    drain_and_return(&mut world, "shards of 1 to 10 GiB");
+}
+
+/// Drains and reactivates three nodes in turn, and prints how many of their former shards they get back.
+fn drain_and_return(world: &mut World, label: &str) {
+    let (mut moved, mut received, mut regained) = (0, 0, 0);
+    for node in [1, 2, 3].map(NodeId) {
+        let shards = |world: &World| -> BTreeSet<Shard> {
+            world.state.shards_of(node).map(|entry| entry.shard).collect()
+        };
+        let before = shards(world);
+        world.apply(Command::SetNodeState { node, expect: NodeState::Active, to: NodeState::Draining });
+        world.settle();
+        world.apply(Command::SetNodeState { node, expect: NodeState::Draining, to: NodeState::Active });
+        moved += world.settle().copied;
+        received += shards(world).len();
+        regained += shards(world).intersection(&before).count();
+    }
+    let by_load = loads(&world.state, &world.weights).by_load();
+    let spread = |zone| {
+        let loads: Vec<u64> =
+            by_load.iter().filter(|(_, node)| node.0 % 3 == zone).map(|(load, _)| *load).collect();
+        (loads[loads.len() - 1] - loads[0]) as f64 * 100.0
+            / (loads.iter().sum::<u64>() as f64 / loads.len() as f64)
+    };
+    println!(
+        "nodes return, {label}: {moved} moves, {received} to the returning node, {regained} of its former \
+         shards; loads in a zone differ by {:.1} %",
+        (0..3).map(spread).fold(0.0, f64::max),
+    );
 }

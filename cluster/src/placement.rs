@@ -1,15 +1,21 @@
-//! Places for replicas: nodes hold as much as each other, and replicas are spread over zones. It only plans; the shard map
-//! says what is.
+//! Replica placement: consistent hashing with bounded loads, spread over zones.
+//!
+//! The ring ranks the nodes for each shard; zones and the load bound decide how far down the ranking to go. This
+//! module only plans. The shard map is authoritative.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use oteld_ids::{NodeId, Shard};
-use xxhash_rust::xxh3::xxh3_64;
+
+use crate::ring::Ring;
 
 /// A node that may hold shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub node: NodeId,
+    /// The node's name, which determines its positions on the ring.
+    pub name: String,
     /// The node's zone; nodes without one count as a zone each.
     pub zone: Option<String>,
 }
@@ -20,77 +26,95 @@ enum Zone<'a> {
     Alone(NodeId),
 }
 
-/// Nodes that may hold shards, and what each holds.
+/// The candidate nodes with their zones and loads.
 #[derive(Clone, Debug)]
 pub struct Loads {
-    nodes: BTreeMap<NodeId, Place>,
-    /// Nodes of each zone.
+    nodes: BTreeMap<NodeId, NodeLoad>,
+    /// Number of nodes in each zone.
     zones: Vec<usize>,
+    /// Built on first use, because most planning rounds place nothing.
+    ring: Arc<OnceLock<Ring>>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Place {
-    /// Index of its zone.
+#[derive(Clone, Debug)]
+struct NodeLoad {
+    name: String,
+    /// Index of the node's zone.
     zone: usize,
     load: u64,
 }
 
 impl Loads {
-    /// Nodes that hold nothing yet.
+    /// Starts every candidate with a load of zero.
     pub fn new(candidates: &[Candidate]) -> Self {
-        let (mut zones, mut places) = (Vec::new(), BTreeMap::new());
+        let (mut zones, mut indexes) = (Vec::new(), BTreeMap::new());
         let mut nodes = BTreeMap::new();
-        for Candidate { node, zone } in candidates {
+        for Candidate { node, name, zone } in candidates {
             let zone = zone.as_deref().map_or(Zone::Alone(*node), Zone::Named);
-            let zone = *places.entry(zone).or_insert_with(|| {
+            let zone = *indexes.entry(zone).or_insert_with(|| {
                 zones.push(0);
                 zones.len() - 1
             });
             zones[zone] += 1;
-            nodes.insert(*node, Place { zone, load: 0 });
+            nodes.insert(*node, NodeLoad { name: name.clone(), zone, load: 0 });
         }
-        Loads { nodes, zones }
+        Loads { nodes, zones, ring: Arc::default() }
     }
 
-    /// A replica of this weight comes to the node, if that may hold any.
+    /// Adds a replica's weight to a node's load. Ignores nodes that are not candidates.
     pub fn add(&mut self, node: NodeId, weight: u64) {
-        if let Some(place) = self.nodes.get_mut(&node) {
-            place.load += weight;
+        if let Some(entry) = self.nodes.get_mut(&node) {
+            entry.load += weight;
         }
     }
 
-    /// A replica of this weight leaves the node.
+    /// Subtracts a replica's weight from a node's load.
     pub fn remove(&mut self, node: NodeId, weight: u64) {
-        if let Some(place) = self.nodes.get_mut(&node) {
-            place.load = place.load.saturating_sub(weight);
+        if let Some(entry) = self.nodes.get_mut(&node) {
+            entry.load = entry.load.saturating_sub(weight);
         }
     }
 
-    /// All nodes with what they hold, the emptiest first.
+    /// Returns all nodes with their loads, least loaded first.
     pub fn by_load(&self) -> Vec<(u64, NodeId)> {
         let mut loads: Vec<(u64, NodeId)> =
-            self.nodes.iter().map(|(node, place)| (place.load, *node)).collect();
+            self.nodes.iter().map(|(node, entry)| (entry.load, *node)).collect();
         loads.sort_unstable();
         loads
     }
 
-    /// The nodes that should hold a shard: `min(replicas, nodes)` of them, no zone twice before every zone is used once, and
-    /// of those the emptiest. The nodes of `kept` stay, before all others; where they are too many, the emptiest of them.
+    /// Yields all nodes in the ring's order of preference for a shard.
+    pub fn ranking(&self, shard: Shard) -> impl Iterator<Item = NodeId> {
+        let names = self.nodes.iter().map(|(node, entry)| (*node, entry.name.as_str()));
+        self.ring.get_or_init(|| Ring::new(names)).ranking(shard)
+    }
+
+    /// Chooses `min(replicas, nodes)` nodes for a shard, using no zone twice before every zone is used once.
+    ///
+    /// The nodes in `kept` stay, unless there are too many. Each other replica goes to the highest-ranked of the
+    /// least loaded nodes.
     pub fn choose(&self, shard: Shard, replicas: u32, kept: &[NodeId]) -> Vec<NodeId> {
+        self.choose_within(shard, replicas, kept, 0)
+    }
+
+    /// Same as [`Loads::choose`], but accepts nodes whose load exceeds the lowest by up to `slack`.
+    fn choose_within(&self, shard: Shard, replicas: u32, kept: &[NodeId], slack: u64) -> Vec<NodeId> {
         let wanted = (replicas as usize).min(self.nodes.len());
         let mut chosen: Vec<NodeId> =
             kept.iter().copied().filter(|node| self.nodes.contains_key(node)).collect();
         let only = if chosen.len() > wanted { std::mem::take(&mut chosen) } else { Vec::new() };
         let mut used = self.used(&chosen);
         while chosen.len() < wanted {
-            let may_come = |node: &NodeId| !chosen.contains(node) && (only.is_empty() || only.contains(node));
-            let free = self.nodes.iter().filter(|(node, _)| may_come(node));
-            // Equal nodes take turns, so that the shards of one have their other replicas on many.
-            let turn = |node: &NodeId| xxh3_64(&[&shard.0.to_le_bytes()[..], &node.0.to_le_bytes()].concat());
-            let next = free.min_by_key(|(node, place)| (used[place.zone], place.load, turn(node)));
-            let (node, place) = next.expect("fewer are chosen than there are");
-            used[place.zone] += 1;
-            chosen.push(*node);
+            let is_eligible =
+                |node: &NodeId| !chosen.contains(node) && (only.is_empty() || only.contains(node));
+            let cost = |entry: &NodeLoad| (used[entry.zone], entry.load);
+            let eligible = self.nodes.iter().filter(|(node, _)| is_eligible(node));
+            let (in_zone, load) = eligible.map(|(_, entry)| cost(entry)).min().expect("a node is left");
+            let mut ranking = self.ranking(shard).filter(is_eligible);
+            let node = ranking.find(|node| cost(&self.nodes[node]) <= (in_zone, load + slack));
+            let node = node.expect("the least loaded node is within the bound");
+            used[self.nodes[&node].zone] += 1;
+            chosen.push(node);
         }
         chosen
     }
@@ -102,22 +126,29 @@ impl Loads {
         used.iter().zip(&self.zones).all(|(count, size)| count + 1 >= fullest || count == size)
     }
 
-    /// Replicas in each zone.
+    /// Counts the replicas of `set` in each zone.
     fn used(&self, set: &[NodeId]) -> Vec<usize> {
         let mut used = vec![0; self.zones.len()];
-        set.iter().filter_map(|node| self.nodes.get(node)).for_each(|place| used[place.zone] += 1);
+        set.iter().filter_map(|node| self.nodes.get(node)).for_each(|entry| used[entry.zone] += 1);
         used
     }
 }
 
-/// Places for new shards: the set of each, in their order. `loads` are those of the nodes before.
-pub fn place_anew(mut loads: Loads, shards: impl Iterator<Item = Shard>, replicas: u32) -> Vec<Vec<NodeId>> {
-    let place = |shard| {
-        let set = loads.choose(shard, replicas, &[]);
+/// Returns the replica set of each new shard, in order. `loads` holds the nodes' loads beforehand.
+pub fn place_shards(
+    mut loads: Loads,
+    shards: impl ExactSizeIterator<Item = Shard>,
+    replicas: u32,
+) -> Vec<Vec<NodeId>> {
+    let remaining = (0..shards.len()).rev();
+    let place = |(shard, remaining): (Shard, usize)| {
+        // The bound tightens towards the end: a node may lead by only as much as the remaining shards can even out.
+        let slack = remaining / loads.nodes.len().max(1);
+        let set = loads.choose_within(shard, replicas, &[], slack as u64);
         set.iter().for_each(|node| loads.add(*node, 1));
         set
     };
-    shards.map(place).collect()
+    shards.zip(remaining).map(place).collect()
 }
 
 #[cfg(test)]
@@ -129,6 +160,7 @@ mod tests {
     fn nodes(zones: &[Option<u8>]) -> Vec<Candidate> {
         let named = |(id, zone): (u64, &Option<u8>)| Candidate {
             node: NodeId(id),
+            name: format!("storage-{id}"),
             zone: zone.map(|zone| format!("zone-{zone}")),
         };
         (1..).zip(zones).map(named).collect()
@@ -136,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_shards_of_a_node_have_their_other_replicas_on_many() {
-        let sets = place_anew(Loads::new(&nodes(&[None; 10])), (0..100).map(Shard), 3);
+        let sets = place_shards(Loads::new(&nodes(&[None; 10])), (0..100).map(Shard), 3);
         let mates = sets.iter().filter(|set| set.contains(&NodeId(1))).flatten();
         let distinct: std::collections::BTreeSet<&NodeId> = mates.collect();
         assert!(distinct.len() > 8, "{distinct:?}");
@@ -153,15 +185,27 @@ mod tests {
         assert_eq!(Loads::new(&[]).choose(Shard(0), 3, &[NodeId(1)]), [], "no node is there");
     }
 
+    #[test]
+    fn most_replicas_are_on_the_nodes_that_the_ring_prefers() {
+        let loads = Loads::new(&nodes(&[None; 20]));
+        let sets = place_shards(loads.clone(), (0..1024).map(Shard), 3);
+        let preferred = (0..)
+            .zip(&sets)
+            .flat_map(|(shard, set)| loads.ranking(Shard(shard)).take(3).filter(|node| set.contains(node)));
+        let preferred = preferred.count();
+        assert!(preferred * 10 > 3 * 1024 * 8, "{preferred} of 3072");
+    }
+
     proptest! {
         #[test]
         fn every_shard_gets_distinct_nodes_over_all_zones_and_each_node_its_share(
             zones in prop::collection::vec(prop::option::of(0u8..4), 1..9),
             replicas in 1u32..6,
+            shards in 1u32..200,
         ) {
             let nodes = nodes(&zones);
             let loads = Loads::new(&nodes);
-            let sets = place_anew(loads.clone(), (0..16).map(Shard), replicas);
+            let sets = place_shards(loads.clone(), (0..shards).map(Shard), replicas);
             for set in &sets {
                 let mut distinct = set.clone();
                 distinct.sort();

@@ -7,8 +7,8 @@ use std::ops::Range;
 use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 use serde::Serialize;
 
-use crate::leveling::{Weights, loads};
-use crate::placement::{Candidate, Loads, place_anew};
+use crate::balance::{Weights, loads};
+use crate::placement::{Candidate, Loads, place_shards};
 use crate::shard_map::{Member, majority};
 use crate::state::{ClusterState, NodeState, ShardEntry};
 
@@ -29,7 +29,7 @@ pub fn place_new(
 ) -> Vec<Vec<(NodeId, ReplicaId)>> {
     let (candidates, _): (Vec<Candidate>, Vec<ReplicaId>) = state.placeable().into_iter().unzip();
     let stores = stores(state);
-    let sets = place_anew(Loads::new(&candidates), shards.map(Shard), replication_factor);
+    let sets = place_shards(Loads::new(&candidates), shards.map(Shard), replication_factor);
     let with_store = |set: Vec<NodeId>| set.into_iter().map(|node| (node, stores[&node])).collect();
     sets.into_iter().map(with_store).collect()
 }
@@ -140,8 +140,8 @@ mod tests {
     use oteld_ids::{ClusterId, LogPrefix, MetaId};
 
     use super::*;
+    use crate::balance::swaps;
     use crate::command::Command;
-    use crate::leveling::swaps;
     use crate::rebalance::planned;
     use crate::state::{FEATURE_LEVEL, Roles, Settings};
 

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
+use crate::balance::{Swap, Weights, swaps};
 use crate::command::Command;
-use crate::leveling::{Swap, Weights, swaps};
 use crate::plan::PlannedMove;
 use crate::state::ClusterState;
 
@@ -168,9 +168,13 @@ mod tests {
         }
 
         fn join(&mut self, zone: u8) {
+            self.join_as(format!("n{}", self.state.next_node.0), zone);
+        }
+
+        fn join_as(&mut self, name: String, zone: u8) {
             let node = self.state.next_node.0;
             self.apply(Command::RegisterNode {
-                name: format!("n{node}"),
+                name,
                 address: format!("n{node}:7070"),
                 roles: Roles { storage: true, ..Roles::default() },
                 zone: Some(format!("z{zone}")),
@@ -314,7 +318,54 @@ mod tests {
         assert_eq!(swaps(&world.state, &weights).next(), None);
     }
 
+    #[test]
+    fn a_removed_node_that_rejoins_gets_mostly_its_former_shards() {
+        let (mut received, mut regained) = (0, 0);
+        for node in (1..=12).map(NodeId) {
+            let mut world = World::new(&[0; 12], 3);
+            let before = world.sets();
+            world.apply(Command::SetNodeState { node, expect: NodeState::Active, to: NodeState::Draining });
+            world.settle();
+            world.apply(Command::SetNodeState { node, expect: NodeState::Draining, to: NodeState::Removed });
+            world.join_as(format!("n{}", node.0), 0);
+            received += world.settle();
+            regained += world
+                .state
+                .shards_of(NodeId(13))
+                .filter(|entry| before[entry.shard.0 as usize].contains(&node))
+                .count();
+        }
+        assert!(regained * 2 > received, "{regained} of {received}; chance would give a quarter");
+    }
+
+    /// Covers upgrades: earlier versions placed shards without the ring.
+    #[test]
+    fn a_balanced_placement_stays_even_if_the_ring_prefers_another() {
+        let mut world = World::new(&[0; 8], 3);
+        let placed = place_new(&world.state, 0..SHARDS, 3);
+        world.state.nodes.values_mut().for_each(|node| node.name.push_str("-renamed"));
+        assert_ne!(place_new(&world.state, 0..SHARDS, 3), placed);
+        world.apply(Rebalance::Running.set(&world.state));
+        assert_eq!(world.settle(), 0);
+    }
+
     proptest! {
+        #[test]
+        fn a_join_moves_replicas_only_to_the_new_node(
+            nodes in 3_u8..16,
+            zones in prop::sample::select(&[1_u8, 3, 99][..]),
+            replication_factor in 1_u32..4,
+        ) {
+            let mut world = World::new(&(0..nodes).map(|node| node % zones).collect::<Vec<_>>(), replication_factor);
+            for node in nodes..nodes + 3 {
+                let id = world.state.next_node;
+                world.join(node % zones);
+                let copied = world.settle();
+                prop_assert!(copied > 0);
+                prop_assert_eq!(copied, world.state.shards_of(id).count());
+            }
+        }
+
         /// Nodes join and drain and the replication factor changes, in any order; afterwards nodes of a zone hold as much as
         /// each other, whatever came before.
         #[test]

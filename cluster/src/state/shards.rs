@@ -20,7 +20,7 @@ impl ClusterState {
     pub fn placeable(&self) -> Vec<(Candidate, ReplicaId)> {
         let candidate = |(id, node): (&NodeId, &super::Node)| {
             let replica = node.replica.filter(|_| node.roles.storage && node.state == NodeState::Active)?;
-            Some((Candidate { node: *id, zone: node.zone.clone() }, replica))
+            Some((Candidate { node: *id, name: node.name.clone(), zone: node.zone.clone() }, replica))
         };
         self.nodes.iter().filter_map(candidate).collect()
     }

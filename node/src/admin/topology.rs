@@ -7,9 +7,9 @@ use oteld_client::admin::{
     Changed, LostShard, NodeChange, PlannedMove, RebalanceChange, RebalanceState, RebalanceStatus,
 };
 use oteld_cluster::absence::{cannot_drain, cannot_go};
+use oteld_cluster::balance::Weights;
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
-use oteld_cluster::leveling::Weights;
 use oteld_cluster::loss::{self, lost_shards};
 use oteld_cluster::rebalance::{Rebalance, planned, voluntary_moves};
 use oteld_cluster::shard_map::Member;

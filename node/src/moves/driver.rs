@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use oteld_cluster::balance::Weights;
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::{MetaHandle, ProposeError};
-use oteld_cluster::leveling::Weights;
 use oteld_cluster::plan::{PlannedMove, hopeless_moves, next_moves, without_majority};
 use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
 use oteld_cluster::shard_map::Member;
