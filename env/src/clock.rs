@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use parking_lot::RwLock;
 
@@ -43,6 +43,7 @@ impl Error {
 #[derive(Clone, Copy, Debug)]
 enum Source {
     System,
+    #[cfg(feature = "simulation")]
     Turmoil,
 }
 
@@ -53,6 +54,7 @@ impl Clock {
     }
 
     /// The clock of the turmoil simulation that the caller runs in.
+    #[cfg(feature = "simulation")]
     pub fn simulated() -> Self {
         Clock { source: Source::Turmoil, error: Arc::default() }
     }
@@ -90,8 +92,9 @@ impl Clock {
     fn right_nanos(&self) -> u64 {
         match self.source {
             Source::System => system_nanos(),
+            #[cfg(feature = "simulation")]
             Source::Turmoil => {
-                let elapsed = turmoil::sim_elapsed().unwrap_or(Duration::ZERO);
+                let elapsed = turmoil::sim_elapsed().unwrap_or_default();
                 SIMULATION_EPOCH_NANOS + elapsed.as_nanos() as u64
             }
         }

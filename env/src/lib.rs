@@ -60,6 +60,7 @@ impl Env {
     }
 
     /// A machine of a simulation, on turmoil's network.
+    #[cfg(feature = "simulation")]
     pub fn simulated(clock: Clock, random: Random, disk: Arc<dyn Disk>, tasks: Tasks) -> Self {
         let (objects, stages) = Default::default();
         Env { clock, random, disk, objects, net: Net::Turmoil, tasks, stages }

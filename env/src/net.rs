@@ -23,6 +23,7 @@ pub enum Net {
     Tcp,
     /// TCP, where connections to some addresses go elsewhere.
     Detoured(&'static Detours),
+    #[cfg(feature = "simulation")]
     Turmoil,
 }
 
@@ -59,6 +60,7 @@ impl Detours {
 /// A listening socket.
 pub enum Listener {
     Tcp(tokio::net::TcpListener),
+    #[cfg(feature = "simulation")]
     Turmoil(turmoil::net::TcpListener),
 }
 
@@ -66,6 +68,7 @@ pub enum Listener {
 #[derive(Debug)]
 pub enum Conn {
     Tcp(tokio::net::TcpStream),
+    #[cfg(feature = "simulation")]
     Turmoil(turmoil::net::TcpStream),
 }
 
@@ -74,6 +77,7 @@ impl Net {
     pub async fn bind(self, addr: &str) -> io::Result<Listener> {
         match self {
             Net::Tcp | Net::Detoured(_) => Ok(Listener::Tcp(tokio::net::TcpListener::bind(addr).await?)),
+            #[cfg(feature = "simulation")]
             Net::Turmoil => Ok(Listener::Turmoil(turmoil::net::TcpListener::bind(addr).await?)),
         }
     }
@@ -83,6 +87,7 @@ impl Net {
         match self {
             Net::Tcp => connect_tcp(addr).await,
             Net::Detoured(detours) => connect_tcp(detours.of(addr).as_deref().unwrap_or(addr)).await,
+            #[cfg(feature = "simulation")]
             Net::Turmoil => Ok(Conn::Turmoil(turmoil::net::TcpStream::connect(addr).await?)),
         }
     }
@@ -107,6 +112,7 @@ impl Listener {
                 SockRef::from(&stream).set_tcp_keepalive(&probes)?;
                 Ok((Conn::Tcp(stream), peer))
             }
+            #[cfg(feature = "simulation")]
             Listener::Turmoil(listener) => {
                 let (stream, peer) = listener.accept().await?;
                 Ok((Conn::Turmoil(stream), peer))
@@ -118,6 +124,7 @@ impl Listener {
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Listener::Tcp(listener) => listener.local_addr(),
+            #[cfg(feature = "simulation")]
             Listener::Turmoil(listener) => listener.local_addr(),
         }
     }
@@ -127,6 +134,7 @@ impl AsyncRead for Conn {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
+            #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
@@ -136,6 +144,7 @@ impl AsyncWrite for Conn {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
+            #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
@@ -147,6 +156,7 @@ impl AsyncWrite for Conn {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }
@@ -154,6 +164,7 @@ impl AsyncWrite for Conn {
     fn is_write_vectored(&self) -> bool {
         match self {
             Conn::Tcp(stream) => stream.is_write_vectored(),
+            #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => stream.is_write_vectored(),
         }
     }
@@ -161,6 +172,7 @@ impl AsyncWrite for Conn {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_flush(cx),
+            #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
@@ -168,6 +180,7 @@ impl AsyncWrite for Conn {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
+            #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

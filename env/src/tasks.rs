@@ -2,11 +2,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "this is the door to the runtime")]
 
+use std::any::Any;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -34,6 +36,14 @@ enum Blocking {
     Queued(Random, WorkQueue),
 }
 
+type Work = Box<dyn FnOnce() -> WorkOutput + Send>;
+type WorkOutput = Box<dyn Any + Send>;
+type SpawnWork = fn(Work) -> JoinHandle<WorkOutput>;
+
+fn spawn_write(work: Work) -> JoinHandle<WorkOutput> {
+    WRITERS.spawn_blocking(work)
+}
+
 impl Tasks {
     /// Blocking work goes to a pool of threads.
     pub fn threads() -> Self {
@@ -57,7 +67,8 @@ impl Tasks {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        tokio::spawn(future)
+        // Boxed, so that tokio's task code is instantiated once per output type.
+        tokio::spawn(future.boxed())
     }
 
     /// Runs `work`, which may block on a disk or compute for long, away from the reactor. It goes on when the caller
@@ -92,14 +103,20 @@ impl Tasks {
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
     {
-        self.run(work, |work| WRITERS.spawn_blocking(work)).await
+        self.run(work, spawn_write).await
     }
 
-    async fn run<T, W>(&self, work: W, on_threads: impl FnOnce(W) -> JoinHandle<T>) -> T
-    where
-        T: Send + 'static,
-        W: FnOnce() -> T + Send + 'static,
-    {
+    /// Erases the types of `work`, so that tokio's task code is instantiated once instead of per call site.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+        on_threads: SpawnWork,
+    ) -> T {
+        let output = self.run_boxed(Box::new(move || Box::new(work())), on_threads).await;
+        *output.downcast().expect("the output has the type that the closure returned")
+    }
+
+    async fn run_boxed(&self, work: Work, on_threads: SpawnWork) -> WorkOutput {
         let done = match &self.blocking {
             Blocking::Threads => on_threads(work).await,
             Blocking::Inline => return work(),

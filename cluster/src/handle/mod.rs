@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use oteld_env::Env;
 use oteld_ids::{Incarnation, NodeId};
 use oteld_proto::meta::meta_server::MetaServer;
@@ -140,7 +141,17 @@ impl MetaHandle {
     /// # Errors
     /// When the directory of a member cannot be used. A damaged one is set aside, and the member joins again
     /// under a new id.
-    pub async fn open(
+    pub fn open(
+        env: Env,
+        dir: &Path,
+        my: MyNode,
+        options: MetaOptions,
+    ) -> BoxFuture<'_, Result<Self, DirectoryError>> {
+        // An `async fn` is compiled in the crate that awaits it, which would instantiate all of openraft there again.
+        Box::pin(Self::open_unboxed(env, dir, my, options))
+    }
+
+    async fn open_unboxed(
         env: Env,
         dir: &Path,
         my: MyNode,
