@@ -1,9 +1,10 @@
 //! CPU seconds of a process, from `/proc/PID/stat`.
 
-/// Clock ticks a second in `/proc/PID/stat`: USER_HZ, which is 100 on every Linux architecture that Rust supports.
+/// Clock ticks per second in `/proc/PID/stat` (`USER_HZ`): 100 on every Linux architecture that Rust
+/// supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// User and system CPU seconds that this process has used so far, or `None` where there is no `/proc`.
+/// Returns the user and system CPU seconds used by this process, or `None` if `/proc` is unavailable.
 pub fn own_seconds() -> Option<f64> {
     parse_stat(&std::fs::read_to_string("/proc/self/stat").ok()?)
 }

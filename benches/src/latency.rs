@@ -1,10 +1,10 @@
-//! A latency histogram of fixed size: 32 buckets for each power of two of microseconds, so within 3.2 %.
+//! A fixed-size latency histogram with 32 buckets per power of two of microseconds, accurate to 3.2 %.
 
 use std::time::Duration;
 
 const SUB_BUCKETS_LOG2: u32 = 5;
 const SUB_BUCKETS: u64 = 1 << SUB_BUCKETS_LOG2;
-/// Enough for 2^40 µs, which is 12 days.
+/// Number of histogram buckets; enough for latencies of 2^40 µs (12 days).
 const BUCKETS: usize = (40 * SUB_BUCKETS) as usize;
 
 #[derive(Clone)]
@@ -36,7 +36,7 @@ impl Latency {
         self.micros_max = self.micros_max.max(other.micros_max);
     }
 
-    /// Milliseconds that `share` (0 to 1) of the recorded latencies do not exceed; 0 where none was recorded.
+    /// Returns the latency at quantile `share` (0 to 1) in milliseconds, or 0 if the histogram is empty.
     pub fn quantile_ms(&self, share: f64) -> f64 {
         let rank = ((self.total as f64 * share).ceil() as u64).max(1);
         let mut seen = 0;

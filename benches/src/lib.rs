@@ -1,4 +1,4 @@
-//! Load generator and null server: what a node costs, as a ratio to a server that only decodes.
+//! Load generator and null server: measures a node's ingest cost relative to a server that only decodes.
 //!
 //! Modules follow the order of a run: requests are generated and encoded once ([`generate`], [`pool`]), sent
 //! ([`send`], [`load`]), and measured ([`latency`], [`cpu`], [`report`]).

@@ -1,4 +1,4 @@
-//! The load itself: workers that take the next request, patch it, send it, and count.
+//! Runs the load: each worker repeatedly patches the next request template, sends it and records the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const DAY_NANOS: u64 = 24 * 3600 * 1_000_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
     Elapsed(Duration),
-    /// Items sent, rounded up to whole requests.
+    /// Stop after sending this many items, rounded up to whole requests.
     Items(u64),
 }
 
@@ -25,16 +25,16 @@ pub enum Until {
 pub struct Plan {
     pub target: Target,
     pub connections: usize,
-    /// Requests that wait for their answer on one connection.
+    /// Number of concurrent requests per connection.
     pub in_flight: usize,
-    /// Items a second over all connections; 0 is as fast as the answers come.
+    /// Target rate in items per second across all connections; 0 is unlimited.
     pub rate: u64,
     pub until: Until,
-    /// The day of all event times, counted back from now; `None` is the moment of each request.
+    /// Spreads timestamps over the 24 hours that began this many days ago; `None` uses the send time.
     pub days_ago: Option<u64>,
 }
 
-/// Counts of requests and their answers, of one worker or all of them.
+/// Request statistics of one worker, or merged across all workers.
 #[derive(Clone, Default)]
 pub struct Counts {
     pub requests: u64,
@@ -57,7 +57,7 @@ pub struct Progress {
 struct Shared {
     templates: Vec<Template>,
     next: AtomicU64,
-    /// Tells the ids of this run from those of others.
+    /// Per-run seed that keeps generated ids distinct from other runs.
     run: u64,
     started: Instant,
     started_unix_nano: u64,
@@ -100,7 +100,7 @@ pub async fn run(
     }
     let mut total = Counts::default();
     while let Some(counts) = workers.join_next().await {
-        total.merge(&counts.map_err(|error| format!("a worker stopped: {error}"))?);
+        total.merge(&counts.map_err(|error| format!("a load worker failed: {error}"))?);
     }
     Ok((total, shared.started.elapsed().as_secs_f64()))
 }
@@ -115,17 +115,17 @@ async fn work(shared: Arc<Shared>, mut sender: Sender) -> Counts {
         let template = &shared.templates[(number % templates) as usize];
         let sent = Instant::now();
         let time_unix_nano = shared.event_time(number, sent);
-        // Counters rise with the round; ids are those of the template in it.
+        // Counters grow with each pass over the templates. Mix in the template index to keep ids unique.
         let run = shared.run.wrapping_add(mix(number % templates));
         let request = template.request(run, number / templates, time_unix_nano);
         let outcome = sender.send(request).await;
-        // With a rate, time spent waiting for a slow server is the server's: count from when the request was due.
+        // With a target rate, measure from the scheduled send time to avoid coordinated omission.
         let latency = due.unwrap_or(sent).elapsed();
         let failed = matches!(outcome, Outcome::Failed { .. });
         counts.add(template, outcome, latency);
         if failed {
             shared.progress.failed_requests.fetch_add(1, Ordering::Relaxed);
-            // A server that refuses at once must not be asked a hundred thousand times a second.
+            // Back off, to avoid a busy loop against a server that rejects requests immediately.
             tokio::time::sleep(Duration::from_millis(10)).await;
         } else {
             shared.progress.items.fetch_add(template.items(), Ordering::Relaxed);
@@ -135,7 +135,7 @@ async fn work(shared: Arc<Shared>, mut sender: Sender) -> Counts {
 }
 
 impl Shared {
-    /// Number of the next request and when it is due, or `None` at the end of the run.
+    /// Claims the next request number and its scheduled send time, or returns `None` when the run is over.
     fn take(&self) -> Option<(u64, Option<Instant>)> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let due = self.interval.map(|interval| self.started + interval.mul_f64(number as f64));
@@ -151,7 +151,7 @@ impl Shared {
         let (Some(days), Until::Items(items)) = (self.days_ago, self.until) else {
             return self.started_unix_nano + (now - self.started).as_nanos() as u64;
         };
-        // All series of a round have one time, as those of a scrape.
+        // All series in one pass over the templates share a timestamp, as in a scrape.
         let round = number - number % self.templates.len() as u64;
         let share = self.items_before(round) as f64 / items.max(1) as f64;
         self.started_unix_nano - days * DAY_NANOS + (share * DAY_NANOS as f64) as u64

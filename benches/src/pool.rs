@@ -5,27 +5,29 @@
 
 use bytes::Bytes;
 
-/// The first bytes of every mark. None of them occurs in UTF-8 text, so a template's texts never hold a mark by
-/// chance.
+/// Prefix of every placeholder. These bytes are invalid in UTF-8, so no string in a template can contain
+/// them.
 const MARK: [u8; 4] = [0xF5, 0xC1, 0xF8, 0xFF];
 
-/// Text that stands where the 16 hexadecimal digits of a unique number go.
+/// Placeholder in string fields that is replaced with 16 unique hexadecimal digits.
 pub const TEXT_MARK: &str = "~~~unique-text~~";
 
-/// The kind of a value that is written over a mark. The index tells the fields of one kind within a request apart.
+/// The kind of value that replaces a placeholder in a request template. Each placeholder also has an index,
+/// which distinguishes fields of the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// `fixed64` time of the request plus 1 µs times the index.
+    /// A `fixed64` timestamp: the request time plus the placeholder's index in microseconds.
     Time,
-    /// `fixed64` start of the span with that index, which ended at the time of the request.
+    /// A `fixed64` span start time: the request time minus a pseudo-random duration.
     SpanStart,
-    /// 8 bytes that are unique for the index.
+    /// An 8-byte span id, unique per request and placeholder index.
     SpanId,
-    /// 16 bytes that are unique for the index. Its mark is two marks long.
+    /// A 16-byte trace id, unique per request and placeholder index. Its placeholder must be padded to 16
+    /// bytes.
     TraceId,
-    /// `double` that moves slowly and has three decimals.
+    /// A slowly changing `double` with three decimal places.
     Gauge,
-    /// `sfixed64` that only grows from one use of the template to the next.
+    /// An `sfixed64` that increases with each use of the template.
     Counter,
 }
 
@@ -33,7 +35,7 @@ impl Field {
     const ALL: [Field; 6] =
         [Field::Time, Field::SpanStart, Field::SpanId, Field::TraceId, Field::Gauge, Field::Counter];
 
-    /// Eight bytes to encode where the field will be written. `index` must be below 2^24.
+    /// Returns the 8-byte placeholder to encode in place of this field. `index` must be below 2^24.
     pub fn mark(self, index: usize) -> [u8; 8] {
         assert!(index < 1 << 24, "a mark holds an index of 24 bits");
         let index = (index as u32).to_le_bytes();
@@ -49,7 +51,7 @@ impl Field {
     }
 }
 
-/// One encoded request, and the places of its changing bytes.
+/// A pre-encoded OTLP request and the offsets of its placeholders.
 pub struct Template {
     bytes: Vec<u8>,
     fields: Vec<(u32, Field, u32)>,
@@ -58,7 +60,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Finds the marks in an encoded request of `items` items.
+    /// Creates a template by locating the placeholders in an encoded request of `items` items.
     pub fn new(bytes: Vec<u8>, items: u64) -> Template {
         assert!(bytes.len() < u32::MAX as usize, "an encoded request is below 4 GiB");
         let (mut fields, mut texts) = (Vec::new(), Vec::new());
@@ -95,7 +97,8 @@ impl Template {
         self.fields.iter().filter(|(_, f, _)| *f == field).count()
     }
 
-    /// The request with all marks overwritten. `run` differs from run to run and `number` from request to request.
+    /// Returns a copy of the template with all placeholders filled in. `run` and `number` together make its
+    /// ids unique.
     pub fn request(&self, run: u64, number: u64, time_unix_nano: u64) -> Bytes {
         let mut bytes = self.bytes.clone();
         let unique = mix(run ^ mix(number));
@@ -130,7 +133,7 @@ pub fn mix(value: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A span's duration, between 0.1 and 105 ms, the short ones being frequent.
+/// Returns a pseudo-random span duration between 0.1 and 105 ms, skewed toward short ones.
 fn duration_nanos(seed: u64) -> u64 {
     let random = mix(seed);
     100_000 + (random & 0x1F_FFFF) * (1 + random % 50)

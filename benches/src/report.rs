@@ -1,4 +1,4 @@
-//! The result of a run, for people and as JSON.
+//! The results of a load run, as a table or as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,13 +17,13 @@ pub struct Report {
     /// Items that were acknowledged.
     pub items: u64,
     pub items_per_second: f64,
-    /// Uncompressed megabytes (10^6 bytes) a second.
+    /// Throughput in uncompressed megabytes (10^6 bytes) per second.
     pub megabytes_per_second: f64,
     pub bytes_per_item: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub max_ms: f64,
-    /// Items that the server named as rejected in `partial_success`.
+    /// Number of items that the server reported as rejected in `partial_success`.
     pub rejected_items: u64,
     /// Requests that were not acknowledged, by status.
     pub errors: BTreeMap<String, u64>,
@@ -65,7 +65,7 @@ impl Report {
         line(item(signal), self.items.to_string());
         line(&format!("{}/s", item(signal)), format!("{:.0}", self.items_per_second));
         line("MB/s", format!("{:.2}", self.megabytes_per_second));
-        line("bytes an item", format!("{:.1}", self.bytes_per_item));
+        line("bytes per item", format!("{:.1}", self.bytes_per_item));
         line("p50 ms", format!("{:.2}", self.p50_ms));
         line("p99 ms", format!("{:.2}", self.p99_ms));
         line("max ms", format!("{:.2}", self.max_ms));

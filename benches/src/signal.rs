@@ -20,7 +20,7 @@ pub fn grpc_path(signal: Signal) -> &'static str {
     }
 }
 
-/// The word for a signal's items.
+/// Returns the plural noun for a signal's items: "points", "records" or "spans".
 pub fn item(signal: Signal) -> &'static str {
     match signal {
         Signal::Metrics => "points",

@@ -1,4 +1,4 @@
-//! otelload against nullotlp: what one says it sent, the other must have decoded.
+//! Runs `otelload` against `nullotlp` and checks that both report the same item counts.
 #![allow(clippy::disallowed_methods, reason = "real processes talk over real sockets")]
 
 use std::io::{BufRead, BufReader, Read};
@@ -13,7 +13,7 @@ struct NullServer {
 }
 
 impl NullServer {
-    /// Listens on free ports when this returns.
+    /// Starts `nullotlp` on free ports and waits until it is listening.
     fn start() -> NullServer {
         let mut process = Command::new(env!("CARGO_BIN_EXE_nullotlp"))
             .args(["--grpc", "127.0.0.1:0", "--http", "127.0.0.1:0"])
@@ -30,7 +30,7 @@ impl NullServer {
         NullServer { process, grpc, http }
     }
 
-    /// Ends it and returns the report that it prints.
+    /// Terminates the server and returns the JSON report that it prints.
     fn stop(mut self) -> Value {
         let terminated = Command::new("kill").args(["-TERM", &self.process.id().to_string()]).status();
         assert!(terminated.expect("kill runs").success());
@@ -84,9 +84,9 @@ fn every_signal_protocol_and_compression_arrives_whole() {
 }
 
 #[test]
-fn requests_that_nobody_takes_are_errors_and_not_items() {
+fn failed_requests_count_as_errors_not_items() {
     let server = NullServer::start();
-    // The gRPC port speaks no HTTP/1.1.
+    // The gRPC port does not support HTTP/1.1.
     let (code, report) = otelload(&[
         "logs",
         "--protocol",

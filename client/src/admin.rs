@@ -1,6 +1,6 @@
-//! The admin API on port 8081, as both sides see it: plain types without a transport.
+//! Request and response types of the admin API (port 8081), shared by client and server.
 //!
-//! | method and path | body of the 200 answer |
+//! | method and path | response body (200) |
 //! |---|---|
 //! | `GET /api/v1/admin/cluster/status` | [`ClusterStatus`] |
 //! | `GET /api/v1/admin/nodes` | array of [`NodeStatus`], by name |
@@ -9,13 +9,13 @@
 //! | `GET /api/v1/admin/shards/layouts` | array of [`ShardLayout`], by time |
 //! | `GET /api/v1/admin/rebalance` | [`RebalanceStatus`] |
 //! | `GET /api/v1/admin/storage` | array of [`StorageStatus`], by signal and tenant |
-//! | `GET /api/v1/admin/retention` | array of [`RetentionStatus`]: by signal, and then of tenants with their own |
+//! | `GET /api/v1/admin/retention` | array of [`RetentionStatus`]: defaults by signal, then tenant overrides |
 //! | `GET /api/v1/admin/losses` | array of [`LostShard`], by shard |
 //!
-//! These change the cluster, whichever node is asked. Their bodies are JSON and must say so (`Content-Type`), so that no
-//! web page can send them.
+//! Any node accepts the following changes. They require a JSON `Content-Type`, so that a
+//! web page cannot forge them (CSRF).
 //!
-//! | method and path | body | body of the 200 answer |
+//! | method and path | body | response body (200) |
 //! |---|---|---|
 //! | `POST /api/v1/admin/nodes/{name}` | [`ChangeNode`] | [`Changed`] |
 //! | `POST /api/v1/admin/shards/{shard}/move` | [`MoveShard`] | [`Changed`] |
@@ -26,13 +26,13 @@
 //! | `POST /api/v1/admin/losses` | [`AcceptLoss`] | [`Changed`] |
 //! | `POST /api/v1/admin/cluster/recovery` | [`RecoverMeta`] | [`Changed`] |
 //!
-//! Backups have calls of their own: [`backup`].
+//! For the backup endpoints, see [`backup`].
 //!
-//! A comparison takes parameters: `shards=0,7` names some shards; `before_unix_nano` leaves out rows with later event
-//! times (default: those of the last minute).
+//! A comparison takes parameters: `shards=0,7` selects shards; `before_unix_nano` excludes rows with later event
+//! times (default: one minute ago).
 //!
-//! Any node answers from what it knows; what it does not know is `null` or absent. An error is another status with
-//! an [`ErrorBody`]. Fields are only ever added; readers ignore those that they do not know.
+//! Each node responds from its own view; unknown values are `null` or absent. Errors have a non-200 status and
+//! an [`ErrorBody`]. Fields are only ever added; readers ignore unknown fields.
 
 pub mod backup;
 
@@ -51,57 +51,57 @@ pub const RETENTION_PATH: &str = "/api/v1/admin/retention";
 pub const LOSSES_PATH: &str = "/api/v1/admin/losses";
 pub const RECOVERY_PATH: &str = "/api/v1/admin/cluster/recovery";
 
-/// The whole cluster as one node sees it.
+/// Status of the whole cluster, as seen by the responding node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// 32 hexadecimal digits; absent before the cluster is founded.
+    /// Cluster id as 32 hexadecimal digits; absent until the cluster is bootstrapped.
     pub cluster_id: Option<String>,
     pub verdict: Verdict,
     /// Reasons why the verdict is not `healthy`: one sentence each, the worst first. Empty when healthy.
     #[serde(default)]
     pub reasons: Vec<String>,
     pub meta: MetaStatus,
-    /// All nodes, by name.
+    /// All nodes, sorted by name.
     pub nodes: Vec<NodeStatus>,
     pub shards: ShardTotals,
-    /// Retention by signal, and then that of tenants with their own.
+    /// Default retention of each signal, followed by tenant overrides.
     #[serde(default)]
     pub retention: Vec<RetentionStatus>,
 }
 
-/// Retention of a signal, for one tenant or all that have none of their own.
+/// Retention of one signal: a tenant's override, or the cluster default if `tenant` is absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionStatus {
     /// `metrics`, `logs` or `traces`.
     pub signal: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
-    /// Seconds that data is kept; 0 is for ever.
+    /// Retention period in seconds; 0 means forever.
     pub seconds: u64,
-    /// Event time below which nothing exists.
+    /// Retention floor: data with an earlier event time has expired.
     pub floor_unix_nano: u64,
 }
 
-/// The health of the cluster, as its users feel it.
+/// Overall health of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// Every replica of every shard is there and the meta group has a leader with all members.
+    /// All replicas are available, and the meta group has a leader and all of its members.
     Healthy,
-    /// Writes and reads of every shard succeed, but something that should be there is not.
+    /// Every shard can be read and written, but something needs attention, such as a missing replica.
     Degraded,
     /// Some shard has no quorum, or no shard is placed.
     Unavailable,
 }
 
-/// The meta Raft group.
+/// Status of the Raft group that stores the cluster metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaStatus {
-    /// Name of the member that said the rest: the leader where it answers, else any that does. Members that do not
-    /// hear of each other may differ.
+    /// Name of the member that reported this status: the leader if reachable, otherwise any member.
+    /// Partitioned members may disagree.
     pub seen_by: Option<String>,
     pub term: u64,
-    /// Name of the leader's node; absent while there is none that the answering node knows.
+    /// Node name of the Raft leader; absent if no leader is known.
     pub leader: Option<String>,
     /// Members of the group, by name.
     pub members: Vec<MetaMember>,
@@ -109,11 +109,11 @@ pub struct MetaStatus {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaMember {
-    /// Name of its node.
+    /// Name of the node that runs this member.
     pub node: String,
-    /// `host:port` of its node RPC.
+    /// `host:port` of the member's inter-node RPC listener.
     pub address: String,
-    /// Index of the last entry in its log, where the answering node knows it.
+    /// Index of the last entry in the member's Raft log, if known.
     pub last_log_index: Option<u64>,
     pub role: MetaRole,
 }
@@ -125,7 +125,7 @@ pub enum MetaRole {
     Follower,
     Candidate,
     Learner,
-    /// The member did not answer.
+    /// The member did not respond.
     Unreachable,
 }
 
@@ -133,24 +133,24 @@ pub enum MetaRole {
 pub struct NodeStatus {
     pub id: u64,
     pub name: String,
-    /// `host:port` of its node RPC.
+    /// `host:port` of the node's inter-node RPC listener.
     pub address: String,
     pub roles: Vec<Role>,
     pub zone: Option<String>,
     pub state: NodeState,
-    /// Identity of its store, 32 hexadecimal digits; absent without the storage role.
+    /// Id of the node's store as 32 hexadecimal digits; absent without the storage role.
     pub replica: Option<String>,
-    /// Number of shards of which it holds a replica.
+    /// Number of shards with a replica on this node.
     pub shards: u32,
-    /// Bytes of the rows of these shards, roughly.
+    /// Approximate total size of the node's shards, in bytes.
     #[serde(default)]
     pub shard_bytes: Option<u64>,
-    /// Bytes that its data directory takes.
+    /// Disk space used by the node's segments and WAL, in bytes.
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
-    /// Items a second that it took in as a front, over the last minute or less.
+    /// Recent ingest rate of the node; absent without the front role.
     pub ingest_items_per_second: Option<f64>,
-    /// Milliseconds since its last heartbeat; absent when there was none since the answering node started.
+    /// Milliseconds since the node's last heartbeat; absent if none has been seen.
     pub last_heartbeat_ms: Option<u64>,
 }
 
@@ -168,13 +168,13 @@ pub enum NodeState {
     /// Registered, not yet given shards.
     Joining,
     Active,
-    /// Active in the metadata, but it does not answer or its heartbeats stopped.
+    /// Registered in the metadata, but not responding.
     Unreachable,
     /// The node's shards are being moved away.
     Draining,
-    /// Declared lost by an operator.
+    /// Declared dead, by an operator or after being unreachable for too long.
     Down,
-    /// Gone for good.
+    /// Permanently removed from the cluster.
     Removed,
 }
 
@@ -183,7 +183,7 @@ pub struct ShardTotals {
     pub total: u32,
     /// Shards with a replica that is missing, unreachable or still catching up.
     pub under_replicated: u32,
-    /// Shards in a joint epoch.
+    /// Number of shards that are being moved between nodes.
     pub moving: u32,
 }
 
@@ -193,7 +193,7 @@ pub struct ShardStatus {
     pub epoch: u64,
     /// The replica set, in the order of the shard map.
     pub replicas: Vec<ReplicaStatus>,
-    /// The set that a move leads to; present only in a joint epoch.
+    /// Target replica set; present only while the shard is moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<Vec<ReplicaStatus>>,
     /// The step that the move has reached; present with `new`.
@@ -205,15 +205,15 @@ pub struct ShardStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveStep {
-    /// The old replicas learn of the move, and say up to where each holds rows.
+    /// The old replicas switch to the move's epoch and report their WAL positions.
     Fencing,
-    /// The new replicas pull those rows.
+    /// The new replicas copy the shard's rows from the old replicas.
     Copying,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// Name of its node.
+    /// Name of the node that holds the replica.
     pub node: String,
     pub state: ReplicaState,
 }
@@ -226,7 +226,7 @@ pub enum ReplicaState {
     Unreachable,
     /// The node's store refuses writes (full disk, failed fsync).
     ReadOnly,
-    /// The answering node does not know.
+    /// The responding node does not know the replica's state.
     Unknown,
 }
 
@@ -235,34 +235,34 @@ pub enum ReplicaState {
 pub struct ShardComparison {
     pub shard: u32,
     pub epoch: u64,
-    /// True when all replicas answered and hold the same rows.
+    /// True if all replicas responded and hold the same rows.
     pub equal: bool,
     pub replicas: Vec<ReplicaDigest>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDigest {
-    /// Name of its node.
+    /// Name of the node that holds the replica.
     pub node: String,
     pub rows: Option<u64>,
     /// Hash of all rows, 32 hexadecimal digits: equal hashes mean equal rows.
     pub hash: Option<String>,
-    /// The reason why the replica did not answer.
+    /// Reason why the replica returned no hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// A change of a node that an operator asks for.
+/// A node state change requested by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeChange {
-    /// Its shards move to other nodes, and it gets no more.
+    /// Moves the node's shards to other nodes and assigns it no new ones.
     Drain,
-    /// It holds shards again: ends a drain.
+    /// Lets the node hold shards again, ending a drain.
     Activate,
-    /// It goes for good: at once where it holds nothing; where it does not answer, its shards are replaced first.
+    /// Removes a node that holds no shards. If the node is unreachable, its replicas are replaced first.
     Remove,
-    /// It does not answer and never will, also where its shards cannot do without it.
+    /// Declares an unreachable node permanently lost, even if shards lose their quorum as a result.
     Lost,
 }
 
@@ -271,72 +271,72 @@ pub struct ChangeNode {
     pub change: NodeChange,
 }
 
-/// Moves one replica of a shard from a node to another one, both by name.
+/// Request to move one replica of a shard between two nodes, identified by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveShard {
     pub from: String,
     pub to: String,
 }
 
-/// What all nodes together have on disk and in the object store of a signal and tenant, each replica counted.
+/// Storage used by one signal and tenant, on disk and in the object store, summed over all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageStatus {
     /// `metrics`, `logs` or `traces`.
     pub signal: String,
-    /// Absent for files with rows of many tenants.
+    /// Tenant name; absent for segments that mix many tenants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     pub rows: u64,
-    /// Bytes by age of the event times: up to a day, a week, thirty days, and older.
+    /// Bytes by data age: up to 1 day, 1 to 7 days, 7 to 30 days, and older.
     pub bytes_by_age: [u64; 4],
-    /// Those of them that are in the object store.
+    /// The part of the total bytes that is in the object store.
     #[serde(default)]
     pub tiered_bytes: u64,
     pub oldest_unix_nano: u64,
 }
 
-/// What a replica that is gone for good left in the object store.
+/// Count and size of the objects that a removed or lost replica left in the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanedObjects {
-    /// Its folder below that of the cluster.
+    /// Replica id, which is also the replica's folder under the cluster's prefix.
     pub replica: String,
     pub objects: u64,
     pub bytes: u64,
 }
 
-/// Shards that have the rows from some time on, until the next layout begins.
+/// The range of shards that stores rows from a given event time until the next layout starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLayout {
-    /// The start of a window of two hours.
+    /// First event time covered by the layout, aligned to a two-hour window.
     pub from_unix_nano: u64,
-    /// The first of the shards, whose numbers follow each other.
+    /// Lowest shard number of the layout; its shards are numbered consecutively.
     pub first_shard: u32,
     pub shards: u32,
 }
 
-/// How many shards new data is to be spread over.
+/// Request to change the number of shards for future data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeShardCount {
     pub shards: u32,
 }
 
-/// How many replicas each shard is to have.
+/// Request to change the replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeReplicas {
     pub replicas: u32,
 }
 
-/// How long data of a signal is kept, by one tenant or by all that have no retention of their own.
+/// Request to change a signal's retention, for one tenant or as the cluster default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRetention {
     /// `metrics`, `logs` or `traces`.
     pub signal: String,
-    /// Such as `36h`, `30d`, `2w` or `forever`; absent for a tenant that is to have none of its own.
+    /// Retention period, such as `36h`, `30d`, `2w` or `forever`; absent to remove a tenant's override.
     #[serde(default)]
     pub keep: Option<String>,
     #[serde(default)]
     pub tenant: Option<String>,
-    /// True where it may delete data that is kept now.
+    /// Confirms that the change may delete existing data. Required to shorten retention.
     #[serde(default)]
     pub may_delete: bool,
 }
@@ -344,11 +344,11 @@ pub struct ChangeRetention {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RebalanceChange {
-    /// Also resumes what is paused.
+    /// Starts rebalancing, or resumes it after a pause.
     Start,
-    /// Moves that have begun end; no others begin.
+    /// Lets running moves finish and starts no new ones.
     Pause,
-    /// Moves that have begun are taken back too.
+    /// Stops rebalancing and rolls back running moves.
     Cancel,
 }
 
@@ -357,20 +357,20 @@ pub struct ChangeRebalance {
     pub change: RebalanceChange,
 }
 
-/// A change that was made, or that there was nothing to change.
+/// Response to a successful admin change, including a no-op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changed {
-    /// What happens now, in a sentence.
+    /// Human-readable description of the outcome.
     pub message: String,
 }
 
-/// The rebalancing of shards.
+/// State and remaining moves of shard rebalancing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalanceStatus {
     pub state: RebalanceState,
-    /// Moves that have begun, and then those that would leave all nodes with as much as each other.
+    /// Running moves, followed by the planned moves that would balance the cluster.
     pub moves: Vec<PlannedMove>,
-    /// How long the moves take when stores copy as fast as the last time; absent where none has copied anything yet.
+    /// Estimated duration of the moves at the last measured copy rate; absent if no rate is known.
     #[serde(default)]
     pub seconds: Option<u64>,
 }
@@ -387,15 +387,16 @@ pub enum RebalanceState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMove {
     pub shard: u32,
-    /// Names of the nodes that hold it, and of those that will.
+    /// Names of the nodes that hold the shard before the move.
     pub from: Vec<String>,
     pub to: Vec<String>,
-    /// Bytes to copy, roughly, where the answering node knows.
+    /// Approximate number of bytes to copy, if known.
     pub bytes: Option<u64>,
     pub has_begun: bool,
 }
 
-/// A shard that has lost a majority of its replicas for good. It goes on when an operator accepts what is lost.
+/// A shard that permanently lost a majority of its replicas. It has no quorum until an operator accepts the
+/// loss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostShard {
     pub shard: u32,
@@ -403,31 +404,32 @@ pub struct LostShard {
     pub lost: Vec<String>,
     /// Names of the nodes that still have a replica.
     pub left: Vec<String>,
-    /// Bytes of the rows that these have, where they answer.
+    /// Size of the shard on the largest surviving replica; absent if none responded.
     pub left_bytes: Option<u64>,
-    /// What is lost, in words.
+    /// Human-readable description of the lost data.
     pub loss: String,
 }
 
-/// Accepts the loss of these shards, as they are listed.
+/// Request to accept data loss on the given shards, so that they become available again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptLoss {
     pub shards: Vec<u32>,
 }
 
-/// Goes on when the meta group has lost its majority for good.
+/// Request to force a new meta Raft group after the old one permanently lost its majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecoverMeta {
-    /// The node that begins a new group: its name, or `host:port` of its node port; absent for any that can.
+    /// Node that starts the new group, by name or inter-node `host:port`; absent to use any reachable meta
+    /// node.
     pub node: Option<String>,
-    /// Names of nodes whose data never comes back.
+    /// Names of the nodes whose data is permanently lost.
     pub lost: Vec<String>,
-    /// False to be told what would happen.
+    /// If false, the request is a dry run that only describes the recovery.
     pub is_confirmed: bool,
 }
 
-/// Body of every answer of the admin API that is not a success.
+/// Body of every error response of the admin API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
     pub error: String,

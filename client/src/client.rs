@@ -1,4 +1,4 @@
-//! Asks any node of a cluster over HTTP: the admin API and the three query APIs.
+//! HTTP client for the admin API and the PromQL, LogQL and TraceQL query APIs.
 
 mod backup;
 
@@ -18,7 +18,7 @@ use crate::admin::{
     RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
 };
 
-/// Asks one node. Cheap to clone.
+/// HTTP client for one node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client {
     http: reqwest::Client,
@@ -28,27 +28,28 @@ pub struct Client {
 
 #[derive(Debug, Error)]
 pub enum ClientError {
-    #[error("{endpoint:?} is not an endpoint: {reason}")]
+    #[error("invalid endpoint {endpoint:?}: {reason}")]
     Endpoint { endpoint: String, reason: String },
-    /// Nothing answered: refused, unreachable, timed out, or broken off.
-    #[error("no answer from {url}: {cause}")]
+    /// Transport failure: the connection was refused, timed out or was interrupted.
+    #[error("no response from {url}: {cause}")]
     NoAnswer { url: String, cause: String },
-    /// An answer that is not a success; the message is the server's own.
-    #[error("{url} answered {status}: {message}")]
+    /// The server returned an error status; `message` is the server's error text.
+    #[error("{url} returned {status}: {message}")]
     Refused { url: String, status: u16, message: String },
-    /// A success that is not what the API promises: probably not oteld, or a newer one.
-    #[error("{url} answered something else than this API: {cause}")]
+    /// A successful response had an unexpected body. The server is probably not oteld, or a newer version.
+    #[error("unexpected response from {url}: {cause}")]
     Unexpected { url: String, cause: String },
 }
 
 impl ClientError {
-    /// True where Tempo's search was asked for metrics of spans, which have a call of their own.
+    /// Returns true if the Tempo search endpoint rejected a TraceQL metrics query, which has its own
+    /// endpoint.
     fn is_for_metrics(&self) -> bool {
         matches!(self, ClientError::Refused { status: 501, message, .. } if message.contains("metrics function"))
     }
 }
 
-/// A query language, and with it the API that answers.
+/// Query language, which determines the API to call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Language {
     PromQl,
@@ -56,13 +57,13 @@ pub enum Language {
     TraceQl,
 }
 
-/// The time that a query is about. Times are unix nanoseconds.
+/// Evaluation time or time range of a query, in Unix nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     /// Now, or for TraceQL the server's default range.
     Default,
     At(u64),
-    /// The step is for PromQL and for LogQL's metric queries; `None` leaves it to the server.
+    /// A range query. `step` applies to metric queries; `None` selects a default.
     Range {
         start: u64,
         end: u64,
@@ -71,8 +72,8 @@ pub enum When {
 }
 
 impl Client {
-    /// A client of the node at `endpoint` (`http://host:port`, or `host:port`). It does not connect yet. `https://` is for
-    /// proxies that stand before nodes, and there only with the feature `otelctl`.
+    /// Creates a client for `endpoint` (`http://host:port` or `host:port`) without connecting. `https://`,
+    /// for nodes behind a TLS proxy, requires the `otelctl` feature.
     pub fn new(endpoint: &str, timeout: Duration) -> Result<Client, ClientError> {
         Client::build(endpoint, |builder| builder.timeout(timeout).connect_timeout(timeout))
     }
@@ -97,14 +98,14 @@ impl Client {
             )));
         }
         let http = limit(reqwest::Client::builder()).no_proxy();
-        // TLS wants the machine's certificates, and small containers have none.
+        // Load system certificates only for TLS: minimal containers have none.
         #[cfg(feature = "otelctl")]
         let http = if is_tls { http } else { http.tls_certs_only([]) };
         let http = http.build();
         Ok(Client { http: http.map_err(|error| bad(error.to_string()))?, endpoint: url, tenant: None })
     }
 
-    /// Asks as this tenant (`X-Scope-OrgID`); without it the server takes `default`.
+    /// Sets the tenant (`X-Scope-OrgID`) for requests. Without it, the server uses `default`.
     #[must_use]
     pub fn with_tenant(self, tenant: impl Into<String>) -> Client {
         Client { tenant: Some(tenant.into()), ..self }
@@ -122,7 +123,7 @@ impl Client {
         self.get(admin::SHARDS_PATH, &[]).await
     }
 
-    /// Compares what the replicas of some shards hold, or of all where `shards` is empty.
+    /// Compares the replicas of the given shards, or of all shards if `shards` is empty.
     pub async fn compare_shards(&self, shards: &[u32]) -> Result<Vec<ShardComparison>, ClientError> {
         let named: Vec<String> = shards.iter().map(ToString::to_string).collect();
         let parameters = [("shards", named.join(","))];
@@ -162,18 +163,18 @@ impl Client {
         self.get(admin::STORAGE_PATH, &[]).await
     }
 
-    /// What replicas that are gone for good left in the object store.
+    /// Lists the objects that removed or lost replicas left in the object store.
     ///
     /// # Errors
-    /// Where no storage node answers.
+    /// Fails if no storage node responds.
     pub async fn orphans(&self) -> Result<Vec<OrphanedObjects>, ClientError> {
         self.get(admin::ORPHANS_PATH, &[]).await
     }
 
-    /// Deletes some of it, and returns what is left.
+    /// Deletes one batch of orphaned objects and returns the remaining orphans.
     ///
     /// # Errors
-    /// Where the cluster is not healthy, too.
+    /// Fails if the cluster is not healthy or a storage node does not respond.
     pub async fn remove_orphans(&self) -> Result<Vec<OrphanedObjects>, ClientError> {
         self.post(admin::ORPHANS_PATH, &()).await
     }
@@ -198,9 +199,8 @@ impl Client {
         self.post(admin::RECOVERY_PATH, asked).await
     }
 
-    /// Runs a query. Returns the API's own JSON answer: Prometheus' for PromQL, Loki's for LogQL, Tempo's search for
-    /// TraceQL, or its series where the query is for metrics of spans, with `warnings` where it is not complete. `limit` is
-    /// for log lines and traces.
+    /// Runs a query and returns the JSON response in Prometheus, Loki or Tempo format, depending on
+    /// `language`. Partial results carry `warnings`. `limit` caps the number of log lines or traces.
     pub async fn query(
         &self,
         language: Language,
@@ -221,7 +221,7 @@ impl Client {
         }
         let (headers, body) = asked?;
         let mut answer: Value = parsed(&body, &url)?;
-        // Tempo's answers have no place for it.
+        // Tempo responses have no field for warnings, so the server sends them in a header.
         if let (Some(warning), Some(answer)) = (headers.get(WARNING), answer.as_object_mut()) {
             answer.insert("warnings".to_owned(), vec![String::from_utf8_lossy(warning.as_bytes())].into());
         }
@@ -271,7 +271,7 @@ impl Client {
         let response = request.send().await.map_err(no_answer)?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = response.bytes().await.map_err(no_answer)?;
-        // Tempo's API answers so when something is missing, and says what in a header.
+        // The Tempo API returns 206 for partial results.
         if !matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT) {
             return Err(ClientError::Refused {
                 url: named,
@@ -312,7 +312,7 @@ fn query_parameters(
             match (language, step) {
                 (Language::TraceQl, _) | (Language::LogQl, None) => {}
                 (_, Some(step)) => parameters.push(("step", step.as_secs_f64().to_string())),
-                // Prometheus demands one: 100 steps, as a graph of that width would ask.
+                // Prometheus requires a step; default to 100 points.
                 (Language::PromQl, None) => {
                     let step = (end.saturating_sub(start) / 100).max(1_000_000_000);
                     parameters.push(("step", (step as f64 / 1e9).to_string()));
@@ -341,7 +341,8 @@ fn span_metrics_parameters(query: &str, when: When) -> (&'static str, Vec<(&'sta
     (path, parameters)
 }
 
-/// Writes a time in the API's own unit: Prometheus has decimal seconds, Loki nanoseconds, Tempo whole seconds.
+/// Formats a timestamp for the API: decimal seconds for Prometheus, nanoseconds for Loki, whole seconds for
+/// Tempo.
 fn api_time(language: Language, unix_nano: u64) -> String {
     let (seconds, nanos) = (unix_nano / 1_000_000_000, unix_nano % 1_000_000_000);
     match language {
@@ -351,7 +352,7 @@ fn api_time(language: Language, unix_nano: u64) -> String {
     }
 }
 
-/// The message in an error body: the admin API's and Prometheus' `error`, Loki's `message`, or the text itself.
+/// Extracts the message from an error body: the JSON field `error` or `message`, or else the raw text.
 fn message_of(body: &[u8]) -> String {
     const LENGTH_MAX: usize = 500;
     if let Ok(value) = serde_json::from_slice::<Value>(body)
@@ -361,12 +362,12 @@ fn message_of(body: &[u8]) -> String {
     }
     let text = String::from_utf8_lossy(body);
     match text.trim() {
-        "" => "without a message".to_owned(),
+        "" => "empty response body".to_owned(),
         text => text.chars().take(LENGTH_MAX).collect(),
     }
 }
 
-/// The cause of an answer that took too long.
+/// The `cause` that a [`ClientError`] carries when the request timed out.
 pub const TIMED_OUT: &str = "timed out";
 
 fn root_cause(error: &reqwest::Error) -> String {
@@ -409,7 +410,7 @@ mod tests {
         );
         assert_eq!(message_of(br#"{"message":"too many streams"}"#), "too many streams");
         assert_eq!(message_of(b"upstream is gone\n"), "upstream is gone");
-        assert_eq!(message_of(b""), "without a message");
+        assert_eq!(message_of(b""), "empty response body");
     }
 
     #[test]

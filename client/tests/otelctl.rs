@@ -1,4 +1,4 @@
-//! otelctl against a server that answers as the admin and query APIs do.
+//! Runs `otelctl` against a mock of the admin and query APIs.
 #![allow(clippy::disallowed_methods, reason = "a real process talks to a real socket")]
 
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use oteld_client::admin::{
     CLUSTER_STATUS_PATH, COMPARE_PATH, ChangeNode, ClusterStatus, ErrorBody, MetaMember, MetaRole,
-    MetaStatus, MoveStep, NODES_PATH, NodeChange, NodeState, NodeStatus, RETENTION_PATH, ReplicaDigest,
-    ReplicaState, ReplicaStatus, Role, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardStatus, ShardTotals,
-    Verdict,
+    MetaStatus, MoveStep, NODES_PATH, NodeChange, NodeState, NodeStatus, ORPHANS_PATH, REBALANCE_PATH,
+    REPLICAS_PATH, RETENTION_PATH, ReplicaDigest, ReplicaState, ReplicaStatus, Role, SHARDS_PATH,
+    STORAGE_PATH, ShardComparison, ShardStatus, ShardTotals, Verdict,
 };
 use serde_json::{Value, json};
 
@@ -74,7 +74,7 @@ fn shards() -> Vec<ShardStatus> {
     }]
 }
 
-/// What the replicas of shard 0 hold, which differ where the cluster is not healthy.
+/// Returns a comparison of shard 0, whose replicas differ unless `verdict` is healthy.
 fn comparison(verdict: Verdict) -> Vec<ShardComparison> {
     let equal = verdict == Verdict::Healthy;
     let replica = |node: &str, rows: u64| ReplicaDigest {
@@ -103,7 +103,7 @@ async fn instant(
     )
 }
 
-/// Says which range it was asked for, as the only line.
+/// Mock Loki handler that returns the length of the requested range as its only log line.
 async fn lines(Query(parameters): Query<BTreeMap<String, String>>) -> Json<Value> {
     let nanos = |name: &str| parameters[name].parse::<u64>().expect("unix nanoseconds");
     let hours = (nanos("end") - nanos("start")) as f64 / 3.6e12;
@@ -112,7 +112,7 @@ async fn lines(Query(parameters): Query<BTreeMap<String, String>>) -> Json<Value
     Json(json!({ "status": "success", "data": { "resultType": "streams", "result": result } }))
 }
 
-/// Starts a server that gives `verdict` and returns its endpoint.
+/// Starts a mock server that reports the health `verdict`, and returns its endpoint.
 async fn serve(verdict: Verdict) -> String {
     let router = Router::new()
         .route(
@@ -146,7 +146,7 @@ async fn serve(verdict: Verdict) -> String {
     listen(router).await
 }
 
-/// An object like `one` for two tenants, and one for all.
+/// Returns three copies of the JSON object `one`: for tenants `shop` and `other`, and without a tenant.
 fn of_tenants(one: Value) -> Json<Vec<Value>> {
     let of = |tenant| {
         let mut one = one.clone();
@@ -216,7 +216,7 @@ async fn json_output_is_what_the_server_said() {
 async fn shards_compare_says_where_replicas_differ_and_fails_then() {
     let output = otelctl(&serve(Verdict::Healthy).await, &["shards", "compare", "0"]).await;
     assert_eq!(output.status.code(), Some(0));
-    assert!(text(&output.stdout).contains("1 shards compared, 0 with replicas that differ"));
+    assert_eq!(text(&output.stdout), "1 shards compared: 1 equal, 0 different, 0 not verified\n");
     let output = otelctl(&serve(Verdict::Degraded).await, &["shards", "compare", "0"]).await;
     assert_eq!(output.status.code(), Some(1));
     let screen = text(&output.stdout);
@@ -224,7 +224,7 @@ async fn shards_compare_says_where_replicas_differ_and_fails_then() {
 }
 
 #[tokio::test]
-async fn what_one_tenant_has_is_shown_with_what_all_share() {
+async fn the_tenant_filter_keeps_shared_entries() {
     let endpoint = serve(Verdict::Healthy).await;
     for what in [&["storage"][..], &["retention", "list"]] {
         let all = text(&otelctl(&endpoint, what).await.stdout).lines().count();
@@ -237,13 +237,13 @@ async fn what_one_tenant_has_is_shown_with_what_all_share() {
 }
 
 #[tokio::test]
-async fn a_place_without_backups_says_so_and_a_missing_one_too() {
+async fn empty_and_missing_backup_targets_are_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("plain");
     let output = otelctl("http://127.0.0.1:9", &["backup", path, "--list"]).await;
     assert_eq!(
         (output.status.code(), text(&output.stdout)),
-        (Some(0), format!("{path} has no backup that can be read.\n"))
+        (Some(0), format!("{path} contains no readable backups.\n"))
     );
     let output = otelctl("http://127.0.0.1:9", &["backup", path, "--list", "-o", "json"]).await;
     assert_eq!(text(&output.stdout), "[]\n");
@@ -261,7 +261,7 @@ async fn shards_list_shows_states_and_where_a_move_leads() {
 }
 
 #[tokio::test]
-async fn when_nothing_answers_the_url_and_what_to_check_are_said() {
+async fn a_connection_error_shows_the_url_and_advice() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
     drop(listener);
@@ -279,7 +279,7 @@ async fn a_server_that_is_not_oteld_is_named_as_such() {
     let endpoint = format!("{}/other", serve(Verdict::Healthy).await);
     let output = otelctl(&endpoint, &["cluster", "status"]).await;
     assert_eq!(output.status.code(), Some(2));
-    assert!(text(&output.stderr).contains("something else than this API"));
+    assert!(text(&output.stderr).contains("unexpected response from"));
 }
 
 #[tokio::test]
@@ -306,7 +306,7 @@ async fn a_query_that_does_not_parse_shows_the_servers_reason() {
 }
 
 #[tokio::test]
-async fn log_lines_are_looked_for_in_the_last_hour_when_nothing_is_said() {
+async fn log_queries_default_to_the_last_hour() {
     let endpoint = serve(Verdict::Healthy).await;
     let without_scheme = endpoint.trim_start_matches("http://");
     let output = otelctl(without_scheme, &["query", "logql", "{service_name=\"cart\"}"]).await;
@@ -344,7 +344,7 @@ async fn a_drain_is_followed_until_the_node_holds_nothing() {
     let output = otelctl(&endpoint, &["node", "drain", "storage-1"]).await;
     assert_eq!(output.status.code(), Some(0));
     let (said, progress) = (text(&output.stdout), text(&output.stderr));
-    assert!(said.contains("its shards move") && said.contains("can be switched off"), "{said}");
+    assert!(said.contains("its shards move") && said.contains("can be shut down"), "{said}");
     assert!(
         progress.contains("shards left: 3, 1.00 MiB") && progress.contains("shards left: 1"),
         "{progress}"
@@ -352,4 +352,51 @@ async fn a_drain_is_followed_until_the_node_holds_nothing() {
     let output = otelctl(&endpoint, &["node", "drain", "storage-2"]).await;
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("too few would be left"));
+}
+
+/// Returns a route that responds to GET with `on_get` and to POST with `on_post`.
+fn fixed(on_get: Value, on_post: Value) -> axum::routing::MethodRouter {
+    get(move || async move { Json(on_get) }).post(move || async move { Json(on_post) })
+}
+
+#[tokio::test]
+async fn a_replica_error_is_not_reported_as_divergence() {
+    let replicas =
+        json!([{ "node": "s1", "rows": 1, "hash": "ab" }, { "node": "s2", "error": "stale epoch" }]);
+    let shard = |shard: u32| json!({ "shard": shard, "epoch": 1, "equal": false, "replicas": replicas });
+    let router = Router::new().route(COMPARE_PATH, fixed(json!([shard(0), shard(1)]), Value::Null));
+    let output = otelctl(&listen(router).await, &["shards", "compare"]).await;
+    assert_eq!(output.status.code(), Some(1));
+    let screen = text(&output.stdout);
+    let expected = "s2: stale epoch\n2 shards compared: 0 equal, 0 different, 2 not verified";
+    assert!(screen.starts_with(expected), "{screen}");
+}
+
+#[tokio::test]
+async fn finished_operations_report_their_numbers() {
+    let started = || json!({ "message": "started" });
+    let settled = ShardStatus { new: None, step: None, ..shards().remove(0) };
+    let orphans = json!([{ "replica": "ab", "objects": 80, "bytes": 1 }]);
+    let router = Router::new()
+        .route(NODES_PATH, fixed(json!(status(Verdict::Healthy).nodes), Value::Null))
+        .route(SHARDS_PATH, fixed(json!([settled, settled]), Value::Null))
+        .route(REPLICAS_PATH, fixed(Value::Null, started()))
+        .route(REBALANCE_PATH, fixed(json!({ "state": "idle", "moves": [] }), started()))
+        .route(ORPHANS_PATH, fixed(orphans, json!([])));
+    let endpoint = listen(router).await;
+    for (command, expected) in [
+        ("shards replicas 2", "all 2 shards now have replication factor 2"),
+        ("shards rebalance", "shards per node: storage-1 64, storage-3 64"),
+        ("storage orphans --yes", "deleted 80 objects, 0 remaining"),
+    ] {
+        let output = otelctl(&endpoint, &command.split(' ').collect::<Vec<_>>()).await;
+        let screen = format!("{}{}", text(&output.stdout), text(&output.stderr));
+        assert!(screen.contains(expected), "{command}: {screen}");
+    }
+}
+
+#[tokio::test]
+async fn backup_help_warns_about_concurrent_backups() {
+    let help = text(&otelctl("", &["backup", "--help"]).await.stdout);
+    assert!(help.contains("Warning: backups take no lock"), "{help}");
 }

@@ -1,8 +1,9 @@
-//! What a large cluster costs its metadata: `cargo run --release -p oteld-cluster --example scale -- 200 4096`.
+//! Measures the metadata overhead of a large cluster:
+//! `cargo run --release -p oteld-cluster --example scale -- 200 4096`.
 //!
-//! Nodes join, and one is lost, while the leader does what it does in a cluster: it looks at the state every 200 ms, starts
-//! moves, and takes each a step further. Stores answer at once and copy nothing, so that what is measured is the metadata
-//! alone: rounds until all is balanced, the leader's time, commands, and the states that watchers get.
+//! Nodes join and one fails while a model of the leader inspects the state every 200 ms, starts shard moves
+//! and advances each by one step. Stores respond instantly and copy nothing, so only metadata costs are
+//! measured: rounds until the cluster is balanced, leader time, Raft log entries, and bytes sent to watchers.
 
 #![allow(clippy::disallowed_methods, reason = "it measures real time")]
 
@@ -28,14 +29,14 @@ struct World {
     weights: Weights,
 }
 
-/// What one change of the cluster took.
+/// Cost of rebalancing after one topology change.
 #[derive(Default)]
 struct Cost {
     rounds: u32,
     leader: Duration,
-    /// Entries of the log; each is a change that every node hears of.
+    /// Number of Raft log entries. Each is a change that is broadcast to every node.
     entries: u64,
-    /// Bytes that one node gets.
+    /// Bytes of metadata updates that each node receives.
     heard: usize,
     copied: usize,
 }
@@ -58,7 +59,7 @@ impl World {
         });
     }
 
-    /// Rounds of the leader until nothing is left to do.
+    /// Runs leader rounds until the metadata stops changing, and returns their total cost.
     fn settle(&mut self) -> Cost {
         let mut cost = Cost::default();
         loop {
@@ -75,7 +76,7 @@ impl World {
         }
     }
 
-    /// The replicas that begin to move.
+    /// Runs one leader round and returns the number of shard moves that it started.
     fn round(&mut self) -> usize {
         if let Some(command) = next_rebalance(&self.state, &self.weights) {
             self.apply(command);
@@ -103,7 +104,7 @@ impl World {
     }
 }
 
-/// The next step of a shard's move, where all stores answered.
+/// Returns the command that advances a shard's move, assuming that all stores have responded.
 fn step(shard: &ShardEntry) -> Option<Command> {
     let (expect, moving, entry) = (shard.entry.epoch, shard.moving.as_ref()?, &shard.entry);
     let (shard, id) = (shard.shard, moving.id);
@@ -145,15 +146,15 @@ fn main() {
     let (_, plan_ms) = timed(|| next_moves(&world.state, MOVES_MAX, &world.weights));
     println!("{nodes} nodes, {shards} shards: a state of {} KiB", encoded.len() / 1024);
     println!(
-        "encode {encode_ms:.1} ms, decode {decode_ms:.1} ms, clone {clone_ms:.1} ms, look for moves {plan_ms:.1} ms"
+        "encode {encode_ms:.1} ms, decode {decode_ms:.1} ms, clone {clone_ms:.1} ms, plan moves {plan_ms:.1} ms"
     );
-    println!("replicas a node: {:?} to {:?}", counts.values().min(), counts.values().max());
+    println!("replicas per node: {:?} to {:?}", counts.values().min(), counts.values().max());
     let mut tell = |what: &str, change: &dyn Fn(&mut World)| {
         change(&mut world);
         let Cost { rounds, leader, entries, heard, copied } = world.settle();
         println!(
-            "{what}: {copied} replicas move in {:.1} s, in {entries} entries of the log; the leader works {:.2} s, and each \
-             node hears {} KiB",
+            "{what}: {copied} replicas move in {:.1} s, in {entries} log entries; the leader spends {:.2} s, and each \
+             node receives {} KiB",
             (ROUND * rounds).as_secs_f64(),
             leader.as_secs_f64(),
             heard / 1024,

@@ -1,5 +1,5 @@
-//! Storage nodes that are away for long are given up, so that others get their replicas; one that comes back is taken in
-//! again. Pure; the leader of the meta group decides from the heartbeats that it hears.
+//! Decides when an unreachable storage node can be declared dead, which re-replicates its shards, and when a
+//! dead node is reactivated. These are pure functions; the meta leader supplies liveness from heartbeats.
 
 use oteld_ids::NodeId;
 
@@ -7,17 +7,17 @@ use crate::command::Command;
 use crate::plan::without_majority;
 use crate::state::{ClusterState, Node, NodeState};
 
-/// Takes in a node that was given up and is heard of again. What it still holds of its shards counts at once, and those that
-/// are on their way to others go there.
+/// Returns the command that reactivates a node that was declared dead but is sending heartbeats again. Its
+/// remaining replicas count immediately; moves that already started run to completion.
 pub fn next_return(state: &ClusterState, is_back: &dyn Fn(NodeId, &Node) -> bool) -> Option<Command> {
     let given_up = |node: &Node| node.state == NodeState::Down && node.roles.storage;
     let (node, _) = state.nodes.iter().find(|(id, node)| given_up(node) && is_back(**id, node))?;
     Some(Command::SetNodeState { node: *node, expect: NodeState::Down, to: NodeState::Active })
 }
 
-/// The storage node that can be given up, once it has been so for long: it alone of those that hold shards is away, and the
-/// others can do without it. Where several are away it is more likely the network than the disks, and copying everything
-/// would not help.
+/// Returns the storage node to declare dead if it stays unreachable. It must be the only unreachable node
+/// that holds shards, and other nodes must be able to replace it. Several unreachable nodes suggest a network
+/// failure, which re-replication would not fix.
 pub fn alone_away(state: &ClusterState, is_heard: &dyn Fn(&str) -> bool) -> Option<NodeId> {
     let is_away = |(id, node): &(&NodeId, &Node)| {
         let is_expected = matches!(node.state, NodeState::Active | NodeState::Draining);
@@ -25,24 +25,25 @@ pub fn alone_away(state: &ClusterState, is_heard: &dyn Fn(&str) -> bool) -> Opti
     };
     let mut away = state.nodes.iter().filter(is_away);
     let (id, node) = away.next().filter(|_| away.next().is_none())?;
-    // The shards of one that is drained are replaced in any case.
+    // A draining node's replicas are already being replaced.
     (node.state == NodeState::Active && cannot_go(state, *id).is_none()).then_some(*id)
 }
 
-/// The reason why other nodes cannot take the shards of one that goes on until they have; `None` where they can.
+/// Returns the reason why `node` cannot be drained, or `None` if enough other nodes can take its shards.
 pub fn cannot_drain(state: &ClusterState, node: NodeId) -> Option<String> {
     let held = state.shards.iter().filter(|shard| shard.entry.old.iter().any(|member| member.node == node));
     let replicas = held.map(|shard| shard.entry.old.len()).max()?;
     let others = state.placeable().iter().filter(|(candidate, _)| candidate.node != node).count();
     (others < replicas).then(|| {
         format!(
-            "its shards have {replicas} replicas each, and only {others} other storage nodes can hold them: let another \
-             node join first"
+            "its shards have {replicas} replicas each, and only {others} other storage nodes can hold them; add another \
+             storage node first"
         )
     })
 }
 
-/// The reason why the shards of a node cannot do without it from now on; `None` where they can.
+/// Returns the reason why the cluster cannot afford to lose `node` right now (too few other nodes, or shards
+/// would lose their quorum), or `None` if it can.
 pub fn cannot_go(state: &ClusterState, node: NodeId) -> Option<String> {
     if let Some(reason) = cannot_drain(state, node) {
         return Some(reason);
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_drains_may_be_needed_until_it_has() {
+    fn a_node_needed_for_quorum_can_be_drained_but_not_lost() {
         let mut state = cluster(5);
         assert_eq!((cannot_drain(&state, NodeId(1)), cannot_go(&state, NodeId(1))), (None, None));
         state.nodes.get_mut(&NodeId(2)).expect("it is there").state = NodeState::Down;
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_can_be_given_up_when_it_alone_is_away_and_others_can_replace_it() {
+    fn only_a_sole_unreachable_and_replaceable_node_can_be_declared_dead() {
         let alone = |state: &ClusterState, away: &[&str]| alone_away(state, &|name| !away.contains(&name));
         let mut state = cluster(5);
         assert_eq!(alone(&state, &[]), None);
@@ -103,14 +104,14 @@ mod tests {
         assert_eq!(alone(&state, &["n2", "n5"]), Some(NodeId(2)), "the other one holds nothing");
         assert_eq!(alone(&state, &["n5"]), None);
         assert_eq!(alone(&state, &["n2", "n3"]), None);
-        assert_eq!(alone(&cluster(3), &["n2"]), None, "nobody can take its replicas");
+        assert_eq!(alone(&cluster(3), &["n2"]), None, "no other node can take its replicas");
         state.nodes.get_mut(&NodeId(2)).expect("it is there").state = NodeState::Draining;
         assert_eq!(alone(&state, &["n2"]), None, "its shards leave it already");
         assert_eq!(alone(&state, &["n2", "n3"]), None);
     }
 
     #[test]
-    fn a_node_that_was_given_up_is_taken_in_when_it_is_heard_of() {
+    fn a_dead_node_is_reactivated_by_a_heartbeat() {
         let mut state = cluster(4);
         assert_eq!(next_return(&state, &|_, _| true), None);
         state.nodes.get_mut(&NodeId(2)).expect("it is there").state = NodeState::Down;

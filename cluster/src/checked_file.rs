@@ -1,5 +1,5 @@
-//! Small files that are replaced whole and never believed unchecked: magic, XXH3 of the rest, the bytes.
-//! Calls block.
+//! Small checksummed files that are replaced atomically. Layout: magic, XXH3 of the payload, payload. All
+//! functions do blocking I/O.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: &[u8; 8] = b"otelmet1";
 const HEADER: usize = 16;
 
-/// Replaces the file; a crash leaves the old one or the new one.
+/// Atomically replaces the file at `path`: a crash leaves either the old or the new content.
 pub(crate) fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = Vec::with_capacity(HEADER + bytes.len());
     file.extend_from_slice(MAGIC);
@@ -19,23 +19,24 @@ pub(crate) fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
     disk.replace(path, &file)
 }
 
-/// The bytes; `None` where there is no file.
+/// Reads the file, verifies its checksum and returns the payload, or `None` if the file does not exist.
 ///
 /// # Errors
-/// `InvalidData` when the file is not what was written.
+/// `InvalidData` if the file is corrupt.
 pub(crate) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     if !disk.exists(path)? {
         return Ok(None);
     }
     let mut file = disk.read(path)?;
-    let damaged =
-        |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", path.display()));
-    let Some((header, bytes)) = file.split_at_checked(HEADER) else { return Err(damaged("too short")) };
+    let corrupt = |what: &str| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt: {what}", path.display()))
+    };
+    let Some((header, bytes)) = file.split_at_checked(HEADER) else { return Err(corrupt("too short")) };
     if &header[..8] != MAGIC {
-        return Err(damaged("wrong magic"));
+        return Err(corrupt("wrong magic"));
     }
     if header[8..] != xxh3_64(bytes).to_le_bytes() {
-        return Err(damaged("wrong checksum"));
+        return Err(corrupt("wrong checksum"));
     }
     file.drain(..HEADER);
     Ok(Some(file))
@@ -58,7 +59,7 @@ mod tests {
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
         disk.replace(&path, &bytes).expect("writes");
-        let error = read(&disk, &path).expect_err("is damaged");
+        let error = read(&disk, &path).expect_err("is corrupt");
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }
 }

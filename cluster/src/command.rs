@@ -1,8 +1,9 @@
-//! Commands, one for every change of the metadata. [`ClusterState::apply`](crate::state::ClusterState::apply) applies
-//! them.
+//! Commands that change the cluster metadata, applied by
+//! [`ClusterState::apply`](crate::state::ClusterState::apply).
 //!
-//! Commands are what the Raft log holds, so the serialised names of those that are sent are a format: fields may be
-//! added with a default, never renamed or given another meaning. [`DRAFTS`] are not sent yet, and may still change.
+//! Commands are stored in the Raft log, so their serialized names are a persistent format: fields may be
+//! added with a default, but never renamed or redefined. The commands in [`DRAFTS`] are unused and may still
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,80 +15,82 @@ use thiserror::Error;
 
 use crate::state::types::{Limits, NodeState, Roles, Settings};
 
-/// Commands that nothing sends yet. No log holds one, so their encoding may still change; who sends the first takes it off
-/// this list, and into the golden files.
+/// Names of commands that are never proposed yet, so their encoding may still change. Before first using one,
+/// remove it from this list and add it to the golden files.
 pub const DRAFTS: [&str; 3] = ["AddToken", "RemoveToken", "RaiseFloor"];
 
-/// A change of the metadata.
+/// A change to the cluster metadata, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// The first command: names the cluster. `next_meta` follows the member ids of the founding list.
+    /// Initializes the cluster with its id and settings; always the first command. `next_meta` is the first
+    /// Raft member id not used by a founding member.
     InitCluster {
         cluster: ClusterId,
         settings: Settings,
         next_meta: MetaId,
     },
-    /// Registers a node, which reports itself at each start; the name decides which node it is.
+    /// Registers a node, or updates the record of the node with the same name. Proposed at node startup.
     RegisterNode {
         name: String,
         address: String,
         roles: Roles,
         zone: Option<String>,
-        /// The identity of its store; a node without the storage role has none.
+        /// Id of the node's store; `None` if the node lacks the storage role.
         replica: Option<ReplicaId>,
-        /// The highest feature level that its binary knows.
+        /// Highest feature level that the node's binary supports.
         feature_level: u32,
     },
-    /// Compare-and-set of a node's state. `Removed` needs that no shard names the node.
+    /// Compare-and-set of a node's state. A node can become `Removed` only if it holds no shard.
     SetNodeState {
         node: NodeId,
         expect: NodeState,
         to: NodeState,
     },
-    /// Gives a Raft member id to a directory; the same directory always gets the same one.
+    /// Allocates a Raft member id for the meta directory identified by `incarnation`. Idempotent.
     AllocateMeta {
         name: String,
         incarnation: Incarnation,
     },
-    /// The first placement of all shards; shard `i` goes to the stores `sets[i]`.
+    /// Sets the initial shard placement: shard `i` is assigned to the stores `sets[i]`.
     PlaceShards {
         sets: Vec<Vec<(NodeId, ReplicaId)>>,
     },
-    /// Begins a move (PROTOCOL, M1): joint epoch `expect + 1` from the current set to `new`.
+    /// Starts a shard move (PROTOCOL, M1): enters the joint epoch `expect + 1`, which has both the current
+    /// replica set and `new`.
     StartMove {
         shard: Shard,
         expect: Epoch,
         id: MoveId,
         new: Vec<(NodeId, ReplicaId)>,
     },
-    /// Records that the old set has learnt the joint epoch (PROTOCOL, M2), with the positions of those stores that are
-    /// complete.
+    /// Records that the old replica set has acknowledged the joint epoch (PROTOCOL, M2), with the WAL
+    /// positions of the stores that have a complete copy of the shard.
     RecordFence {
         shard: Shard,
         expect: Epoch,
         id: MoveId,
         positions: BTreeMap<ReplicaId, LogPrefix>,
     },
-    /// Ends a move (PROTOCOL, M3 and M4): epoch `expect + 1` of the new set alone. `holds`: stores that hold all
-    /// fenced positions durably.
+    /// Completes a shard move (PROTOCOL, M3 and M4): epoch `expect + 1` has only the new replica set. `holds`
+    /// lists the stores that have durably caught up to all fenced WAL positions.
     FinishMove {
         shard: Shard,
         expect: Epoch,
         id: MoveId,
         holds: BTreeSet<ReplicaId>,
     },
-    /// Cancels a move (PROTOCOL, M6): epoch `expect + 1` of the old set alone.
+    /// Cancels a shard move (PROTOCOL, M6): epoch `expect + 1` has only the old replica set.
     CancelMove {
         shard: Shard,
         expect: Epoch,
         id: MoveId,
     },
-    /// Records the time that a majority of the storage nodes have reached, and raises every floor that retention asks
-    /// for by then.
+    /// Advances the cluster time to a value that a majority of storage node clocks have reached, and raises
+    /// the retention floors accordingly.
     AdvanceTime {
         unix_nano: u64,
     },
-    /// Compare-and-set of a named setting; `None` is absent.
+    /// Compare-and-set of a named setting; `None` means unset.
     SetSetting {
         name: String,
         expect: Option<String>,
@@ -99,43 +102,46 @@ pub enum Command {
         expect: Limits,
         limits: Limits,
     },
-    /// Allows what only newer binaries understand; every node must know it.
+    /// Raises the cluster's feature level, enabling features of newer binaries. Every node must support the
+    /// level.
     RaiseFeatureLevel {
         to: u32,
     },
 
-    /// The operator's override where a majority is lost for good: epoch `expect + 1` of `set`, whatever is missing.
+    /// Operator override for a shard that permanently lost its quorum: forces `set` as the replica set at
+    /// epoch `expect + 1`, even if acknowledged data is missing.
     AcceptDataLoss {
         shard: Shard,
         expect: Epoch,
         id: MoveId,
         set: Vec<(NodeId, ReplicaId)>,
-        /// The loss, as the operator was told.
+        /// Description of the data loss, as shown to the operator.
         lost: String,
     },
 
-    /// Places another layout of shards, which takes the rows of all windows from `from` on; its shard `i` goes to the stores
-    /// `sets[i]`. There are `expect` shards now, of all layouts.
+    /// Changes the shard count by adding a shard layout for all windows starting at `from`. Shard `i` of the
+    /// layout is assigned to `sets[i]`. `expect` is the current total number of shards across all layouts.
     ChangeShardCount {
         from: Window,
         expect: u32,
         sets: Vec<Vec<(NodeId, ReplicaId)>>,
     },
 
-    /// Lets the shards of the layout that begins at `from` take rows. `told`: stores of each shard before them that know where
-    /// it ends.
+    /// Opens the shard layout that starts at window `from` for writes. For each shard of the previous layout,
+    /// `told` lists the stores that have acknowledged that shard's end window.
     OpenShards {
         from: Window,
         told: BTreeMap<Shard, BTreeSet<ReplicaId>>,
     },
 
-    /// Several commands in one entry of the log; each is applied or refused by itself, in their order.
+    /// A batch of commands in one Raft log entry. They are applied in order, and each may be rejected
+    /// independently.
     Each {
         commands: Vec<Command>,
     },
 
     // Drafts, see [`DRAFTS`].
-    /// Lets a bearer token stand for a tenant; the hash is SHA-256 in hexadecimal.
+    /// Adds a bearer token for a tenant. `hash` is the token's SHA-256 in hexadecimal.
     AddToken {
         tenant: String,
         hash: String,
@@ -144,7 +150,7 @@ pub enum Command {
         tenant: String,
         hash: String,
     },
-    /// Raises a retention floor; a lower one than before changes nothing.
+    /// Raises a retention floor. A value below the current floor has no effect.
     RaiseFloor {
         tenant: String,
         signal: Signal,
@@ -156,20 +162,20 @@ pub enum Command {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
     Done,
-    /// The command was applied before, or asks for what already holds.
+    /// The command had no effect because the metadata was already in the requested state.
     Unchanged,
     /// The id of the registered node.
     Node(NodeId),
-    /// The Raft member id of the directory.
+    /// The allocated Raft member id.
     Meta(MetaId),
     /// The shard's epoch after the change.
     Epoch(Epoch),
-    /// The effects of several commands, in their order.
+    /// The result of each command in a batch, in order.
     Each(Vec<Result<Applied, Rejected>>),
 }
 
 impl Applied {
-    /// True where the metadata is another one than before.
+    /// Returns whether the command changed the metadata.
     pub fn is_change(&self) -> bool {
         match self {
             Applied::Unchanged => false,
@@ -179,43 +185,43 @@ impl Applied {
     }
 }
 
-/// The reason why a command was refused. It changed nothing.
+/// The reason why a command was rejected. A rejected command leaves the metadata unchanged.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejected {
-    #[error("the cluster has no name yet")]
+    #[error("the cluster is not initialized yet")]
     NotInitialised,
-    #[error("the cluster is {0} already")]
+    #[error("the cluster is already initialized with id {0}")]
     AlreadyInitialised(ClusterId),
-    #[error("there is no node {0}")]
+    #[error("node {0} does not exist")]
     NoSuchNode(NodeId),
-    #[error("node {node} is {actual:?}, not {expected:?}")]
+    #[error("node {node} is in state {actual:?}, expected {expected:?}")]
     NodeStateIs { node: NodeId, expected: NodeState, actual: NodeState },
     #[error("node {node} still holds shard {shard}")]
     NodeHoldsShard { node: NodeId, shard: Shard },
     #[error("node {node} cannot hold shards: {reason}")]
     NodeCannotHold { node: NodeId, reason: String },
-    #[error("the store {replica} is registered by node {node} already")]
+    #[error("store {replica} is already registered by node {node}")]
     ReplicaTaken { replica: ReplicaId, node: NodeId },
     #[error("{0} is not valid: {1}")]
     Invalid(String, String),
-    #[error("the shards are placed already")]
+    #[error("the initial shard placement has already been done")]
     AlreadyPlaced,
-    #[error("there is no shard {0}")]
+    #[error("shard {0} does not exist")]
     NoSuchShard(Shard),
     #[error("shard {shard} is at epoch {actual}, not {expected}")]
     EpochIs { shard: Shard, expected: Epoch, actual: Epoch },
-    #[error("shard {shard} is busy with change {id}")]
+    #[error("shard {shard} already has move {id} in progress")]
     ShardBusy { shard: Shard, id: MoveId },
-    #[error("there is no change {0} under way")]
+    #[error("shard move {0} is not in progress")]
     NoSuchMove(MoveId),
-    #[error("a step is missing: {0}")]
+    #[error("a required earlier step has not completed: {0}")]
     StepMissing(String),
-    #[error("no majority: {0}")]
+    #[error("quorum not reached: {0}")]
     NoMajority(String),
-    #[error("there are {actual} shards, not {expected}")]
+    #[error("the shard count changed concurrently: expected {expected}, found {actual}")]
     ShardCountIs { expected: u32, actual: u32 },
-    #[error("{what} is {actual:?}")]
+    #[error("{what} changed concurrently (now {actual:?})")]
     Differs { what: String, actual: Option<String> },
-    #[error("node {node} knows feature level {known} only")]
+    #[error("node {node} only supports feature levels up to {known}; upgrade it first")]
     FeatureUnknown { node: NodeId, known: u32 },
 }

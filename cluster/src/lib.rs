@@ -1,10 +1,15 @@
-//! Membership, placement and the shard map, held by the meta Raft group.
+//! Cluster metadata (membership, placement and the shard map), replicated by the meta Raft group.
 //!
-//! The pure parts come first: the cluster's [`state`] and each [`command`] that changes it, quorums of a shard's
-//! replicas ([`shard_map`]), places for shards ([`placement`], [`leveling`]), the moves that bring them there ([`plan`],
-//! [`rebalance`]), nodes that are given up ([`absence`]), what is lost with them ([`loss`]), the floor below which data
-//! goes ([`retention`]) and the members of the meta group ([`membership`]). The rest keeps the state on every node:
-//! [`raft`] replicates it among the meta members, and through [`handle`] the other parts of a node reach it.
+//! Most modules are pure logic:
+//! - [`state`] and [`command`]: the metadata and the commands that change it.
+//! - [`shard_map`]: replica sets and quorums.
+//! - [`placement`] and [`balance`]: choosing nodes for replicas.
+//! - [`plan`] and [`rebalance`]: planning shard moves.
+//! - [`dead_nodes`] and [`loss`]: declaring nodes dead, and finding shards that lost their quorum.
+//! - [`retention`]: cluster time and retention floors.
+//! - [`membership`]: membership of the meta group itself.
+//!
+//! [`raft`] replicates the metadata among the meta members, and [`handle`] exposes it to the rest of a node.
 
 pub mod absence;
 mod checked_file;

@@ -1,56 +1,57 @@
-//! Membership of the meta group, decided from what members say: who forms it, who joins it, who becomes a voter. Pure.
+//! Pure decision logic for meta group membership: bootstrapping, joining and promotion to voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_ids::{Incarnation, MetaId};
 use serde::{Deserialize, Serialize};
 
-/// A member as the Raft membership records it. The directory is part of it, so that a wiped member is somebody
-/// else.
+/// A member's record in the Raft membership. It includes the directory's incarnation id, so a node with a
+/// wiped disk counts as a different member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaNode {
     pub name: String,
-    /// `host:port` of its node RPC.
+    /// The member's RPC address, as `host:port`.
     pub address: String,
     pub incarnation: Incarnation,
 }
 
-/// A member of the configured list, which forms the group at the first start.
+/// A configured founding member of the meta group. The founders form the group at first startup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Founder {
     pub name: String,
     pub address: String,
 }
 
-/// A founder's answer about itself.
+/// A founding member's response to a bootstrap probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     pub incarnation: Incarnation,
-    /// The membership that it knows; empty while it is not initialised, and while it starts.
+    /// Raft membership known to the probed node; empty if it is uninitialized or still starting.
     pub members: BTreeMap<MetaId, MetaNode>,
-    /// True when it was given an id, or its log was used: a group was formed, even where `members` does not show it.
+    /// Whether the probed node has a member id or has used its log. If so, a group exists even if `members`
+    /// is empty.
     pub used: bool,
 }
 
-/// The next step of a member without an id.
+/// The next bootstrap action of a meta node that has no member id yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Ask again later, for this reason.
+    /// Probe again later, for the given reason.
     Wait(String),
     /// Initialise the group with exactly these members.
     Form(BTreeMap<MetaId, MetaNode>),
-    /// The group knows this directory under this id.
+    /// Start Raft with this id, under which the group already lists this node's directory.
     Start(MetaId),
-    /// The group exists without this directory: ask it for an id.
+    /// Request a member id from the existing group, which does not include this node's directory.
     Join,
 }
 
-/// Decides the next step of a member whose directory has no id. `founders` is the same list on every member;
-/// `probes` are the answers by name, the own one included.
+/// Decides the next bootstrap action of a meta node without a member id. `founders` must be the same on every
+/// node. `probes` holds the probe responses by node name, including the local node's.
 ///
-/// The group is formed once: only by the first founder by name, only while every founder answers and none was
-/// ever in a group, and with the directories that answered. A founder whose disk is lost finds the group formed
-/// without its new directory, and joins under a new id; were all founders' disks lost, it is another cluster.
+/// The group is formed exactly once: by the founder whose name sorts first, and only if every founder
+/// responds and none has ever been in a group. A founder that lost its disk has a new incarnation and joins
+/// under a new id. If all founders lose their disks, they form a different cluster.
 pub fn first_step(
     name: &str,
     incarnation: Incarnation,
@@ -64,11 +65,11 @@ pub fn first_step(
         return me.map_or(Step::Join, |(id, _)| Step::Start(*id));
     }
     if let Some((used, _)) = probes.iter().find(|(_, probe)| probe.used) {
-        return Step::Wait(format!("{used} is of a group and does not run in it yet"));
+        return Step::Wait(format!("{used} belongs to an existing meta group but is still starting"));
     }
     let founders: BTreeSet<&Founder> = founders.iter().collect();
     let Some(first) = founders.first() else {
-        return Step::Wait("no members are configured".to_owned());
+        return Step::Wait("no meta members are configured".to_owned());
     };
     if first.name != name {
         return Step::Wait(format!("{} has not formed the group yet", first.name));
@@ -76,7 +77,7 @@ pub fn first_step(
     let mut members = BTreeMap::new();
     for (id, founder) in (1..).map(MetaId).zip(founders) {
         let Some(probe) = probes.get(&founder.name) else {
-            return Step::Wait(format!("{} does not answer at {}", founder.name, founder.address));
+            return Step::Wait(format!("{} is unreachable at {}", founder.name, founder.address));
         };
         let (name, address) = (founder.name.clone(), founder.address.clone());
         members.insert(id, MetaNode { name, address, incarnation: probe.incarnation });
@@ -84,8 +85,8 @@ pub fn first_step(
     Step::Form(members)
 }
 
-/// The members that must go: directories that a newer one of the same name replaces once it votes, and those of
-/// nodes that were removed from the cluster.
+/// Returns the members to remove from the group: members of removed nodes, and members superseded by a newer
+/// one with the same name. A voter is superseded only once its successor is a voter.
 pub fn leaving(
     voters: &BTreeSet<MetaId>,
     nodes: &BTreeMap<MetaId, MetaNode>,
@@ -101,8 +102,8 @@ pub fn leaving(
     nodes.iter().filter(replaced).map(|(id, _)| *id).collect()
 }
 
-/// The voters that there should be: those that are, with every learner that has caught up, without those that
-/// must go. `None` where nothing is to change, or where nobody would be left.
+/// Returns the desired voter set: the current voters plus caught-up learners, minus the [`leaving`] members.
+/// `None` if that set is unchanged or empty.
 pub fn next_voters(
     voters: &BTreeSet<MetaId>,
     nodes: &BTreeMap<MetaId, MetaNode>,
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_starts_again_keeps_the_group_from_being_formed_anew() {
+    fn a_restarting_founder_prevents_a_second_bootstrap() {
         let starting = Probe { used: true, ..probe(2) };
         let answers = probes(vec![("a", probe(9)), ("b", starting), ("c", probe(3))]);
         let step = first_step("a", Incarnation(9), &founders(), &answers);
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_votes_no_more_unless_nobody_else_does() {
+    fn a_removed_node_stops_voting_unless_it_is_the_last_voter() {
         let nodes: BTreeMap<MetaId, MetaNode> = [(MetaId(1), node("a", 1)), (MetaId(2), node("b", 2))].into();
         let all: BTreeSet<MetaId> = nodes.keys().copied().collect();
         let next = next_voters(&all, &nodes, &all, &["b"].into());

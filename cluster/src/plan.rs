@@ -1,5 +1,5 @@
-//! Plans the moves that would bring shards where they belong. Each move is started by its own command, which expects
-//! the epoch that the plan saw.
+//! Plans shard moves that replace lost or draining replicas. Each move is started by its own command, which
+//! is rejected if the shard's epoch has changed since planning.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,16 +12,16 @@ use crate::placement::{Candidate, Loads, place_shards};
 use crate::shard_map::{Member, majority};
 use crate::state::{ClusterState, NodeState, ShardEntry};
 
-/// A move to be started.
+/// A planned change of one shard's replica set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlannedMove {
     pub shard: Shard,
-    /// The shard's epoch that the plan is made for.
+    /// The shard's epoch at planning time. The move is rejected if the epoch has changed.
     pub expect: Epoch,
     pub new: Vec<(NodeId, ReplicaId)>,
 }
 
-/// The sets of new shards, in their order: all nodes get as many of them.
+/// Chooses a replica set for each new shard in `shards`, spreading replicas evenly over the nodes.
 pub fn place_new(
     state: &ClusterState,
     shards: Range<u32>,
@@ -34,13 +34,13 @@ pub fn place_new(
     sets.into_iter().map(with_store).collect()
 }
 
-/// The store of each node that may hold shards.
+/// Maps each active storage node to the id of its store.
 fn stores(state: &ClusterState) -> BTreeMap<NodeId, ReplicaId> {
     state.placeable().into_iter().map(|(candidate, replica)| (candidate.node, replica)).collect()
 }
 
-/// Replaces what should not hold shards any more (nodes that drain, are down, or lost their store) and brings sets to the
-/// size that they should have; whatever may stay, stays. Shards that move are left out.
+/// Plans moves that replace replicas on draining, dead or wiped nodes and resize replica sets to the
+/// replication factor. Healthy replicas stay if possible. Shards that are already moving are skipped.
 pub fn plan_replacements(state: &ClusterState, weights: &Weights) -> Vec<PlannedMove> {
     let stores = stores(state);
     let wanted = (state.replication_factor() as usize).min(stores.len());
@@ -63,13 +63,15 @@ pub fn plan_replacements(state: &ClusterState, weights: &Weights) -> Vec<Planned
     planned
 }
 
-/// The next moves that the leader starts by itself: replacements, at most so many that `at_once` are under way.
+/// Returns the replacement moves that the leader should start now, keeping at most `at_once` moves in
+/// progress.
 ///
-/// - A shard whose old set has no majority of stores that still exist is left out: it could never be fenced, and
-///   would only wait; [`without_majority`] names it to the operator.
-/// - No set becomes smaller than it should be: a node that drains keeps its shards until another one can take them.
-/// - Where old members can stay for a while, newcomers stay a minority of the new set, so that reads need not wait
-///   for what they copy; the rest follows in another move.
+/// - Shards that lost their quorum are skipped, because they could never be fenced. [`without_majority`]
+///   reports them.
+/// - No replica set shrinks below the replication factor: a draining node keeps its shards until another node
+///   can take them.
+/// - If departing replicas can stay temporarily, new replicas are limited to a minority of the new set, so
+///   that reads need not wait for them to catch up. Later moves add the rest.
 pub fn next_moves(state: &ClusterState, at_once: usize, weights: &Weights) -> Vec<PlannedMove> {
     let under_way = state.shards.iter().filter(|shard| shard.moving.is_some()).count();
     let mut moves = plan_replacements(state, weights);
@@ -83,13 +85,13 @@ pub fn next_moves(state: &ClusterState, at_once: usize, weights: &Weights) -> Ve
     moves
 }
 
-/// True when a set has as many members as it should, or no fewer than before.
+/// Returns whether the `new` replica set meets the replication factor or is at least as large as `old`.
 pub(crate) fn is_enough(state: &ClusterState, old: &[Member], new: &[(NodeId, ReplicaId)]) -> bool {
     new.len() >= old.len().min(state.replication_factor() as usize)
 }
 
-/// Moves under way that lead to a store which does not exist any more, and so to no end: cancelling is always safe
-/// (PROTOCOL, M6), and the next plan starts anew.
+/// Returns the in-progress moves that can never finish because a target store is lost. Cancelling them is
+/// always safe (PROTOCOL, M6), and they are then planned again.
 pub fn hopeless_moves(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
     let newcomer_is_gone = |shard: &&ShardEntry| {
         let is_old = |member: &Member| shard.entry.old.iter().any(|old| old.replica == member.replica);
@@ -99,8 +101,8 @@ pub fn hopeless_moves(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
     hopeless.filter_map(|shard| Some((shard.shard, shard.entry.epoch, shard.moving.as_ref()?.id))).collect()
 }
 
-/// Shards without a majority of stores that still exist. Nothing brings them back but the lost stores themselves;
-/// an operator can accept the loss.
+/// Returns the shards that lost a majority of their stores. They stay unavailable until those stores return
+/// or an operator accepts the data loss.
 pub fn without_majority(state: &ClusterState) -> Vec<Shard> {
     let without = state.shards.iter().filter(|shard| !has_majority(state, &shard.entry.old));
     without.map(|shard| shard.shard).collect()
@@ -110,13 +112,14 @@ pub(crate) fn has_majority(state: &ClusterState, set: &[Member]) -> bool {
     majority(set, |replica| set.iter().any(|member| member.replica == replica && exists(state, member)))
 }
 
-/// True when the store was not replaced by another one of its node, and its node was not declared lost.
+/// Returns whether the member's store still exists: its node has not replaced it and is not declared dead.
 pub(crate) fn exists(state: &ClusterState, member: &Member) -> bool {
     let node = state.nodes.get(&member.node);
     node.is_some_and(|node| node.replica == Some(member.replica) && node.state != NodeState::Down)
 }
 
-/// A set on the way to `new`, with a minority of newcomers, as far as old members can stay for a while.
+/// Returns an intermediate replica set between `old` and `new` in which new replicas are a minority. Returns
+/// `new` itself if too few old replicas can stay.
 pub(crate) fn few_newcomers(
     state: &ClusterState,
     old: &[Member],
@@ -185,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_in_its_place_needs_no_moves() {
+    fn a_balanced_cluster_needs_no_moves() {
         let state = cluster(5, &mut 0);
         assert_eq!(plan_replacements(&state, &EVEN), []);
         assert_eq!(swaps(&state, &EVEN).next(), None);
@@ -214,7 +217,7 @@ mod tests {
         assert_eq!(plan_replacements(&state, &EVEN), [], "shards that move are left out");
     }
 
-    /// The node's store is replaced by an empty one.
+    /// Simulates a disk wipe by registering the node with a new store id.
     fn wipe(state: &mut ClusterState, index: &mut u64, node: u64) {
         let known = state.nodes[&NodeId(node)].clone();
         let register = Command::RegisterNode {
@@ -293,7 +296,7 @@ mod tests {
             to: NodeState::Draining,
         };
         apply(&mut state, &mut index, drain(1));
-        assert_eq!(next_moves(&state, 100, &EVEN), [], "nobody can take its place");
+        assert_eq!(next_moves(&state, 100, &EVEN), [], "no node can replace it");
         apply(&mut state, &mut index, drain(2));
         add(&mut state, &mut index, 4);
         add(&mut state, &mut index, 5);

@@ -1,8 +1,9 @@
-//! Rebalancing: replicas move until nodes hold as much as each other, a few at a time, while the setting [`SETTING`] says
-//! so. Pure; the leader of the meta group carries it out.
+//! Rebalancing: moves replicas, a few at a time, until the nodes are evenly loaded. This is pure planning
+//! logic; the meta leader executes the moves.
 //!
-//! It begins by itself when a storage node holds nothing that should hold a part, as one that has joined, and ends when
-//! no replica would make it better. Who starts, pauses or cancels it changes the setting, from any node.
+//! Rebalancing starts automatically when an empty storage node, such as a new one, should receive replicas.
+//! It ends when no move would improve the balance. Operators start, pause or cancel it by changing
+//! [`SETTING`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,29 +14,29 @@ use crate::command::Command;
 use crate::plan::PlannedMove;
 use crate::state::ClusterState;
 
-/// The setting of the metadata that holds the [`Rebalance`].
+/// Name of the cluster setting that stores the [`Rebalance`] state.
 pub const SETTING: &str = "rebalance";
 
-/// Moves under way at once while shards are rebalanced, however large. Fewer than for replacements: nothing is at risk, and
-/// whoever writes and asks meanwhile should not notice.
+/// Maximum number of concurrent rebalancing moves of large shards. Lower than for replacements, because no
+/// data is at risk and writes and queries should not be slowed down.
 pub const REBALANCE_MOVES_MAX: usize = 8;
 
-/// Moves under way at once where they copy little. Writers wait for each change of sets, however many shards it is for: the
-/// fewer of them, the better.
+/// Maximum number of concurrent rebalancing moves of small shards. Each shard map change stalls writers
+/// regardless of how many shards it covers, so larger batches mean fewer stalls.
 const SMALL_MOVES_MAX: usize = 64;
 
-/// Bytes that so many moves may copy.
+/// Maximum total size of concurrent moves for the higher limit `SMALL_MOVES_MAX` to apply.
 const SMALL_BYTES_MAX: u64 = 256 << 20;
 
-/// What the cluster does about nodes that hold more than others.
+/// State of shard rebalancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rebalance {
-    /// Nothing, until a node joins.
+    /// Not rebalancing; starts automatically when a storage node joins.
     Idle,
     Running,
-    /// Nothing, until it is resumed.
+    /// Paused until an operator resumes it.
     Paused,
-    /// Nothing, until somebody starts it: it was cancelled.
+    /// Cancelled by an operator; does not start again automatically.
     Cancelled,
 }
 
@@ -53,7 +54,8 @@ impl Rebalance {
         known.map_or(Rebalance::Paused, |(rebalance, _)| *rebalance)
     }
 
-    /// The command that makes it so, if nothing changed since `state`.
+    /// Builds a compare-and-set command that changes the rebalancing state from its value in `state` to
+    /// `self`.
     pub fn set(self, state: &ClusterState) -> Command {
         let name = Self::NAMES.iter().find(|(rebalance, _)| *rebalance == self).and_then(|(_, name)| *name);
         let expect = state.options.get(SETTING).cloned();
@@ -61,14 +63,14 @@ impl Rebalance {
     }
 }
 
-/// The moves that would leave the nodes level, each shard once with all of its replicas that change.
+/// Returns all moves needed to balance the cluster, with at most one move per shard.
 pub fn planned(state: &ClusterState, weights: &Weights) -> Vec<PlannedMove> {
     let mut moves: BTreeMap<Shard, Vec<Swap>> = BTreeMap::new();
     swaps(state, weights).for_each(|swap| moves.entry(swap.shard).or_default().push(swap));
     moves.into_values().filter_map(|swaps| planned_move(state, &swaps)).collect()
 }
 
-/// The move of one shard whose replicas change like this.
+/// Combines replica swaps, which must all be for the same shard, into one move.
 fn planned_move(state: &ClusterState, swaps: &[Swap]) -> Option<PlannedMove> {
     let shard = state.shard(swaps.first()?.shard)?;
     let mut new: Vec<(NodeId, ReplicaId)> =
@@ -80,7 +82,8 @@ fn planned_move(state: &ClusterState, swaps: &[Swap]) -> Option<PlannedMove> {
     Some(PlannedMove { shard: shard.shard, expect: shard.entry.epoch, new })
 }
 
-/// The moves that the leader starts next, where none replaces anything: what lost a replica comes first.
+/// Returns the rebalancing moves to start now. Call it only if no replacement moves are due, since restoring
+/// lost replicas has priority.
 pub fn next_rebalance_moves(state: &ClusterState, weights: &Weights) -> Vec<PlannedMove> {
     let moving = state.shards.iter().filter(|shard| shard.moving.is_some()).map(|shard| shard.shard);
     let mut count = moving.clone().count();
@@ -94,7 +97,7 @@ pub fn next_rebalance_moves(state: &ClusterState, weights: &Weights) -> Vec<Plan
         let are_small = count <= SMALL_MOVES_MAX && bytes.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
         count <= REBALANCE_MOVES_MAX || are_small
     };
-    // Only the first ones of the order make it better whatever comes of the rest.
+    // Take a prefix: each swap is only known to improve the balance if the earlier ones happen too.
     let mut seen = BTreeSet::new();
     let next = swaps(state, weights).take_while(|swap| may_begin(swap) && seen.insert(swap.shard));
     next.filter_map(|swap| planned_move(state, &[swap])).collect()
@@ -104,7 +107,7 @@ fn under_way(state: &ClusterState) -> usize {
     state.shards.iter().filter(|shard| shard.moving.is_some()).count()
 }
 
-/// The command that begins or ends the rebalancing, when it is time.
+/// Returns the command that starts or finishes rebalancing, if either is due.
 pub fn next_rebalance(state: &ClusterState, weights: &Weights) -> Option<Command> {
     match Rebalance::of(state) {
         Rebalance::Idle => {
@@ -122,7 +125,8 @@ pub fn next_rebalance(state: &ClusterState, weights: &Weights) -> Option<Command
     }
 }
 
-/// Moves under way that replace nothing: every old replica could stay. Cancelling these is always safe (PROTOCOL, M6).
+/// Returns the in-progress moves whose old replicas are all healthy, so that they are not repairs. Cancelling
+/// them is always safe (PROTOCOL, M6).
 pub fn voluntary_moves(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
     let placeable: BTreeSet<_> =
         state.placeable().into_iter().map(|(candidate, replica)| (candidate.node, replica)).collect();
@@ -199,7 +203,8 @@ mod tests {
             self.state.shards.iter().map(|shard| set(&shard.entry.old)).collect()
         }
 
-        /// Does what the leader does, until nothing is left to do; the number of replicas that were copied.
+        /// Plans and completes moves as the leader would until none remain. Returns the number of replicas
+        /// copied.
         fn settle(&mut self) -> usize {
             let mut copied = 0;
             for _ in 0..10 * SHARDS {
@@ -221,7 +226,7 @@ mod tests {
                     self.move_shard(shard, expect, new);
                 }
             }
-            panic!("it goes on for ever");
+            panic!("rebalancing does not converge");
         }
 
         fn move_shard(&mut self, shard: Shard, expect: Epoch, new: Vec<(NodeId, ReplicaId)>) {
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_paused_or_cancelled_waits_for_somebody() {
+    fn paused_or_cancelled_rebalancing_waits_for_an_operator() {
         let mut world = World::new(&[0, 1, 2], 3);
         for told in [Rebalance::Paused, Rebalance::Cancelled] {
             world.apply(told.set(&world.state));
@@ -366,10 +371,10 @@ mod tests {
             }
         }
 
-        /// Nodes join and drain and the replication factor changes, in any order; afterwards nodes of a zone hold as much as
-        /// each other, whatever came before.
+        /// After any sequence of joins, drains and replication factor changes, rebalancing evens out the
+        /// nodes of each zone.
         #[test]
-        fn any_cluster_becomes_level(
+        fn any_cluster_becomes_balanced(
             zones in prop::collection::vec(0_u8..3, 3..7),
             changes in prop::collection::vec((0_u8..3, 0_u8..3, any::<prop::sample::Index>()), 0..5),
             replication_factor in 1_u32..4,
@@ -410,7 +415,7 @@ mod tests {
             }
             let needed: usize = before.iter().zip(&sets).map(|(before, after)| after.difference(before).count()).sum();
             // One in 1,500 of these clusters moves a replica twice.
-            prop_assert!(copied * 10 <= needed * 11 + 10, "{copied} replicas moved where {needed} were to");
+            prop_assert!(copied * 10 <= needed * 11 + 10, "{copied} replicas moved but {needed} were needed");
         }
     }
 }

@@ -1,19 +1,20 @@
-//! The time that retention goes by, decided from the clocks of several nodes, and the floor that follows from it.
-//! Pure.
+//! Pure functions that derive the cluster time from node clocks, and retention floors from the cluster time.
 //!
-//! A floor drops data for good, so no single clock moves it (PROTOCOL, failure 13): it takes a time that a majority
-//! of the storage nodes have reached, and the leader too; a leap of all of them is believed only after a while.
+//! Raising a floor deletes data permanently, so no single clock may do it (PROTOCOL, failure 13). The leader
+//! and a majority of storage nodes must have reached the time, and a large jump of all clocks is accepted
+//! only after a delay.
 
 use std::time::Duration;
 
 use oteld_ids::Window;
 use thiserror::Error;
 
-/// Longest step forward of the agreed time that is believed at once. The time is taken anew in every window, so that
-/// only a group that was away for longer, or clocks that are wrong, come to this.
+/// Largest forward jump of the cluster time that is accepted immediately. The time is recorded once per
+/// window, so only a long meta group outage or wrong clocks exceed this.
 pub const LEAP_MAX: Duration = Duration::from_secs(6 * 3600);
 
-/// Time for which the clocks must say so before a longer step is believed: a day in which somebody can set them right.
+/// Delay before accepting a clock jump larger than [`LEAP_MAX`], which gives operators time to fix wrong
+/// clocks.
 pub const LEAP_WAIT: Duration = Duration::from_secs(24 * 3600);
 
 /// A malformed or too short retention period.
@@ -36,7 +37,7 @@ pub fn parse_retention(text: &str) -> Result<u64, RetentionError> {
     rounded.ok_or_else(|| RetentionError(text.to_owned()))
 }
 
-/// The text that [`parse_retention`] reads.
+/// Formats a retention period in the syntax of [`parse_retention`].
 pub fn retention_text(seconds: u64) -> String {
     match seconds {
         0 => "forever".to_owned(),
@@ -45,16 +46,17 @@ pub fn retention_text(seconds: u64) -> String {
     }
 }
 
-/// The floor of data that is kept for `seconds`: the start of a window, so that nothing younger is below it.
+/// Returns the retention floor, in Unix nanoseconds, for a retention period of `seconds`. It is rounded down
+/// to a window boundary, so no data expires early.
 pub fn floor_at(now_unix_nano: u64, seconds: u64) -> u64 {
     let end = now_unix_nano.saturating_sub(seconds.saturating_mul(1_000_000_000));
     let window = end / Window::NANOS + u64::from(oteld_env::mutant("window-dropped-early"));
     window * Window::NANOS
 }
 
-/// The latest time that the leader's clock and those of a majority of `nodes` storage nodes have reached; `None`
-/// where fewer than that said what their clocks show. A minority of fast clocks cannot move it, a minority of slow
-/// ones cannot hold it.
+/// Returns the latest time reached by both the leader's clock and a majority of the `nodes` storage nodes, or
+/// `None` if `clocks` has too few readings. A minority of wrong clocks can neither advance it nor hold it
+/// back.
 pub fn agreed_time(leader_unix_nano: u64, nodes: usize, mut clocks: Vec<u64>) -> Option<u64> {
     clocks.sort_unstable_by(|a, b| b.cmp(a));
     if oteld_env::mutant("fastest-clock-decides") {
@@ -64,15 +66,16 @@ pub fn agreed_time(leader_unix_nano: u64, nodes: usize, mut clocks: Vec<u64>) ->
     clocks.get(majority - 1).map(|time| leader_unix_nano.min(*time))
 }
 
-/// The verdict on an agreed time.
+/// Whether to accept a new cluster time now or defer it as a suspicious clock jump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Take,
-    /// The time leapt forward, and the clocks have not said so for [`LEAP_WAIT`] yet.
+    /// The time jumped forward, and the jump has not yet persisted for [`LEAP_WAIT`].
     Doubt,
 }
 
-/// Judges an agreed time by what it was last, 0 where it never was, and by how long it has been in doubt.
+/// Decides whether to accept a new cluster time, given the previous one (0 if none) and how long the jump has
+/// already been deferred (`doubted`).
 pub fn judge(last_unix_nano: u64, now_unix_nano: u64, doubted: Duration) -> Verdict {
     let leap = now_unix_nano.saturating_sub(last_unix_nano);
     let leapt = last_unix_nano > 0 && leap > LEAP_MAX.as_nanos() as u64;
@@ -86,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_to_keep_has_a_unit() {
+    fn a_retention_period_has_a_unit() {
         let hour = 3600;
         for (text, seconds) in [
             ("36h", 36 * hour),

@@ -1,5 +1,5 @@
-//! The shard map: the replicas of each shard, what makes a quorum of them, and whether a message knows an older or a
-//! newer set than its receiver. Pure (PROTOCOL, E and MOVE).
+//! The shard map: each shard's replica set, its quorum rule, and epoch checks for messages
+//! (PROTOCOL, E and MOVE).
 
 use std::collections::BTreeSet;
 
@@ -9,56 +9,59 @@ use thiserror::Error;
 
 use crate::state::types::ShardEntry;
 
-/// A replica of a shard. The store is named by its identity, so that a node that comes back with an empty disk
-/// is somebody else.
+/// A replica of a shard. It is identified by its store id, so a node that returns with an empty disk is a
+/// different replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
     pub node: NodeId,
     pub replica: ReplicaId,
-    /// The epoch at which the replica came into the shard's set.
+    /// The epoch at which the replica joined the shard's replica set.
     pub since_epoch: Epoch,
 }
 
-/// An entry of the shard map: the replicas of a shard at an epoch, and during a move a joint configuration of the old
-/// and the new set. Every replica keeps it durably as its fence, and messages name its epoch.
+/// A shard's replica set at one epoch; during a move, a joint configuration of the old and new sets. Each
+/// replica persists it to fence off messages with an older epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardConfig {
     pub epoch: Epoch,
     pub old: Vec<Member>,
-    /// The set that a move leads to; with it the epoch is joint.
+    /// Target replica set of an in-progress move. If set, the configuration is joint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<Vec<Member>>,
-    /// The first window whose rows go to other shards (PROTOCOL, LAYOUTS); `None` while these take all that is new.
+    /// First window that belongs to a newer shard layout (PROTOCOL, LAYOUTS); `None` if the shard is in the
+    /// latest layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Window>,
 }
 
-/// The stores that lack what was fenced, so that a move may not end yet.
+/// The reason why a move cannot finish yet: some stores have not caught up to the fenced WAL positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behind {
-    /// A majority of the new set.
+    /// Fewer than a majority of the new replica set have caught up.
     Majority,
     Newcomer(ReplicaId),
 }
 
-/// Bytes that are not a [`ShardConfig`].
+/// Failure to decode a [`ShardConfig`].
 #[derive(Debug, Error)]
-#[error("a shard map entry does not parse: {0}")]
+#[error("cannot decode the shard configuration: {0}")]
 pub struct EntryError(#[from] rmp_serde::decode::Error);
 
 impl ShardConfig {
-    /// The form that a store keeps as its fence and messages carry: a MessagePack map by names.
+    /// Serializes the configuration as MessagePack with named fields, the format used on disk and in RPCs.
     pub fn encode(&self) -> Vec<u8> {
-        rmp_serde::to_vec_named(self).expect("an entry always packs into memory")
+        rmp_serde::to_vec_named(self).expect("serializing a shard configuration cannot fail")
     }
 
+    /// Deserializes the output of [`ShardConfig::encode`], ignoring unknown fields.
+    ///
     /// # Errors
-    /// When `bytes` are not an encoded entry. Unknown fields are ignored.
+    /// If `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Result<ShardConfig, EntryError> {
         Ok(rmp_serde::from_slice(bytes)?)
     }
 
-    /// All members of both sets, each store once, by identity.
+    /// Returns the union of the old and new replica sets, sorted by store id.
     pub fn members(&self) -> Vec<Member> {
         let mut members: Vec<Member> = self.old.iter().chain(self.new.iter().flatten()).copied().collect();
         members.sort_by_key(|member| (member.replica, member.since_epoch));
@@ -66,28 +69,31 @@ impl ShardConfig {
         members
     }
 
-    /// True when the store is in either set.
+    /// Returns whether `replica` is in the old or the new replica set.
     pub fn has(&self, replica: ReplicaId) -> bool {
         self.old.iter().chain(self.new.iter().flatten()).any(|member| member.replica == replica)
     }
 
-    /// True when the epoch is joint.
+    /// Returns whether this is a joint configuration, meaning that a move is in progress.
     pub fn is_joint(&self) -> bool {
         self.new.is_some()
     }
 
-    /// True when rows up to this event time may be in the shard.
+    /// Returns whether the shard accepts rows with this event time, that is, whether the time is before
+    /// `until`.
     pub fn takes(&self, time_unix_nano: u64) -> bool {
         self.until.is_none_or(|until| Window::of(time_unix_nano) < until)
     }
 
-    /// Checks that the move to the new set may end: enough stores hold what was fenced (PROTOCOL, M3).
+    /// Checks that a move may finish (PROTOCOL, M3). `holds`, the stores that have caught up to the fenced
+    /// WAL positions, must include every added replica and a majority of the new set.
     ///
     /// # Errors
-    /// The stores that are behind.
+    /// The condition that is not met.
     pub fn is_held(&self, holds: &BTreeSet<ReplicaId>) -> Result<(), Behind> {
         let new = self.new.as_deref().unwrap_or_default();
-        // Kept members too: a set that shrinks may keep those that missed what the leavers had acknowledged.
+        // Check retained replicas too: when a set shrinks, they may lack writes that the departing ones
+        // acknowledged.
         if !majority(new, |replica| holds.contains(&replica)) && !oteld_env::mutant("kept-members-not-asked")
         {
             return Err(Behind::Majority);
@@ -99,18 +105,19 @@ impl ShardConfig {
         }
     }
 
-    /// The quorum rule of this entry.
+    /// Returns the quorum rule of this shard configuration.
     pub fn quorum(&self) -> Quorum<'_> {
         Quorum(self)
     }
 }
 
-/// The quorum rule of an entry: `Q(e, S)` (PROTOCOL, STATE).
+/// Decides whether a set of stores is a quorum of a shard configuration: `Q(e, S)` (PROTOCOL, STATE).
 #[derive(Clone, Copy, Debug)]
 pub struct Quorum<'a>(&'a ShardConfig);
 
 impl Quorum<'_> {
-    /// True when `stores` hold a majority of the old set and, in a joint epoch, a majority of the new set too.
+    /// Returns whether `stores` includes a majority of the old replica set and, during a move, of the new set
+    /// too.
     pub fn is_reached(&self, stores: &BTreeSet<ReplicaId>) -> bool {
         majority(&self.0.old, |replica| stores.contains(&replica))
             && self.0.new.as_ref().is_none_or(|new| {
@@ -119,7 +126,7 @@ impl Quorum<'_> {
             })
     }
 
-    /// True when a quorum can still be reached if the stores in `failed` never answer.
+    /// Returns whether a quorum can still be reached without the stores in `failed`.
     pub fn is_possible_without(&self, failed: &BTreeSet<ReplicaId>) -> bool {
         majority(&self.0.old, |replica| !failed.contains(&replica))
             && self.0.new.as_ref().is_none_or(|new| majority(new, |replica| !failed.contains(&replica)))
@@ -133,22 +140,24 @@ pub fn majority(set: &[Member], in_favour: impl Fn(ReplicaId) -> bool) -> bool {
     2 * votes > distinct.len()
 }
 
-/// The receiver's verdict on a message about a shard, from the epoch or the entry that the message carries.
+/// Result of comparing a message's shard epoch or configuration with the receiver's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// The epochs are equal, and the receiver is a member: go on.
+    /// The epochs match and the receiver is a replica of the shard: process the message.
     Ok,
-    /// The message is older (PROTOCOL, E2): refuse it and answer with the own entry, whole.
+    /// The message has an older epoch (PROTOCOL, E2): reject it and respond with the local configuration.
     Stale,
-    /// The message is newer (PROTOCOL, E3): make its entry durable as the own one, then check again.
+    /// The message has a newer epoch (PROTOCOL, E3): persist its configuration, then check again.
     Adopt,
-    /// The epochs are equal, and the entry does not name the receiver (PROTOCOL, E4): refuse.
+    /// The epochs match but the receiver is not a replica of the shard (PROTOCOL, E4): reject the message.
     NotMember,
-    /// The epochs are equal and the sets differ, which one cluster never makes: refuse, and say so loudly.
+    /// The epochs match but the configurations differ, which is impossible within one cluster: reject the
+    /// message and log an error.
     Conflict,
 }
 
-/// Compares the epoch of a message with the receiver's own entry (`None`: it never learnt any). The greatest wins.
+/// Compares a message's epoch with the receiver's shard configuration `own`, if it has one. The higher epoch
+/// wins.
 pub fn check_epoch(message: Epoch, own: Option<&ShardConfig>, receiver: ReplicaId) -> Check {
     let Some(own) = own else { return Check::Adopt };
     match message.cmp(&own.epoch) {
@@ -159,7 +168,8 @@ pub fn check_epoch(message: Epoch, own: Option<&ShardConfig>, receiver: ReplicaI
     }
 }
 
-/// As [`check_epoch`], for a message that carries its whole entry: only there a conflict can be seen.
+/// Like [`check_epoch`], for a message that carries the full shard configuration, so it also detects
+/// conflicts.
 pub fn check_entry(message: &ShardConfig, own: Option<&ShardConfig>, receiver: ReplicaId) -> Check {
     match own {
         Some(own) if own.epoch == message.epoch && own != message => Check::Conflict,
@@ -167,8 +177,8 @@ pub fn check_entry(message: &ShardConfig, own: Option<&ShardConfig>, receiver: R
     }
 }
 
-/// Acknowledgements of one part, all counted at one epoch; a newer entry starts the count afresh
-/// (PROTOCOL, F1 and F2).
+/// Counts replica acknowledgements of a write to one shard. All must be for the same epoch; a newer
+/// configuration resets the count (PROTOCOL, F1 and F2).
 #[derive(Clone, Debug)]
 pub struct Tally {
     entry: ShardConfig,
@@ -184,8 +194,8 @@ impl Tally {
         &self.entry
     }
 
-    /// Counts an acknowledgement; one of another epoch or of a stranger counts for nothing. True once the part
-    /// has its quorum.
+    /// Records an acknowledgement, ignoring other epochs and non-members. Returns whether the write has a
+    /// quorum.
     pub fn acknowledge(&mut self, epoch: Epoch, replica: ReplicaId) -> bool {
         if epoch == self.entry.epoch && self.entry.has(replica) {
             let is_new = self.acknowledged.insert(replica);
@@ -203,7 +213,8 @@ impl Tally {
             || !self.acknowledged.is_empty() && oteld_env::mutant("quorum-of-one")
     }
 
-    /// Takes a newer entry and forgets what was counted; false when `entry` is not newer.
+    /// Switches to the configuration `entry` and resets the count, if `entry` is newer. Returns whether it
+    /// was.
     pub fn adopt(&mut self, entry: &ShardConfig) -> bool {
         if entry.epoch <= self.entry.epoch {
             return false;
@@ -216,13 +227,13 @@ impl Tally {
     }
 }
 
-/// The entries of all shards as a node knows them: those of the watched state, and newer ones that STALE answers
-/// taught it.
+/// A node's cache of all shard configurations, updated from the cluster metadata and from stale-epoch
+/// responses.
 #[derive(Clone, Debug, Default)]
 pub struct ShardMap(Vec<Option<ShardConfig>>);
 
 impl ShardMap {
-    /// The entry of a shard that has been placed.
+    /// Returns the configuration of `shard`, or `None` if the shard is unknown.
     pub fn entry(&self, shard: Shard) -> Option<&ShardConfig> {
         self.0.get(shard.0 as usize)?.as_ref()
     }
@@ -240,8 +251,8 @@ impl ShardMap {
         (0..).map(Shard).zip(&self.0).filter_map(|(shard, entry)| Some((shard, entry.as_ref()?)))
     }
 
-    /// Takes an entry if it is newer than the known one; says whether it was. A shard beyond the known count is
-    /// not invented: how many there are comes from the metadata only.
+    /// Stores the configuration `entry` if it is newer than the cached one, and returns whether it was.
+    /// Unknown shards are ignored, because only the cluster metadata determines the shard count.
     pub fn adopt(&mut self, shard: Shard, entry: &ShardConfig) -> bool {
         let Some(slot) = self.0.get_mut(shard.0 as usize) else { return false };
         if slot.as_ref().is_some_and(|known| known.epoch >= entry.epoch) {
@@ -251,7 +262,7 @@ impl ShardMap {
         true
     }
 
-    /// Takes all entries of a watched state that are newer. No entry goes back, even when the state is older.
+    /// Merges shard configurations from the cluster metadata, keeping the higher epoch for each shard.
     pub fn adopt_state(&mut self, shards: &[ShardEntry]) {
         if shards.len() > self.0.len() {
             self.0.resize(shards.len(), None);

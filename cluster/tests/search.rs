@@ -1,10 +1,10 @@
-//! Searches everything that can happen while a shard moves: every order of messages, learnt epochs, copies, reads, a lost
-//! disk and a cancelled move. What counts (quorums, epochs, when a move may end) is decided by the shipped functions.
+//! Exhaustive model check of a shard move: every interleaving of messages, epoch updates, replication, reads,
+//! a lost disk and cancellation. Quorum, epoch and completion checks use the production functions.
 //!
-//! One item is written by a front that may be behind, and read again and again. Whatever happens, an item that was
-//! acknowledged, or shown by a read that ended, is shown by every read that begins later (PROTOCOL, MOVE).
+//! A front with a possibly stale epoch writes one item, which is read repeatedly. Invariant: once the item is
+//! acknowledged or returned by a read, every later read returns it (PROTOCOL, MOVE).
 //!
-//! A read's questions to its set are one step here, and so are its copies back; between the two, everything can happen.
+//! A read is two atomic steps, querying its quorum and writing back, with arbitrary events in between.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -12,26 +12,26 @@ use std::hash::{BuildHasherDefault, Hasher};
 use oteld_cluster::shard_map::{Check, Member, ShardConfig, check_epoch};
 use oteld_ids::{Epoch, NodeId, ReplicaId};
 
-/// Stores, as bits.
+/// A set of stores as a bitmask.
 type Set = u8;
 
-/// A rule that is left out.
+/// A protocol rule to disable, to show that the model check fails without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
-    /// PROTOCOL, E3: a store forgets its entry when it restarts.
+    /// Without PROTOCOL, E3: a store forgets its shard configuration on restart.
     DurableFence,
-    /// PROTOCOL, F1 and R1: a joint epoch counts as the old one.
+    /// Without PROTOCOL, F1 and R1: a joint epoch needs only a quorum of the old replica set.
     JointQuorum,
-    /// PROTOCOL, R1: a read counts stores of any epoch.
+    /// Without PROTOCOL, R1: a read counts responses from any epoch.
     EpochsOfReads,
-    /// PROTOCOL, R3: what a read shows is not copied back to its set.
+    /// Without PROTOCOL, R3: a read does not write its result back to its quorum.
     CopiesBack,
-    /// PROTOCOL, M3: a move ends when a majority is fenced, whoever holds what.
+    /// Without PROTOCOL, M3: a move finishes right after fencing, before replicas catch up.
     Copies,
-    /// PROTOCOL, M3: only newcomers are asked whether they hold it.
+    /// Without PROTOCOL, M3: only added replicas must catch up, not retained ones.
     KeptMembers,
-    /// PROTOCOL, M5: a store deletes the shard when the move begins that it leaves by.
+    /// Without PROTOCOL, M5: a departing store deletes the shard as soon as the move starts.
     Patience,
 }
 
@@ -41,21 +41,22 @@ struct State {
     known: u16,
     /// Stores that have the item.
     has: Set,
-    /// Stores of the old set that answered the fence, and those that had the item then.
+    /// Stores of the old replica set that have acknowledged the fence.
     fenced: Set,
     fenced_with: Set,
     step: Step,
-    /// The epoch that the front knows, and the stores that acknowledged at it.
+    /// The shard epoch that the writing front knows.
     front: u8,
     acknowledged_by: Set,
-    /// The item was acknowledged, or a read that ended has shown it: every later read has to.
+    /// Whether every later read must return the item, because it was acknowledged or already returned by a
+    /// read.
     is_due: bool,
     lost: Set,
-    /// A read that shows the item and has yet to copy it back: its leaf, epoch and set.
+    /// Leaf, epoch and quorum of a read that found the item but has not written it back yet.
     read: Option<(u8, u8, Set)>,
 }
 
-/// How far the metadata is.
+/// Progress of the shard move as recorded in the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 enum Step {
     #[default]
@@ -81,17 +82,18 @@ impl State {
     }
 }
 
-/// A move between two sets, with what the shipped functions say of every set of stores.
+/// Model of a move from `old` to `new`, with the results of the production functions precomputed as lookup
+/// tables.
 struct Search {
     stores: u8,
     old: Set,
     new: Set,
     without: Without,
-    /// By epoch (the third one is final or cancelled) and set of stores.
+    /// Whether a set of stores is a quorum, indexed by configuration and then by store bitmask.
     quorum: [[bool; 32]; 5],
     may_end: [bool; 32],
     members: [Set; 5],
-    /// What a store says to a message, by its epoch, the place of the store's own entry, and the store.
+    /// Results of `check_epoch`, indexed by message epoch, the store's own configuration, and the store.
     checks: [[[Check; 5]; 5]; 4],
 }
 
@@ -144,7 +146,7 @@ impl Search {
         Search { stores, old, new, without, quorum, may_end, members, checks }
     }
 
-    /// The entry of an epoch.
+    /// Maps an epoch to the index of its shard configuration in the lookup tables.
     fn place(&self, state: &State, epoch: u8) -> usize {
         match (epoch, state.step) {
             (3, Step::Cancelled) => CANCELLED,
@@ -161,7 +163,7 @@ impl Search {
         }
     }
 
-    /// The store learns an epoch, and deletes what it has of a shard that it left.
+    /// Advances `store` to `epoch`, deleting its copy of the item if it is no longer a replica.
     fn learn(&self, state: &mut State, store: u8, epoch: u8) {
         if epoch <= state.known(store) {
             return;
@@ -176,7 +178,7 @@ impl Search {
         }
     }
 
-    /// A message at an epoch comes to a store: true where it is acted upon (PROTOCOL, E2 to E4).
+    /// Delivers a message with `epoch` to `store` and returns whether it is accepted (PROTOCOL, E2 to E4).
     fn takes(&self, state: &mut State, store: u8, epoch: u8) -> bool {
         if state.lost >> store & 1 == 1 {
             return false;
@@ -190,7 +192,8 @@ impl Search {
         check(state) == Check::Ok
     }
 
-    /// The stores that hold what some majority of the old set had at its fence (PROTOCOL, M3).
+    /// Returns the new set's stores that have caught up with a majority of the fenced old stores
+    /// (PROTOCOL, M3).
     fn holders(&self, state: &State) -> Set {
         let holds = |store: &u8| {
             let covers = |old: &u8| state.fenced_with >> old & 1 == 0 || state.has >> store & 1 == 1;
@@ -200,7 +203,7 @@ impl Search {
         bits(self.new & !state.lost).filter(holds).fold(0, |set, store| set | 1 << store)
     }
 
-    /// Everything that can happen next. A read that misses the item is an error.
+    /// Passes every successor of `state` to `add`. Fails if a read misses an item that it must return.
     fn next(&self, state: &State, add: &mut impl FnMut(State)) -> Result<(), State> {
         let newest = Self::newest(state);
         self.metadata(state, add);
@@ -211,11 +214,12 @@ impl Search {
             if self.without == Without::DurableFence && state.known(store) > 1 {
                 add(State { known: state.known & !(3 << (2 * store)) | 1 << (2 * store), ..*state });
             }
-            // One disk at most; of five stores two could go, and the search would take an hour.
+            // Lose at most one disk. Five stores could tolerate two losses, but that search would take an
+            // hour.
             if state.lost == 0 && self.stores < 5 {
                 add(State { lost: 1 << store, has: state.has & !(1 << store), ..*state });
             }
-            // The item comes to the store, as the front sent it or as it sent it earlier.
+            // The write arrives at the store, with the front's current epoch or an earlier one.
             for epoch in 1..=state.front {
                 let mut sent = *state;
                 let to = self.members[self.place(state, epoch)];
@@ -229,7 +233,7 @@ impl Search {
                 }
                 add(sent);
             }
-            // It pulls from a peer.
+            // The store pulls from a peer.
             let peers = if state.has >> store & 1 == 1 { 0 } else { state.has };
             for peer in bits(peers) {
                 let mut pulled = *state;
@@ -243,7 +247,7 @@ impl Search {
             self.reads(state, store, add)?;
         }
         if state.front < newest {
-            // It counts afresh (PROTOCOL, F2).
+            // The front learns the next epoch and resets its acknowledgement count (PROTOCOL, F2).
             add(State { front: state.front + 1, acknowledged_by: 0, ..*state });
         }
         if let Some((leaf, epoch, set)) = state.read {
@@ -284,11 +288,11 @@ impl Search {
         }
     }
 
-    /// Reads with this store as the leaf, for every set that is a quorum with it (PROTOCOL, R1 and R2).
+    /// Explores a read served by `leaf` for every quorum that includes it (PROTOCOL, R1 and R2).
     fn reads(&self, state: &State, leaf: u8, add: &mut impl FnMut(State)) -> Result<(), State> {
         let epoch = state.known(leaf);
         let entry = self.place(state, epoch);
-        // A leaf of the new set alone is complete once the move has ended.
+        // A store that is only in the new set can serve reads once the move has finished.
         let complete = self.members[if epoch == 2 { 1 } else { entry }];
         if epoch == 0 || state.read.is_some() || complete >> leaf & 1 == 0 {
             return Ok(());
@@ -320,12 +324,12 @@ impl Search {
         Ok(())
     }
 
-    /// Looks at all states that can be reached. Gives their number, or one in which a read misses what is due.
+    /// Explores all reachable states. Returns their number, or a state that violates the invariant.
     fn run(&self) -> Result<usize, State> {
         let known = bits(self.old).fold(0, |known, store| known | 1 << (2 * store));
         let first = State { known, front: 1, ..State::default() };
         let mut seen: HashSet<u64, BuildHasherDefault<Mix>> = HashSet::default();
-        // The shortest ways first: what goes wrong does so after few steps.
+        // Search breadth-first, since violations appear within a few steps.
         let mut open = VecDeque::from([first]);
         seen.insert(first.packed());
         while let Some(state) = open.pop_front() {
@@ -339,7 +343,7 @@ impl Search {
     }
 }
 
-/// Spreads packed states; the usual hasher takes most of the time.
+/// A cheap hasher for bit-packed states. The default hasher would dominate the run time.
 #[derive(Default)]
 struct Mix(u64);
 

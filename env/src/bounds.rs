@@ -1,22 +1,22 @@
-//! Bounds on how much is done in one go: rows of a page, entries of a message, segments of a merge. Results never depend
-//! on them, and a simulation is too small to reach them: it draws smaller ones by its seed, so that what comes after the
-//! first page, message or merge is run as well.
+//! Batch size limits, such as rows per page or segments per compaction, that simulations can shrink. Results
+//! never depend on these limits. Simulated workloads are too small to reach the defaults, so the seed picks
+//! smaller values to exercise the code that handles multiple pages, messages or compactions.
 //!
-//! Only dev builds can have smaller ones. In a release [`bound`] is its argument before the compiler looks.
+//! Only dev builds support this. In release builds, [`bound`] compiles to its default value.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::mutant::PLANTED;
 
-/// The seed of the bounds; 0 leaves them as they are.
+/// Seed that determines how much each limit shrinks; 0 disables shrinking.
 static SEED: AtomicU64 = AtomicU64::new(0);
 
-/// Makes the bounds of this process smaller, each by what the seed says. To be called before anything runs.
+/// Shrinks each batch size limit in this process by a factor derived from `seed`. Call once at startup.
 pub fn shrink(seed: u64) {
     SEED.store(seed, Ordering::Relaxed);
 }
 
-/// A bound by its name, which is `usual` outside of simulations.
+/// Returns the batch size limit called `name`: `usual`, or possibly a smaller value in a simulation.
 #[inline(always)]
 pub fn bound(name: &str, usual: usize) -> usize {
     if PLANTED { drawn(name, usual) } else { usual }
@@ -27,7 +27,7 @@ fn drawn(name: &str, usual: usize) -> usize {
     if seed == 0 {
         return usual;
     }
-    // FNV-1a, then a multiplication that brings all of it into the highest bits.
+    // FNV-1a, followed by a multiplication that mixes all bits into the top two.
     let hash = name.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });

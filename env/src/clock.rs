@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 /// The start of simulated time: 2026-01-01T00:00:00Z, in nanoseconds.
 pub const SIMULATION_EPOCH_NANOS: u64 = 1_767_225_600_000_000_000;
 
-/// A wall clock that may be wrong on purpose: faults set an offset and a drift to it. Clones are wrong together.
+/// A wall clock into which fault tests can inject an offset and drift. Clones share the injected skew.
 #[derive(Clone, Debug)]
 pub struct Clock {
     source: Source,
@@ -18,7 +18,7 @@ pub struct Clock {
 
 #[derive(Debug, Default)]
 struct ClockError {
-    /// True while the clock is wrong: a right one takes no lock.
+    /// Whether any skew is injected. Lets reads of an unskewed clock skip the lock.
     is_wrong: AtomicBool,
     value: RwLock<Error>,
 }
@@ -26,7 +26,7 @@ struct ClockError {
 #[derive(Clone, Copy, Debug, Default)]
 struct Error {
     offset_nanos: i64,
-    /// Parts per million that the clock is too fast by since `since_nanos`, of the right time.
+    /// Rate at which the clock runs fast, in parts per million, starting at the true time `since_nanos`.
     drift_ppm: i64,
     since_nanos: u64,
 }
@@ -65,19 +65,19 @@ impl Clock {
         now.saturating_add_signed(self.error_nanos_at(now))
     }
 
-    /// Makes the clock wrong by `offset_nanos`, from now on.
+    /// Skews the clock by a constant `offset_nanos`, replacing any earlier skew.
     pub fn set_offset_nanos(&self, offset_nanos: i64) {
         self.set_error(offset_nanos, 0);
     }
 
-    /// Makes the clock wrong by `offset_nanos` now, and by `drift_ppm` millionths of the time that passes from now on.
+    /// Skews the clock by `offset_nanos` and makes it drift by `drift_ppm` parts per million from now on.
     pub fn set_error(&self, offset_nanos: i64, drift_ppm: i64) {
         let mut value = self.error.value.write();
         *value = Error { offset_nanos, drift_ppm, since_nanos: self.right_nanos() };
         self.error.is_wrong.store(offset_nanos != 0 || drift_ppm != 0, Ordering::Release);
     }
 
-    /// The error that was set, as it is now, in nanoseconds.
+    /// Returns the current injected skew (offset plus accumulated drift), in nanoseconds.
     pub fn error_nanos(&self) -> i64 {
         self.error_nanos_at(self.right_nanos())
     }
@@ -101,7 +101,7 @@ impl Clock {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "this is the door to the system clock")]
+#[allow(clippy::disallowed_methods, reason = "this wraps the system clock")]
 fn system_nanos() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64)
 }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn clones_are_wrong_together_and_right_again() {
+    fn clones_share_the_injected_skew() {
         let clock = Clock::real();
         let clone = clock.clone();
         clone.set_offset_nanos(-3_600_000_000_000);

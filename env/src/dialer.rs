@@ -1,4 +1,4 @@
-//! Connecting to one address for many who wait for it.
+//! A TCP connector that fails queued callers immediately after a connect timeout.
 
 use std::io;
 use std::time::Duration;
@@ -8,42 +8,43 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::net::{Conn, Net};
 
-/// Time for which an address is not dialled again after it was silent.
+/// Period after a connect timeout during which further attempts fail immediately.
 const GIVEN_UP_FOR: Duration = Duration::from_millis(200);
 
-/// Dials one address.
+/// Opens connections to one address, failing fast shortly after a timeout.
 #[derive(Debug)]
 pub struct Dialer {
     net: Net,
     address: String,
     wait_max: Duration,
-    /// The time at which the last attempt was given up.
-    given_up: Mutex<Option<Instant>>,
+    /// When the last connection attempt timed out.
+    timed_out_at: Mutex<Option<Instant>>,
 }
 
 impl Dialer {
-    /// `address` is `host:port`, and has `wait_max` to accept a connection.
+    /// Creates a dialer for `address` (`host:port`) with the connect timeout `wait_max`.
     pub fn new(net: Net, address: &str, wait_max: Duration) -> Self {
-        Dialer { net, address: address.to_owned(), wait_max, given_up: Mutex::default() }
+        Dialer { net, address: address.to_owned(), wait_max, timed_out_at: Mutex::default() }
     }
 
-    /// Connects to the address. A channel dials anew for each of the calls that wait for it, one after the other.
-    /// Where nothing answers, not even with a refusal, each would wait for all before it: so an attempt that was given
-    /// up counts for the others.
+    /// Connects to the address, or fails immediately if an attempt has just timed out.
+    ///
+    /// A gRPC channel dials once for each queued call, one after another. Without failing fast, a call to an
+    /// unresponsive host would wait through the timeouts of all calls before it.
     ///
     /// # Errors
-    /// Those of the network, and `TimedOut` where nothing answered.
+    /// Any connection error, or `TimedOut`.
     pub async fn dial(&self) -> io::Result<Conn> {
-        let given_up = *self.given_up.lock();
-        if given_up.is_none_or(|at| at.elapsed() >= GIVEN_UP_FOR) {
+        let timed_out_at = *self.timed_out_at.lock();
+        if timed_out_at.is_none_or(|at| at.elapsed() >= GIVEN_UP_FOR) {
             let deadline = Instant::now() + self.wait_max;
             if let Ok(connected) = timeout_at(deadline, self.net.connect(&self.address)).await {
                 return connected;
             }
-            // Not now: nobody may have waited for a while.
-            *self.given_up.lock() = Some(deadline);
+            // Record the deadline, not the current time: this future may not have been polled for a while.
+            *self.timed_out_at.lock() = Some(deadline);
         }
-        let reason = format!("{} did not answer for {} s", self.address, self.wait_max.as_secs());
+        let reason = format!("connecting to {} timed out after {} s", self.address, self.wait_max.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, reason))
     }
 }

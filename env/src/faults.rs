@@ -1,24 +1,24 @@
-//! The language between a fault test and a process that runs with faults (`oteld run --faults FILE`).
+//! The control protocol between a fault test and a process started with `oteld run --faults FILE`.
 //!
-//! FILE is a [`FaultsFile`] in JSON. The process listens on the Unix socket that it names; every line that a client
-//! writes is a [`FaultCommand`] in JSON, and is answered by one line, a [`FaultReply`]:
+//! `FILE` is a [`FaultsFile`] in JSON and names the Unix socket on which the process listens. The client
+//! sends one JSON [`FaultCommand`] per line and receives one [`FaultReply`] line for each:
 //!
 //! ```text
-//! {"do":"clock","offset_ms":-30000}                            the clock is this wrong from now on
-//! {"do":"clock","offset_ms":0,"drift_ppm":500}                 and goes wrong by this many microseconds a second
-//! {"do":"disk","fault":"eio","on":"sync"}                      the next sync of a file fails
-//! {"do":"disk","fault":"no_space","on":"write","after":3,"count":null}  every write but the next three, until healed
-//! {"do":"disk","fault":"slow","on":"sync","ms":50,"count":null}         every sync takes 50 ms more
-//! {"do":"capacity","bytes":1000000}                            so much can still be written; null: what the disk has
-//! {"do":"dial","map":{"127.0.0.1:7001":"127.0.0.1:9001"}}      the new detours, instead of all before
-//! {"do":"crash_at","point":"flush.before_commit","nth":1}      SIGKILL when the point is reached the nth time from now
-//! {"do":"heal"}                                                ends all of these but detours
-//! {"do":"stats"}                                               [`FaultStats`]
+//! {"do":"clock","offset_ms":-30000}                            skew the clock by this offset
+//! {"do":"clock","offset_ms":0,"drift_ppm":500}                 drift by 500 microseconds per second
+//! {"do":"disk","fault":"eio","on":"sync"}                      fail the next file sync
+//! {"do":"disk","fault":"no_space","on":"write","after":3,"count":null}  fail all writes after the next three
+//! {"do":"disk","fault":"slow","on":"sync","ms":50,"count":null}         delay every sync by 50 ms
+//! {"do":"capacity","bytes":1000000}                            limit free space; null removes the limit
+//! {"do":"dial","map":{"127.0.0.1:7001":"127.0.0.1:9001"}}      replace all connection redirects
+//! {"do":"crash_at","point":"flush.before_commit","nth":1}      SIGKILL on the nth hit of this crash point
+//! {"do":"heal"}                                                clear all faults except redirects
+//! {"do":"stats"}                                               return FaultStats
 //! ```
 //!
-//! A command that worked is answered by `{"ok":true}`, `stats` by `{"ok":true,…}` with the fields of [`FaultStats`],
-//! anything else by `{"ok":false,"error":"why"}`; the connection stays open in each case. `heal` keeps detours: they
-//! belong to the network of the test, which has its own end.
+//! The reply is `{"ok":true}` on success, with the fields of [`FaultStats`] added for `stats`, or
+//! `{"ok":false,"error":"why"}`. The connection stays open either way. `heal` keeps redirects because they
+//! lead to the test's network proxies, which are healed separately.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,25 +27,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::On;
 
-/// The file that `--faults` names.
+/// Fault injection configuration, read from the JSON file given with `--faults`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultsFile {
-    /// The seed that decides which unsynced bytes and names reach the disk early.
+    /// Seed that selects which unsynced writes and directory changes are flushed early.
     #[serde(default)]
     pub seed: u64,
-    /// Path of the Unix socket to make; none: faults are only those of this file.
+    /// Path of the Unix control socket to create. Without it, faults cannot be changed at run time.
     #[serde(default)]
     pub control: Option<PathBuf>,
-    /// True: a kill loses what was not synced.
+    /// Whether to simulate power loss, so that killing the process loses unsynced data.
     #[serde(default)]
     pub power_loss: bool,
-    /// Detours: the address that connections to an advertised `host:port` go to instead.
+    /// Connection redirects: maps an advertised `host:port` to the address to dial instead.
     #[serde(default)]
     pub dial: BTreeMap<String, String>,
 }
 
-/// One line to the process.
+/// A fault injection command, sent to the control socket as one line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
 pub enum FaultCommand {
@@ -70,27 +70,27 @@ pub enum FaultCommand {
     Stats,
 }
 
-/// One line from the process.
+/// The response to a [`FaultCommand`], sent as one line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultReply {
     pub ok: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The answer to `stats`; its fields stand in the reply itself.
+    /// Result of the `stats` command, flattened into the reply object.
     #[serde(flatten)]
     pub stats: Option<FaultStats>,
 }
 
-/// A fault of the disk.
+/// A disk fault to inject, and the operations that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskFault {
     pub fault: DiskFaultKind,
     pub on: On,
-    /// Operations that match and are spared first.
+    /// Number of matching operations to skip before the fault triggers.
     #[serde(default)]
     pub after: u64,
-    /// Operations that the fault strikes; `null`: all until healed.
+    /// Number of operations to affect; `null` means all until the `heal` command.
     #[serde(default = "once")]
     pub count: Option<u64>,
     /// Milliseconds that `slow` adds to each operation.
@@ -101,33 +101,33 @@ pub struct DiskFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskFaultKind {
-    /// The operation fails with `EIO`; a failed sync loses its pages where power loss is on.
+    /// The operation fails with `EIO`. With power loss simulation, a failed sync also drops its dirty pages.
     Eio,
-    /// The operation fails with `ENOSPC`; a write keeps its first half.
+    /// The operation fails with `ENOSPC`. A write stores only the first half of its bytes.
     NoSpace,
-    /// The operation takes longer.
+    /// The operation is delayed by [`DiskFault::ms`] milliseconds.
     Slow,
 }
 
-/// Counts of the faults that the process has felt so far.
+/// Fault injection statistics of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultStats {
-    /// Bytes that a kill would lose now; this and the next two are 0 without power loss.
+    /// Bytes that a kill would lose now. All `unsynced_*` fields are 0 without power loss simulation.
     pub unsynced_bytes: u64,
-    /// Files with unsynced bytes or an unsynced length.
+    /// Number of files with unsynced data or an unsynced length.
     pub unsynced_files: u64,
-    /// Creates, renames and removals.
+    /// Number of unsynced creates, renames and removals.
     pub unsynced_names: u64,
-    /// Disk faults that struck since the start.
+    /// Disk faults triggered since startup.
     pub struck: Struck,
     pub clock_offset_ms: i64,
-    /// Connections that took a detour since the start.
+    /// Number of connections redirected since startup.
     pub detours: u64,
-    /// The number of times that each fault point was reached since the start.
+    /// Number of times that each crash point was reached since startup.
     pub points: BTreeMap<String, u64>,
 }
 
-/// Disk faults by kind. A write that a capacity refuses counts as `no_space`.
+/// Counts of triggered disk faults by kind. Writes that exceed the capacity limit count as `no_space`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Struck {
     pub eio: u64,

@@ -1,9 +1,9 @@
-//! Everything nondeterministic, behind one door: clock, randomness, disk, object stores, network and tasks.
+//! The I/O abstraction for all sources of nondeterminism: clock, randomness, disk, object stores, network and
+//! tasks.
 //!
-//! Production code takes an [`Env`] and never touches the operating system by itself (clippy's
-//! `disallowed_methods` enforces it). [`Env::real`] is the machine; the simulation builds an [`Env`] whose
-//! clock, network and tasks belong to turmoil and whose disk loses what was not synced, so that a seed
-//! replays a whole cluster.
+//! Production code takes an [`Env`] and never calls the operating system directly (enforced by clippy's
+//! `disallowed_methods`). [`Env::real`] uses the real machine. Simulations use turmoil's clock, network and
+//! tasks and a disk that loses unsynced data, so that a seed replays a whole cluster.
 
 pub mod bounds;
 pub mod clock;
@@ -32,7 +32,8 @@ pub use random::Random;
 pub use stages::{Stage, Stages};
 pub use tasks::{Tasks, WorkQueue};
 
-/// The outside world of one node. Cheap to clone.
+/// A node's access to the clock, randomness, disk, object stores, network and tasks, real or simulated. Cheap
+/// to clone.
 #[derive(Clone, Debug)]
 pub struct Env {
     pub clock: Clock,
@@ -41,12 +42,12 @@ pub struct Env {
     pub objects: ObjectStores,
     pub net: Net,
     pub tasks: Tasks,
-    /// Timers of what this node does.
+    /// Latency histograms for the stages of the write and query paths.
     pub stages: Arc<Stages>,
 }
 
 impl Env {
-    /// The machine this process runs on.
+    /// Creates the production environment, backed by the operating system.
     pub fn real() -> Self {
         Env {
             clock: Clock::real(),
@@ -59,7 +60,7 @@ impl Env {
         }
     }
 
-    /// A machine of a simulation, on turmoil's network.
+    /// Creates the environment of a simulated node, on turmoil's network.
     #[cfg(feature = "simulation")]
     pub fn simulated(clock: Clock, random: Random, disk: Arc<dyn Disk>, tasks: Tasks) -> Self {
         let (objects, stages) = Default::default();

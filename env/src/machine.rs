@@ -1,15 +1,15 @@
-//! The machine that this process runs on.
+//! Memory limits and memory settings of the host.
 
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, get_current_pid};
 
-/// Keeps Linux from giving this process huge pages from now on: many distributions do, and then an idle node has twice as much
-/// resident as it uses, for no more speed. Where the kernel cannot do that, nothing changes.
+/// Disables transparent huge pages for this process, if the kernel supports that. Many distributions enable
+/// them, which doubles an idle node's resident memory without making it faster.
 pub fn without_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Memory of the machine, or of the container or service that this process is in where that may have less; without a bound
-/// where it cannot be told.
+/// Returns the memory available to this process in bytes: the machine's total, or the cgroup limit if lower.
+/// Returns `u64::MAX` if unknown.
 pub fn memory_bytes() -> u64 {
     let (Ok(mut system), Ok(own)) = (System::new(), get_current_pid()) else { return u64::MAX };
     system.refresh_memory();

@@ -1,24 +1,25 @@
-//! Planted bugs. Each is a mistake that somebody could really make, one line where the code would go wrong, and is
-//! switched on by its name when a process starts: a fault test that does not notice it would not notice the mistake.
+//! Mutants: realistic bugs planted in the code to verify that the fault tests detect them. Each is a one-line
+//! deviation, enabled by name at process startup.
 //!
-//! Dev builds have them. In a release [`mutant`] is `false` before the compiler looks.
+//! Only dev builds contain them. In release builds, [`mutant`] compiles to `false`.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// True in builds that have planted bugs: those with debug assertions, which no release has.
+/// Whether this build contains mutants (planted bugs). True only with debug assertions.
 pub const PLANTED: bool = cfg!(debug_assertions);
 
-/// A planted bug.
+/// A deliberately planted bug that the fault tests must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
     pub name: &'static str,
-    /// The promise that it breaks, P1 to P10 of `docs/fault-injection.md`: that one's checker must find it.
+    /// The guarantee that the bug violates (P1 to P10 in `docs/fault-injection.md`), whose checker must
+    /// detect it.
     pub promise: &'static str,
-    /// The rule that it ignores or the failure that it brings back, by its name in PROTOCOL; the promise again where
-    /// PROTOCOL has none.
+    /// The rule or failure case of `docs/protocol.md` that the bug concerns, or the guarantee if there is
+    /// none.
     pub rule: &'static str,
-    /// The mistake in words.
+    /// One-line description of the bug.
     pub what: &'static str,
 }
 
@@ -31,133 +32,133 @@ const fn planted(
     Mutant { name, promise, rule, what }
 }
 
-/// All planted bugs, in the order of the path that data takes.
+/// All mutants, ordered along the data path.
 #[rustfmt::skip]
 pub const ALL: &[Mutant] = &[
     // The front's write path.
     planted("bomb-not-limited", "P8", "failure 8",
-        "a body may be larger uncompressed than the limit of a request"),
+        "the request size limit is not applied to the decompressed body"),
     planted("admission-skipped", "P9", "P9",
-        "requests in flight may hold more than the memory budget"),
+        "in-flight requests may exceed the memory budget"),
     planted("retry-given-a-new-id", "P3", "A1",
-        "a request's id is made of its bytes and the time of its arrival, so that a retry is another request"),
+        "the request id includes the arrival time, so a retry counts as a new request"),
     planted("equal-requests-taken-for-retries", "P3", "F4",
-        "a log request with the bytes of an earlier one is taken for its retry, whatever became of that one's answer"),
+        "an identical log request is always treated as a retry, even if the first one was acknowledged"),
     planted("spans-half-dropped", "P1", "F3",
-        "the second half of a request's spans is neither kept nor rejected"),
+        "the second half of a request's spans is silently dropped"),
     planted("ordinal-restarts-with-each-resource", "P1", "failure 8",
-        "log records are numbered anew in each resource, so that two of a request can have one identity"),
+        "log record numbering restarts for each resource, so two records can share an identity"),
     planted("quorum-of-one", "P1", "F1",
-        "the first acknowledgement of a part counts as its quorum"),
+        "a single acknowledgement counts as a write quorum"),
     planted("same-replica-counted-twice", "P1", "F1",
-        "a replica that acknowledges a part again counts as another one"),
+        "a repeated acknowledgement from one replica counts twice"),
     planted("epochs-mixed", "P1", "failure 4",
-        "acknowledgements of the epoch before count under the rule of the next"),
+        "acknowledgements from the previous epoch count toward the new epoch's quorum"),
     planted("joint-quorum-of-the-old-set", "P1", "F1",
         "in a joint epoch a majority of the old set alone is a quorum"),
     // The replica's append.
     planted("stale-epoch-accepted", "P1", "E2",
-        "an append of an older epoch than the fence is taken and acknowledged"),
+        "an append with a stale epoch is accepted and acknowledged"),
     planted("volatile-fence", "P1", "E3",
-        "a newer entry is in force and not made durable, so that a restart brings the older one back"),
+        "a newer shard configuration is not persisted, so a restart restores the older one"),
     planted("append-not-fenced", "P1", "M2",
-        "an append is checked against the fence, waits for its turn, and is not checked again"),
+        "an append is not rechecked against the fence after waiting in the queue"),
     planted("conflict-acknowledged", "P8", "A2",
-        "another body under a known request id is acknowledged and not kept"),
+        "a different body with a known request id is acknowledged but not stored"),
     planted("duplicate-acknowledged-early", "P1", "A1",
-        "a repeat is acknowledged while its original is still on the way to the log"),
+        "a retry is acknowledged before the original request is durable in the WAL"),
     planted("ack-before-fsync", "P1", "A3",
-        "a group of the log is published and acknowledged without an fsync"),
+        "a WAL group is published and acknowledged without an fsync"),
     planted("failed-fsync-retried", "P1", "A3",
-        "an fsync that failed is done again, and what it says then is believed"),
+        "a failed fsync is retried and the second result is trusted"),
     planted("no-dir-sync-of-wal", "P1", "A3",
-        "the name of a new file of the log is not made durable"),
+        "the directory is not synced after creating a WAL file"),
     // Files.
     planted("no-dir-sync-after-rename", "P1", "E3",
-        "a file that replaces another is renamed and the rename not made durable: manifests, promises, saved maps"),
+        "the directory is not synced after replacing a manifest, vote file or saved shard map"),
     planted("no-dir-sync-of-segments", "P1", "A3",
-        "the names of new segments are not made durable before a manifest names them"),
+        "the directory is not synced before the manifest references new segments"),
     planted("wal-released-before-flush", "P1", "A3",
-        "a flush lets go of the file of the log that is still written to, so that a restart passes over what is in it"),
+        "a flush releases the active WAL file, so recovery skips its content"),
     planted("merge-drops-last-block", "P1", "failure 16",
-        "a merge leaves out the last page of each group of its inputs"),
+        "compaction omits the last page of each group in its inputs"),
     planted("events-lost-in-merges", "P2", "P2",
-        "a merge writes spans without their events"),
+        "compaction drops span events"),
     planted("merge-inputs-deleted-early", "P1", "failure 9",
-        "the inputs of a merge are deleted before the manifest names its output"),
+        "compaction deletes its inputs before the manifest references its output"),
     planted("equal-keys-by-arrival", "P4", "failure 14",
-        "of two values of one key the one that came last is shown and kept, not the greatest"),
+        "conflicting values for a key are resolved by arrival order instead of by greatest value"),
     planted("equal-logs-merged", "P3", "failure 8",
-        "equal log records of two requests are shown as one"),
+        "identical log records from different requests are deduplicated"),
     planted("frozen-memtable-not-scanned", "P4", "A4",
-        "what is being flushed is in no scan until its segments are"),
+        "scans skip a memtable while it is being flushed"),
     planted("page-checksum-unchecked", "P2", "P2",
-        "a section of a segment is used although its checksum is wrong"),
-    // A restart.
+        "a segment section is used despite a checksum mismatch"),
+    // Recovery after a restart.
     planted("torn-tail-taken-as-valid", "P1", "failure 6",
-        "a group of the log counts when its header is right, whatever became of its payload and of the rows in it"),
+        "a WAL group with a valid header is accepted even if its payload is torn"),
     planted("ids-forgotten-at-restart", "P8", "A2",
-        "request ids that only the log has are not read back, so that another body under one is taken"),
+        "request ids are not recovered from the WAL, so a different body with the same id is accepted"),
     planted("boot-not-advanced", "P1", "failure 5",
-        "a restart goes on as the boot before, and gives its positions to other parts"),
-    // Replicas tail each other.
+        "a restart keeps the previous boot number and reuses its WAL positions"),
+    // Replication.
     planted("cursor-before-pull", "P4", "T1",
-        "a cursor advances over parts that are still to be pulled"),
+        "a replication cursor advances past parts that have not been pulled yet"),
     planted("rest-of-a-log-page-skipped", "P4", "T1",
-        "a page of a log that is full says that it covers the whole file of the log"),
+        "a full page of WAL entries claims to cover the whole WAL file"),
     planted("snapshot-segment-skipped", "P4", "T2",
-        "of the segments that a replica lacks one is not copied, and the cursor says that it was"),
+        "catch-up skips one missing segment but still advances the cursor"),
     planted("installed-rows-not-announced", "P4", "T2",
-        "a log goes on as if nothing had been installed beside it, so that peers never ask for those rows"),
+        "installed segments are not announced in the WAL, so peers never fetch their rows"),
     // The object store.
     planted("shared-rows-not-compared", "P1", "S2",
-        "a replica gives up its rows of a window for any object of that window"),
+        "a replica replaces its rows of a window with a shared object without comparing them"),
     // Reads.
     planted("completeness-unchecked", "P4", "R1",
-        "a leaf answers from what it has"),
+        "a leaf serves a query from local data without checking a read quorum"),
     planted("pull-skipped", "P4", "R2",
-        "a leaf asks others for their positions and does not wait until it has pulled up to them"),
+        "a leaf fetches its peers' WAL positions but does not wait to catch up to them"),
     planted("hold-skipped", "P4", "failure 11",
-        "a leaf shows what others may not hold yet"),
+        "a leaf returns rows that may not be on a quorum of replicas yet"),
     planted("tenant-not-in-scope", "P2", "P2",
-        "a leaf answers every tenant with the rows of the default one"),
+        "a leaf returns the default tenant's rows to every tenant"),
     planted("failed-leaf-counted-as-empty", "P5", "R4",
-        "a storage node that cannot be reached has answered with no rows"),
+        "an unreachable storage node is treated as having returned no rows"),
     planted("partial-flag-swallowed", "P5", "R4",
-        "an answer that may lack rows does not say so"),
+        "a partial query result is not marked as partial"),
     planted("partial-flag-swallowed-by-loki", "P5", "R4",
-        "the Loki API does not say that a query's answer may lack rows"),
+        "the Loki API does not mark a partial result as partial"),
     // Moves.
     planted("moved-before-catch-up", "P1", "M3",
-        "a store says that it holds what was fenced before it has pulled it"),
+        "a store reports that it has caught up to the fenced positions before it has"),
     planted("leaver-deletes-early", "P1", "M5",
-        "a store deletes a shard when the move begins that it is to leave it by"),
+        "a departing store deletes the shard as soon as the move starts"),
     planted("closed-shard-takes-rows", "P3", "L3",
-        "a store takes rows of a time that other shards have by now"),
+        "a shard accepts rows whose time belongs to a newer shard layout"),
     planted("moved-shard-takes-nothing", "P7", "M5",
-        "a store takes no appends of a shard any more once a move of it began"),
+        "a store rejects all appends to a shard once a move of that shard has started"),
     planted("kept-members-not-asked", "P1", "failure 1",
-        "a move ends when its newcomers hold what was fenced, whatever those lack that stay"),
+        "a move finishes when the added replicas have caught up, even if retained ones have not"),
     // The metadata.
     planted("fastest-clock-decides", "P1", "failure 13",
-        "retention drops what is old by the fastest clock of the storage nodes"),
+        "retention follows the fastest storage node clock"),
     planted("window-dropped-early", "P1", "failure 13",
-        "retention drops the window in which its time ends, with rows that are to be kept"),
+        "retention drops the window that contains the cutoff, including unexpired rows"),
     planted("vote-not-persisted", "P6", "failure 15",
-        "a member of the meta group votes and does not make its vote durable"),
+        "a meta member does not persist its Raft vote"),
     planted("raft-append-not-durable", "P6", "P6",
-        "a member of the meta group acknowledges entries that are not durable"),
+        "a meta member acknowledges Raft entries before they are durable"),
     planted("stale-metadata-read", "P6", "P6",
-        "a leader answers reads without asking whether it still leads"),
+        "the meta leader serves reads without confirming its leadership"),
     planted("restarted-leader-reads-at-once", "P6", "P6",
-        "a leader that restarted within its term answers reads before it knows again how far it had committed"),
+        "a leader that restarted within its term serves reads before recovering its commit index"),
     planted("compare-and-set-ignores-expect", "P6", "P6",
-        "a setting is changed whatever it was before"),
+        "compare-and-set of a setting ignores the expected value"),
     planted("map-dropped-without-a-leader", "P10", "failure 12",
-        "a node that finds no leader of the meta group forgets the shard map"),
+        "a node discards its shard map when it cannot find a meta leader"),
 ];
 
-/// A name that cannot be selected.
+/// Error for a mutant name that does not exist in this build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownMutant(pub String);
 
@@ -173,15 +174,15 @@ impl fmt::Display for UnknownMutant {
 
 impl std::error::Error for UnknownMutant {}
 
-/// Index of the selected mutant; beyond all where there is none.
+/// Index of the enabled mutant in `ALL`, or `usize::MAX` if none is enabled.
 static SELECTED: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 static STRUCK: AtomicU64 = AtomicU64::new(0);
 
-/// Switches one mutant on in this process, in the place of another. To be called before anything runs.
+/// Enables the mutant `name` for this process, replacing any other. Call it at startup.
 ///
 /// # Errors
-/// Where there is none of that name in this build.
+/// If this build has no mutant with that name.
 pub fn select(name: &str) -> Result<(), UnknownMutant> {
     let index = ALL.iter().position(|mutant| mutant.name == name).filter(|_| PLANTED);
     let index = index.ok_or_else(|| UnknownMutant(name.to_owned()))?;
@@ -190,18 +191,18 @@ pub fn select(name: &str) -> Result<(), UnknownMutant> {
     Ok(())
 }
 
-/// The mutant that is switched on.
+/// Returns the enabled mutant, if any.
 pub fn selected() -> Option<&'static Mutant> {
     ALL.get(SELECTED.load(Ordering::Relaxed))
 }
 
-/// The number of times that the selected mutant was reached: one that never was has not been missed.
+/// Returns how often the enabled mutant has triggered. If it never did, a test could not have detected it.
 pub fn struck() -> u64 {
     STRUCK.load(Ordering::Relaxed)
 }
 
-/// True when the code is to go wrong here. Asked last in a condition, so that what is counted is what the mutant
-/// changed.
+/// Returns whether the mutant (planted bug) `name` is enabled, counting a trigger if so. Put this call last
+/// in a condition, so that only actual changes in behavior are counted.
 #[inline(always)]
 pub fn mutant(name: &str) -> bool {
     PLANTED && strikes(name)
@@ -211,7 +212,7 @@ fn strikes(name: &str) -> bool {
     debug_assert!(ALL.iter().any(|mutant| mutant.name == name), "no mutant is called {name}");
     let is_selected = selected().is_some_and(|selected| selected.name == name);
     if is_selected && STRUCK.fetch_add(1, Ordering::Relaxed) == 0 {
-        tracing::warn!(name, "a planted bug strikes");
+        tracing::warn!(name, "a planted bug was triggered");
     }
     is_selected
 }
@@ -250,7 +251,7 @@ mod tests {
 
     #[cfg(debug_assertions)]
     #[test]
-    fn the_selected_one_strikes_and_no_other() {
+    fn only_the_selected_mutant_triggers() {
         assert!(!mutant(ALL[0].name));
         assert_eq!(select("no-such"), Err(UnknownMutant("no-such".to_owned())));
         assert_eq!(select(ALL[1].name), Ok(()));

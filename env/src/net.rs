@@ -1,6 +1,6 @@
-//! TCP, of the machine, of the machine with detours that a fault test sets, or of the turmoil simulation.
+//! TCP networking: real, real with redirects for fault tests, or simulated by turmoil.
 
-#![allow(clippy::disallowed_methods, reason = "this is the door to the network")]
+#![allow(clippy::disallowed_methods, reason = "this module wraps the network")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,20 +14,20 @@ use parking_lot::RwLock;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Silence of an accepted connection after which the kernel asks whether its client is still there.
+/// Idle time after which TCP keepalive probes start on an accepted connection.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// The network that this node is on.
+/// The network implementation that a node uses: real TCP or simulated.
 #[derive(Clone, Copy, Debug)]
 pub enum Net {
     Tcp,
-    /// TCP, where connections to some addresses go elsewhere.
+    /// Real TCP, with connections to some addresses redirected to a fault test's proxies.
     Detoured(&'static Detours),
     #[cfg(feature = "simulation")]
     Turmoil,
 }
 
-/// Detours of connections, by the address (`host:port`) that was asked for: they lead to the proxies of a fault test.
+/// Maps destination addresses (`host:port`) to the fault test proxies to connect to instead.
 #[derive(Debug, Default)]
 pub struct Detours {
     by_address: RwLock<BTreeMap<String, String>>,
@@ -35,17 +35,17 @@ pub struct Detours {
 }
 
 impl Detours {
-    /// Makes detours that live as long as the process, so that a [`Net`] stays as cheap to copy as it is.
+    /// Creates a redirect table and leaks it, so that [`Net`] can remain `Copy`.
     pub fn leak(by_address: BTreeMap<String, String>) -> &'static Detours {
         Box::leak(Box::new(Detours { by_address: RwLock::new(by_address), taken: AtomicU64::new(0) }))
     }
 
-    /// Replaces all detours. Connections that stand stay where they are.
+    /// Replaces all redirects. Established connections are not affected.
     pub fn set(&self, by_address: BTreeMap<String, String>) {
         *self.by_address.write() = by_address;
     }
 
-    /// The number of connections that were asked to take a detour so far.
+    /// Returns the number of connection attempts redirected so far.
     pub fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
@@ -64,7 +64,7 @@ pub enum Listener {
     Turmoil(turmoil::net::TcpListener),
 }
 
-/// A connection.
+/// A real or simulated TCP connection.
 #[derive(Debug)]
 pub enum Conn {
     Tcp(tokio::net::TcpStream),
@@ -82,7 +82,7 @@ impl Net {
         }
     }
 
-    /// Connects to `addr` (`host:port`), without Nagle's delay.
+    /// Connects to `addr` (`host:port`) with `TCP_NODELAY` set.
     pub async fn connect(self, addr: &str) -> io::Result<Conn> {
         match self {
             Net::Tcp => connect_tcp(addr).await,
@@ -100,13 +100,13 @@ async fn connect_tcp(addr: &str) -> io::Result<Conn> {
 }
 
 impl Listener {
-    /// The next connection and the address of its client.
+    /// Accepts the next connection and returns it with the client's address.
     pub async fn accept(&self) -> io::Result<(Conn, SocketAddr)> {
         match self {
             Listener::Tcp(listener) => {
                 let (stream, peer) = listener.accept().await?;
                 stream.set_nodelay(true)?;
-                // A client whose machine is gone says nothing: the kernel asks it, and ends the connection.
+                // Keepalive probes close connections whose client machine has disappeared.
                 let probes =
                     TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 4).with_retries(3);
                 SockRef::from(&stream).set_tcp_keepalive(&probes)?;
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_detour_leads_elsewhere_until_it_is_replaced() {
+    async fn a_redirect_applies_until_it_is_replaced() {
         let (right, proxy) =
             (Net::Tcp.bind("127.0.0.1:0").await.unwrap(), Net::Tcp.bind("127.0.0.1:0").await.unwrap());
         let address = |listener: &Listener| listener.local_addr().unwrap().to_string();

@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Raises the soft limit of open files to the hard one, and returns it; `None` where there is none. The soft limit is
-/// 1,024 on most systems, for programs that use `select`.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit (`None` if
+/// unlimited). Most systems default to 1,024 for compatibility with `select`.
 pub fn raise_open_files_max() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -13,7 +13,7 @@ pub fn raise_open_files_max() -> Option<u64> {
     }
 }
 
-/// The number of files and sockets that this process may have open now; `None` where there is no limit.
+/// Returns the current limit on open file descriptors, or `None` if unlimited.
 pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }

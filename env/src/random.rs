@@ -11,12 +11,12 @@ use rand::{Rng, RngCore, SeedableRng};
 pub struct Random(Arc<Mutex<StdRng>>);
 
 impl Random {
-    /// Seeded by the operating system.
+    /// Creates a generator seeded by the operating system.
     pub fn from_os() -> Self {
         Random(Arc::new(Mutex::new(StdRng::from_os_rng())))
     }
 
-    /// Seeded by the caller: the same seed gives the same numbers.
+    /// Creates a deterministic generator: the same seed yields the same sequence.
     pub fn from_seed(seed: u64) -> Self {
         Random(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }
@@ -26,7 +26,7 @@ impl Random {
         self.0.lock().next_u64()
     }
 
-    /// A uniform 128-bit number, for identities.
+    /// Returns a uniformly random 128-bit number, suitable as a unique id.
     pub fn next_u128(&self) -> u128 {
         self.0.lock().random()
     }

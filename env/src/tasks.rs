@@ -1,6 +1,6 @@
 //! Tasks and blocking work.
 
-#![allow(clippy::disallowed_methods, reason = "this is the door to the runtime")]
+#![allow(clippy::disallowed_methods, reason = "this module wraps the tokio runtime")]
 
 use std::any::Any;
 use std::future::Future;
@@ -14,21 +14,21 @@ use tokio::time::sleep;
 
 use crate::Random;
 
-/// Threads for the work that acknowledgements wait for: scans may take all others, and would hold it up. Writers of
-/// logs and manifests are few; the bound is for a process with many stores.
+/// Dedicated thread pool for WAL and manifest writes, so that scans filling tokio's blocking pool cannot
+/// delay acknowledgements. The thread limit only matters in a process with many stores.
 static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     let mut writers = tokio::runtime::Builder::new_current_thread();
     writers.max_blocking_threads(64).thread_name("oteld-write").thread_keep_alive(Duration::from_secs(60));
-    writers.build().expect("a runtime without drivers takes nothing that could lack")
+    writers.build().expect("building a runtime without I/O drivers cannot fail")
 });
 
-/// Starts tasks on the runtime of the caller. Cheap to clone.
+/// Spawns async tasks and blocking work on the caller's runtime. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Tasks {
     blocking: Blocking,
 }
 
-/// The place where blocking work runs.
+/// Strategy for running blocking work.
 #[derive(Clone, Debug)]
 enum Blocking {
     Threads,
@@ -45,18 +45,18 @@ fn spawn_write(work: Work) -> JoinHandle<WorkOutput> {
 }
 
 impl Tasks {
-    /// Blocking work goes to a pool of threads.
+    /// Creates a spawner that runs blocking work on a thread pool, as in production.
     pub fn threads() -> Self {
         Tasks { blocking: Blocking::Threads }
     }
 
-    /// Blocking work runs where it is called, so that one thread decides every order.
+    /// Creates a spawner that runs blocking work inline, which keeps simulations deterministic.
     pub fn inline() -> Self {
         Tasks { blocking: Blocking::Inline }
     }
 
-    /// Blocking work runs on the caller's thread, after it waited in `queue` for as long as `random` says: one thread
-    /// decides every order, and other things happen between asking for work and having it.
+    /// Creates a spawner that runs blocking work on the caller's thread with random delays from `queue`.
+    /// Execution stays deterministic, but other tasks can interleave with the work.
     pub fn queued(random: Random, queue: WorkQueue) -> Self {
         Tasks { blocking: Blocking::Queued(random, queue) }
     }
@@ -71,13 +71,13 @@ impl Tasks {
         tokio::spawn(future.boxed())
     }
 
-    /// Runs `work`, which may block on a disk or compute for long, away from the reactor. It goes on when the caller
-    /// is gone.
+    /// Runs blocking or CPU-heavy `work` off the async workers. The work continues if the caller is
+    /// cancelled.
     ///
-    /// Never completes where the runtime shuts down before: so does no task of that runtime.
+    /// If the runtime shuts down first, the future never completes, like any other task of that runtime.
     ///
     /// # Panics
-    /// When `work` panics.
+    /// If `work` panics.
     pub async fn blocking<T, W>(&self, work: W) -> T
     where
         T: Send + 'static,
@@ -86,7 +86,8 @@ impl Tasks {
         self.run(work, tokio::task::spawn_blocking).await
     }
 
-    /// The number of computations that run at the same time. In simulations two, so that a seed does not depend on the machine.
+    /// Returns the number of usable CPU cores. Fixed at two in simulations, so that a seed replays on any
+    /// machine.
     pub fn parallelism(&self) -> usize {
         match self.blocking {
             Blocking::Threads => std::thread::available_parallelism().map_or(1, usize::from),
@@ -94,10 +95,10 @@ impl Tasks {
         }
     }
 
-    /// Runs a write that others wait for, as [`Tasks::blocking`] does, on threads that nothing else takes.
+    /// Like [`Tasks::blocking`], but uses a thread pool reserved for latency-critical writes.
     ///
     /// # Panics
-    /// When `work` panics.
+    /// If `work` panics.
     pub async fn blocking_write<T, W>(&self, work: W) -> T
     where
         T: Send + 'static,
@@ -141,42 +142,42 @@ impl Tasks {
     }
 }
 
-/// The waits of a simulated machine's blocking work, for a thread and for its disk. Clones are one queue.
+/// Simulates scheduling and disk latency for a node's blocking work. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct WorkQueue(Arc<QueueState>);
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// The longest wait while nothing slows the machine, microseconds.
+    /// Maximum random delay per task, in microseconds.
     wait_max_us: AtomicU64,
-    /// Wait that every piece of work has on top, microseconds.
+    /// Injected extra delay for every task, in microseconds.
     slowed_us: AtomicU64,
-    /// Pieces of work that were slowed.
+    /// Number of tasks that received the injected delay.
     slowed: AtomicU64,
 }
 
 impl WorkQueue {
-    /// One piece of work in this many waits at all, while nothing slows the machine.
+    /// One in this many tasks gets a random delay.
     const ONE_WAITS_IN: u64 = 4;
 
-    /// A queue where work waits for up to `wait_max`, most of it for nothing.
+    /// Creates a queue that delays a random fraction of tasks by up to `wait_max`.
     pub fn new(wait_max: Duration) -> Self {
         let queue = WorkQueue::default();
         queue.0.wait_max_us.store(wait_max.as_micros() as u64, Ordering::Relaxed);
         queue
     }
 
-    /// Makes every piece of work take so much longer from now on.
+    /// Adds the delay `by` to every subsequent task.
     pub fn slow_by(&self, by: Duration) {
         self.0.slowed_us.store(by.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// The number of pieces of work that were slowed so far.
+    /// Returns the number of tasks delayed by [`WorkQueue::slow_by`] so far.
     pub fn slowed(&self) -> u64 {
         self.0.slowed.load(Ordering::Relaxed)
     }
 
-    /// The waits before and after the next piece of work; `None` for work that is done at once.
+    /// Draws the delays before and after the next task, or returns `None` if it runs immediately.
     fn waits(&self, random: &Random) -> Option<(Duration, Duration)> {
         let (slowed_us, wait_max_us) =
             (self.0.slowed_us.load(Ordering::Relaxed), self.0.wait_max_us.load(Ordering::Relaxed));
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn queued_work_takes_as_long_as_the_machine_is_slow_and_outlives_who_asked() {
+    async fn queued_work_is_delayed_and_survives_cancellation_of_its_caller() {
         let queue = WorkQueue::new(Duration::ZERO);
         let tasks = Tasks::queued(Random::from_seed(1), queue.clone());
         let begun = tokio::time::Instant::now();

@@ -1,7 +1,7 @@
-//! The identities that storage, metadata and messages share: one type for each.
+//! Identifier types shared by storage, cluster metadata and network messages.
 //!
-//! Each has one text form that never changes: decimal for counters, 32 hexadecimal digits for random identities. It is
-//! serialised as that text where people read it and as a number or 16 bytes elsewhere.
+//! Each has a stable text form: decimal for counters, 32 hexadecimal digits for random ids. Counters
+//! serialize as numbers. Random ids serialize as text in human-readable formats and as 16 bytes otherwise.
 
 mod log_position;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use log_position::{Boot, LogPosition, LogPrefix};
 
-/// A text that is not an identity.
+/// An error parsing an identifier from text.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ParseIdError {
     text: String,
@@ -37,7 +37,7 @@ macro_rules! counter {
         pub struct $name(pub $number);
 
         impl $name {
-            /// The number that follows.
+            /// Returns this value plus one.
             #[must_use]
             pub fn next(self) -> Self {
                 $name(self.0 + 1)
@@ -63,20 +63,20 @@ macro_rules! counter {
 }
 
 counter!(
-    /// A node of the cluster. Given once by the metadata, never used again for another node.
+    /// Identifies a cluster node. Assigned by the meta group and never reused.
     NodeId(u64)
 );
 counter!(
-    /// A member of the meta Raft group. Apart from [`NodeId`]: a node that lost its vote keeps its node id and
-    /// gets another member id (PROTOCOL, failure 15).
+    /// Identifies a member of the meta Raft group. Distinct from [`NodeId`]: a node that loses its persisted
+    /// vote keeps its node id but gets a new member id (PROTOCOL, failure 15).
     MetaId(u64)
 );
 counter!(
-    /// A shard's number in the shard map, which grows with every change of its replica set.
+    /// The version of a shard's configuration. Increases with every change of its replica set.
     Epoch(u64)
 );
 counter!(
-    /// One of the parts of the key space, counted from 0: the unit of placement and movement.
+    /// A partition of the key space, numbered from 0. Shards are the unit of placement and movement.
     Shard(u32)
 );
 
@@ -139,19 +139,21 @@ macro_rules! random_id {
 }
 
 random_id!(
-    /// The cluster. A full restore makes a new one.
+    /// Identifies a cluster. A full restore generates a new id.
     ClusterId
 );
 random_id!(
-    /// A replica, which is one storage node's store: born with its data directory, discarded when it lost synced data.
+    /// Identifies one storage node's store. Generated with the data directory and retired if the store loses
+    /// synced data.
     ReplicaId
 );
 random_id!(
-    /// One move, split or other long change, so that a repeated command is recognised.
+    /// Identifies a move, split or other long-running operation, so that retried commands are idempotent.
     MoveId
 );
 random_id!(
-    /// A meta member's Raft directory: born with it, so that a wiped member never votes under its old id.
+    /// Identifies a meta member's Raft directory. Generated with the directory, so that a wiped member never
+    /// votes under its old id.
     Incarnation
 );
 
@@ -189,17 +191,17 @@ pub enum Signal {
 impl Signal {
     pub const ALL: [Signal; 3] = [Signal::Metrics, Signal::Logs, Signal::Traces];
 
-    /// The number that formats store.
+    /// Returns the signal's numeric code in storage formats.
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The signal of a stored number.
+    /// Returns the signal with the given numeric code, or `None` if the code is unknown.
     pub fn from_code(code: u8) -> Option<Self> {
         Signal::ALL.into_iter().find(|signal| signal.code() == code)
     }
 
-    /// The name in URLs, settings, metrics and messages.
+    /// Returns the signal's name as used in URLs, settings, metrics and messages.
     pub fn name(self) -> &'static str {
         match self {
             Signal::Metrics => "metrics",
@@ -224,7 +226,7 @@ impl FromStr for Signal {
     }
 }
 
-/// An aligned stretch of event time within a signal.
+/// An aligned two-hour interval of event time, numbered from the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Window(pub u64);
@@ -233,17 +235,17 @@ impl Window {
     /// Length of a window: two hours, in nanoseconds.
     pub const NANOS: u64 = 2 * 3600 * 1_000_000_000;
 
-    /// The window that holds an event time.
+    /// Returns the window that contains an event time.
     pub fn of(time_unix_nano: u64) -> Self {
         Window(time_unix_nano / Window::NANOS)
     }
 
-    /// First nanosecond.
+    /// Returns the inclusive start of the window in Unix nanoseconds.
     pub fn start_unix_nano(self) -> u64 {
         self.0 * Window::NANOS
     }
 
-    /// First nanosecond of the next window.
+    /// Returns the exclusive end of the window in Unix nanoseconds.
     pub fn end_unix_nano(self) -> u64 {
         self.start_unix_nano().saturating_add(Window::NANOS)
     }
@@ -267,11 +269,11 @@ mod tests {
     #[test]
     fn serialised_forms_read_back() {
         let id = ReplicaId(u128::MAX - 5);
-        let packed = rmp_serde::to_vec_named(&id).expect("packs");
-        assert_eq!(rmp_serde::from_slice::<ReplicaId>(&packed).expect("unpacks"), id);
-        let json = serde_json::to_string(&id).expect("packs");
+        let packed = rmp_serde::to_vec_named(&id).expect("serializes");
+        assert_eq!(rmp_serde::from_slice::<ReplicaId>(&packed).expect("deserializes"), id);
+        let json = serde_json::to_string(&id).expect("serializes");
         assert_eq!(json, "\"fffffffffffffffffffffffffffffffa\"");
-        assert_eq!(serde_json::from_str::<ReplicaId>(&json).expect("unpacks"), id);
+        assert_eq!(serde_json::from_str::<ReplicaId>(&json).expect("deserializes"), id);
         assert!(serde_json::from_str::<ReplicaId>("\"fffa\"").is_err());
     }
 }

@@ -1,57 +1,59 @@
-//! Places in the log that a replica keeps of what it published (PROTOCOL, STATE).
+//! Positions in a replica's replication log (PROTOCOL, STATE).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One life of a replica's process. The nonce tells apart two lives that took the same counter, the first of
-/// which never served.
+/// One run of a replica's process. The random nonce distinguishes two runs with the same counter, as when the
+/// first crashed before serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Boot {
-    /// Grows by one a boot, from 1.
+    /// The boot number, starting at 1 and incremented on every start.
     pub counter: u64,
     pub nonce: u64,
 }
 
-/// A place in a replica's log: the part that boot `boot` published as its `sequence`-th, from 1. 0 is before the first;
-/// the default is before everything.
+/// A position in a replica's log: the `sequence`-th part published during boot `boot`, counting from 1.
+/// Sequence 0 is the start of a boot, and the default value precedes all positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// [`Boot::counter`].
+    /// The [`Boot::counter`] of the boot that published this position.
     pub boot: u64,
     #[serde(rename = "n")]
     pub sequence: u64,
 }
 
 impl LogPosition {
-    /// The prefix of the log of a boot with `nonce` that ends here.
+    /// Returns the log prefix that ends at this position, given the `nonce` of its boot.
     pub fn in_boot(self, nonce: u64) -> LogPrefix {
         LogPrefix { boot: self.boot, nonce, sequence: self.sequence }
     }
 }
 
-/// A prefix of a replica's log: everything up to and with the `sequence`-th part of boot `boot`, earlier boots included.
-/// It names the boot's nonce too, so that a log that was set back to an older copy and written on in a boot of the
-/// same number is not taken for the one that a peer holds (PROTOCOL, LOSS). The default is the empty prefix.
+/// A prefix of a replica's log: all earlier boots, and boot `boot` up to and including part `sequence`. The
+/// default is the empty prefix.
+///
+/// The nonce detects a log that was rolled back to an older copy and then continued under the same boot
+/// number (PROTOCOL, LOSS).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogPrefix {
-    /// [`Boot::counter`].
+    /// The [`Boot::counter`] of the boot in which the prefix ends.
     pub boot: u64,
-    /// [`Boot::nonce`].
+    /// The [`Boot::nonce`] of the boot in which the prefix ends.
     pub nonce: u64,
     #[serde(rename = "n")]
     pub sequence: u64,
 }
 
 impl LogPrefix {
-    /// Where it ends.
+    /// Returns the position at which the prefix ends.
     pub fn position(&self) -> LogPosition {
         LogPosition { boot: self.boot, sequence: self.sequence }
     }
 
-    /// Whether `other` is a part of it. Of two prefixes that end in boots of one number and different nonces
-    /// neither covers the other: they are of different logs.
+    /// Returns true if this prefix includes `other`. Prefixes with the same boot number but different nonces
+    /// belong to different logs, so neither covers the other.
     pub fn covers(&self, other: &LogPrefix) -> bool {
         self.boot > other.boot
             || (self.boot, self.nonce) == (other.boot, other.nonce) && self.sequence >= other.sequence

@@ -1,5 +1,5 @@
-//! Coverage: the things that must have happened for a run to prove anything. A run whose faults did not really strike
-//! is *unknown*, never valid.
+//! Coverage: the events that must occur for a run to be meaningful. If its faults had no effect, a run is
+//! *unknown*, never valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +13,18 @@ use crate::history::evidence::{
 use crate::nemesis::fault::FaultKind;
 use crate::workload::item::Signal;
 
-/// Something that must, or may, have happened.
+/// One line of the coverage report: how often an event occurred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageLine {
     pub name: String,
-    /// Whether the run proves nothing without it.
+    /// Whether the event is required for a valid verdict.
     pub asked: bool,
     pub count: u64,
-    /// How the count was taken.
+    /// Description of what was counted.
     pub how: String,
 }
 
-/// Faults of one kind.
+/// Counts and evidence for the faults of one kind.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Struck {
     pub(crate) began: u64,
@@ -42,31 +42,31 @@ pub(crate) struct SignalTally {
     pub(crate) last_reads: u64,
 }
 
-/// Counts what happened.
+/// Accumulates coverage counts from the events of a history.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) signals: BTreeMap<Signal, SignalTally>,
     pub(crate) rejected: u64,
     pub(crate) retried: u64,
-    /// Attempts without a known outcome, of requests that were acknowledged in the end.
+    /// Number of attempts with an unknown outcome, in requests that were eventually acknowledged.
     pub(crate) ambiguous: u64,
     pub(crate) reads: u64,
     pub(crate) partial: u64,
     pub(crate) counts: u64,
     pub(crate) reads_under_faults: u64,
     pub(crate) probes: u64,
-    /// Probes that were told to try again later.
+    /// Number of probes that received a retry delay.
     slowed: u64,
     pub(crate) meta_operations: u64,
     pub(crate) died: u64,
     pub(crate) faults: BTreeMap<FaultKind, Struck>,
     open: BTreeMap<u32, FaultKind>,
-    /// By node and boot, the most that each counter was.
+    /// Highest observed value of each counter, by node and boot.
     counters: BTreeMap<(String, u32), BTreeMap<String, u64>>,
-    /// Shards, epochs and moves that were seen.
+    /// Observed `(shard, epoch)` pairs.
     pub(crate) epochs: BTreeSet<(u32, u64)>,
     pub(crate) came_back: u64,
-    /// Shards that a node's store was in the set of, and whether it still is, by node and boot.
+    /// By node and boot, the shards the node has hosted and whether it still hosts each.
     stays: BTreeMap<(String, u32), BTreeMap<u32, bool>>,
     pub(crate) end: Option<End>,
     pub(crate) at_us: u64,
@@ -126,7 +126,7 @@ impl Tally {
         }
     }
 
-    /// To how many shards the store of a node came back since its last sample.
+    /// Returns the number of shards whose replica set the node has rejoined since its previous sample.
     fn returns(&mut self, sample: &Sample) -> u64 {
         let stays = self.stays.entry((sample.node.clone(), sample.boot)).or_default();
         let mut returns = 0;
@@ -160,7 +160,7 @@ impl Tally {
         }
     }
 
-    /// The count of a thing that happened, from whoever says the most: faults, the driver, or the nodes' counters.
+    /// Returns how often event `name` occurred: the maximum reported by faults, the driver and node counters.
     pub(crate) fn happened(&self, name: &str) -> u64 {
         let evidence = self.faults.values().filter_map(|struck| struck.evidence.get(name)).sum();
         let driver = self.end.as_ref().and_then(|end| end.coverage.get(name)).copied().unwrap_or(0);
@@ -172,7 +172,7 @@ impl Tally {
         self.signals.values().map(|signal| signal.items).sum()
     }
 
-    /// The lines of a run: first what it was asked for, then what else happened.
+    /// Builds the coverage report, starting with the requested fault kinds.
     pub(crate) fn lines(&self, start: &Start, proof: &Proof) -> Vec<CoverageLine> {
         let mut lines: Vec<CoverageLine> =
             start.faults.iter().map(|kind| self.fault_line(*kind, true)).collect();
@@ -187,23 +187,20 @@ impl Tally {
                 tally.items,
                 "items in acknowledged writes",
             ));
-            lines.push(line(
-                &format!("{name} read"),
-                true,
-                tally.complete_reads,
-                "answers that are complete",
-            ));
+            lines.push(line(&format!("{name} read"), true, tally.complete_reads, "complete responses"));
         }
         let covered = self.items().saturating_sub(proof.uncovered);
         let how = match proof.uncovered {
-            0 => "acknowledged items, each within a last complete read".to_owned(),
-            left => format!("acknowledged items within a last complete read, and {} in none", grouped(left)),
+            0 => "acknowledged items, all covered by a complete final read".to_owned(),
+            left => {
+                format!("acknowledged items covered by a complete final read; {} not covered", grouped(left))
+            }
         };
         lines.push(line("last reads", true, if proof.uncovered == 0 { covered } else { 0 }, &how));
         let how = match self.happened(SHARDS_NOT_COMPARED) {
             0 => "shards whose replicas hold the same rows at the end".to_owned(),
             left => format!(
-                "shards whose replicas hold the same rows at the end; for {} there was no time",
+                "shards whose replicas hold the same rows at the end; {} not compared before the deadline",
                 grouped(left)
             ),
         };
@@ -212,11 +209,11 @@ impl Tally {
         lines.push(line("metadata", true, self.meta_operations, how));
         let shards = self.epochs.iter().map(|(shard, _)| shard).collect::<BTreeSet<_>>().len();
         let storage = start.nodes.get("storage").map_or(0, Vec::len);
-        let how = "changes of the set of replicas of a shard";
+        let how = "replica set changes";
         let changes = (self.epochs.len() - shards) as u64;
         lines.push(line("moves", storage > start.replication_factor as usize, changes, how));
-        lines.push(line("bad input", true, self.probes, "requests that no front may take"));
-        lines.push(line("overload", false, self.slowed, "requests that were told to try again later"));
+        lines.push(line("bad input", true, self.probes, "invalid or overload requests"));
+        lines.push(line("overload", false, self.slowed, "requests rejected with a retry delay"));
         lines.push(line("clean end", true, u64::from(self.end.is_some()), "the history has its last line"));
         self.struck_lines(start, proof, &mut lines);
         lines
@@ -240,23 +237,23 @@ impl Tally {
         line(kind.name(), asked, struck.proven, &how)
     }
 
-    /// Adds the lines of things that only faults bring about.
+    /// Adds the coverage lines for events that only faults cause.
     fn struck_lines(&self, start: &Start, proof: &Proof, lines: &mut Vec<CoverageLine>) {
         use FaultKind::{Kill, Link, Meta, Partition, Pause, Power, Wipe};
         let asked = |kinds: &[FaultKind]| start.faults.iter().any(|kind| kinds.contains(kind));
         let ambiguous = asked(&[Kill, Power, Pause, Partition, Link, Wipe]);
-        let how = "attempts with an unknown outcome, of requests that were acknowledged in the end";
+        let how = "attempts with an unknown outcome in eventually acknowledged requests";
         lines.push(line("ambiguous retries", ambiguous, self.ambiguous, how));
-        let how = "rows that restarts read back from the WAL";
+        let how = "rows replayed from the WAL on restart";
         lines.push(line("replay", asked(&[Kill, Power]), self.happened(REPLAYED_ROWS), how));
         let hits = self.happened(LEADER_HIT);
-        let how = "faults that struck the leader of the meta group";
+        let how = "faults that hit the leader of the meta group";
         lines.push(line("leader hit", asked(&[Kill, Power, Pause, Partition]), hits, how));
-        let how = "complete answers that ended while a fault was in force";
+        let how = "complete responses during a fault";
         lines.push(line("reads under faults", !start.faults.is_empty(), self.reads_under_faults, how));
         let without = proof.without_leader;
         let how = format!(
-            "writes and reads in {} stretches without a meta majority and without another fault",
+            "writes and reads in {} intervals with no meta quorum and no other fault",
             without.stretches
         );
         let both = if without.acknowledged == 0 || without.complete == 0 {
@@ -268,7 +265,7 @@ impl Tally {
     }
 }
 
-/// A number with its thousands apart.
+/// Formats a number with thousands separators.
 pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -285,13 +282,13 @@ fn line(name: &str, asked: bool, count: u64, how: &str) -> CoverageLine {
     CoverageLine { name: name.to_owned(), asked, count, how: how.to_owned() }
 }
 
-/// Why a line that was asked for and is empty takes the run its proof.
+/// Describes a required coverage line whose count is zero.
 pub(crate) fn why_missing(line: &CoverageLine) -> String {
     let CoverageLine { name, how, .. } = line;
     let kind: Result<FaultKind, String> = name.parse();
     match (kind, name.as_str()) {
-        (Ok(kind), _) => format!("{kind} faults: {how}; none is proven to have struck"),
-        (Err(_), "last reads") => format!("last reads do not cover everything: {how}"),
+        (Ok(kind), _) => format!("{kind} faults: {how}; no evidence that any took effect"),
+        (Err(_), "last reads") => format!("final reads do not cover everything: {how}"),
         (Err(_), "clean end") => "the history ends without its last line".to_owned(),
         (Err(_), _) => format!("{name}: no {how}"),
     }

@@ -1,5 +1,5 @@
-//! Fault injection for oteld: workloads whose items verify themselves, faults, histories, and checkers, one file a
-//! promise.
+//! Jepsen-style fault injection for oteld: self-verifying workloads, a nemesis, histories, and one checker
+//! per guarantee.
 
 pub mod timeline;
 pub mod workload;

@@ -1,10 +1,10 @@
-//! In which scenario each planted bug shows.
+//! Maps planted bugs to the scenarios that expose them.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::sim::scenario::Scenario;
 
-/// The scenario that does what brings a planted bug out, where random faults seldom do.
+/// `(planted bug, scenario)` pairs for bugs that random faults rarely expose.
 const SHOWN_BY: &[(&str, &str)] = &[
     ("quorum-of-one", "the-only-holder-is-lost"),
     ("same-replica-counted-twice", "the-only-holder-is-lost"),
@@ -43,12 +43,12 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("window-dropped-early", "one-clock-runs-far-ahead"),
 ];
 
-/// The scenario of a seed that looks for `mutant`: every other seed has one, the mutant's own where it has one, else
-/// what bug and seed draw: taken in turn, most would never be tried within a few seeds, whatever the bug.
+/// Returns the scenario for testing `mutant` with `seed`. Odd seeds use random faults. Even seeds use the
+/// bug's own scenario, or else one chosen by hash, since round-robin would reach only the first few.
 pub fn scenario_of(mutant: &str, seed: u64) -> Option<&'static Scenario> {
     let own = SHOWN_BY.iter().find(|(name, _)| *name == mutant);
     let own =
-        own.map(|(_, scenario)| Scenario::find(scenario).expect("the table names scenarios that there are"));
+        own.map(|(_, scenario)| Scenario::find(scenario).expect("the table lists only existing scenarios"));
     let turn = || {
         let all: Vec<&Scenario> = Scenario::all().collect();
         all[(xxh3_64_with_seed(mutant.as_bytes(), seed) % all.len() as u64) as usize]

@@ -1,7 +1,8 @@
-//! From a schedule that fails to the shortest that still does: delta debugging over its faults (Zeller and Hildebrandt,
-//! "Simplifying and isolating failure-inducing input", 2002). Other faults keep their times.
+//! Minimizes a failing fault schedule by delta debugging (Zeller and Hildebrandt, "Simplifying and isolating
+//! failure-inducing input", 2002). The remaining faults keep their times.
 
-/// Removes what is not needed for `fails`, which is asked at most `tries_max` times. What is returned fails.
+/// Returns a small subset of `faults` for which `fails` is still true. Calls `fails` at most `tries_max`
+/// times.
 pub fn shrink<E>(
     faults: &[u32],
     tries_max: usize,

@@ -1,4 +1,4 @@
-//! Many simulations, each seed a process of its own, and what they come to together.
+//! Runs many simulations, one process per seed, and aggregates their results.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub struct SeedOptions {
 }
 
 impl SeedOptions {
-    /// The arguments after the seed.
+    /// Returns the command-line arguments that follow `--seed`.
     pub fn arguments(&self) -> Vec<String> {
         let mut arguments = Vec::new();
         let mut add = |name: &str, value: Option<String>| {
@@ -37,26 +37,24 @@ impl SeedOptions {
     }
 }
 
-/// The simulator that lies beside this binary.
+/// Returns the path of the `jepsen-sim` binary next to the current executable.
 ///
 /// # Errors
-/// When there is none, with how to build it.
+/// Fails if the binary is missing.
 pub fn simulator() -> Result<PathBuf, String> {
-    let own = std::env::current_exe().map_err(|error| format!("where is this binary? {error}"))?;
+    let own =
+        std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
     let path = own.with_file_name("jepsen-sim");
     match path.exists() {
         true => Ok(path),
-        false => Err(format!(
-            "{} is missing: build it beside this one (`cargo build -p jepsen-lite`)",
-            path.display()
-        )),
+        false => Err(format!("{} is missing: build it with `cargo build -p jepsen-lite`", path.display())),
     }
 }
 
-/// Runs one seed to its end.
+/// Runs one seed in a child process. A crash is reported as a failed seed.
 ///
 /// # Errors
-/// When the process cannot be started. One that crashes is a broken seed.
+/// Fails if the process cannot be started.
 pub fn run_seed(simulator: &Path, seed: u64, options: &SeedOptions) -> Result<SeedLine, String> {
     let mut command = Command::new(simulator);
     command.arg("--seed").arg(seed.to_string()).args(options.arguments());
@@ -68,15 +66,15 @@ pub fn run_seed(simulator: &Path, seed: u64, options: &SeedOptions) -> Result<Se
         let errors = String::from_utf8_lossy(&output.stderr);
         let tail: Vec<&str> = errors.lines().rev().take(12).collect();
         let tail: Vec<&str> = tail.into_iter().rev().collect();
-        SeedLine::failed(seed, format!("the simulation ended with {}: {}", output.status, tail.join(" | ")))
+        SeedLine::failed(seed, format!("the simulation exited with {}: {}", output.status, tail.join(" | ")))
     }))
 }
 
-/// Runs what is numbered so, seeds mostly, `jobs` at a time; `each` sees every outcome as it comes, and says whether to
-/// go on.
+/// Calls `run` for each of `seeds` on `jobs` threads. `each` receives every result and returns whether to
+/// continue.
 ///
 /// # Errors
-/// When a process cannot be started.
+/// Returns the first error from `run`.
 pub fn run_seeds<T: Send>(
     seeds: std::ops::Range<u64>,
     jobs: u16,
@@ -102,7 +100,7 @@ pub fn run_seeds<T: Send>(
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
         let joined =
             workers.into_iter().map(|worker| worker.join().map_err(|_| "a worker panicked".to_owned())?);
-        // All are joined before the first error is told.
+        // Join all workers before returning the first error.
         joined.collect::<Vec<Result<(), String>>>().into_iter().collect()
     })
 }
@@ -111,9 +109,9 @@ pub fn run_seeds<T: Send>(
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub seeds: u64,
-    /// By seed.
+    /// Results of the failed runs, by seed.
     pub broken: BTreeMap<u64, SeedLine>,
-    /// By seed, what its checkers could not tell.
+    /// Inconclusive checks, by seed.
     pub undecided: BTreeMap<u64, Vec<String>>,
     pub coverage: BTreeMap<String, u64>,
 }

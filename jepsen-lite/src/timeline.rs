@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Cheap to copy; all copies agree.
+/// A clock that measures time since the start of a run. Copies share the same origin.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeline(Source);
 
@@ -16,12 +16,12 @@ enum Source {
 }
 
 impl Timeline {
-    /// The time of the simulation that the caller runs in.
+    /// Returns a clock that reads the current simulation's time.
     pub fn simulated() -> Self {
         Timeline(Source::Simulated)
     }
 
-    /// Begins now. Monotonic: clock faults and the system's clock do not move it.
+    /// Starts a monotonic clock, unaffected by clock faults or system time changes.
     pub fn begin() -> Self {
         Timeline(Source::Since(Instant::now()))
     }

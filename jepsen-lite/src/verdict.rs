@@ -1,5 +1,4 @@
-//! The verdict on a history: valid, invalid, or unknown where it proves too little; and the summary that a person
-//! reads.
+//! The verdict on a history (valid, invalid or unknown) and its human-readable summary.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -13,17 +12,17 @@ use crate::history::event::{Event, Start};
 use crate::history::{evidence, file};
 use crate::workload::item::Signal;
 
-/// Violations that the summary shows; more are counted.
+/// Maximum number of violations listed in the summary. The rest are counted.
 const SHOWN_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Judgement {
-    /// Every promise held, and everything happened that was asked for.
+    /// All guarantees held and all required coverage was reached.
     Valid,
-    /// A promise was broken.
+    /// A guarantee was violated.
     Invalid,
-    /// No promise was seen broken, but the run proves too little.
+    /// No violation was found, but coverage was insufficient or a check was inconclusive.
     Unknown,
 }
 
@@ -59,7 +58,7 @@ pub struct SignalSummary {
     pub last_reads: u64,
 }
 
-/// The numbers of a run.
+/// Summary statistics of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     pub seed: u64,
@@ -67,38 +66,38 @@ pub struct Summary {
     pub tested: String,
     pub command: String,
     pub mutant: Option<String>,
-    /// Length of the run.
+    /// Duration of the run in microseconds.
     pub run_us: u64,
     pub signals: Vec<SignalSummary>,
     pub items: u64,
     pub lost: u64,
-    /// Acknowledged items that no last read covers.
+    /// Number of acknowledged items that no final read covers.
     pub uncovered: u64,
     pub rejected: u64,
     pub retried: u64,
     pub ambiguous: u64,
     pub resent: u64,
     pub lesser_sent: u64,
-    /// Lists and counts, and those of them that said that they are partial.
+    /// Number of reads, including count queries.
     pub reads: u64,
     pub partial: u64,
     pub counts: u64,
-    /// Answers compared byte by byte with an earlier one of the same items.
+    /// Number of reads whose digest was compared with an earlier read of the same items.
     pub compared: u64,
-    /// Items that were first shown in a measured time, and the time within which half, 99 % and all of them were.
+    /// Number of items with a measured visibility latency. `visible_us` holds its p50, p99 and maximum.
     pub visible_items: u64,
     pub visible_us: [u64; 3],
-    /// Reads that lasted too long to be judged in full.
+    /// Number of reads that took too long to be fully checked.
     pub long_reads: u64,
     pub probes: u64,
     pub meta_operations: u64,
-    /// Pairs of shard and epoch that were seen.
+    /// Number of distinct `(shard, epoch)` pairs observed.
     pub epochs: u64,
-    /// Times that a store came back to a shard that it had left.
+    /// Number of times a store rejoined a shard's replica set.
     #[serde(default)]
     pub came_back: u64,
     pub died: u64,
-    /// Things that the run could not do.
+    /// Liveness failures reported by the clients.
     pub failures: Vec<String>,
 }
 
@@ -107,14 +106,14 @@ pub struct Verdict {
     pub result: Judgement,
     pub violations: Vec<Violation>,
     pub coverage: Vec<CoverageLine>,
-    /// Things that would have had to happen, and why they count as missing.
+    /// Descriptions of the required coverage that the run did not reach.
     pub missing: Vec<String>,
-    /// Questions that the checkers could not decide; in `missing` too.
+    /// Descriptions of inconclusive checks. Also included in `missing`.
     pub undecided: Vec<String>,
     pub summary: Summary,
 }
 
-/// Judges events as they come.
+/// Runs the checkers and coverage counters over a stream of events.
 pub struct Judge {
     start: Start,
     checkers: Checkers,
@@ -131,7 +130,7 @@ impl Judge {
         self.tally.event(event);
     }
 
-    /// The number of violations so far, and one of the newest in words.
+    /// Returns the number of violations so far and a description of a recent one.
     pub fn so_far(&self) -> (usize, Option<String>) {
         (self.checkers.violations(), self.checkers.newest())
     }
@@ -191,10 +190,10 @@ impl Judge {
     }
 }
 
-/// Reads the history in `dir` and judges it. One that was cut off is judged as far as it goes, and is never valid.
+/// Checks the history in `dir`. A truncated history is checked up to its end but is never valid.
 ///
 /// # Errors
-/// When there is no history, or what is there is none.
+/// Fails if the history is missing or malformed.
 pub fn judge(dir: &Path) -> Result<Verdict, String> {
     let events = file::read(dir).map_err(|error| error.to_string())?;
     let mut judge: Option<Judge> = None;
@@ -203,12 +202,14 @@ pub fn judge(dir: &Path) -> Result<Verdict, String> {
             (Ok(Event::Start(start)), None) => judge = Some(Judge::new(&start)),
             (Ok(event), Some(judge)) => judge.event(&event),
             (Err(error), Some(_)) if error.kind() == ErrorKind::UnexpectedEof => {
-                let mut verdict = judge.expect("it was just there").finish();
+                let mut verdict = judge.expect("matched as Some above").finish();
                 verdict.missing.insert(0, error.to_string());
                 return Ok(verdict);
             }
             (Err(error), _) => return Err(error.to_string()),
-            (Ok(_), None) => return Err(format!("{}: a history begins with `start`", dir.display())),
+            (Ok(_), None) => {
+                return Err(format!("{}: a history must begin with a `start` event", dir.display()));
+            }
         }
     }
     judge.map(Judge::finish).ok_or_else(|| format!("{}: the history is empty", dir.display()))
@@ -258,18 +259,16 @@ impl fmt::Display for Summary {
         let mut line =
             |name: &str, count: u64, how: String| writeln!(f, "{name:<26}{:>14}  {how}", grouped(count));
         let found = match (self.lost, self.uncovered) {
-            (0, 0) => "all of them in the last reads".to_owned(),
-            (lost, 0) => format!("{} of them lost: in none of the last reads", grouped(lost)),
-            (lost, open) => format!(
-                "{} of them in no last read's scope, {} of the others lost",
-                grouped(open),
-                grouped(lost)
-            ),
+            (0, 0) => "all present in the final reads".to_owned(),
+            (lost, 0) => format!("{} lost: missing from the final reads", grouped(lost)),
+            (lost, open) => {
+                format!("{} not covered by any final read, {} lost", grouped(open), grouped(lost))
+            }
         };
         line("items acknowledged", self.items, found)?;
         for signal in &self.signals {
             let how = format!(
-                "in {} writes, {} more of unknown outcome; {} complete reads, {} of the end",
+                "in {} writes, {} more of unknown outcome; {} complete reads, {} final",
                 grouped(signal.acknowledged),
                 grouped(signal.unknown),
                 grouped(signal.complete_reads),
@@ -278,13 +277,13 @@ impl fmt::Display for Summary {
             line(&format!("  {}", signal.signal.name()), signal.items, how)?;
         }
         let how = format!(
-            "and {} sent again after the acknowledgement, {} followed by lesser values for the same keys",
+            "plus {} resent after acknowledgement, {} followed by smaller values for the same keys",
             grouped(self.resent),
             grouped(self.lesser_sent)
         );
         line("writes retried", self.retried, how)?;
         let how = format!(
-            "{} said that they are partial, {} counted, {} compared with an earlier one",
+            "{} partial, {} count queries, {} compared with an earlier read",
             grouped(self.partial),
             grouped(self.counts),
             grouped(self.compared)
@@ -292,21 +291,21 @@ impl fmt::Display for Summary {
         line("reads", self.reads, how)?;
         let [half, most, all] = self.visible_us.map(|us| us as f64 / 1e6);
         let how = format!(
-            "half within {half:.3} s, 99 % within {most:.3} s, all within {all:.3} s, as far as was read"
+            "items; p50 {half:.3} s, p99 {most:.3} s, max {all:.3} s from acknowledgement to first read"
         );
-        line("items seen since", self.visible_items, how)?;
+        line("visibility latency", self.visible_items, how)?;
         if self.long_reads > 0 {
-            line("reads too long", self.long_reads, "and so not judged in full".to_owned())?;
+            line("slow reads", self.long_reads, "too slow to be fully checked".to_owned())?;
         }
         if self.meta_operations > 0 {
-            line("metadata operations", self.meta_operations, "in one order".to_owned())?;
+            line("metadata operations", self.meta_operations, "checked for linearizability".to_owned())?;
         }
         let how = format!(
-            "of shards, seen by nodes; {} times a store came back to a shard that it had left",
+            "shard epochs observed; a store rejoined a replica set {} times",
             grouped(self.came_back)
         );
         line("epochs", self.epochs, how)?;
-        line("probes", self.probes, "of what must be refused or slowed".to_owned())?;
-        line("deaths", self.died, "of processes that nothing had ended".to_owned())
+        line("probes", self.probes, "invalid or overload requests".to_owned())?;
+        line("crashes", self.died, "process exits not caused by a fault".to_owned())
     }
 }

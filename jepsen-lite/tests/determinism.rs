@@ -1,4 +1,4 @@
-//! The simulation's own ground: the same seed gives the same trace, byte for byte, and another seed another one.
+//! Tests that the simulation is deterministic: equal seeds give identical traces, and different seeds do not.
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
-//! The report of a history: everything that happened is in it, nothing that a history says is markup, and it stays
-//! small.
+//! Tests that the HTML report is complete, escapes all text from the history, and stays small.
 #![allow(clippy::disallowed_methods, reason = "looks at what was written")]
 
 use jepsen_lite::checker::{ItemRef, Promise, Violation};
@@ -13,9 +12,9 @@ use jepsen_lite::verdict::{Judge, Verdict};
 use jepsen_lite::workload::item::Signal;
 
 const SECOND: u64 = 1_000_000;
-/// Items of a write.
+/// Number of items per write.
 const ITEMS: u64 = 40;
-/// Acknowledged in second 100, shown until second 150, and then gone.
+/// Sequence number of an item that is acknowledged at second 100 and lost at second 150.
 const LOST: u64 = 4_013;
 
 fn names(names: &[&str]) -> Vec<String> {
@@ -23,16 +22,16 @@ fn names(names: &[&str]) -> Vec<String> {
 }
 
 fn read(second: u64, last: bool) -> Event {
-    // The last one comes after the last write.
+    // The final read follows the last write.
     let to = (second + u64::from(!last)) * ITEMS;
     let seen = if second < 150 { vec![(0, to)] } else { vec![(0, LOST), (LOST + 1, to)] };
     let (invoked_us, completed_us) = (second * SECOND + 300_000, second * SECOND + 400_000);
-    // Readers ask for more than there is yet.
+    // Reads also cover items that have not been written yet.
     let (scope, seen) = (Scope { writers: 0..1, from: 0, to: to + 200 * ITEMS }, [(0, seen)].into());
     Event::Read(Read { signal: Signal::Logs, scope, invoked_us, completed_us, seen, last, ..Read::default() })
 }
 
-/// Every second a write and a read of everything; every ten seconds a node is killed and a shard moves.
+/// Builds a history with a write and a full read every second, and a kill and a shard move every ten seconds.
 fn history(seconds: u64) -> Vec<Event> {
     let nodes = [("front".to_owned(), names(&["front-1"]))].into();
     let mut events =
@@ -78,14 +77,14 @@ fn judge(events: &[Event]) -> Verdict {
 fn everything_that_happened_is_in_the_time_table() {
     let events = history(200);
     let page = render(&events, &judge(&events));
-    let table = &page[page.find("What happened when").unwrap()..];
+    let table = &page[page.find("Event timeline").unwrap()..];
     for row in [
         "<td>5.000 s</td><td>fault</td><td>#0 kill storage-1; until 5.500 s: killed 1</td>",
         "<td>195.000 s</td><td>fault</td><td>#19 kill storage-1; until 195.500 s: killed 1</td>",
         "<td>15.500 s</td><td>shards</td><td>3: epoch 2 on storage-1 → storage-2</td>",
         "<td>5.500 s</td><td>leader</td><td>meta-1 leads the meta group in term 1</td>",
-        "<td>200.000 s</td><td>death</td><td>storage-2 ended by no fault: SIGSEGV</td>",
-        "<td>violation</td><td><b>P1 durable</b>",
+        "<td>200.000 s</td><td>death</td><td>storage-2 exited unexpectedly: SIGSEGV</td>",
+        "<td>violation</td><td><b>P1 durability</b>",
         "<a href=\"#story-0\">",
     ] {
         assert!(table.contains(row), "`{row}` is missing from {table}");
@@ -96,8 +95,8 @@ fn everything_that_happened_is_in_the_time_table() {
 fn a_lost_item_has_a_story_with_its_write_its_reads_and_what_was_near() {
     let events = history(200);
     let page = render(&events, &judge(&events));
-    let from = page.find("<h2 id=\"story-0\">The story of logs item 4013 of writer 0</h2>").unwrap();
-    let story = &page[from..page.find("What happened when").unwrap()];
+    let from = page.find("<h2 id=\"story-0\">Timeline of logs item 4013 of writer 0</h2>").unwrap();
+    let story = &page[from..page.find("Event timeline").unwrap()];
     for part in [
         "sent with sequences 4000..4040; acknowledged by front-1 at 100.200 s after 3 attempts, 1 of them",
         "<td>100.300 s</td><td>read</td><td>shown by 50 complete reads",
@@ -105,7 +104,7 @@ fn a_lost_item_has_a_story_with_its_write_its_reads_and_what_was_near() {
         "#14 kill storage-1",
         "3: epoch 15 on storage-1",
         "storage-1: flushes + 10",
-        "P1 durable",
+        "P1 durability",
     ] {
         assert!(story.contains(part), "`{part}` is missing from {story}");
     }
@@ -114,7 +113,7 @@ fn a_lost_item_has_a_story_with_its_write_its_reads_and_what_was_near() {
 }
 
 #[test]
-fn nothing_that_a_history_says_runs_and_the_page_asks_nobody() {
+fn the_report_escapes_text_and_loads_no_external_resources() {
     const EVIL: &str = "\"><script>alert('x')</script><img src=//x onerror=alert(1)>&\u{0}";
     let mut events = history(200);
     for event in &mut events {

@@ -28,9 +28,10 @@ const EXAMPLES: &str = "Examples:
   oteld run --config /etc/oteld/node-1.yaml  one node of a cluster
   OTELD_LISTEN_QUERY=0.0.0.0:8081 oteld run --config node-1.yaml --set node.zone=a
 
-OTELD_LOG sets what is logged, such as `info` or `oteld=debug,openraft=warn`.";
+OTELD_LOG sets the log filter, such as `info` or `oteld=debug,openraft=warn`.";
 
-/// Keeps OpenTelemetry metrics, logs and traces on several machines; answers PromQL, LogQL, Jaeger and Tempo queries.
+/// Store OpenTelemetry metrics, logs and traces in a replicated cluster, and serve PromQL, LogQL, Jaeger and
+/// Tempo queries.
 #[derive(Parser)]
 #[command(version, about, after_help = EXAMPLES)]
 struct Cli {
@@ -40,13 +41,13 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a whole cluster in one process: storage nodes with the meta group, and a front
+    /// Run a development cluster in one process: storage and meta nodes, and a front
     Dev(DevOptions),
     /// Run one node
     Run(RunOptions),
-    /// Ask a node whether it is ready; for health checks of containers
+    /// Check whether a node is ready, for container health checks
     Health(HealthOptions),
-    /// Say what takes the bytes of a segment's file: one of the folder `segments` of a data directory, or an object of the object store
+    /// Show the size of each column of a segment file, taken from a `segments` directory or the object store
     Segment {
         #[arg(required = true)]
         files: Vec<PathBuf>,
@@ -55,10 +56,10 @@ enum Command {
 
 #[derive(Args)]
 struct RunOptions {
-    /// YAML file; without one, only defaults, OTELD_* variables and --set count
+    /// Read the configuration from this YAML file; OTELD_* variables and --set override it
     #[arg(long)]
     config: Option<PathBuf>,
-    /// Set one configuration key, over file and environment; may be repeated
+    /// Set a configuration key, overriding the file and the environment; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_and_value)]
     set: Vec<(String, String)>,
     /// Inject the faults that FILE describes: for fault tests only, never in production
@@ -80,15 +81,15 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Pause before a node whose store failed is started again. It doubles while that happens again soon.
+/// Initial backoff before restarting a node whose store failed. Doubles on repeated failures.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Longest wait for blocking work at the end of the process.
+/// Time allowed for blocking tasks to finish at process exit.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
-/// Does what the arguments say. Not async, so that the server's code is generated with this crate and not once more
-/// with the binary.
+/// Entry point of `oteld`. Not async, so that the server code is compiled in this crate and not again in the
+/// binary.
 pub fn main(open_cache: OpenBlockCache) -> ExitCode {
     let cli = Cli::parse();
     if let Err(error) = select_mutant() {
@@ -115,7 +116,7 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
             }),
         }
     });
-    // What still runs waits for a disk or an object store, and nobody waits for it.
+    // Remaining tasks are blocked on a disk or object store, and their results are no longer needed.
     runtime.shutdown_timeout(STOP_WAIT);
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -123,7 +124,7 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
     }
 }
 
-/// Plants the bug that the environment names, if it does.
+/// Enables the deliberate bug named by `OTELD_MUTANT`, if set, for mutation testing.
 fn select_mutant() -> Result<(), String> {
     match std::env::var("OTELD_MUTANT") {
         Ok(name) => mutant::select(&name).map_err(|error| format!("OTELD_MUTANT: {error}")),
@@ -145,18 +146,18 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
     let telemetry = telemetry::start(&config.telemetry, &config.node.name, "info")?;
     let (bytes, lowered) = config.share_memory(machine::memory_bytes());
     if !lowered.is_empty() {
-        info!(bytes, lowered = lowered.join(", "), "limits are lowered to their shares of the node's memory");
+        info!(bytes, lowered = lowered.join(", "), "lowered memory limits to fit the node's memory");
     }
     if let Some(Mutant { name, what, .. }) = mutant::selected() {
         error!(
             mutant = name,
-            what, "THIS NODE HAS A PLANTED BUG AND BREAKS ITS PROMISES: for fault tests only"
+            what, "THIS NODE HAS A PLANTED BUG AND VIOLATES ITS GUARANTEES: for fault tests only"
         );
     }
     if let Some(faults) = &faults {
         faults.listen().await?;
     }
-    let mut pause = RESTART_PAUSE;
+    let mut backoff = RESTART_PAUSE;
     let mut is_first = true;
     loop {
         let begun = Instant::now();
@@ -168,43 +169,43 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
             Ok(node) => node,
             Err(error) if is_first => return Err(error.to_string()),
             Err(error) => {
-                error!(%error, "the node does not start again; trying on in {} s", pause.as_secs());
-                if timeout(pause, signals.next()).await.is_ok() {
+                error!(%error, "cannot restart the node; retrying in {} s", backoff.as_secs());
+                if timeout(backoff, signals.next()).await.is_ok() {
                     return Ok(());
                 }
-                pause = (pause * 2).min(RESTART_PAUSE_MAX);
+                backoff = (backoff * 2).min(RESTART_PAUSE_MAX);
                 continue;
             }
         };
         is_first = false;
         telemetry.observe(node.name(), &node.metrics(), node.stages());
         node.announce();
-        // A lost store that could not be replaced stays as it is, for the node's other roles.
+        // If a lost store could not be replaced at startup, keep running for the node's other roles.
         let stays_lost = node.is_lost();
         let needs_restart = async {
             let reason = node.needs_restart().await;
-            let pause = if begun.elapsed() > RESTART_PAUSE_MAX { RESTART_PAUSE } else { pause };
-            // Meanwhile the node does what it can without writes.
+            let backoff = if begun.elapsed() > RESTART_PAUSE_MAX { RESTART_PAUSE } else { backoff };
+            // The node keeps serving without writes during the backoff.
             error!(
                 reason,
-                "the store takes no writes any more: starting the node again in {} s",
-                pause.as_secs()
+                "the store no longer accepts writes; restarting the node in {} s",
+                backoff.as_secs()
             );
-            sleep(pause).await;
-            pause
+            sleep(backoff).await;
+            backoff
         };
         let waited = tokio::select! {
             () = signals.next() => None,
             waited = needs_restart, if !stays_lost => Some(waited),
         };
         if waited.is_none() {
-            info!("stopping: finishing what is under way and closing the store");
+            info!("stopping: finishing in-flight requests and closing the store");
         }
         node.stop().await;
         let Some(waited) = waited else {
             telemetry.stop();
             return Ok(());
         };
-        pause = (waited * 2).min(RESTART_PAUSE_MAX);
+        backoff = (waited * 2).min(RESTART_PAUSE_MAX);
     }
 }

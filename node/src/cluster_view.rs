@@ -1,5 +1,5 @@
-//! A node's copy of the metadata: the watched state of the meta group, and newer shard entries that other nodes taught
-//! it. Nothing in it ever goes back (PROTOCOL, failure 12).
+//! A node's cached cluster metadata: the state watched from the meta group, plus newer shard configurations
+//! received from peers. It never regresses (PROTOCOL, failure 12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// Shared view of the cluster. Cheap to clone; follows the metadata by itself.
+/// A shared, automatically updated view of the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterView {
     state: watch::Receiver<Arc<ClusterState>>,
@@ -24,7 +24,7 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Follows `state` until its sender is gone.
+    /// Creates a view that tracks `state` until the channel closes.
     pub fn follow(env: &Env, state: watch::Receiver<Arc<ClusterState>>) -> Self {
         let mut map = ShardMap::default();
         map.adopt_state(&state.borrow().shards);
@@ -44,7 +44,7 @@ impl ClusterView {
         self.state.borrow().clone()
     }
 
-    /// The same, with the newer entries of shards that other nodes taught this one.
+    /// Returns the cluster state, overlaid with any newer shard configurations received from peers.
     pub fn newest(&self) -> ClusterState {
         let mut state = (*self.state()).clone();
         for shard in &mut state.shards {
@@ -65,7 +65,7 @@ impl ClusterView {
         self.state.borrow().cluster
     }
 
-    /// The highest feature level that every node of the cluster knows.
+    /// The highest feature level that every node supports.
     pub fn feature_level(&self) -> u32 {
         self.state.borrow().feature_level
     }
@@ -82,22 +82,23 @@ impl ClusterView {
         }
     }
 
-    /// True when every node knows objects that replicas share.
+    /// Whether every node supports sharing tiered objects between replicas.
     pub fn shares_objects(&self) -> bool {
         self.feature_level() >= 7
     }
 
-    /// The rules by which requests are cut into shards; `None` before the shards are placed.
+    /// The rules that map rows to shards; `None` until shards have been assigned to nodes.
     pub fn splits(&self) -> Option<Splits> {
         splits(&self.state.borrow())
     }
 
-    /// All placed shards.
+    /// All shards that are assigned to nodes.
     pub fn shards(&self) -> BTreeSet<Shard> {
         self.map.read().iter().map(|(shard, _)| shard).collect()
     }
 
-    /// True when a shard ends and this node does not know yet which ones follow it.
+    /// Whether this view is missing shards: a shard has an end time, but the layout that succeeds it is not
+    /// known yet.
     pub fn lacks_shards(&self) -> bool {
         let state = self.state();
         if self.map.read().len() < state.shards.len() as u32 {
@@ -107,11 +108,11 @@ impl ClusterView {
         self.map.read().iter().filter_map(|(_, entry)| entry.until).any(|until| !is_known(&until))
     }
 
-    /// Waits until no shard is lacking, or for as long as this.
+    /// Waits up to `wait` until the view is no longer missing any shards.
     pub async fn until_complete(&self, wait: Duration) {
         let mut changes = self.changes();
         let complete = async { while self.lacks_shards() && changes.changed().await.is_ok() {} };
-        // What is still lacking then is for the caller to say.
+        // On timeout, the caller reports the missing shards.
         let _ = timeout(wait, complete).await;
     }
 
@@ -119,15 +120,15 @@ impl ClusterView {
         self.map.read().entry(shard).cloned()
     }
 
-    /// Takes an entry that another node sent, when it is newer.
+    /// Adopts a shard configuration received from another node, if it is newer than the cached one.
     pub fn adopt(&self, shard: Shard, entry: &ShardConfig) {
         self.map.write().adopt(shard, entry);
     }
 
-    /// Takes the newer entries that a refusal carries, and gives all that it carries.
+    /// Adopts any newer shard configurations attached to `refusal`, and returns all attached configurations.
     pub fn learn_from(&self, refusal: &Refusal) -> BTreeMap<Shard, ShardConfig> {
         let carried = refusal.shards.iter().filter(|shard| !shard.entry.is_empty());
-        // An entry that does not decode is left out: the metadata has them all.
+        // Skip undecodable configurations; they will also arrive through the metadata.
         let entries = carried.filter_map(|s| Some((Shard(s.shard), ShardConfig::decode(&s.entry).ok()?)));
         let entries: BTreeMap<Shard, ShardConfig> = entries.collect();
         entries.iter().for_each(|(shard, entry)| self.adopt(*shard, entry));
@@ -139,7 +140,7 @@ impl ClusterView {
         self.state.borrow().nodes.get(&node).map(|node| node.address.clone())
     }
 
-    /// Name of the node that has a store, for messages.
+    /// Name of the node that hosts `replica`, for logs and errors. Falls back to the replica id.
     pub fn name_of(&self, replica: ReplicaId) -> String {
         let state = self.state.borrow();
         let node = state.nodes.values().find(|node| node.replica == Some(replica));
@@ -147,7 +148,8 @@ impl ClusterView {
     }
 }
 
-/// The rules by which requests are cut into shards, as the metadata has them.
+/// Builds the rules that map rows to shards from the cluster state; `None` until shards have been assigned to
+/// nodes.
 pub fn splits(state: &ClusterState) -> Option<Splits> {
     let version = state.settings.split_version;
     let split =

@@ -1,4 +1,5 @@
-//! A whole cluster in one process, over the same code, sockets and RPC that separate machines use.
+//! `oteld dev`: runs a whole cluster in one process, using the same code, sockets and RPCs as a real
+//! deployment.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use crate::server::{Node, StartError};
 use crate::signals::Signals;
 use crate::telemetry;
 
-/// Longest wait for the cluster to form; then the start fails.
+/// Timeout for all nodes to become ready at startup.
 const FORM_WAIT: Duration = Duration::from_secs(60);
 const NODES_MAX: u32 = 9;
 const NODES_DEFAULT: u32 = 3;
@@ -32,34 +33,35 @@ const EXAMPLES: &str = "Examples:
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct DevOptions {
-    /// Storage nodes; each is a meta member too [default: those that the data directory has, or 3]
+    /// Run this many storage nodes, each also a meta member (default: as many as in the data directory, or 3)
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     pub nodes: Option<u32>,
-    /// Directory for all data; a restart goes on with what is there
+    /// Store all data in this directory; existing data is reused
     #[arg(long, default_value = "./oteld-data")]
     pub data_dir: PathBuf,
-    /// Address that takes OTLP over gRPC
+    /// Listen for OTLP/gRPC on this address
     #[arg(long, default_value = "127.0.0.1:4317", value_parser = address)]
     pub otlp_grpc: String,
-    /// Address that takes OTLP over HTTP
+    /// Listen for OTLP/HTTP on this address
     #[arg(long, default_value = "127.0.0.1:4318", value_parser = address)]
     pub otlp_http: String,
-    /// Address that answers queries
+    /// Serve queries on this address
     #[arg(long, default_value = "127.0.0.1:8081", value_parser = address)]
     pub query: String,
-    /// First of the ports on 127.0.0.1 that the nodes use among themselves, one each
+    /// Use consecutive ports on 127.0.0.1, starting at this one, for inter-node traffic
     #[arg(long, default_value_t = 7070)]
     pub node_port: u16,
-    /// Time that a new cluster keeps data, such as 36h, 30d or 2w
+    /// Delete data older than this, such as 36h, 30d or 2w; applies only to a new cluster
     #[arg(long, default_value = "forever")]
     pub retention: String,
-    /// Origin of web pages that may send over HTTP, such as http://localhost:3000; may be given several times
+    /// Allow browsers to send OTLP/HTTP from this origin, such as `http://localhost:3000`; repeatable
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
     pub cors_origin: Vec<String>,
-    /// Where data goes when it is two days old, such as file:///mnt/history or s3://bucket/folder
+    /// Tier data older than two days to this object store, such as `file:///mnt/history` or
+    /// `s3://bucket/folder`
     #[arg(long, value_name = "URL", value_parser = object_store)]
     pub object_store: Option<String>,
-    /// Do not send the cluster's own telemetry into itself
+    /// Do not ingest the cluster's own telemetry
     #[arg(long)]
     pub no_self_telemetry: bool,
 }
@@ -83,28 +85,28 @@ pub enum DevError {
     #[error("cannot listen on {address} for {what}: {error}; {flag} sets the address")]
     Listen { what: &'static str, address: String, error: std::io::Error, flag: &'static str },
     #[error(
-        "{data_dir} holds {found} storage nodes, and {asked} of them are too few to start: give --nodes {found}, or \
+        "{data_dir} holds {found} storage nodes, more than --nodes {asked}: pass --nodes {found}, or use \
          an empty directory"
     )]
     TooFewNodes { data_dir: String, found: u32, asked: u32 },
-    #[error("cannot look into {data_dir}: {error}")]
+    #[error("cannot read the data directory {data_dir}: {error}")]
     DataDir { data_dir: String, error: std::io::Error },
     #[error("{name}: {error}")]
     Node { name: String, error: StartError },
     #[error("cannot set up logging: {0}")]
     Telemetry(String),
     #[error(
-        "the cluster did not form within {} s ({reasons}); {data_dir} may hold another cluster's data, or that of \
-         more nodes (--nodes): start as before, or with an empty directory",
+        "the cluster did not form within {} s ({reasons}); {data_dir} may belong to another or a larger cluster; \
+         use the same options as before (--nodes), or an empty directory",
         FORM_WAIT.as_secs()
     )]
     NotFormed { data_dir: String, reasons: String },
 }
 
-/// Starts the nodes, says how to use them, and stops them at SIGINT or SIGTERM.
+/// Starts the development cluster, prints usage instructions, and runs until SIGINT or SIGTERM.
 pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<(), DevError> {
     let mut configs = configs(&options, node_count(&env, &options)?);
-    // All are in one process.
+    // The nodes share one process, so divide the memory among them.
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
     configs.iter_mut().for_each(|config| drop(config.share_memory(memory)));
     let front = configs.last().expect("there is always a front").clone();
@@ -126,10 +128,10 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     }
     say(&welcome(&options, &nodes[0].cluster(), &nodes[0].retention()));
     signals.next().await;
-    say("Stopping: finishing what is under way and closing the stores.\n");
+    say("Stopping: finishing in-flight requests and closing the stores.\n");
     telemetry.stop();
-    // The front first, so that nothing new arrives while the stores close; then all at once, so that none waits for
-    // peers that are gone.
+    // Stop the front first, so that no writes arrive while stores close. Stop the rest concurrently, so that
+    // no node waits for stopped peers.
     if let Some(front) = nodes.pop() {
         front.stop().await;
     }
@@ -137,7 +139,8 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     Ok(())
 }
 
-/// The number of storage nodes to start: as many as are asked for, and no fewer than the data directory has.
+/// Returns the number of storage nodes to start. Fails if `--nodes` is lower than the number in the data
+/// directory.
 fn node_count(env: &Env, options: &DevOptions) -> Result<u32, DevError> {
     let data_dir = || options.data_dir.display().to_string();
     let mut found = 0;
@@ -156,7 +159,7 @@ fn node_count(env: &Env, options: &DevOptions) -> Result<u32, DevError> {
     }
 }
 
-/// The error of a node that did not start. It names the flag, since `oteld dev` has no configuration keys.
+/// Converts a node's startup error, naming the `oteld dev` flag instead of the configuration key.
 fn not_started(name: String, error: StartError) -> DevError {
     match error {
         StartError::Listen { what, key, address, error } => {
@@ -205,10 +208,10 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
         },
         meta: meta.clone(),
         storage: StorageConfig {
-            // Old data that is sent to try an object store is to be seen there soon.
+            // Tier backfilled data quickly, for users who are trying out an object store.
             full_compaction_after: Duration::from_mins(1),
-            // A laptop has other uses for its memory and disk, and nodes that stop and start together need little of each
-            // other's logs: one file of 64 MiB and a part of the next, for one that is behind while much comes.
+            // Save memory and disk on laptops. Nodes that restart together need little WAL retention: one 64
+            // MiB file and part of the next covers a replica that lags under load.
             wal_retention_bytes: 96 << 20,
             memtable_bytes_max: 64 << 20,
             ..StorageConfig::default()
@@ -237,7 +240,8 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
     configs
 }
 
-/// The welcome text: how to use the cluster, and how many nodes it really has, which an earlier start may have decided.
+/// Builds the startup banner with usage instructions. Node counts come from the metadata, which may date from
+/// an earlier run.
 fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> String {
     let DevOptions { data_dir, otlp_grpc, otlp_http, query, .. } = options;
     let replicas = cluster.replication_factor();
@@ -247,7 +251,7 @@ fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> Str
     };
     let (nodes, members) = (count(|roles| roles.storage), count(|roles| roles.meta));
     format!(
-        r#"oteld is ready: {nodes} storage nodes ({replicas} replicas a shard), a meta group of {members} and a front; data in {}, kept: {retention}
+        r#"oteld is ready: {nodes} storage nodes ({replicas} replicas per shard), a meta group of {members} and a front; data in {}, retention: {retention}
 
   send OTLP    gRPC http://{otlp_grpc}   HTTP http://{otlp_http}
   query        http://{query}/prometheus  /loki  /jaeger  /tempo
@@ -258,14 +262,14 @@ Send a log record:
 Read it back:
   curl -sS -G http://{query}/loki/api/v1/query_range --data-urlencode 'query={{service_name="shop"}}'
 
-Data stays until you remove the directory, and an idle cluster adds its own telemetry to it (--no-self-telemetry).
-Press Ctrl-C to stop; the same command finds the data again.
+The cluster also stores its own telemetry, even when idle (disable with --no-self-telemetry).
+Press Ctrl-C to stop; the data stays in the directory for the next run.
 "#,
         data_dir.display()
     )
 }
 
-/// Prints to standard output, which may be gone.
+/// Prints to standard output, ignoring errors such as a closed pipe.
 fn say(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

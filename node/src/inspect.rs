@@ -1,4 +1,4 @@
-//! `oteld segment`: what takes the bytes of a segment's file, for those who wonder what their data costs.
+//! `oteld segment`: breaks down the size of a segment file by column.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -6,10 +6,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use oteld_env::Env;
 use oteld_store::segment::{SegmentError, SegmentFile};
 
-/// Describes a file and the share of each of its columns, the largest first.
+/// Returns a summary of a segment file and a table of its column sizes, largest first.
 ///
 /// # Errors
-/// Where it is no segment, or damaged.
+/// Fails if the file is unreadable, corrupt or not a segment.
 pub(crate) fn describe(env: &Env, path: &Path) -> Result<String, SegmentError> {
     let file = SegmentFile::open(env.disk.clone(), path)?;
     file.verify()?;
@@ -19,7 +19,7 @@ pub(crate) fn describe(env: &Env, path: &Path) -> Result<String, SegmentError> {
     tenants.sort_unstable();
     tenants.dedup();
     let mut text = format!(
-        "{}: {} from {} to {}\n{} rows in {} bytes, of {} shards and tenants {}\n\n{:<34}{:>14}{:>9}{:>10}\n",
+        "{}: {} from {} to {}\n{} rows in {} bytes, {} shards, tenants: {}\n\n{:<34}{:>14}{:>9}{:>10}\n",
         path.display(),
         info.signal.name(),
         time(info.min_time_unix_nano),

@@ -1,10 +1,10 @@
-//! Signals that ask the process to end.
+//! Handling of the shutdown signals SIGINT and SIGTERM.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGINT and SIGTERM, from the moment that somebody listens on. One that comes while nobody waits is kept.
+/// Listener for SIGINT and SIGTERM. A signal that arrives between waits is not lost.
 #[derive(Debug)]
 pub struct Signals {
     interrupted: Signal,
@@ -12,8 +12,10 @@ pub struct Signals {
 }
 
 impl Signals {
+    /// Installs the SIGINT and SIGTERM handlers.
+    ///
     /// # Errors
-    /// When the process cannot have handlers.
+    /// Fails if a handler cannot be registered.
     pub fn listen() -> io::Result<Signals> {
         Ok(Signals {
             interrupted: signal(SignalKind::interrupt())?,
@@ -21,7 +23,7 @@ impl Signals {
         })
     }
 
-    /// Waits for either.
+    /// Waits for SIGINT or SIGTERM.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupted.recv() => {}

@@ -1,4 +1,4 @@
-//! The tenant of a request: the one that the `X-Scope-OrgID` header names, else `default`.
+//! Determines a request's tenant from the `X-Scope-OrgID` header, falling back to `default`.
 
 use axum::Router;
 use axum::extract::Request;
@@ -7,7 +7,7 @@ use oteld_store::model::Tenant;
 use thiserror::Error;
 use tower::util::MapRequestLayer;
 
-/// The header that names the tenant, as Mimir, Loki and Tempo have it.
+/// The tenant header, the same as in Mimir, Loki and Tempo.
 pub const TENANT_HEADER: &str = "x-scope-orgid";
 
 /// Longest tenant name, in bytes.
@@ -51,7 +51,7 @@ pub fn with_context(router: Router) -> Router {
     }))
 }
 
-/// The tenant of a request by its headers (gRPC metadata included).
+/// Extracts and validates the tenant from HTTP headers or gRPC metadata.
 fn tenant_of(headers: &HeaderMap) -> Result<Tenant, TenantError> {
     let Some(value) = headers.get(TENANT_HEADER) else { return Ok(Tenant::default()) };
     let name = value.to_str().map_err(|_| TenantError::NotAscii)?;

@@ -1,12 +1,12 @@
 //! The internal RPC messages between nodes; generated code, no logic.
 
-/// The meta group.
+/// RPCs of the Raft group that stores the cluster metadata.
 #[allow(clippy::all, unreachable_pub, missing_docs, reason = "generated")]
 pub mod meta {
     tonic::include_proto!("oteld.meta.v1");
 }
 
-/// Between nodes: append, tail, fetch, check, hold, leaf.
+/// Data plane RPCs: appends, replication, read barriers, shard moves and leaf queries.
 #[allow(clippy::all, unreachable_pub, missing_docs, reason = "generated")]
 pub mod node {
     tonic::include_proto!("oteld.node.v1");

@@ -1,4 +1,5 @@
-//! Asks a leaf each of some queries once, for `.ci/instructions`, which counts what that takes. Prints their names.
+//! Runs a fixed set of leaf queries and prints their names, so that `.ci/instructions` can count the
+//! instructions of each.
 
 #![allow(clippy::unwrap_used, reason = "a tool for measuring")]
 
@@ -18,7 +19,7 @@ const START: u64 = 235_000 * Window::NANOS;
 const SECOND: u64 = 1_000_000_000;
 const SERVICES: u64 = 8;
 const REQUESTS: u64 = 20;
-/// Rows of a request, of each signal.
+/// Number of rows per write request, for each signal.
 const ROWS: u64 = 500;
 
 fn resource(service: u64) -> Arc<Resource> {
@@ -112,7 +113,7 @@ fn rows(signal: Signal, request: RequestId, number: u64) -> Rows {
     }
 }
 
-/// In the order of [`COUNTED`].
+/// Builds the measured leaf requests, in the order of [`COUNTED`].
 fn requests() -> Vec<LeafRequest> {
     let (limits, end) = (Limits::default(), START + (REQUESTS + 1) * 15 * SECOND);
     let millis = (end / 1_000_000) as i64;
@@ -149,7 +150,7 @@ fn requests() -> Vec<LeafRequest> {
 }
 
 #[inline(never)]
-fn ask(pin: &Pin, request: &LeafRequest) -> usize {
+fn execute(pin: &Pin, request: &LeafRequest) -> usize {
     let (budget, limits) = (ScanBudget::unlimited(), Limits::default());
     let context = LeafContext {
         scan: pin,
@@ -162,14 +163,14 @@ fn ask(pin: &Pin, request: &LeafRequest) -> usize {
     budget.rows() as usize
 }
 
-/// A function for each query, so that the cost of each has a name.
+/// Defines one function per query, so that the profiler reports each query's cost under its own name.
 macro_rules! counted {
     ($($name:ident)*) => {
         mod counted {
-            use super::{LeafRequest, Pin, ask};
+            use super::{LeafRequest, Pin, execute};
             $(#[inline(never)]
             pub(super) fn $name(pin: &Pin, request: &LeafRequest) -> usize {
-                std::hint::black_box(ask(pin, request))
+                std::hint::black_box(execute(pin, request))
             })*
         }
         const COUNTED: &[(&str, fn(&Pin, &LeafRequest) -> usize)] = &[$((stringify!($name), counted::$name)),*];
@@ -207,10 +208,10 @@ async fn main() {
     }
     store.flush().await.unwrap();
     let pin = store.pin();
-    for ((name, ask_counted), request) in COUNTED.iter().zip(requests()) {
-        // What is made once, at the first question, is not counted.
-        ask(&pin, &request);
-        println!("{name}: {} rows scanned", ask_counted(&pin, &request));
+    for ((name, execute_counted), request) in COUNTED.iter().zip(requests()) {
+        // Warm up, so that one-time initialization is not counted.
+        execute(&pin, &request);
+        println!("{name}: {} rows scanned", execute_counted(&pin, &request));
     }
     drop(pin);
     store.close().await;

@@ -1,22 +1,22 @@
-//! The error of a query that has no answer.
+//! The error type for failed queries.
 
 use std::fmt;
 
 use oteld_store::scan::ScanError;
 use serde::{Deserialize, Serialize};
 
-/// The kind of an error, by what a caller can do about it; each API maps it to its own status and error type.
+/// Category of a query error. Each API maps it to its own HTTP status and error type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueryErrorKind {
-    /// The query or a parameter is wrong.
+    /// The query or one of its parameters is invalid.
     BadQuery,
-    /// The query is right, and oteld cannot answer it yet.
+    /// The query is valid but uses a feature that oteld does not support.
     NotSupported,
-    /// A limit stopped the query; the message names the limit.
+    /// The query exceeded a limit, which the message names.
     Limit,
     Timeout,
     Cancelled,
-    /// Nobody who could answer was reached.
+    /// No replica could be reached or had the capacity to run the query.
     Unavailable,
     Internal,
 }
@@ -36,7 +36,7 @@ impl QueryError {
         QueryError::new(QueryErrorKind::BadQuery, message)
     }
 
-    /// An error for what is valid in the language and not built: it names that, where an empty answer would mislead.
+    /// Creates an error naming an unsupported language feature. An empty result would be misleading.
     pub fn not_supported(what: impl fmt::Display) -> Self {
         QueryError::new(QueryErrorKind::NotSupported, format!("{what} is not supported yet"))
     }

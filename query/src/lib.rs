@@ -1,8 +1,9 @@
-//! The query engines: parse, plan, evaluate over the scan of the store; without network.
+//! The PromQL, LogQL and TraceQL engines: parsing, planning and evaluation on top of store scans.
 //!
-//! Each language splits its work in the same three places. The front parses and plans, which gives a
-//! [`LeafRequest`]; every node that holds shards answers it over its own rows with [`leaf`]; the front merges the
-//! replies into the answer. Requests and replies are plain data, so that the node can carry them.
+//! Every language runs in three phases. The front parses and plans the query, producing a [`LeafRequest`].
+//! Each storage node executes that request on its local rows with [`leaf`]. The front then merges the replies
+//! into the result. This crate does no networking: requests and replies are serializable data that the caller
+//! transports.
 
 pub mod duration;
 pub mod error;
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use error::{QueryError, QueryErrorKind};
 pub use limits::Limits;
 
-/// The request to a leaf, in the language of the query.
+/// The part of a query that runs on a storage node (a leaf), with one variant per query language.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafRequest {
     Prom(promql::LeafRequest),
@@ -32,8 +33,9 @@ pub enum LeafRequest {
 }
 
 impl LeafRequest {
-    /// True where most of the work is to look at rows, so that parts of the shards can share it. Where it is to look at what
-    /// they belong to, or to find the newest few, each part would do all of it.
+    /// Returns whether the request benefits from running in parallel over subsets of the shards, which is the
+    /// case when scanning rows dominates. For metadata lookups and unfiltered "newest N" queries, each subset
+    /// would repeat all the work.
     pub fn is_divisible(&self) -> bool {
         match self {
             LeafRequest::Prom(request) => matches!(request, promql::LeafRequest::Samples(_)),
@@ -50,7 +52,7 @@ impl LeafRequest {
     }
 }
 
-/// A leaf's reply; of the same variant as its request.
+/// A leaf's reply. The variant matches that of the [`LeafRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafReply {
     Prom(promql::LeafReply),
@@ -58,7 +60,7 @@ pub enum LeafReply {
     Trace(traceql::LeafReply),
 }
 
-/// The rows that a leaf looks at, and the limits that it keeps.
+/// Execution context of a leaf request: the data to scan and the limits to enforce.
 pub struct LeafContext<'a> {
     pub scan: &'a dyn Scan,
     pub tenant: Tenant,
@@ -67,7 +69,7 @@ pub struct LeafContext<'a> {
     pub limits: &'a Limits,
 }
 
-/// Answers one request from one node's rows. Blocks and computes: not for the reactor.
+/// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
     Ok(match request {
         LeafRequest::Prom(request) => LeafReply::Prom(promql::leaf(context, request)?),

@@ -1,7 +1,7 @@
-//! Limits of one query. Reaching one is an error that names it.
+//! Query limits. Exceeding a limit fails the query with an error that names the limit.
 //!
-//! Fronts send them to leaves: one that a leaf of an older version does not know is passed over there, and one that an
-//! older front does not send has its default.
+//! Fronts send the limits to leaves. In a mixed-version cluster, unknown fields are ignored and missing
+//! fields take their defaults.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Limits {
     pub timeout_ms: u64,
-    /// Queries that a front runs at once; others wait for their turn.
+    /// Maximum number of concurrent queries per front. Further queries are queued.
     pub queries_max: usize,
-    /// Bytes of query text.
+    /// Maximum length of the query text, in bytes.
     pub query_length_max: usize,
-    /// Series that a query may select, on each leaf and in all.
+    /// Maximum number of series that a query may select, both per leaf and in total.
     pub series_max: usize,
-    /// Samples that a query may hold in memory, on each leaf and in all.
+    /// Maximum number of samples that a query may hold in memory, both per leaf and in total.
     pub samples_max: usize,
-    /// Bytes of memory that all queries of a front hold together.
+    /// Maximum memory used by all queries on a front combined, in bytes.
     pub memory_bytes_max: u64,
-    /// Log lines or traces that a reply may hold.
+    /// Maximum number of log lines or traces in a response.
     pub entries_max: usize,
-    /// Steps of a range query.
+    /// Maximum number of steps in a range query.
     pub steps_max: usize,
-    /// Rows decoded on each leaf.
+    /// Maximum number of rows that a query may decode on each leaf.
     pub rows_scanned_max: u64,
-    /// Stored bytes read on each leaf.
+    /// Maximum number of stored bytes that a query may read on each leaf.
     pub bytes_scanned_max: u64,
 }
 

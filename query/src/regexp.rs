@@ -1,9 +1,10 @@
-//! Regular expressions as users of all three query languages know them: in Go's syntax, which is RE2's
+//! Regular expressions in Go's RE2 syntax, which all three query languages use
 //! (github.com/google/re2/wiki/Syntax; pkg.go.dev/regexp/syntax).
 //!
-//! The regex crate reads most of it alike, and the rest either not at all (`\Qa.b\E`, `{{.+}}`, `[[a]`) or as something
-//! else without a word (`\d` takes all of Unicode, `[a&&b]` is an intersection, `\<` begins a word). So an expression is
-//! read here as Go reads it, and written anew in a part of the crate's syntax that means one thing only.
+//! The `regex` crate mostly agrees with Go, but rejects some patterns (`\Qa.b\E`, `{{.+}}`, `[[a]`) and
+//! silently interprets others differently (`\d` matches Unicode digits, `[a&&b]` is an intersection, `\<` is
+//! a word start). Patterns are therefore parsed with Go's rules and translated to an unambiguous subset of
+//! the crate's syntax.
 
 use std::fmt::Write;
 
@@ -11,39 +12,40 @@ use regex::{Regex, RegexBuilder};
 
 use crate::{QueryError, QueryErrorKind};
 
-/// Bytes that one compiled expression may take, beside [`COMPILED_BYTES_EACH`] of its text: a query holds all of its own
-/// at once, on the front and on each leaf.
+/// Base size limit of a compiled regular expression, extended by [`COMPILED_BYTES_EACH`] per pattern byte. A
+/// query holds all its expressions in memory at once, on the front and on each leaf.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that one byte of an expression may take: lists of plain words are as long as they are.
+/// Additional compiled size allowed per pattern byte, so that long alternations of literals still compile.
 const COMPILED_BYTES_EACH: usize = 256;
 
-/// Most expressions in one query.
+/// Maximum number of regular expressions in a query.
 const EXPRESSIONS_MAX: usize = 256;
 
-/// The greatest number of repetitions that Go takes.
+/// Maximum repeat count in `{n,m}`, as in Go.
 const REPEAT_MAX: u32 = 1000;
 
-/// Compiles an expression that is looked for anywhere in a text.
+/// Compiles an unanchored regular expression in Go syntax.
 ///
-/// Errors: [`crate::QueryErrorKind::BadQuery`] for what Go would refuse, and for what takes too much memory.
+/// # Errors
+/// [`crate::QueryErrorKind::BadQuery`] if Go would reject the pattern or it needs too much memory.
 pub fn anywhere(pattern: &str) -> Result<Regex, QueryError> {
     compile(pattern, &translated(pattern)?)
 }
 
-/// Compiles an expression that has to match a whole value. `.` matches a line feed too, as in Prometheus 3. Errors as
-/// of [`anywhere`].
+/// Compiles a regular expression that must match the whole value. `.` also matches newlines, as in
+/// Prometheus 3. Fails like [`anywhere`].
 pub fn whole(pattern: &str) -> Result<Regex, QueryError> {
     compile(pattern, &whole_syntax(pattern)?)
 }
 
-/// The expression that [`whole`] compiles, in the regex crate's syntax.
+/// Translates a Go pattern to a fully anchored pattern in the `regex` crate's syntax.
 pub(crate) fn whole_syntax(pattern: &str) -> Result<String, QueryError> {
     Ok(format!("^(?s:{})$", translated(pattern)?))
 }
 
-/// Refuses a query with more expressions than its memory has room for, before any is compiled. Errors:
-/// [`QueryErrorKind::Limit`].
+/// Fails with [`QueryErrorKind::Limit`] if the query has too many regular expressions. Bounds memory before
+/// any is compiled.
 pub(crate) fn check_count(query: &str) -> Result<(), QueryError> {
     let count = ["=~", "!~", "|~"].iter().map(|operator| query.matches(operator).count()).sum::<usize>();
     if count <= EXPRESSIONS_MAX {
@@ -53,7 +55,7 @@ pub(crate) fn check_count(query: &str) -> Result<(), QueryError> {
     Err(QueryError::new(QueryErrorKind::Limit, message))
 }
 
-/// Builds an expression in the regex crate's syntax.
+/// Compiles a pattern in the `regex` crate's syntax, with a size limit.
 pub(crate) fn build(syntax: &str) -> Result<Regex, regex::Error> {
     let bytes_max = COMPILED_BYTES_MAX + COMPILED_BYTES_EACH * syntax.len();
     RegexBuilder::new(syntax).size_limit(bytes_max).build()
@@ -63,22 +65,22 @@ fn compile(pattern: &str, syntax: &str) -> Result<Regex, QueryError> {
     build(syntax).map_err(|error| {
         let reason = match error {
             regex::Error::CompiledTooBig(_) => "expression too large".to_owned(),
-            // The last line says what is wrong; those above show our own syntax.
+            // The last line has the reason; earlier lines quote the translated pattern.
             other => other.to_string().lines().last().unwrap_or_default().trim().to_owned(),
         };
         refused(&reason, pattern)
     })
 }
 
-/// An error in Go's words.
+/// Creates a syntax error in Go's message format.
 fn refused(reason: &str, part: &str) -> QueryError {
     QueryError::bad(format!("error parsing regexp: {}: `{part}`", reason.trim_start_matches("error: ")))
 }
 
-/// Writes an expression in the regex crate's syntax.
+/// Translates a pattern from Go's syntax to the `regex` crate's.
 fn translated(pattern: &str) -> Result<String, QueryError> {
     let mut reader = Reader { rest: pattern, out: String::with_capacity(pattern.len() + 16), depth: 0 };
-    // The operator that ended just before, since `a**` is no repetition of a repetition.
+    // The preceding repetition operator, if any. Go rejects nested repetition such as `a**`.
     let mut repeated: Option<&str> = None;
     while let Some(c) = reader.rest.chars().next() {
         let before = reader.rest;
@@ -113,16 +115,16 @@ fn translated(pattern: &str) -> Result<String, QueryError> {
 struct Reader<'a> {
     rest: &'a str,
     out: String,
-    /// Groups that are open.
+    /// Number of unclosed groups.
     depth: usize,
 }
 
-/// What an escape stands for.
+/// A decoded escape sequence.
 enum Escaped<'a> {
     Char(char),
-    /// A code point that no text has.
+    /// A surrogate code point, which never occurs in valid UTF-8.
     Surrogate,
-    /// A class, as it can stand inside brackets and outside.
+    /// A character class such as `\d`, written for use inside brackets.
     Class(&'static str),
     /// A Unicode category or script, by name.
     Unicode {
@@ -142,7 +144,7 @@ impl<'a> Reader<'a> {
         self.out.push_str(&regex::escape(c.encode_utf8(&mut [0; 4])));
     }
 
-    /// Anything that is no repetition.
+    /// Translates one pattern element other than a repetition operator.
     fn item(&mut self, c: char, pattern: &str) -> Result<(), QueryError> {
         match c {
             '(' => self.group()?,
@@ -165,11 +167,11 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// `{n}`, `{n,}` or `{n,m}`; a brace that begins none of them is a character. True for a repetition.
+    /// Translates `{n}`, `{n,}` or `{n,m}` and returns true. Any other brace is a literal, and returns false.
     fn counted(&mut self) -> Result<bool, QueryError> {
         let number = |text: &str| {
             let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            // What does not fit is too many in any case.
+            // A count that overflows exceeds the limit anyway.
             (digits && (text == "0" || !text.starts_with('0'))).then(|| text.parse().unwrap_or(u32::MAX))
         };
         let counts = self.rest[1..].split_once('}').and_then(|(counts, _)| {
@@ -190,7 +192,7 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    /// The beginning of a group, or flags for the rest of the one that is open.
+    /// Translates the start of a group, or a flag setting such as `(?i)`.
     fn group(&mut self) -> Result<(), QueryError> {
         let Some(after) = self.rest.strip_prefix("(?") else {
             self.take(1);
@@ -206,7 +208,7 @@ impl<'a> Reader<'a> {
             let Some(name) = name else { return Err(refused("invalid named capture", self.rest)) };
             self.take(self.rest.len() - named.len() + name.len() + 1);
             self.depth += 1;
-            write!(self.out, "(?P<{name}>").expect("a string takes everything");
+            write!(self.out, "(?P<{name}>").expect("writing to a String");
             return Ok(());
         }
         let length = after.find([':', ')']).ok_or_else(|| refused("missing closing )", self.rest))?;
@@ -220,20 +222,20 @@ impl<'a> Reader<'a> {
         if text.ends_with(':') {
             self.depth += 1;
         }
-        // The crate refuses a flag that is said twice, and flags that are none.
+        // The crate rejects duplicate flags and empty flag groups.
         let once = |flags: &str| "imsU".chars().filter(|flag| flags.contains(*flag)).collect::<String>();
         let off = off.map(once).unwrap_or_default();
         let on: String = once(on).chars().filter(|flag| !off.contains(*flag)).collect();
         let minus = if off.is_empty() { "" } else { "-" };
         if text.ends_with(':') {
-            write!(self.out, "(?{on}{minus}{off}:").expect("a string takes everything");
+            write!(self.out, "(?{on}{minus}{off}:").expect("writing to a String");
         } else if !flags.is_empty() {
-            write!(self.out, "(?{on}{minus}{off})").expect("a string takes everything");
+            write!(self.out, "(?{on}{minus}{off})").expect("writing to a String");
         }
         Ok(())
     }
 
-    /// A backslash outside brackets.
+    /// Translates an escape sequence outside a character class.
     fn escape(&mut self) -> Result<(), QueryError> {
         if let Some(quoted) = self.rest.strip_prefix(r"\Q") {
             let literal = quoted.split_once(r"\E").map_or(quoted, |(literal, _)| literal);
@@ -242,7 +244,7 @@ impl<'a> Reader<'a> {
             self.take(2 + literal.len() + end);
             return Ok(());
         }
-        // Words are of ASCII letters.
+        // Go's word boundaries are ASCII-only.
         let places = [(r"\A", r"\A"), (r"\z", r"\z"), (r"\b", r"(?-u:\b)"), (r"\B", r"(?-u:\B)")];
         if let Some((place, written)) = places.iter().find(|(place, _)| self.rest.starts_with(place)) {
             self.take(place.len());
@@ -252,7 +254,7 @@ impl<'a> Reader<'a> {
         match self.escaped()? {
             Escaped::Char(c) => self.literal(c),
             Escaped::Surrogate => self.out.push_str("[a&&b]"),
-            Escaped::Class(class) => write!(self.out, "[{class}]").expect("a string takes everything"),
+            Escaped::Class(class) => write!(self.out, "[{class}]").expect("writing to a String"),
             Escaped::Unicode { negated, name } => self.unicode(negated, name),
         }
         Ok(())
@@ -260,10 +262,10 @@ impl<'a> Reader<'a> {
 
     fn unicode(&mut self, negated: bool, name: &str) {
         let p = if negated { 'P' } else { 'p' };
-        write!(self.out, "\\{p}{{{name}}}").expect("a string takes everything");
+        write!(self.out, "\\{p}{{{name}}}").expect("writing to a String");
     }
 
-    /// Reads an escape that can stand in brackets and outside.
+    /// Parses an escape sequence that is valid both inside and outside a character class.
     fn escaped(&mut self) -> Result<Escaped<'a>, QueryError> {
         let text = self.rest;
         let mut chars = text[1..].chars();
@@ -315,7 +317,7 @@ impl<'a> Reader<'a> {
                 .ok_or_else(invalid)?;
                 (length, code(u32::from_str_radix(digits, 16).map_err(|_| invalid())?)?)
             }
-            // One digit other than zero would be a reference to a group, and those there are not.
+            // A single non-zero digit would be a backreference, which RE2 does not support.
             '0'..='7' if c == '0' || text.as_bytes().get(2).is_some_and(octal) => {
                 let digits = text.bytes().skip(1).take(3).take_while(octal).count();
                 (1 + digits, code(u32::from_str_radix(&text[1..=digits], 8).map_err(|_| invalid())?)?)
@@ -327,7 +329,7 @@ impl<'a> Reader<'a> {
         Ok(escaped)
     }
 
-    /// A class in brackets.
+    /// Translates a bracketed character class.
     fn class(&mut self) -> Result<(), QueryError> {
         let text = self.rest;
         let unclosed = || refused("missing closing ]", text);
@@ -400,20 +402,21 @@ impl<'a> Reader<'a> {
         Some(Ok(Escaped::Char(c)))
     }
 
-    /// Writes a range by its numbers, so that no character in it is an operator, and without surrogates.
+    /// Writes a character range as hex escapes, so that no character is parsed as an operator. Excludes
+    /// surrogates.
     fn range(&mut self, low: u32, high: u32) {
         let low = if (SURROGATES.0..=SURROGATES.1).contains(&low) { SURROGATES.1 + 1 } else { low };
         let high = if (SURROGATES.0..=SURROGATES.1).contains(&high) { SURROGATES.0 - 1 } else { high };
         if low <= high {
-            write!(self.out, "\\x{{{low:X}}}-\\x{{{high:X}}}").expect("a string takes everything");
+            write!(self.out, "\\x{{{low:X}}}-\\x{{{high:X}}}").expect("writing to a String");
         }
     }
 }
 
-/// The first and the last code point that are no characters.
+/// The inclusive range of surrogate code points.
 const SURROGATES: (u32, u32) = (0xd800, 0xdfff);
 
-/// Names of classes as in `[[:alpha:]]`, all of ASCII.
+/// Names of the ASCII-only POSIX classes, as in `[[:alpha:]]`.
 const POSIX: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space",
     "upper", "word", "xdigit",
@@ -427,7 +430,7 @@ mod tests {
 
     #[test]
     fn expressions_mean_what_they_mean_in_go() {
-        // Expression, whole values that match, and others that do not.
+        // (pattern, matching values, non-matching values)
         let cases: &[(&str, &[&str], &[&str])] = &[
             (r"\d+", &["12"], &["١٢", "a"]),
             (r"\w+", &["aZ_9"], &["é", "a-b"]),
@@ -491,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn what_go_refuses_is_refused_in_its_words() {
+    fn invalid_patterns_fail_with_go_messages() {
         let cases = [
             ("a)(b", "unexpected )"),
             ("(a", "missing closing )"),
@@ -528,7 +531,7 @@ mod tests {
     }
 
     proptest! {
-        /// Expressions made of what has a meaning somewhere: none panics, and none is written wrongly.
+        /// Translating random sequences of regex syntax never panics or produces malformed output.
         #[test]
         fn no_expression_breaks_the_translation(
             parts in prop::collection::vec(prop::sample::select(vec![
@@ -539,7 +542,7 @@ mod tests {
         ) {
             let pattern = parts.concat();
             if let (Ok(syntax), Err(error)) = (translated(&pattern), whole(&pattern)) {
-                // The crate says the rest: only what depends on the whole expression.
+                // The crate may report only errors that depend on the whole pattern.
                 let left = ["missing expression", "duplicate", "too large", "property not found", "capture"];
                 prop_assert!(left.iter().any(|left| error.message.contains(left)), "{pattern} as {syntax}: {error}");
             }

@@ -1,5 +1,5 @@
-//! Attribute values as text, the same in all languages: as OpenTelemetry's Collector writes them
-//! (`pcommon.Value.AsString`), with numbers as Go writes them.
+//! Converts attribute values to text for all query languages, like the OpenTelemetry Collector's
+//! `pcommon.Value.AsString`, with Go's number formatting.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ fn write_json(value: &AnyValue, json: &mut String) {
         AnyValue::Empty => json.push_str("null"),
         AnyValue::Bool(_) | AnyValue::Int(_) => json.push_str(&value_text(value)),
         AnyValue::Double(double) if double.is_finite() => json.push_str(&value_text(value)),
-        // JSON has no infinities; a string keeps what was sent.
+        // JSON has no infinities or NaN; a string preserves the value.
         AnyValue::Double(_) | AnyValue::String(_) | AnyValue::Bytes(_) => {
             write_string(&value_text(value), json);
         }

@@ -1,4 +1,5 @@
-//! Answers from a store, which reads columns wherever it can, beside those from the same rows in a list.
+//! Differential tests: results from the store's columnar scans must equal results from a plain list of the
+//! same rows.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -21,7 +22,7 @@ const END: u64 = START + Window::NANOS;
 const SHARDS: u32 = 2;
 const REQUESTS: usize = 6;
 
-/// A store with some of its rows in segments and some in memory, and the same rows in a list, each key once.
+/// A store with rows in both segments and memtables, and a deduplicated reference list of the same rows.
 struct Both {
     store: Store,
     rows: RowSet,
@@ -29,7 +30,8 @@ struct Both {
 }
 
 impl Both {
-    /// Requests are of the same time, or each of one of its own: only then are there times of which one source has all rows.
+    /// Writes random requests whose time ranges are either identical or disjoint. The disjoint case covers
+    /// ranges served by a single segment or memtable.
     async fn new(random: &Random) -> Self {
         let share = Window::NANOS / REQUESTS as u64;
         let is_in_turn = random.in_range(0..2) == 1;
@@ -54,7 +56,8 @@ impl Both {
                 let mut parts: BTreeMap<Shard, Rows> = BTreeMap::new();
                 for one in ones {
                     let (key, shard) = key_of(&one);
-                    // What comes again is what was there: which of two values wins is a matter of the store's own tests.
+                    // Reuse the first row for a repeated key. The store's own tests cover conflict
+                    // resolution.
                     let (_, one) = held.entry((signal, key)).or_insert((shard, one)).clone();
                     parts.entry(shard).or_insert_with(|| Rows::new(signal)).append(one);
                 }
@@ -75,7 +78,7 @@ impl Both {
         Both { store, rows, _dir: dir }
     }
 
-    /// Asks both.
+    /// Runs a request on the store and on the reference list, and returns the replies in that order.
     fn ask(&self, request: &LeafRequest) -> [LeafReply; 2] {
         let pin = self.store.pin();
         [&pin as &dyn Scan, &self.rows].map(|scan| {
@@ -88,7 +91,7 @@ impl Both {
     }
 }
 
-/// The key of a row, and a shard that follows from it.
+/// Returns a row's deduplication key and a shard derived from it.
 fn key_of(one: &Rows) -> (Vec<u8>, Shard) {
     let (key, by) = match one {
         Rows::Metrics(rows) => {
@@ -107,7 +110,7 @@ fn key_of(one: &Rows) -> (Vec<u8>, Shard) {
     (key, Shard(u32::from(by) % SHARDS))
 }
 
-/// The same span twice in one request, and nothing else.
+/// A span duplicated within the only request in the store is counted once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_span_that_one_request_has_twice_counts_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -141,7 +144,7 @@ async fn a_span_that_one_request_has_twice_counts_once() {
 const SEEDS: u64 = 24;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counts_of_logs_are_those_of_their_rows() {
+async fn log_counts_match_the_reference() {
     let everything = r#"{service_name=~".+"}"#;
     let queries = [
         format!("sum(count_over_time({everything}[10m]))"),
@@ -177,7 +180,7 @@ async fn counts_of_logs_are_those_of_their_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn label_filters_find_the_lines_that_they_find_in_rows() {
+async fn label_filters_match_the_reference() {
     let filters = [
         r#"a="a""#,
         r#"http_route=~"GET.*""#,
@@ -215,11 +218,11 @@ async fn label_filters_find_the_lines_that_they_find_in_rows() {
             }
         }
     }
-    assert!(found > 200, "only {found} answers have something to compare");
+    assert!(found > 200, "only {found} results are non-empty");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn numbers_and_searches_of_spans_are_those_of_their_rows() {
+async fn span_metrics_and_searches_match_the_reference() {
     let metrics = [
         "{} | rate() by (name)",
         "{ kind = server || status = error } | count_over_time() by (status, kind)",
@@ -253,7 +256,7 @@ async fn numbers_and_searches_of_spans_are_those_of_their_rows() {
             let [columns, rows] = answers.map(|reply| {
                 let LeafReply::Trace(traceql::LeafReply::Metrics(reply)) = reply else { unreachable!() };
                 let mut series = reply.series;
-                // The sum of fractions depends on their order.
+                // Floating-point sums depend on the order of addition.
                 for summary in series.values_mut().flat_map(BTreeMap::values_mut) {
                     summary.sum = 0.0;
                     summary.buckets.values_mut().for_each(|(_, sum)| *sum = 0.0);
@@ -273,7 +276,7 @@ async fn numbers_and_searches_of_spans_are_those_of_their_rows() {
             let answers = both.ask(&LeafRequest::Trace(traceql::LeafRequest::Search(request)));
             let [columns, rows] = answers.map(|reply| {
                 let LeafReply::Trace(traceql::LeafReply::Search(reply)) = reply else { unreachable!() };
-                // Numbers that are none are equal here.
+                // Compare as text so that NaNs are equal.
                 format!("{:?}", reply.traces)
             });
             assert_eq!(columns, rows, "{query} of seed {seed}");
@@ -282,7 +285,7 @@ async fn numbers_and_searches_of_spans_are_those_of_their_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn samples_of_metrics_are_those_of_their_rows() {
+async fn metric_samples_match_the_reference() {
     let queries = [
         r#"{__name__=~".+"}"#,
         r#"{a!="", __name__=~".*a.*"}"#,
@@ -301,7 +304,7 @@ async fn samples_of_metrics_are_those_of_their_rows() {
                 let answers = both.ask(&LeafRequest::Prom(request)).map(|reply| {
                     let LeafReply::Prom(reply) = reply else { unreachable!() };
                     let answer = promql::evaluate(&plan, vec![reply], &limits, &ScanBudget::unlimited());
-                    // Numbers that are none are equal here.
+                    // Compare as text so that NaNs are equal.
                     format!("{answer:?}")
                 });
                 assert_eq!(answers[0], answers[1], "{query} of seed {seed}");

@@ -1,4 +1,4 @@
-//! The trace engine over the reference scan: what is found, in which order, and within which bounds.
+//! Tests of trace queries on the reference scan: matching, result order and limits.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -36,7 +36,7 @@ fn stream(service: &str) -> Arc<Stream> {
     Arc::new(Stream { id, resource: Arc::new(resource), scope: Arc::new(scope) })
 }
 
-/// A span of trace `trace`, from second `start` to second `end`.
+/// Builds a span of trace `trace` that runs during `seconds`.
 fn span(trace: u8, id: u8, parent: u8, service: &str, name: &str, seconds: Range<u64>) -> SpanRow {
     let span = Span {
         trace_id: [trace; 16],
@@ -56,8 +56,8 @@ fn with(mut row: SpanRow, attributes: Vec<(&str, AnyValue)>) -> SpanRow {
     row
 }
 
-/// Two shops' traces: 1 is GET / (10 s to 14 s) with a failing query, 2 is POST /buy (20 s to 21 s), 3 is a lone
-/// child whose parent is not stored (30 s to 31 s).
+/// Builds three traces: 1 is `GET /` (10 s to 14 s) with a failed database query, 2 is `POST /buy` (20 s to
+/// 21 s), and 3 is an orphan span whose parent is not stored (30 s to 31 s).
 fn shop() -> RowSet {
     let mut query = with(
         span(1, 2, 1, "db", "SELECT", 11..13),
@@ -185,7 +185,7 @@ fn queries_find_the_traces_that_match() {
 }
 
 #[test]
-fn a_summary_tells_of_the_whole_trace_and_shows_what_was_asked() {
+fn summary_covers_the_whole_trace_and_the_queried_fields() {
     let reply = search(&shop(), request("{ status = error && span.db.rows > 1 && .zone != nil }"));
     assert_eq!(reply.traces.len(), 1);
     let trace = &reply.traces[0];
@@ -221,14 +221,14 @@ fn a_trace_that_reaches_out_of_the_range_is_judged_and_shown_as_a_whole() {
         time_unix_nano: seconds.start * SECOND..seconds.end * SECOND,
         ..request(query)
     };
-    // Of trace 1 only the child starts in range, and its root is what the condition is about.
+    // Only the child span of trace 1 starts in range, but the condition refers to its root.
     assert_eq!(found(&rows, within(r#"{ rootName = "GET /" }"#, 11..12)), [1]);
     assert_eq!(found(&rows, within("{ traceDuration = 4s }", 11..12)), [1]);
     assert_eq!(found(&rows, within(r#"{ status = error } && { name = "GET /" }"#, 11..12)), [1]);
     // Only the root is in range, and it does not match by itself.
     assert_eq!(found(&rows, within(r#"{ name = "SELECT" }"#, 10..11)), [0_u8; 0]);
     assert_eq!(found(&rows, within("{}", 10..20)), [1]);
-    // Nothing starts in range, and the root still runs.
+    // No span starts in range, but the root is still running.
     assert_eq!(found(&rows, within("{}", 14..15)), [1]);
     assert_eq!(found(&rows, within("{}", 15..20)), [0_u8; 0]);
     assert_eq!(found(&rows, within("{}", 20..31)), [3, 2]);
@@ -268,7 +268,7 @@ fn traces_of_one_time_are_chosen_by_id_whatever_the_order_of_rows() {
 }
 
 #[test]
-fn leaves_together_give_what_one_would() {
+fn merged_leaves_equal_a_single_leaf() {
     let rows = shop();
     let whole = search(&rows, request("{}"));
     let part = |shard| {
@@ -337,7 +337,7 @@ fn traces_come_back_as_they_were_stored() {
         });
         ask_with(&rows, &request, &ScanBudget::unlimited(), shard).unwrap().into_traces().unwrap()
     };
-    // A reply passes through serde on its way.
+    // Round-trip the reply through serde, as the transport does.
     let reply = serde_json::to_string(&get(EVER, &[0, 1])).unwrap();
     let reply = serde_json::from_str(&reply).unwrap();
     let traces = by_id::merge(vec![reply, get(EVER, &[1])]).unwrap();
@@ -365,7 +365,7 @@ fn services_and_operations_are_listed() {
     assert_eq!(names_of(NamesOf::Services), services);
     let operations = ["GET /", "POST /buy"].map(|name| Name::Operation { name: name.into(), kind: 2 });
     assert_eq!(names_of(NamesOf::Operations { service: "shop".into() }), operations);
-    assert_eq!(names_of(NamesOf::Operations { service: "nobody".into() }), []);
+    assert_eq!(names_of(NamesOf::Operations { service: "missing".into() }), []);
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn structural_operators_and_stages_judge_whole_traces_whatever_the_range() {
 }
 
 #[test]
-fn counts_over_time_are_those_of_all_leaves() {
+fn span_metrics_are_merged_across_leaves() {
     let rows = shop();
     let intervals = Intervals::aligned(5 * SECOND..35 * SECOND, 10 * SECOND, 100).unwrap();
     let series_of = |text: &str| {
@@ -475,7 +475,7 @@ fn values_are_listed_with_their_kinds() {
 }
 
 #[test]
-fn too_many_names_are_cut_and_said() {
+fn excess_names_are_truncated_and_reported() {
     let attributes: Attributes = (0..names::NAMES_MAX + 5).map(|n| (format!("key-{n}"), 1_i64)).collect();
     let mut row = span(1, 1, 0, "s", "n", 1..2);
     row.span.attributes = attributes;
@@ -504,7 +504,8 @@ fn text_conditions_look_at_span_resource_and_events() {
     }
 }
 
-/// A trace of nested spans: each starts and ends within its parent, so that a range that cuts it shows that.
+/// Generates a trace in which each span lies within its parent, so truncation by a time range is always
+/// detectable.
 fn nested_trace(trace: u8) -> impl Strategy<Value = Vec<SpanRow>> {
     let step = (0_u64..3, 0_u64..3, any::<bool>(), any::<bool>());
     (0_u64..40, prop::collection::vec(step, 1..5)).prop_map(move |(first, steps)| {
@@ -521,10 +522,10 @@ fn nested_trace(trace: u8) -> impl Strategy<Value = Vec<SpanRow>> {
 }
 
 proptest! {
-    /// Against the definition: a trace is found when, as a whole, it has spans of both kinds, and one of these
-    /// spans runs in range; the newest are those whose latest span in range is newest.
+    /// Compares search with a reference model: a trace is found if it matches as a whole and a matching span
+    /// overlaps the range. Traces are ranked by their latest span in range.
     #[test]
-    fn a_search_finds_what_its_definition_says(
+    fn search_matches_the_reference_model(
         traces in (1_u8..7).prop_flat_map(|count| (1..=count).map(nested_trace).collect::<Vec<_>>()),
         start in 0_u64..60,
         length in 1_u64..60,

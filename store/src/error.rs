@@ -1,4 +1,4 @@
-//! Errors of the store, typed so that callers can tell them apart.
+//! The store's error types.
 
 use std::io;
 
@@ -7,28 +7,28 @@ use thiserror::Error;
 
 use crate::segment::SegmentError;
 
-/// The reason why a data directory could not be opened.
+/// An error opening a data directory.
 #[derive(Debug, Error)]
 pub enum OpenError {
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
     #[error("the data directory {dir} is in use by another process")]
     Locked { dir: String },
-    #[error("{dir} holds files of a store but no manifest, so it is not known what belongs to it")]
+    #[error("cannot open {dir}: it contains WAL or segment files but no manifest")]
     NoManifest { dir: String },
     #[error(
-        "the newest manifest, {path}, is damaged: {reason}. An older one is not used in its place, since it may \
-         promise less"
+        "the newest manifest, {path}, is corrupt: {reason}. Falling back to an older manifest could \
+         lose committed state"
     )]
     ManifestDamaged { path: String, reason: String },
-    /// PROTOCOL, LOSS: the replica may not serve under its identity any more.
+    /// Synced data was lost, so the replica must no longer serve under its id (PROTOCOL, LOSS).
     #[error("{}", lost_text(.what))]
     Loss { what: String },
-    /// A file whose checksum is right, so that nothing was lost.
+    /// A file has a valid checksum but cannot be decoded by this version. No data was lost.
     #[error("{path} cannot be read by this version of oteld: {reason}. Start the version that wrote it")]
     Unreadable { path: String, reason: String },
     #[error(
-        "{segments} segments of this store are in an object store, and none is configured: set object_store.url as it was"
+        "{segments} segments of this store are in an object store, but none is configured: restore object_store.url"
     )]
     NoObjects { segments: usize },
     #[error("{path} was written by a newer version ({what})")]
@@ -46,79 +46,81 @@ impl OpenError {
     }
 }
 
-/// The reason why parts were not appended. None of them was acknowledged.
+/// An error appending parts. None of the parts was acknowledged.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AppendError {
-    /// A write or fsync failed, or the disk is full. The first lasts until a restart.
-    #[error("the store takes no writes: {reason}")]
+    /// The disk is full, or a write or fsync failed. A failed write or fsync requires a restart.
+    #[error("the store is read-only: {reason}")]
     ReadOnly { reason: String },
-    /// Memory for unflushed data is used up; later writes may be taken.
-    #[error("the store is behind: {reason}")]
+    /// The memtables are full. The append can be retried after a flush.
+    #[error("writes are stalled until a flush completes: {reason}")]
     Busy { reason: String },
-    /// The batch names definitions without carrying them, by these hashes: send it with them.
-    #[error("{} definitions of the batch are not known here", .0.len())]
+    /// The batch references definitions with these hashes that the store does not have. Resend it with the
+    /// definitions included.
+    #[error("the batch references {} definitions that this replica does not have", .0.len())]
     MissingDefinitions(Vec<u128>),
-    #[error("the batch cannot be read: {0}")]
+    #[error("cannot decode the batch: {0}")]
     Format(String),
     #[error("the store is closed")]
     Closed,
 }
 
-/// The reason why a call failed that neither appends nor tails.
+/// An error from any store operation other than opening, appending or tailing.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum StoreError {
-    #[error("the store takes no writes: {reason}")]
+    #[error("the store is read-only: {reason}")]
     ReadOnly { reason: String },
     #[error("cannot {what}: {reason}")]
     Io { what: String, reason: String },
-    #[error("{what} is damaged: {reason}")]
+    #[error("{what} is corrupt: {reason}")]
     Damaged { what: String, reason: String },
-    #[error("position {0} is not in the log")]
+    #[error("position {0} is not in the replication log")]
     NoSuchPosition(LogPosition),
     #[error("segment {0} is not in the snapshot")]
     NoSuchSegment(u64),
-    #[error("a shard was dropped since its segments were compared with a peer's")]
+    #[error("cannot install the snapshot: one of its shards was dropped during catch-up")]
     DroppedMeanwhile,
-    #[error("the cluster id is already {0:032x}")]
+    #[error("the store already belongs to cluster {0:032x}")]
     OtherCluster(u128),
     #[error("the store is closed")]
     Closed,
 }
 
-/// The reason why a peer cannot go on tailing this store's log from its cursor.
+/// The reason a peer cannot tail this store's log from its cursor.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum TailError {
-    /// PROTOCOL, T2: install a pinned snapshot.
-    #[error("the log starts after {start}")]
+    /// The requested entries were truncated, so the peer must install a snapshot (PROTOCOL, T2).
+    #[error("the replication log is truncated up to {start}; a snapshot is required")]
     BelowStart { start: LogPosition },
-    /// PROTOCOL, LOSS: the peer holds what this replica no longer knows.
-    #[error("the log ends at {end}, which is not where the peer holds it up to")]
+    /// The peer's cursor is past the end of this log, which means that this replica lost data
+    /// (PROTOCOL, LOSS).
+    #[error("the peer's cursor is not within this replica's log, which ends at {end}")]
     BeyondEnd { end: LogPrefix },
-    /// PROTOCOL, LOSS: this replica serves nobody any more.
+    /// This replica has lost synced data and no longer serves requests (PROTOCOL, LOSS).
     #[error("{reason}")]
     Lost { reason: String },
-    /// The peer may ask again.
-    #[error("the log cannot be read: {reason}")]
+    /// The WAL is temporarily unreadable. The peer can retry.
+    #[error("cannot read the replication log: {reason}")]
     Unreadable { reason: String },
 }
 
-/// The message about a replica that lost synced data: why it serves nobody, and what to do.
+/// Formats the error message for a loss of synced data, including the remedy.
 pub(crate) fn lost_text(what: &str) -> String {
     format!(
-        "data that was synced is missing: {what}. This replica must not go on under its identity. A restart sets its \
-         directory aside and begins with an empty one, as a new replica that gets its shards from the others"
+        "data that was synced is missing: {what}. This replica can no longer serve. A restart quarantines its \
+         data directory and creates a new, empty replica that recovers its shards from its peers"
     )
 }
 
-/// The error of a segment that could not be written.
+/// Converts a segment write error into a `StoreError`.
 pub(crate) fn write_error(error: &SegmentError) -> StoreError {
     StoreError::Io { what: "write a segment".to_owned(), reason: error.to_string() }
 }
 
-/// The error of maintenance that panicked.
+/// Returns the error reported when the background operation `what` panics.
 pub(crate) fn panicked(what: &str) -> StoreError {
     StoreError::Io {
         what: what.to_owned(),
-        reason: "it panicked, which is a bug: please report it".to_owned(),
+        reason: "the task panicked, which is a bug: please report it".to_owned(),
     }
 }

@@ -1,7 +1,8 @@
-//! The storage engine of one node, without network.
+//! The storage engine of a single node. It has no networking.
 //!
-//! Bytes and what they mean ([`model`] to [`batch`]), what is on disk (`wal`, [`segment`], `manifest`), the engine that
-//! its parts share, and what is done with it: write, compaction, replication, [`scan`].
+//! From the bottom up: the data model and encodings ([`model`] to [`batch`]), on-disk structures (`wal`,
+//! [`segment`], `manifest`), the shared engine state, and the operations on it: write, compaction,
+//! replication and [`scan`].
 
 pub mod model;
 pub mod column;

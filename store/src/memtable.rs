@@ -1,4 +1,5 @@
-//! Memtables: parts that are durable in the WAL and in no segment yet, as the batches' own bytes, by signal and window.
+//! Memtables: parts that are durable in the WAL but not yet flushed. They stay in their encoded batches,
+//! indexed by signal and window.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -10,7 +11,7 @@ use parking_lot::RwLock;
 use crate::batch::{Batch, PartHeader};
 use crate::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
 
-/// The identity of a part, by which repeats are found.
+/// The identity of a part, used to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
     pub signal: Signal,
@@ -21,14 +22,15 @@ pub(crate) struct PartId {
     pub shard: Shard,
 }
 
-/// Memory that a part takes beside the bytes of its batch: its entries here, in the request ids and in the log index.
+/// Estimated memory per part beyond the batch bytes: its entries in the memtable, the request id map and the
+/// log index.
 const PART_OVERHEAD_BYTES: u64 = 256;
 
-/// Rows that queries read here for each that a flush writes, until a flush is worth it. One of two million points took 2.2 s
-/// of CPU, and a query of all of them 70 ms more than once they were in a segment.
+/// Average number of reads per row above which flushing a memtable pays off. Flushing two million points took
+/// 2.2 s of CPU and saved 70 ms per query over them.
 const READS_WORTH_A_FLUSH: u64 = 32;
 
-/// One part of a batch.
+/// A reference to one part of an in-memory batch.
 #[derive(Clone, Debug)]
 pub(crate) struct MemPart {
     pub batch: Batch,
@@ -40,7 +42,7 @@ impl MemPart {
         &self.batch.parts()[self.index]
     }
 
-    /// The window of the first row: where the part and its id are kept.
+    /// Returns the window of the part's earliest row, under which the part and its id are indexed.
     pub(crate) fn window(&self) -> Window {
         Window::of(self.header().min_time_unix_nano)
     }
@@ -60,13 +62,13 @@ impl MemPart {
         u64::from(self.header().rows.end - self.header().rows.start)
     }
 
-    /// The part's share of the batch's bytes, roughly.
+    /// Estimates the part's encoded size from its share of the batch's rows.
     pub(crate) fn byte_count(&self) -> u64 {
         share_of(&self.batch, self.row_count())
     }
 }
 
-/// Parts of one batch, in its order, which are decoded together.
+/// Several parts of one batch, in batch order, to be decoded together.
 #[derive(Clone, Debug)]
 pub(crate) struct MemParts {
     pub batch: Batch,
@@ -82,7 +84,7 @@ impl MemParts {
         self.headers().map(|part| u64::from(part.rows.end - part.rows.start)).sum()
     }
 
-    /// The parts' share of the batch's bytes, roughly.
+    /// Estimates the parts' encoded size from their share of the batch's rows.
     pub(crate) fn byte_count(&self) -> u64 {
         share_of(&self.batch, self.row_count())
     }
@@ -92,8 +94,8 @@ fn share_of(batch: &Batch, rows: u64) -> u64 {
     (batch.bytes().len() as u64).saturating_mul(rows) / u64::from(batch.row_count()).max(1)
 }
 
-/// Parts whose first row is in one window of one signal. Grows at the end only, so that a pin needs no more
-/// than the length.
+/// The memtable parts of one signal whose first row is in the same window. Append-only, so a pin only needs
+/// to record the length.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     parts: RwLock<BucketParts>,
@@ -102,12 +104,12 @@ pub(crate) struct Bucket {
 #[derive(Debug, Default)]
 struct BucketParts {
     parts: Vec<(Key, MemPart)>,
-    /// Places of tenants by their names.
+    /// Maps each tenant to the index used in `Key::tenant`.
     tenants: HashMap<Tenant, u32>,
 }
 
-/// What scans choose a part by. It stands here again, so that they look at no batch that they do not read: there may be
-/// thousands for a second.
+/// The part header fields that scans filter on. Copied here so that scans need not touch non-matching
+/// batches, of which thousands may arrive per second.
 #[derive(Clone, Copy, Debug)]
 struct Key {
     tenant: u32,
@@ -123,7 +125,7 @@ impl Bucket {
         let tenant = match tenants.get(tenant) {
             Some(place) => *place,
             None => {
-                let place = u32::try_from(tenants.len()).expect("fewer tenants than addresses");
+                let place = u32::try_from(tenants.len()).expect("the tenant count fits in u32");
                 tenants.insert(tenant.clone(), place);
                 place
             }
@@ -142,7 +144,7 @@ impl Bucket {
         self.parts.read().parts[..len].iter().for_each(|(_, part)| visit(part));
     }
 
-    /// The parts of a tenant among the first `len` that `take` wants by their shard and the times of their rows, grouped by
+    /// Returns `tenant`'s parts among the first `len` whose shard and time range satisfy `take`, grouped by
     /// batch.
     pub(crate) fn select(
         &self,
@@ -166,7 +168,7 @@ impl Bucket {
     }
 }
 
-/// A bucket as it was at one moment.
+/// A point-in-time view of a memtable bucket: its first `len` parts.
 #[derive(Clone, Debug)]
 pub(crate) struct PinnedBucket {
     pub signal: Signal,
@@ -175,24 +177,24 @@ pub(crate) struct PinnedBucket {
     pub len: usize,
 }
 
-/// Parts that are in no segment yet.
+/// The in-memory table of parts that have not been flushed to segments.
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     buckets: BTreeMap<(Signal, Window), Arc<Bucket>>,
     bytes: u64,
     parts: usize,
     rows: BTreeMap<Signal, u64>,
-    /// Rows that queries have read here, those that were read again too.
+    /// Number of rows that queries have read from this memtable, including repeated reads.
     rows_read: Arc<AtomicU64>,
     since_unix_nano: Option<u64>,
-    /// Windows with rows, at least roughly: of a part only the first and the last are known without its rows.
+    /// The windows that contain rows. An estimate, because part headers give only the first and last window.
     row_windows: BTreeSet<(Signal, Window)>,
-    /// The requests of all parts: no segment has them yet.
+    /// The request ids of this memtable's parts, for duplicate detection.
     requests: HashMap<(Signal, Window, RequestId), AppliedBodies>,
 }
 
 impl Memtable {
-    /// Adds the `accepted` parts of a batch that is durable.
+    /// Inserts the `accepted` parts of a batch that is already durable in the WAL.
     pub(crate) fn insert(&mut self, batch: &Batch, accepted: &[usize], now_unix_nano: u64) {
         self.since_unix_nano.get_or_insert(now_unix_nano);
         self.bytes += batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
@@ -208,7 +210,7 @@ impl Memtable {
         }
     }
 
-    /// Adds the windows of a part. Rows between its first and its last may each have a window of their own.
+    /// Records the windows that a part may span, assuming in the worst case one window per row.
     fn note_windows(&mut self, part: &MemPart) {
         let header = part.header();
         let (first, last) = (part.window().0, Window::of(header.max_time_unix_nano).0);
@@ -217,7 +219,7 @@ impl Memtable {
         self.row_windows.extend(windows.map(|window| (part.batch.signal(), Window(window))));
     }
 
-    /// The number of windows of event time with rows here, roughly.
+    /// Approximate number of event-time windows that contain rows.
     pub(crate) fn window_count(&self) -> usize {
         self.row_windows.len()
     }
@@ -226,7 +228,7 @@ impl Memtable {
         self.parts
     }
 
-    /// Bytes in memory, roughly.
+    /// Approximate memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -235,43 +237,43 @@ impl Memtable {
         self.buckets.is_empty()
     }
 
-    /// The time at which the oldest part came.
+    /// Returns when the first part was inserted, or `None` if the memtable is empty.
     pub(crate) fn since_unix_nano(&self) -> Option<u64> {
         self.since_unix_nano
     }
 
-    /// Rows of each signal, repeats included.
+    /// Row count per signal, including duplicates.
     pub(crate) fn rows(&self) -> &BTreeMap<Signal, u64> {
         &self.rows
     }
 
-    /// Where queries count the rows that they read here.
+    /// The counter that queries increment for rows read from this memtable.
     pub(crate) fn rows_read(&self) -> &Arc<AtomicU64> {
         &self.rows_read
     }
 
-    /// True when queries have read so much here that they will be faster, all in all, if they find it in segments.
+    /// Returns true if queries read this memtable often enough that a flush would save CPU overall.
     pub(crate) fn is_read_often(&self) -> bool {
         let rows: u64 = self.rows.values().sum();
         self.rows_read.load(Ordering::Relaxed) > rows.saturating_mul(READS_WORTH_A_FLUSH)
     }
 
-    /// What was applied here of the part's request, in the part's window.
+    /// Returns the body digests and shards already applied for `part`'s request in its window.
     pub(crate) fn bodies(&self, part: &PartId) -> Option<&AppliedBodies> {
         self.requests.get(&(part.signal, part.window, part.request))
     }
 
-    /// Number of requests with parts here, those of several windows once for each.
+    /// Number of requests in this memtable, counted once per window.
     pub(crate) fn request_count(&self) -> usize {
         self.requests.len()
     }
 
-    /// Forgets which requests were applied: a planted bug.
+    /// Clears the request ids. Used only to inject a bug in mutation tests.
     pub(crate) fn forget_requests(&mut self) {
         self.requests.clear();
     }
 
-    /// A view of the parts that are in it now.
+    /// Returns a point-in-time view of each bucket.
     pub(crate) fn pin(&self) -> impl Iterator<Item = PinnedBucket> {
         self.buckets.iter().map(|((signal, window), bucket)| PinnedBucket {
             signal: *signal,
@@ -281,7 +283,7 @@ impl Memtable {
         })
     }
 
-    /// All parts.
+    /// Iterates over all parts in the memtable.
     pub(crate) fn parts(&self) -> impl Iterator<Item = MemPart> {
         let parts_of = |bucket: &Arc<Bucket>| {
             bucket.parts.read().parts.iter().map(|(_, part)| part.clone()).collect::<Vec<_>>()

@@ -11,71 +11,74 @@ use crate::column::TableFormat;
 /// The directory, the limits and the thresholds of a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The data directory; made where there is none.
+    /// The data directory. Created if it does not exist.
     pub dir: PathBuf,
-    /// Length of a WAL file, preallocated.
+    /// Preallocated size of each WAL file in bytes.
     pub wal_file_bytes: u64,
-    /// The most bytes of batches in a WAL group, which is what one fsync covers. A larger batch gets a group of its
-    /// own.
+    /// Maximum batch bytes per group commit (one fsync). A larger batch is committed alone.
     pub wal_group_bytes_max: u64,
-    /// Appends that may wait for the WAL.
+    /// Maximum number of appends queued for the WAL.
     pub wal_queue_max: usize,
-    /// Bytes of batches that may wait for the WAL.
+    /// Maximum total bytes of the batches queued for the WAL.
     pub wal_queue_bytes_max: u64,
-    /// Bytes of flushed WAL files that are kept so that peers can tail the log.
+    /// Maximum bytes of flushed WAL files retained so that lagging peers can tail the log.
     pub wal_keep_bytes: u64,
-    /// The most flushed WAL files that are kept: each flush starts one, however little came.
+    /// Maximum number of flushed WAL files retained. Every flush starts a new file, however small.
     pub wal_keep_files: usize,
-    /// Bytes above which the active memtable is flushed. Appends are refused when all memtables together have twice as
-    /// many.
+    /// Size in bytes above which the active memtable is flushed. Appends are rejected when all memtables
+    /// together exceed twice this size.
     pub memtable_bytes_max: u64,
-    /// Windows of event time above which the active memtable is flushed: each becomes a file. Appends are refused when
-    /// all memtables together have twice as many.
+    /// Number of event-time windows above which the active memtable is flushed; each window becomes a file.
+    /// Appends are rejected when all memtables together exceed twice this number.
     pub memtable_windows_max: usize,
-    /// Parts above which the active memtable is flushed: queries look at each, and small requests make many.
+    /// Number of parts above which the active memtable is flushed. Queries check every part, and small
+    /// requests create many.
     pub memtable_parts_max: usize,
-    /// Age of the oldest part at which the active memtable is flushed.
+    /// The active memtable is flushed when its oldest part reaches this age.
     pub memtable_age_max: Duration,
-    /// Free bytes on the disk below which appends are refused.
+    /// Appends are rejected when the disk has fewer free bytes than this.
     pub min_free_bytes: u64,
-    /// Bytes of the definitions in memory, which batches may name without carrying them.
+    /// Capacity in bytes of the cache of definitions (series, resources and scopes) that batches can
+    /// reference by hash.
     pub definitions_bytes_max: usize,
-    /// Memory of the filters that know the requests in segments: 4.5 bytes a request. Those of old windows are given up
-    /// first, and made again when late data comes.
+    /// Memory limit in bytes for the segments' request id filters, which use 4.5 bytes per request. Filters
+    /// of old windows are evicted first and rebuilt if late data arrives.
     pub id_filter_bytes_max: usize,
-    /// Memory for the directories and definitions of segments. Those that are in use stay, however much they take.
+    /// Capacity in bytes of the segment metadata cache. Entries in use are never evicted, so it can be
+    /// exceeded.
     pub segment_cache_bytes_max: usize,
-    /// The fewest segments of one window and level that are merged.
+    /// Number of segments in one window and level that triggers a compaction.
     pub compact_fan_in: usize,
-    /// The most bytes that a merged segment may have.
+    /// Maximum size in bytes of a segment produced by compaction.
     pub compact_bytes_max: u64,
-    /// Time after which a window that no rows came for is settled: its segments become one.
+    /// Time without new rows after which a window is idle and is compacted into one segment.
     pub settled_after: Duration,
-    /// Where segments of old windows go; `None` keeps all on this machine's disk.
+    /// Object store tiering for cold data; `None` keeps all segments on local disk.
     pub tiering: Option<Tiering>,
     /// Format of new segments, until [`crate::Store::set_table_format`] sets another.
     pub table_format: TableFormat,
-    /// True when all replicas know objects that they share, else only from [`crate::Store::allow_sharing`] on.
+    /// Whether all replicas support shared objects. If false, tiering waits for
+    /// [`crate::Store::allow_sharing`].
     pub may_share: bool,
-    /// Bytes that all queries together may hold of what they found.
+    /// Memory limit in bytes for the data held by all running queries together.
     pub query_memory_bytes_max: u64,
-    /// True when flushes and compactions start by themselves. Otherwise only [`crate::Store::flush`] and
-    /// [`crate::Store::compact`] run them.
+    /// Whether flushes, compactions and tiering run in the background. If false, call
+    /// [`crate::Store::flush`], [`crate::Store::compact`] and [`crate::Store::tier`].
     pub background: bool,
 }
 
-/// An object store for segments of old windows.
+/// Settings for tiering cold segments to an object store.
 #[derive(Clone, Debug)]
 pub struct Tiering {
     pub objects: Arc<dyn Objects>,
-    /// Age at which a settled window goes there, from its start.
+    /// Age at which an idle window is tiered, measured from the start of the window.
     pub after: Duration,
     /// Time that a replica waits for each higher-ranked replica to upload a window before it does so itself.
     pub takeover_after: Duration,
 }
 
 impl StoreOptions {
-    /// The directory of batches that could not be decoded.
+    /// Returns the directory in which undecodable batches are quarantined.
     pub fn aside_dir(&self) -> PathBuf {
         self.dir.join("aside")
     }

@@ -1,4 +1,5 @@
-//! Recovery of a store from its data directory: manifest, segments, WAL, and a new boot before anything is served.
+//! Startup recovery: loads the manifest, opens the segments, replays the WAL and commits a new boot before
+//! serving.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -33,11 +34,11 @@ use crate::wal::record::Record;
 use crate::wal::replay::{Visit, WalFacts, replay};
 use crate::wal::writer::{WalFile, WalOptions, WalWriter};
 
-/// The recovered parts of a store.
+/// The components of a store after recovery.
 pub(crate) struct Recovered {
     pub state: State,
     pub manifest: ManifestLog,
-    /// `None` where the replica lost synced data.
+    /// The WAL writer, or `None` if the replica has lost synced data.
     pub wal: Option<WalWriter>,
     pub boot: Boot,
     pub definitions: Definitions,
@@ -45,10 +46,11 @@ pub(crate) struct Recovered {
     pub lock: DirectoryLock,
 }
 
-/// Recovers the store in `options.dir`, or makes one. Blocks.
+/// Recovers the store in `options.dir`, or creates one. Blocking.
 ///
 /// # Errors
-/// Where the directory is in use or damaged, see [`OpenError`]. Nothing that was acknowledged is changed then.
+/// Fails if the directory is locked, unreadable or corrupt; see [`OpenError`]. Acknowledged data is left
+/// unchanged.
 pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, OpenError> {
     let disk = &env.disk;
     let lock = prepare_directory(&**disk, options)?;
@@ -73,10 +75,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
     };
     let replayed = replay(&**disk, &wal_dir(options), &facts, &mut rebuild)?;
     if replayed.torn_bytes > 0 {
-        tracing::info!(
-            bytes = replayed.torn_bytes,
-            "cut a torn group off the WAL; nobody was told that it was written"
-        );
+        tracing::info!(bytes = replayed.torn_bytes, "truncated a torn, unacknowledged write from the WAL");
     }
     let boot = Boot {
         counter: current.last_boot().map_or(0, |boot| boot.counter) + 1,
@@ -94,16 +93,16 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
         min_free_bytes: options.min_free_bytes,
     };
     let wal = WalWriter::create(disk.clone(), wal_options, replayed.end.seq + 1, replayed.end)
-        .map_err(OpenError::io("cannot start a WAL file"))?;
+        .map_err(OpenError::io("cannot create a WAL file"))?;
     rebuild.log.start_file(wal.current(0));
     rebuild.log.recover(current.gaps.clone(), current.wal_kept);
     let set_aside =
-        set_aside::count(&**disk, options).map_err(OpenError::io("cannot list batches set aside"))?;
+        set_aside::count(&**disk, options).map_err(OpenError::io("cannot list quarantined batches"))?;
     let mut next = current;
     end_boots(&mut next, &replayed.ends)?;
     next.boots.insert(boot.counter, BootRecord { nonce: boot.nonce, end: None });
     next.next_segment = next.next_segment.max(first_free);
-    // With the outlines that an older version did not write.
+    // Persist the segment summaries that older versions did not write.
     next.segments = segments.0.iter().map(|segment| segment.meta.clone()).collect();
     next.cursors = rebuild.cursors.clone();
     next.wal_end = wal.end();
@@ -139,16 +138,16 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
         wal_bytes = state.log.bytes(),
         unflushed_rows = rows,
         ms = took / 1_000_000,
-        "the store is open: segments and WAL are read back"
+        "the store is open: segments loaded and WAL replayed"
     );
     let definitions = rebuild.definitions;
     Ok(Recovered { state, manifest, wal: Some(wal), boot, definitions, home, lock })
 }
 
-/// Opens only the manifest of a replica that lost synced data: it has the replica's id. Blocks.
+/// Opens only the manifest of a replica that has lost synced data, to recover its identity. Blocking.
 ///
 /// # Errors
-/// Where the directory is in use, or the manifest is what was lost.
+/// Fails if the directory is locked or the manifest is missing or corrupt.
 pub(crate) fn recover_lost(env: &Env, options: &StoreOptions, what: &str) -> Result<Recovered, OpenError> {
     let lock = prepare_directory(&*env.disk, options)?;
     let manifest = ManifestLog::open(env.disk.clone(), &options.dir)?;
@@ -182,9 +181,9 @@ pub(crate) fn recover_lost(env: &Env, options: &StoreOptions, what: &str) -> Res
 
 fn prepare_directory(disk: &dyn Disk, options: &StoreOptions) -> Result<DirectoryLock, OpenError> {
     for dir in [options.dir.clone(), wal_dir(options), segments_dir(options)] {
-        disk.create_dir_all(&dir).map_err(OpenError::io(format!("cannot make {}", dir.display())))?;
+        disk.create_dir_all(&dir).map_err(OpenError::io(format!("cannot create {}", dir.display())))?;
     }
-    // The directory's own name too: what is acknowledged in it must not vanish with it.
+    // Sync the parent too, so that a crash cannot lose the data directory itself.
     let parent =
         options.dir.parent().map(|parent| if parent == Path::new("") { Path::new(".") } else { parent });
     for dir in [Some(options.dir.as_path()), parent].into_iter().flatten() {
@@ -199,12 +198,12 @@ fn prepare_directory(disk: &dyn Disk, options: &StoreOptions) -> Result<Director
             return Err(OpenError::Io { what: format!("cannot lock {}", options.dir.display()), source });
         }
     };
-    let clean = |dir: &Path| OpenError::io(format!("cannot clean {}", dir.display()));
+    let clean = |dir: &Path| OpenError::io(format!("cannot remove temporary files in {}", dir.display()));
     disk.remove_interrupted(&options.dir).map_err(clean(&options.dir))?;
     Ok(lock)
 }
 
-/// Makes the first manifest, with a new replica id. Refuses a directory that has files of a store.
+/// Creates the first manifest, with a new replica id. Fails if WAL or segment files already exist.
 fn first_manifest(env: &Env, options: &StoreOptions) -> Result<ManifestLog, OpenError> {
     for dir in [wal_dir(options), segments_dir(options)] {
         let files = env.disk.list(&dir).map_err(OpenError::io(format!("cannot list {}", dir.display())))?;
@@ -217,8 +216,8 @@ fn first_manifest(env: &Env, options: &StoreOptions) -> Result<ManifestLog, Open
         .map_err(OpenError::io("cannot write the first manifest"))
 }
 
-/// Looks for the manifest's segments and removes files that it does not name. Returns the segments, and the first number
-/// that no file ever had. Of each file only the end is read: there may be as many as a store has history.
+/// Opens the manifest's segments and deletes unreferenced files. Returns the segments and the first unused
+/// file number. Reads only each file's footer, since there may be very many.
 fn open_segments(
     home: &SegmentHome,
     options: &StoreOptions,
@@ -236,7 +235,7 @@ fn open_segments(
         let is_there = SegmentFile::is_there(&home.place(meta, &path), &meta.info);
         if !is_there.map_err(|error| open_error(error, &path))? {
             return Err(OpenError::loss(format!(
-                "{} is not the file that the manifest names",
+                "segment {} does not match its manifest entry",
                 path.display()
             )));
         }
@@ -257,15 +256,16 @@ fn open_segments(
         if named.contains(&file) || is_received(&file) {
             continue;
         }
-        let is_shelved = folder.as_ref().map_or(Ok(false), |folder| home.shelf.find(&**disk, &file, folder));
-        if !is_shelved.map_err(OpenError::io(format!("cannot read {}", file.display())))? {
+        let is_staged = folder.as_ref().map_or(Ok(false), |folder| home.shelf.find(&**disk, &file, folder));
+        if !is_staged.map_err(OpenError::io(format!("cannot read {}", file.display())))? {
             remove(&**disk, &file)?;
         }
     }
     Ok((SegmentSet::new(segments), first_free))
 }
 
-/// The error of a segment that does not open. What cannot be read now, or not by this version, is not lost.
+/// Classifies an error from opening a segment. Transient I/O errors and unsupported format versions are not
+/// data loss.
 fn open_error(error: SegmentError, path: &Path) -> OpenError {
     match error {
         SegmentError::Io { source, .. } if !is_absence(&source) => {
@@ -282,7 +282,7 @@ fn remove(disk: &dyn Disk, file: &Path) -> Result<(), OpenError> {
     disk.remove_file(file).map_err(OpenError::io(format!("cannot remove {}", file.display())))
 }
 
-/// Records the ends of boots that the manifest does not have yet: the WAL knows them.
+/// Fills in each boot's final sequence number from the WAL if the manifest does not have it yet.
 fn end_boots(manifest: &mut Manifest, ends: &BTreeMap<u64, u64>) -> Result<(), OpenError> {
     for (counter, record) in &mut manifest.boots {
         if record.end.is_none() {
@@ -294,17 +294,17 @@ fn end_boots(manifest: &mut Manifest, ends: &BTreeMap<u64, u64>) -> Result<(), O
     Ok(())
 }
 
-/// The state in memory that is rebuilt from the WAL.
+/// The in-memory state that WAL replay rebuilds.
 struct Rebuild {
     disk: Arc<dyn Disk>,
     now_unix_nano: u64,
     memtable: Memtable,
     log: LogIndex,
     cursors: BTreeMap<ReplicaId, BTreeMap<crate::model::Shard, Cursor>>,
-    /// What the manifest says of flushed files.
+    /// The manifest's summaries of flushed WAL files, keyed by file number.
     flushed: BTreeMap<u64, FileSummary>,
     definitions: Definitions,
-    /// Definitions that batches of the current WAL file may name.
+    /// Definitions read so far from the current WAL file, keyed by hash.
     in_file: HashMap<u128, Arc<Definition>>,
     file: Option<WalFile>,
 }
@@ -325,15 +325,18 @@ impl Rebuild {
     }
 
     fn parts(&mut self, batch: bytes::Bytes, accepted: &[u32], batch_offset: u64) -> Result<(), String> {
-        let batch = Batch::parse(batch).map_err(|error| format!("a batch cannot be read: {error}"))?;
+        let batch = Batch::parse(batch).map_err(|error| format!("cannot parse a batch: {error}"))?;
         let accepted: Vec<usize> = accepted.iter().map(|part| *part as usize).collect();
         if let Some(part) = accepted.iter().find(|part| **part >= batch.parts().len()) {
-            return Err(format!("a record names part {part} of {}", batch.parts().len()));
+            return Err(format!(
+                "WAL record references part {part} of a batch with {} parts",
+                batch.parts().len()
+            ));
         }
         IndexEntry::of(&batch, accepted.iter().copied(), batch_offset).for_each(|entry| self.log.push(entry));
         let resolved = self.resolve(&batch).unwrap_or_else(|error| {
-            // Its checksums are right, so that a restart would not help: the next flush sets it aside.
-            tracing::error!(%error, "a batch of the WAL cannot be decoded");
+            // The checksums match, so a restart would not help. The next flush quarantines the batch.
+            tracing::error!(%error, "cannot decode a batch in the WAL");
             batch
         });
         self.memtable.insert(&resolved, &accepted, self.now_unix_nano);
@@ -371,8 +374,8 @@ impl Visit for Rebuild {
         match summary {
             Some(summary) => self.log.add_flushed(file, summary),
             None => {
-                tracing::warn!(path = %file.path.display(), "a flushed WAL file is damaged; peers cannot tail it");
-                // What was before it is not connected with what follows.
+                tracing::warn!(path = %file.path.display(), "a flushed WAL file is corrupt; peers cannot tail it");
+                // Earlier files are no longer contiguous with the rest of the log.
                 self.log.forget();
             }
         }

@@ -1,5 +1,4 @@
-//! The store of one node, as the rest of oteld calls it. The calls by which replicas serve each other are in
-//! [`crate::replication`].
+//! The public API of a node's store. The replication methods are in [`crate::replication`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +30,8 @@ use crate::scan::stored::Stored;
 use crate::write::append::Appended;
 use crate::write::group_commit;
 
-/// The store of one node. Cheap to clone; dropped without [`Store::close`] it stops as after a crash.
+/// A handle to one node's store. Cheap to clone. Dropping the last handle without [`Store::close`] is
+/// equivalent to a crash.
 #[derive(Clone, Debug)]
 pub struct Store(Arc<Handle>);
 
@@ -50,22 +50,22 @@ impl Drop for Handle {
 }
 
 impl Store {
-    /// Opens the store in `options.dir`, or makes one: locks it, recovers what was durable, and starts a new
-    /// boot that is durable before this returns.
+    /// Opens or creates the store in `options.dir`: locks the directory, runs recovery and durably records a
+    /// new boot.
     ///
     /// # Errors
-    /// Where the directory is in use, cannot be read, or lost what was synced. Each error says what to do.
+    /// Fails if the directory is locked or unreadable, or synced data has been lost.
     pub async fn open(env: Env, options: StoreOptions) -> Result<Store, OpenError> {
         let (inner_env, inner_options) = (env.clone(), options.clone());
         let recovered = env.tasks.blocking(move || recovery::recover(&inner_env, &inner_options)).await?;
         Ok(Store::start(&env, options, recovered))
     }
 
-    /// Opens only the manifest of a store for which [`Store::open`] said that it lost `what`. Such a store has its
-    /// replica id, shows no rows and takes none; [`Store::lost`] says why.
+    /// Opens only the manifest, after [`Store::open`] has reported the data loss `what`. The store keeps its
+    /// replica id but serves no rows and rejects writes; [`Store::lost`] returns the reason.
     ///
     /// # Errors
-    /// Where the manifest itself cannot be read.
+    /// Fails if the manifest cannot be read.
     pub async fn open_lost(env: Env, options: StoreOptions, what: &str) -> Result<Store, OpenError> {
         let (inner_env, inner_options, inner_what) = (env.clone(), options.clone(), what.to_owned());
         let open = move || recovery::recover_lost(&inner_env, &inner_options, &inner_what);
@@ -115,7 +115,7 @@ impl Store {
             tasks.push(env.tasks.spawn(group_commit::run(engine.clone(), receiver, wal)));
             tasks.push(env.tasks.spawn(maintenance::record_loss(engine.clone(), stopped.clone())));
             if engine.options.background {
-                // The log may have filled the memtable.
+                // WAL replay may have filled the memtable.
                 engine.wake_flush.notify_one();
                 tasks.push(env.tasks.spawn(maintenance::run_flushes(engine.clone(), stopped.clone())));
                 tasks.push(env.tasks.spawn(maintenance::run_compactions(engine.clone(), stopped.clone())));
@@ -129,17 +129,18 @@ impl Store {
         Store(Arc::new(Handle { engine, tasks: Mutex::new(tasks), stop, query_memory }))
     }
 
-    /// The memory that all queries of this store share.
+    /// Returns the memory budget shared by all queries on this store.
     pub fn query_memory(&self) -> &Arc<QueryMemory> {
         &self.0.query_memory
     }
 
-    /// The reason why this replica may not serve under its identity any more, and what to do; `None` while it may.
+    /// Returns a description of the loss and its remedy if this replica has lost synced data and must no
+    /// longer serve.
     pub fn lost(&self) -> Option<String> {
         self.engine().home.loss.borrow().as_deref().map(crate::error::lost_text)
     }
 
-    /// Waits until the replica has lost synced data; returns what [`Store::lost`] says then.
+    /// Waits until a loss of synced data is detected. Returns the same message as [`Store::lost`].
     pub async fn until_lost(&self) -> String {
         let mut lost = self.engine().home.loss.subscribe();
         // The sender lives as long as this store.
@@ -147,27 +148,27 @@ impl Store {
         self.lost().unwrap_or_default()
     }
 
-    /// Waits until the replica has lost synced data and the next start will know of it.
+    /// Waits until a loss of synced data has been recorded durably.
     pub async fn until_loss_recorded(&self) {
         let mut recorded = self.engine().loss_recorded.subscribe();
         // The sender lives as long as this store.
         let _ = recorded.wait_for(|recorded| *recorded).await;
     }
 
-    /// Waits until no writes are taken, for now or for good; returns the reason.
+    /// Waits until the store becomes read-only, temporarily or permanently. Returns the reason.
     pub async fn until_read_only(&self) -> String {
         self.until_writes(|writes| writes.read_only().is_some()).await
     }
 
-    /// Waits until no writes are taken before a restart; returns the reason.
+    /// Waits until the store fails and needs a restart to accept writes. Returns the reason.
     pub async fn until_failed(&self) -> String {
         self.until_writes(|writes| matches!(writes, WriteState::Failed(_))).await
     }
 
-    /// Writes a small file and makes it durable: whether the disk takes writes, whatever the store does.
+    /// Checks that the disk is writable by writing and syncing a probe file, regardless of the store's state.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error.
     pub async fn try_disk(&self) -> Result<(), StoreError> {
         let engine = self.engine().clone();
         let probe = move || {
@@ -177,7 +178,7 @@ impl Store {
         };
         let tried = self.engine().env.tasks.blocking_write(probe).await;
         tried.map_err(|error: std::io::Error| StoreError::Io {
-            what: "write to the disk of the store".to_owned(),
+            what: "write to the data directory".to_owned(),
             reason: error.to_string(),
         })
     }
@@ -188,11 +189,12 @@ impl Store {
         writes.wait_for(are).await.ok().and_then(|writes| writes.read_only()).unwrap_or_default()
     }
 
-    /// Records, durably, that synced data was lost here (PROTOCOL, LOSS): from now on nothing is appended and nothing
-    /// tailed, and the next [`Store::open`] refuses. Of several losses the first stays recorded.
+    /// Durably records a loss of synced data (PROTOCOL, LOSS). Appends, tailing and the next [`Store::open`]
+    /// then fail. Only the first loss is kept.
     ///
     /// # Errors
-    /// Where the record could not be made durable yet. It is tried again for as long as the store is open.
+    /// Fails if the manifest cannot be written. The write is retried in the background while the store is
+    /// open.
     pub async fn lose(&self, what: &str) -> Result<(), StoreError> {
         self.engine().lose(what).await
     }
@@ -201,7 +203,7 @@ impl Store {
         &self.0.engine
     }
 
-    /// The settings that it was opened with.
+    /// Returns the options that the store was opened with.
     pub fn options(&self) -> &StoreOptions {
         &self.engine().options
     }
@@ -216,15 +218,15 @@ impl Store {
         self.engine().boot
     }
 
-    /// The cluster that the data belongs to, once it is known.
+    /// Returns the id of the cluster that the store belongs to, or `None` if it has not been set.
     pub fn cluster_id(&self) -> Option<u128> {
         self.engine().state.lock().cluster
     }
 
-    /// Binds the data to a cluster, durably.
+    /// Durably binds the store to a cluster.
     ///
     /// # Errors
-    /// [`StoreError::OtherCluster`] where it belongs to another one.
+    /// [`StoreError::OtherCluster`] if the store already belongs to a different cluster.
     pub async fn set_cluster_id(&self, cluster: u128) -> Result<(), StoreError> {
         match self.cluster_id() {
             Some(known) if known == cluster => return Ok(()),
@@ -237,27 +239,27 @@ impl Store {
                 move |state| state.cluster = Some(cluster),
             )
             .await?;
-        // Another call may have come first.
+        // A concurrent call may have won the race.
         match self.cluster_id() {
             Some(known) if known != cluster => Err(StoreError::OtherCluster(known)),
             _ => Ok(()),
         }
     }
 
-    /// The highest entry of the shard map that was ever learnt for `shard`: the fence.
+    /// Returns the fence of `shard`: the configuration with the highest epoch that this store has seen.
     pub fn entry(&self, shard: Shard) -> Option<FenceEntry> {
         self.engine().state.lock().entries.get(&shard).cloned()
     }
 
-    /// All fences.
+    /// Returns the fence of every shard; see [`Store::entry`].
     pub fn entries(&self) -> BTreeMap<Shard, FenceEntry> {
         self.engine().state.lock().entries.clone()
     }
 
-    /// Raises fences, durably before this returns; those whose epoch is not greater are ignored.
+    /// Durably raises the fences of the given shards. Entries whose epoch is not newer are ignored.
     ///
     /// # Errors
-    /// Those of the disk; no fence was raised then.
+    /// Fails on a disk error, in which case no fence is raised.
     pub async fn raise_entries(&self, raised: BTreeMap<Shard, FenceEntry>) -> Result<(), StoreError> {
         let newer =
             |known: Option<&FenceEntry>, entry: &FenceEntry| known.is_none_or(|k| k.epoch < entry.epoch);
@@ -294,58 +296,58 @@ impl Store {
         Ok(())
     }
 
-    /// Raises one fence, see [`Store::raise_entries`].
+    /// Raises the fence of one shard; see [`Store::raise_entries`].
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error.
     pub async fn raise_entry(&self, shard: Shard, entry: FenceEntry) -> Result<(), StoreError> {
         self.raise_entries(BTreeMap::from([(shard, entry)])).await
     }
 
-    /// Appends the chosen parts of a batch (PROTOCOL, A1 to A4). Answers in the order of `parts`, when all of
-    /// them are durable and published here, or known not to be.
+    /// Appends the selected parts of a batch (PROTOCOL, A1 to A4). Returns one outcome per entry of `parts`,
+    /// once every part is either durable and published or rejected.
     ///
     /// # Errors
-    /// None of the parts that were new is acknowledged then.
+    /// See [`AppendError`]. On error, none of the new parts is acknowledged.
     pub async fn append(&self, batch: &Batch, parts: &[usize]) -> Result<Vec<Appended>, AppendError> {
         self.engine().append(batch, parts, Origin::Client).await
     }
 
-    /// Appends parts that a peer accepted, as [`Store::append`] does, but stores a part also where its request id
-    /// is known with another body: items with equal keys are one, the greatest value wins (PROTOCOL, failure 14).
-    /// Never answers [`Appended::Conflict`].
+    /// Appends parts pulled from a peer. Unlike [`Store::append`], it never reports a conflict: a different
+    /// body under a known request id is stored too, and for rows with equal keys the greatest value wins
+    /// (PROTOCOL, failure 14).
     ///
     /// # Errors
-    /// None of the parts that were new may be passed over by a cursor then.
+    /// See [`AppendError`]. On error, the caller must not advance its cursor past these parts.
     pub async fn append_pulled(&self, batch: &Batch, parts: &[usize]) -> Result<Vec<Appended>, AppendError> {
         self.engine().append(batch, parts, Origin::Peer).await
     }
 
-    /// The position up to which everything is published.
+    /// Returns the latest published log position.
     pub fn position(&self) -> LogPosition {
         self.engine().state.lock().position
     }
 
-    /// The prefix of this store's log that is published.
+    /// Returns the published prefix of this store's log.
     pub fn published(&self) -> LogPrefix {
         self.published_up_to(self.position())
     }
 
-    /// The prefix of this store's log that ends at `position`, which it published.
+    /// Returns the prefix of this store's log that ends at the published `position`.
     ///
     /// # Panics
-    /// Where this store never had the position's boot.
+    /// Panics if the position's boot is unknown to this store.
     pub fn published_up_to(&self, position: LogPosition) -> LogPrefix {
         let prefix = self.engine().state.lock().prefix(position);
         prefix.expect("the boot of a position that this store gave is known")
     }
 
-    /// True when `prefix` is one of this store's own log and does not go beyond its end.
+    /// Returns true if `prefix` belongs to this store's log and does not extend past its end.
     pub fn has_published(&self, prefix: &LogPrefix) -> bool {
         self.engine().state.lock().has_published(prefix)
     }
 
-    /// Waits until something after `after` is published.
+    /// Waits until the published log position is greater than `after`.
     pub async fn wait_position_beyond(&self, after: LogPosition) {
         let mut position = self.engine().position.subscribe();
         // The sender lives as long as this store.
@@ -357,16 +359,16 @@ impl Store {
         self.engine().state.lock().ends.clone()
     }
 
-    /// An immutable view of everything that is published now. Its files stay until it is dropped.
+    /// Returns an immutable view of all published data. Its files are not deleted until the view is dropped.
     pub fn pin(&self) -> Pin {
         Pin::new(&self.engine().state.lock())
     }
 
-    /// Raises the retention floors to those of the metadata, durably. No floor falls, and floors of an older state of
-    /// the metadata are ignored. Rows below do not exist any more for later pins.
+    /// Durably raises the retention floors; later pins no longer see the expired rows. Floors never decrease,
+    /// and floors from an older metadata version are ignored.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error.
     pub async fn raise_floors(&self, floors: Floors) -> Result<(), StoreError> {
         if !Floors::clone(&self.engine().state.lock().floors).raise(&floors) {
             return Ok(());
@@ -382,17 +384,17 @@ impl Store {
         Ok(())
     }
 
-    /// The retention floor of a tenant and signal, in nanoseconds of event time; 0 where there is none.
+    /// Returns the retention floor of a tenant and signal in Unix nanoseconds, or 0 if none is set.
     pub fn floor(&self, tenant: &Tenant, signal: Signal) -> u64 {
         self.engine().state.lock().floors.of(signal, tenant)
     }
 
-    /// Sets the format of the segments that are written from now on: peers copy them, and have to know it.
+    /// Sets the table format for new segments. All peers must support it, because they copy segments.
     pub fn set_table_format(&self, format: TableFormat) {
         *self.engine().table_format.lock() = format;
     }
 
-    /// Says that all replicas know objects that they share: from now on old windows go into the object store.
+    /// Enables tiering. Call once all replicas run a version that supports shared objects.
     pub fn allow_sharing(&self) {
         self.engine().may_share.store(true, Ordering::Relaxed);
     }
@@ -402,17 +404,18 @@ impl Store {
         StoreStatus::of(&self.engine().state.lock(), &self.engine().home.cache)
     }
 
-    /// What is in segments, by signal and tenant; those of shards that were dropped are in it until they are merged.
+    /// Returns segment storage usage per signal and tenant. Dropped shards are included until compaction
+    /// removes them.
     pub fn stored(&self, now_unix_nano: u64) -> Vec<Stored> {
         self.engine().stored(now_unix_nano)
     }
 
-    /// Forgets how much was read of the logs of replicas that are gone.
+    /// Discards the replication cursors of all peers that are not in `replicas`.
     pub fn keep_cursors_of(&self, replicas: &BTreeSet<ReplicaId>) {
         self.engine().state.lock().cursors.retain(|replica, _| replicas.contains(replica));
     }
 
-    /// What queries read of segments in the object store.
+    /// Returns statistics on reads from the object store.
     pub fn object_reads(&self) -> ObjectReads {
         self.engine().home.objects.as_ref().map(|objects| objects.reads()).unwrap_or_default()
     }
@@ -420,32 +423,32 @@ impl Store {
     /// Flushes all memtables to segments.
     ///
     /// # Errors
-    /// Those of the disk; what was not flushed stays in memtables and WAL.
+    /// Fails on a disk error. Unflushed data stays in the memtables and the WAL.
     pub async fn flush(&self) -> Result<(), StoreError> {
         self.engine().flush().await
     }
 
-    /// Deletes expired segments and merges others until no merge is due.
+    /// Deletes expired segments and runs compactions until none is due.
     ///
     /// # Errors
-    /// Those of the disk; the inputs of a failed merge stay.
+    /// Fails on a disk error. The inputs of a failed compaction are kept.
     pub async fn compact(&self) -> Result<(), StoreError> {
         self.engine().compact().await
     }
 
-    /// Moves segments of old windows into the object store, and removes what is not needed there, until nothing is due.
+    /// Tiers cold windows to the object store and deletes obsolete objects, until no more work is due.
     ///
     /// # Errors
-    /// Those of the disk and of the object store; each segment stays in one of the two.
+    /// Fails on a disk or object store error. Each segment remains available in one of the two.
     pub async fn tier(&self) -> Result<(), StoreError> {
         self.engine().tier().await
     }
 
-    /// Stops the tasks, refuses later changes and unlocks the directory, also where others still hold the store.
-    /// Nothing is flushed: what was acknowledged is durable already.
+    /// Stops the background tasks, rejects further writes and unlocks the directory, even if other handles
+    /// remain. Does not flush, since acknowledged data is already durable in the WAL.
     pub async fn close(self) {
         let engine = self.engine();
-        // Lets the next start know how much of the WAL has to be there.
+        // Record the synced end of the WAL, so that the next startup can detect missing data.
         if let Err(error) = engine.commit(|_| true, |_| ()).await {
             tracing::warn!(%error, "cannot write the manifest at close");
         }

@@ -1,4 +1,5 @@
-//! `nullotlp`: an OTLP server that decodes with prost and drops. The yardstick: what any server must at least do.
+//! `nullotlp`: an OTLP server that decodes requests with prost and discards them, as a baseline for
+//! benchmarks.
 #![allow(clippy::disallowed_methods, reason = "a measuring tool runs on the real clock and network")]
 
 use std::convert::Infallible;
@@ -34,19 +35,19 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::codec::CompressionEncoding;
 
-/// Largest request, compressed or not.
+/// Maximum request size, both before and after decompression.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 
-/// An OTLP server that decodes every request with prost, counts its items and drops it.
+/// Run an OTLP server that decodes every request, counts its items and discards it.
 ///
-/// On SIGTERM or SIGINT it prints what it counted and the CPU seconds that it used, as one line of JSON.
+/// On SIGTERM or SIGINT, prints the counts and the CPU seconds used as one line of JSON.
 #[derive(Parser)]
 #[command(version, after_help = "Example:\n  nullotlp --grpc 127.0.0.1:4317 --http 127.0.0.1:4318")]
 struct Arguments {
-    /// Address of OTLP/gRPC.
+    /// Listen for OTLP/gRPC on this address.
     #[arg(long, default_value = "127.0.0.1:4317")]
     grpc: SocketAddr,
-    /// Address of OTLP/HTTP (protobuf).
+    /// Listen for OTLP/HTTP (protobuf) on this address.
     #[arg(long, default_value = "127.0.0.1:4318")]
     http: SocketAddr,
 }
@@ -77,7 +78,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
-        Some(ended) = servers.join_next() => eprintln!("a server ended: {ended:?}"),
+        Some(ended) = servers.join_next() => eprintln!("a server exited unexpectedly: {ended:?}"),
     }
     let report = serde_json::json!({
         "requests": dropped.requests.load(Ordering::Relaxed),
@@ -214,7 +215,7 @@ async fn answer(
     Ok(response)
 }
 
-/// Number of items in the request, or the status that says why it was not decoded.
+/// Decodes an OTLP/HTTP request and returns its item count, or the HTTP error status.
 async fn take(request: Request<Incoming>) -> Result<usize, StatusCode> {
     let signal = Signal::ALL.into_iter().find(|signal| http_path(*signal) == request.uri().path());
     let signal = signal.ok_or(StatusCode::NOT_FOUND)?;

@@ -1,4 +1,4 @@
-//! `otelload`: sends OTLP as fast as asked and says how fast it was taken.
+//! `otelload`: an OTLP load generator that reports throughput and latency.
 #![allow(clippy::disallowed_methods, reason = "a measuring tool runs on the real clock and network")]
 
 use std::io::IsTerminal;
@@ -15,10 +15,10 @@ use oteld_benches::send::{Compression, Protocol, Target};
 use oteld_benches::signal::{Signal, item};
 use oteld_benches::{cpu, generate};
 
-/// Sends OTLP metrics, logs or traces and reports rate, latency and errors.
+/// Send OTLP metrics, logs or traces and report throughput, latency and errors.
 ///
-/// Requests are encoded before the load starts; while it runs only times, ids and values are written into them, so
-/// that every request is unique and the load generator costs little.
+/// Requests are encoded in advance. During the run, only timestamps, ids and values are patched, which makes
+/// every request unique at little CPU cost.
 #[derive(Parser)]
 #[command(version, after_help = EXAMPLES)]
 struct Arguments {
@@ -26,34 +26,34 @@ struct Arguments {
     signal: Signal,
     #[arg(long, value_enum, default_value = "grpc")]
     protocol: Protocol,
-    /// http://host:port. Default: http://127.0.0.1:4317 for grpc, http://127.0.0.1:4318 for http.
+    /// Send to this URL. Default: `http://127.0.0.1:4317` for grpc, `http://127.0.0.1:4318` for http.
     #[arg(long)]
     endpoint: Option<String>,
     #[arg(long, default_value_t = 2, value_parser = positive)]
     connections: usize,
-    /// Requests that wait for their answer on one connection (grpc only; HTTP/1.1 carries one).
+    /// Keep this many requests in flight per connection (grpc only; HTTP/1.1 allows one).
     #[arg(long, default_value_t = 4, value_parser = positive)]
     in_flight: usize,
-    /// Items in a request.
+    /// Send this many items per request.
     #[arg(long, default_value_t = 1000, value_parser = positive)]
     batch: usize,
     /// Number of series (metrics) or streams (logs, traces). Default: 10000 for metrics, 100 for the others.
     #[arg(long, visible_alias = "streams", value_parser = positive)]
     series: Option<usize>,
-    /// Number of the first series: another range is other series (metrics only).
+    /// Start numbering series here, so that separate runs can write distinct series (metrics only).
     #[arg(long, default_value_t = 0)]
     first_series: usize,
-    /// Event times go through the day that began so many days ago; all series of a round have one time.
+    /// Backfill: spread timestamps over the 24 hours that began this many days ago.
     #[arg(long, requires = "items", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
     days_ago: Option<u64>,
-    /// Items a second over all connections; 0 is as fast as the answers come. With a rate, latency counts from
-    /// the moment at which a request was due.
+    /// Limit the total rate to this many items per second; 0 is unlimited. With a limit, latency is measured
+    /// from each request's scheduled send time.
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// Seconds to run.
+    /// Run for this many seconds.
     #[arg(long, value_parser = seconds, default_value = "10", conflicts_with = "items")]
     duration: Duration,
-    /// Items to send, instead of a duration.
+    /// Stop after this many items instead of after a duration.
     #[arg(long)]
     items: Option<u64>,
     /// Tenant to send as, in the header X-Scope-OrgID.
@@ -61,7 +61,7 @@ struct Arguments {
     tenant: Option<String>,
     #[arg(long, value_enum, default_value = "none")]
     compression: Compression,
-    /// Seconds after which a request without an answer counts as failed.
+    /// Fail a request that gets no response within this many seconds.
     #[arg(long, value_parser = seconds, default_value = "30")]
     timeout: Duration,
     #[arg(short, long, value_enum, default_value = "table")]
@@ -154,7 +154,7 @@ async fn run(arguments: &Arguments) -> Result<Report, String> {
     Ok(Report::new(signal, counts, seconds, own_cpu))
 }
 
-/// Shows the share of the run that is done, the rate and the failures, until it is dropped.
+/// Draws a progress bar with the throughput and failure count until the task is cancelled.
 async fn draw(progress: Arc<Progress>, until: Until, signal: Signal) {
     let length = match until {
         Until::Items(items) => items,

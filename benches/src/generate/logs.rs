@@ -1,4 +1,4 @@
-//! Requests of logs: access-log-like records of about 470 encoded bytes, most of them with a trace context.
+//! Generates log requests: access-log records of about 470 encoded bytes, most with a trace context.
 
 use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, any_value::Value};
@@ -8,7 +8,8 @@ use prost::Message;
 use super::{METHODS, RESOURCES_PER_REQUEST, ROUTES, STATUSES, int, resource, scope, text};
 use crate::pool::{Field, TEXT_MARK, Template, mix};
 
-/// A request with `batch` records of the streams from `first` on (modulo `streams`).
+/// Builds a request template with `batch` log records from consecutive streams, starting at `first` (modulo
+/// `streams`).
 pub(super) fn template(first: usize, streams: usize, batch: usize) -> Template {
     let resources = RESOURCES_PER_REQUEST.min(streams).min(batch);
     let mut request = ExportLogsServiceRequest::default();

@@ -1,4 +1,5 @@
-//! Requests of metrics: gauges and cumulative sums, 100 series a resource, four attributes a point.
+//! Generates metric requests: gauges and cumulative sums, with 100 series per resource and four attributes
+//! per point.
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::metrics::v1::{
@@ -14,10 +15,10 @@ const SERIES_PER_METRIC: usize = 10;
 const METRICS_PER_RESOURCE: usize = 10;
 const SERIES_PER_RESOURCE: usize = SERIES_PER_METRIC * METRICS_PER_RESOURCE;
 
-/// A fixed start: one process that never restarted, so that a cumulative series stays one.
+/// Start time of all cumulative sums. It is constant so that the counters never appear to reset.
 const START_UNIX_NANO: u64 = 1_700_000_000_000_000_000;
 
-/// A request with one point for each of `batch` series from `first` on; fewer where `series` ends before.
+/// Builds a request template with one point for each series in `first..min(first + batch, series)`.
 pub(super) fn template(first: usize, series: usize, batch: usize) -> Template {
     let end = (first + batch).min(series);
     let mut request = ExportMetricsServiceRequest::default();
@@ -46,7 +47,7 @@ pub(super) fn template(first: usize, series: usize, batch: usize) -> Template {
     Template::new(request.encode_to_vec(), (end - first) as u64)
 }
 
-/// The metric of a number: even ones are monotonic cumulative sums, odd ones gauges.
+/// Returns an empty metric: a monotonic cumulative sum if `number` is even, otherwise a gauge.
 fn metric(number: usize) -> Metric {
     let data = if number.is_multiple_of(2) {
         Data::Sum(Sum {
@@ -87,7 +88,7 @@ fn point(series: usize, index: usize, counter: bool) -> NumberDataPoint {
             int("server.port", 8080),
         ],
         start_time_unix_nano: start,
-        // One scrape: all points of a request have its time.
+        // All points of a request share one timestamp, as in a scrape.
         time_unix_nano: Field::Time.mark_u64(0),
         value: Some(value),
         ..Default::default()

@@ -1,4 +1,5 @@
-//! Templates of requests that look like an OpenTelemetry Collector's: a few resources, several attributes an item.
+//! Generates request templates that resemble OpenTelemetry Collector batches: a few resources, and several
+//! attributes per item.
 
 mod logs;
 mod metrics;
@@ -10,16 +11,17 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use crate::pool::Template;
 use crate::signal::Signal;
 
-/// Most bytes that the templates of one run take.
+/// Maximum total size of the request templates of one run.
 const POOL_BYTES_MAX: usize = 1 << 30;
 
-/// Fewest templates where the number of series or streams asks for less: their texts differ.
+/// Minimum number of log or trace templates, so that content varies even with few streams.
 const TEMPLATES_MIN: usize = 8;
 
-/// Templates that together hold every one of `streams` series (metrics) or streams (logs, traces), with `batch`
-/// items each. Series are numbered from `first` on: another range has as many others.
+/// Builds request templates of `batch` items that together cover `streams` series (metrics) or streams (logs,
+/// traces). Metric series are numbered from `first`.
 ///
-/// Errors where the templates would need more than 1 GiB of memory.
+/// # Errors
+/// If the templates would need more than 1 GiB of memory.
 pub fn templates(
     signal: Signal,
     first: usize,
@@ -51,7 +53,7 @@ pub fn templates(
     Ok(templates)
 }
 
-/// Resources in one request of logs or traces, as a collector's batch processor would gather them.
+/// Number of resources per log or trace request, mimicking a collector's batch processor.
 const RESOURCES_PER_REQUEST: usize = 5;
 
 fn text(key: &str, value: impl Into<String>) -> KeyValue {

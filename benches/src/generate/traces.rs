@@ -1,4 +1,5 @@
-//! Requests of traces: eight spans a trace in a small tree, about 420 encoded bytes a span, an event in one of four.
+//! Generates trace requests: trees of eight spans, about 420 encoded bytes per span, with an event in every
+//! fourth.
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::trace::v1::{
@@ -10,15 +11,17 @@ use super::{METHODS, RESOURCES_PER_REQUEST, ROUTES, STATUSES, int, resource, sco
 use crate::pool::{Field, TEXT_MARK, Template, mix};
 
 const SPANS_PER_TRACE: usize = 8;
-/// Ids of traces and of spans come from one sequence: traces begin where no request's spans reach.
+/// Offset for trace id indexes. Trace and span ids derive from the same sequence, so their ranges must not
+/// overlap.
 const TRACE_INDEX_FIRST: usize = 1 << 23;
 
-/// A request with `batch` spans of the streams from `first` on (modulo `streams`).
+/// Builds a request template with `batch` spans from consecutive streams, starting at `first` (modulo
+/// `streams`).
 pub(super) fn template(first: usize, streams: usize, batch: usize) -> Template {
     let resources = RESOURCES_PER_REQUEST.min(streams).min(batch);
     let mut request = ExportTraceServiceRequest::default();
     for group in 0..resources {
-        // The spans of a trace are spread over the resources, as those of a real request through services are.
+        // Spread each trace over the resources, like a real request that passes through several services.
         let spans = (group..batch).step_by(resources).map(|index| span(first, index)).collect();
         request.resource_spans.push(ResourceSpans {
             resource: Some(resource((first + group) % streams)),

@@ -1,4 +1,4 @@
-//! OTLP/gRPC with bodies that are encoded already.
+//! Sends pre-encoded requests over OTLP/gRPC.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::client::Grpc;
@@ -37,7 +37,7 @@ impl GrpcSender {
         Ok(GrpcSender {
             client,
             path: PathAndQuery::from_static(grpc_path(target.signal)),
-            tenant: tenant.map_err(|_| "--tenant holds characters that no header can".to_owned())?,
+            tenant: tenant.map_err(|_| "--tenant is not a valid HTTP header value".to_owned())?,
         })
     }
 
@@ -64,7 +64,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// Passes bytes through: the message is encoded before, and decoded after, it comes here.
+/// A gRPC codec that passes already encoded messages through unchanged.
 #[derive(Default)]
 struct RawCodec;
 

@@ -1,4 +1,4 @@
-//! OTLP/HTTP with protobuf bodies that are encoded already.
+//! Sends pre-encoded protobuf requests over OTLP/HTTP.
 
 use std::io::Write;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl HttpSender {
             client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(1).build(connector),
             uri: uri.parse().map_err(|error| format!("--endpoint {}: {error}", target.endpoint))?,
             compression: target.compression,
-            tenant: tenant.map_err(|_| "--tenant holds characters that no header can".to_owned())?,
+            tenant: tenant.map_err(|_| "--tenant is not a valid HTTP header value".to_owned())?,
             timeout: target.timeout,
         })
     }

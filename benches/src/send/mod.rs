@@ -1,4 +1,4 @@
-//! Sends encoded requests over OTLP/gRPC or OTLP/HTTP and says how each was answered.
+//! Sends encoded requests over OTLP/gRPC or OTLP/HTTP and reports their outcomes.
 
 mod grpc;
 mod http;
@@ -25,12 +25,12 @@ pub enum Compression {
     Zstd,
 }
 
-/// The server that the requests of one connection go to, and the form in which they go.
+/// The server under load, and the protocol options for sending to it.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub signal: Signal,
     pub protocol: Protocol,
-    /// `http://host:port`
+    /// Server URL, as `http://host:port`.
     pub endpoint: String,
     pub compression: Compression,
     pub tenant: Option<String>,
@@ -40,9 +40,9 @@ pub struct Target {
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The request was acknowledged; the server rejected that many of its items in `partial_success`.
+    /// The request was acknowledged. `rejected` is the number of items rejected in `partial_success`.
     Accepted { rejected: u64 },
-    /// The request was not acknowledged: the name of the status, or of what broke.
+    /// The request failed. `status` is the gRPC or HTTP status, or describes the transport error.
     Failed { status: String },
 }
 
@@ -63,7 +63,7 @@ impl Outcome {
     }
 }
 
-/// One connection. A clone sends over the same connection.
+/// An OTLP client with a single connection, which clones share.
 #[derive(Clone)]
 pub enum Sender {
     Grpc(grpc::GrpcSender),
@@ -71,7 +71,10 @@ pub enum Sender {
 }
 
 impl Sender {
-    /// Errors where the endpoint, the tenant or the combination of options is unusable; it does not connect yet.
+    /// Creates a sender, which connects on first use.
+    ///
+    /// # Errors
+    /// If the endpoint or tenant is invalid.
     pub fn new(target: &Target) -> Result<Sender, String> {
         Ok(match target.protocol {
             Protocol::Grpc => Sender::Grpc(grpc::GrpcSender::new(target)?),

@@ -1,14 +1,14 @@
-//! What is copied for a backup, and written again from one.
+//! Request and response types for backup and restore.
 //!
-//! | method and path | body | body of the 200 answer |
+//! | method and path | body | response body (200) |
 //! |---|---|---|
 //! | `GET /api/v1/admin/backup/sources` | | [`BackupSources`] |
 //! | `POST /api/v1/admin/backup/snapshots` | [`TakeSnapshot`] | [`StoreSnapshot`] |
-//! | `GET /api/v1/admin/backup/snapshots/{node}/{id}/{segment}` | | the file of a segment |
-//! | `POST /api/v1/admin/restore` | the file of a segment, as [`SEGMENT_TYPE`] | lines of [`Restored`] |
+//! | `GET /api/v1/admin/backup/snapshots/{node}/{id}/{segment}` | | segment file |
+//! | `POST /api/v1/admin/restore` | segment file, as [`SEGMENT_TYPE`] | lines of [`RestoreProgress`] |
 //!
-//! Restoring has the parameters `shards` (as `0,7`), and `split_version`, `first_shard` and `shard_count` of the backup at the
-//! time of the rows; only fronts do it. A snapshot stays for three minutes after it was last asked for something.
+//! Only fronts serve restores. The parameters are `shards` (such as `0,7`) and the segment's layout in the source
+//! cluster: `split_version`, `first_shard` and `shard_count`. A snapshot expires three minutes after its last use.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,22 +18,23 @@ pub const SOURCES_PATH: &str = "/api/v1/admin/backup/sources";
 pub const SNAPSHOTS_PATH: &str = "/api/v1/admin/backup/snapshots";
 pub const RESTORE_PATH: &str = "/api/v1/admin/restore";
 
-/// The content type of a segment's file: `docs/format/segment.md`.
+/// Content type of a segment file; see `docs/format/segment.md`.
 pub const SEGMENT_TYPE: &str = "application/vnd.oteld.segment";
 
-/// Bytes at the end of a segment's file that its checksum leaves out.
+/// Length of the segment footer, which the file checksum excludes.
 pub const SEGMENT_FOOTER_BYTES: u64 = 40;
 
-/// Stores that have all shards together, as few as possible.
+/// Backup plan: cluster settings and a small set of stores that together cover all shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSources {
-    /// 32 hexadecimal digits.
+    /// Cluster id as 32 hexadecimal digits.
     pub cluster_id: String,
     pub unix_nano: u64,
-    /// The rule by which rows are in shards, and the number of shards; 0 where that has changed.
+    /// Version of the function that assigns rows to shards.
     pub split_version: u32,
+    /// Number of shards; 0 if the count has ever changed, in which case `layouts` applies.
     pub shard_count: u32,
-    /// Which of them have the rows of a time. Backups of earlier versions do not say it: all shards have those of any.
+    /// Shard layouts, oldest first. Empty in backups from older versions, which had a single layout.
     #[serde(default)]
     pub layouts: Vec<ShardLayout>,
     /// Retention by signal.
@@ -42,7 +43,7 @@ pub struct BackupSources {
 }
 
 impl BackupSources {
-    /// The layout whose shards have the rows of a time.
+    /// Returns the shard layout that covers the given event time.
     pub fn layout_at(&self, time_unix_nano: u64) -> ShardLayout {
         let mut layouts = self.layouts.iter().rev();
         let found = layouts.find(|layout| layout.from_unix_nano <= time_unix_nano);
@@ -50,34 +51,36 @@ impl BackupSources {
     }
 }
 
-/// A store, and the shards that are copied from it. Parameter `prefer` of the request names stores, with commas between,
-/// that are to be taken where others are as good: those of the last backup, whose files are there already.
+/// A store and the shards to back up from it.
+///
+/// Ties between stores are broken by the request's comma-separated `prefer` parameter. Passing the stores of
+/// the previous backup keeps the backup incremental.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStore {
     pub node: String,
-    /// 32 hexadecimal digits.
+    /// Id of the store as 32 hexadecimal digits.
     pub replica: String,
     pub shards: Vec<u32>,
 }
 
-/// Asks a node for a snapshot that has all rows of these shards that were acknowledged before.
+/// Request for a node's snapshot that contains all previously acknowledged rows of the given shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeSnapshot {
     pub node: String,
     pub shards: Vec<u32>,
 }
 
-/// The segments of a store at one moment.
+/// A point-in-time list of a store's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSnapshot {
-    /// Names it in later requests.
+    /// Snapshot id, used to download the segment files.
     pub id: String,
-    /// The store: 32 hexadecimal digits. No two of its segments ever have one number.
+    /// Id of the store as 32 hexadecimal digits. A store never reuses a segment number.
     pub replica: String,
     pub segments: Vec<SegmentFile>,
 }
 
-/// The file of a segment, which never changes.
+/// Metadata of an immutable segment file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentFile {
     pub segment: u64,
@@ -89,16 +92,16 @@ pub struct SegmentFile {
     pub checksum: String,
     pub min_time_unix_nano: u64,
     pub max_time_unix_nano: u64,
-    /// The shards whose rows are to be taken from it.
+    /// Shards to restore from this file; rows of other shards are ignored.
     pub shards: Vec<u32>,
 }
 
-/// How far a file is restored. The last line is done, or has an error.
+/// Progress of restoring one segment file, streamed as JSON lines. The last line sets `done` or `error`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// Rows that a majority of their replicas has.
+    /// Number of rows acknowledged by a write quorum.
     pub rows: u64,
-    /// Rows that are older than the cluster keeps them, and were left out.
+    /// Number of rows skipped because they are outside the cluster's retention.
     pub expired: u64,
     pub done: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

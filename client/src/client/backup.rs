@@ -1,4 +1,4 @@
-//! The calls of backups, whose bodies are files.
+//! Backup and restore requests, which stream segment files.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use crate::admin::backup::{
 };
 
 impl Client {
-    /// As [`Client::new`], for answers that take as long as they take: only silence of this length ends them.
+    /// Like [`Client::new`], but for long transfers: there is no overall timeout, only a read timeout of
+    /// `silence`.
     pub fn for_files(endpoint: &str, silence: Duration) -> Result<Client, ClientError> {
         Client::build(endpoint, |builder| {
             builder.read_timeout(silence).connect_timeout(Duration::from_secs(30))
         })
     }
 
-    /// `prefer` has the stores, as 32 hexadecimal digits, that are taken where others are as good.
+    /// Returns the stores to back up from. Ties are broken in favour of the store ids in `prefer`.
     pub async fn backup_sources(&self, prefer: &[String]) -> Result<BackupSources, ClientError> {
         self.get(SOURCES_PATH, &[("prefer", prefer.join(","))]).await
     }
@@ -28,7 +29,8 @@ impl Client {
         self.post(SNAPSHOTS_PATH, &TakeSnapshot { node: node.to_owned(), shards: shards.to_vec() }).await
     }
 
-    /// The file of a segment of a snapshot. It is whole when it has as many bytes as the snapshot says.
+    /// Starts downloading a segment file of a snapshot. The caller must check the length against
+    /// `segment.bytes`.
     pub async fn segment_file(
         &self,
         node: &str,
@@ -39,7 +41,7 @@ impl Client {
         Incoming::of(self.http.get(url.clone()).send().await, url).await
     }
 
-    /// Sends the file of a segment, whose rows of its shards are written to the cluster. Calls `tell` with how far it is.
+    /// Uploads a segment file and restores its rows into the cluster. Calls `tell` with each progress update.
     pub async fn restore(
         &self,
         from: &BackupSources,
@@ -48,7 +50,7 @@ impl Client {
         mut tell: impl FnMut(&Restored),
     ) -> Result<Restored, ClientError> {
         let mut url = self.url(RESTORE_PATH);
-        // A segment is of one window, and layouts begin with one.
+        // A segment covers one window and layouts start at window boundaries, so exactly one layout applies.
         let layout = from.layout_at(segment.min_time_unix_nano);
         let shards: Vec<String> = segment.shards.iter().map(ToString::to_string).collect();
         url.query_pairs_mut()
@@ -78,11 +80,11 @@ impl Client {
                 tell(&so_far);
             }
         }
-        Err(answer.unexpected("it ended before the last row"))
+        Err(answer.unexpected("the response ended before the restore finished"))
     }
 }
 
-/// The body of a success, as it comes.
+/// Streaming body of a successful response.
 #[derive(Debug)]
 pub struct Incoming {
     response: Response,
@@ -102,7 +104,7 @@ impl Incoming {
         Err(ClientError::Refused { url: url.into(), status: status.as_u16(), message: message_of(&body) })
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk of the body, or `None` at the end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         let chunk = self.response.chunk().await;
         chunk.map_err(|error| ClientError::NoAnswer { url: self.url.to_string(), cause: root_cause(&error) })

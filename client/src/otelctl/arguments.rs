@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments and help text of `otelctl`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::time;
 
-/// Looks at an oteld cluster, changes which nodes hold its shards, and asks it questions.
+/// Inspect, administer and query an oteld cluster.
 #[derive(Parser)]
 #[command(
     version,
@@ -18,16 +18,17 @@ Examples:
   otelctl query promql 'sum by (service_name) (rate(http_server_requests_total[5m]))'
   otelctl query logql '{service_name=\"checkout\"} |= \"error\"' --start 1h
 
-Exit status: 0 done, 1 the server refused (its message is printed), 2 no answer or wrong usage.
-`cluster status` has its own, see its --help."
+Exit status: 0 success, 1 the server rejected the request, 2 no response or invalid usage.
+Some commands differ; see their --help."
 )]
 pub(crate) struct Arguments {
-    /// Query port of any node, HOST:PORT or http://HOST:PORT.
+    /// Connect to this node's query port: `HOST:PORT` or `http://HOST:PORT`.
     #[arg(long, global = true, env = "OTELCTL_ENDPOINT", default_value = "http://127.0.0.1:8081")]
     pub(crate) endpoint: String,
+    /// Select the output format.
     #[arg(short, long, global = true, value_enum, default_value = "table")]
     pub(crate) output: Output,
-    /// Tenant to ask as; sent as X-Scope-OrgID.
+    /// Act on this tenant (sent as X-Scope-OrgID). Ignored by backup and restore.
     #[arg(long, global = true)]
     pub(crate) tenant: Option<String>,
     /// Wait this long for a response, such as 90s or 5m; a bare number is in seconds.
@@ -45,24 +46,24 @@ pub(crate) enum Output {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Look at the cluster as a whole.
+    /// Show cluster health, or recover the meta group.
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Look at the nodes of the cluster, and let one go.
+    /// List, drain, activate or remove nodes.
     Node {
         #[command(subcommand)]
         command: NodeCommand,
     },
-    /// Look at the shards of the cluster, move them, and compare their replicas.
+    /// List, move, rebalance, compare or recover shards.
     Shards {
         #[command(subcommand)]
         command: ShardsCommand,
     },
-    /// Where the bytes are: by signal, tenant and age, all replicas together.
+    /// Show storage usage by signal, tenant and age, summed over all replicas.
     #[command(after_help = "\
-What came in the last minutes may be in memory yet.
+Data from the last few minutes may not be flushed yet and is then not counted.
 
 Examples:
   otelctl storage
@@ -71,31 +72,42 @@ Examples:
         #[command(subcommand)]
         command: Option<StorageCommand>,
     },
-    /// Look at how long data is kept, and change it.
+    /// Show or change how long data is retained.
     Retention {
         #[command(subcommand)]
         command: RetentionCommand,
     },
-    /// Copy all data to a directory or a bucket. Only what the last backup there lacks is copied.
+    /// Back up all data incrementally to a directory or bucket.
     #[command(after_help = "\
-All that was acknowledged before it begins is in it. Writes and queries go on meanwhile.
-s3://BUCKET/PREFIX takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and AWS_ENDPOINT_URL for other servers;
-gs://BUCKET/PREFIX takes GOOGLE_APPLICATION_CREDENTIALS; az://CONTAINER/PREFIX takes AZURE_STORAGE_ACCOUNT_NAME and
-AZURE_STORAGE_ACCOUNT_KEY. Without keys, the machine's role is asked.
+The backup contains all data acknowledged before it started, for all tenants (--tenant is ignored),
+including tiered data. Writes and queries continue.
+
+Warning: backups take no lock. Never run two backups of a cluster to the same target at once: with
+--keep, one can delete the files of the other, even if both report success.
+
+Credentials come from the environment, or else from the machine's cloud role:
+  s3://BUCKET/PREFIX     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL (if not AWS)
+  gs://BUCKET/PREFIX     GOOGLE_APPLICATION_CREDENTIALS
+  az://CONTAINER/PREFIX  AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY
+
+Exit status: 0 success, 1 --list or --verify found unreadable or corrupt files, 2 any other failure.
 
 Examples:
   otelctl backup /mnt/backups/oteld --keep 14
   otelctl backup s3://backups/oteld
   otelctl backup s3://backups/oteld --list")]
     Backup(BackupArguments),
-    /// Write a backup to a cluster, of any size, beside what is there.
+    /// Restore a backup into a cluster of any size, keeping its existing data.
     #[command(after_help = "\
-The newest data comes first. Rows that are there already count once, so that it can be begun again.
+Restores all tenants (--tenant is ignored), newest data first. Rows are deduplicated, so an interrupted
+restore can safely be run again. The endpoint must be a node with the front role.
+
+Exit status: 0 success, 2 failure.
 
 Example:
   otelctl --endpoint http://front-1:8081 restore s3://backups/oteld")]
     Restore(RestoreArguments),
-    /// Ask for metrics, logs or traces.
+    /// Query metrics, logs or traces.
     Query {
         #[command(subcommand)]
         command: QueryCommand,
@@ -104,15 +116,15 @@ Example:
 
 #[derive(Subcommand)]
 pub(crate) enum StorageCommand {
-    /// What replicas that are gone for good left in the object store.
+    /// List or delete objects that removed or lost replicas left in the object store.
     #[command(after_help = "\
-Each replica deletes its own objects; those of a disk that was lost, or of a node that was removed, stay. Without --yes
-nothing is deleted, and with it only while the cluster is healthy.
+Each replica deletes its own objects, so a lost disk or a removed node leaves objects behind.
+Deleting them requires --yes and a healthy cluster.
 
 Example:
   otelctl storage orphans --yes")]
     Orphans {
-        /// Delete it
+        /// Permanently delete the orphaned objects.
         #[arg(long)]
         yes: bool,
     },
@@ -120,38 +132,40 @@ Example:
 
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Is it well? The verdict, the meta group, the nodes and the shards on one screen.
+    /// Show the health of the cluster, its meta group, nodes and shards.
     #[command(after_help = "\
 Exit status:
   0  healthy
   1  degraded: all data can be read and written, but a replica, node or meta member is missing
-  2  unavailable: some data cannot be read or written, or nothing answered
+  2  unavailable: some data cannot be read or written, or the endpoint did not respond
 
 Examples:
   otelctl cluster status
   otelctl cluster status -o json
   until otelctl cluster status >/dev/null; do sleep 1; done")]
     Status,
-    /// Go on when the meta group has lost its majority for good: one node begins a new group.
+    /// Force a new meta Raft group after the old one permanently lost its majority.
     ///
-    /// Writes and queries need no meta group; moves, new nodes and changes of settings wait for it.
+    /// Writes and queries work without the meta group; shard moves, node joins and settings changes do not.
     #[command(after_help = "\
-Without --yes it says what it would do, and changes nothing. Ask a node that was in the cluster. Better than this is to
-start the lost members again, if their directories are there.
+Without --yes, prints the plan and changes nothing. The endpoint must be an existing node of the cluster.
+If the lost members still have their data directories, restart them instead.
 
-Exit status: 0 a new group has a leader; 1 there is something to say yes to, or it was refused.
+Exit status: 0 the new group has a leader; 1 --yes is required, or the request was rejected.
 
 Examples:
   otelctl cluster recover
   otelctl cluster recover --yes
-  otelctl cluster recover new-meta:7070 --yes    no member is left, and this node was started with the role meta")]
+  otelctl cluster recover new-meta:7070 --yes    # no member survived; new-meta is a new meta node")]
     Recover {
-        /// The node that begins it: a name, or HOST:PORT of its node port [default: any with the role meta]
+        /// Start the new group on this node: a name or inter-node HOST:PORT (default: any reachable meta
+        /// node).
         node: Option<String>,
-        /// A storage node whose data never comes back; asked for where it matters
+        /// Declare this storage node's data permanently lost. Repeatable; the command tells you when it is
+        /// required.
         #[arg(long, value_name = "NODE")]
         lost: Vec<String>,
-        /// Do it.
+        /// Perform the recovery instead of printing the plan.
         #[arg(long)]
         yes: bool,
     },
@@ -159,35 +173,36 @@ Examples:
 
 #[derive(Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Every node: address, roles, zone, state, shards, disk, ingest rate, age of its last heartbeat.
+    /// List nodes with their address, roles, zone, state, shards, disk usage, ingest rate and last heartbeat.
     #[command(after_help = "Example:\n  otelctl node list -o json")]
     List,
-    /// Move all shards of a node to others, so that it can be switched off.
+    /// Move all shards off a node so that it can be shut down.
     #[command(after_help = "\
-Writes and queries go on meanwhile. It goes on when this command ends; the same one shows again how far it is.
-Refused where the other nodes cannot hold as many replicas.
+Writes and queries continue. The operation keeps running if you interrupt this command; run the command
+again to follow its progress. Fails if too few nodes would remain for the replication factor.
 
 Example:
   otelctl node drain storage-3 && otelctl node remove storage-3")]
     Drain {
         name: String,
-        /// Return at once.
+        /// Start the drain without waiting for it to finish.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Let a node hold shards again: ends a drain.
+    /// End a drain and let the node hold shards again.
     Activate { name: String },
-    /// Forget a node that is drained, or replace the replicas of one that is lost for good.
+    /// Remove a drained or permanently lost node from the cluster.
     ///
-    /// One that answers is only removed when it holds no shard. Of one that does not, the shards are copied from their
-    /// other replicas first. A machine that starts with an empty directory may take its name.
+    /// A running node must be drained first. The shards of an unreachable node are first re-replicated from
+    /// their other replicas. A new node with an empty data directory may reuse the name.
     #[command(after_help = "Example:\n  otelctl node remove storage-3")]
     Remove {
         name: String,
-        /// It never comes back, also where shards are lost with it: `shards accept-loss` goes on from there.
+        /// Declare the node dead even if shards lose their quorum. Data may be lost; see
+        /// `shards accept-loss`.
         #[arg(long)]
         lost: bool,
-        /// Return at once.
+        /// Do not wait for re-replication. Run the command again afterwards to finish the removal.
         #[arg(long)]
         no_wait: bool,
     },
@@ -195,22 +210,23 @@ Example:
 
 #[derive(Subcommand)]
 pub(crate) enum RetentionCommand {
-    /// By signal, and then of tenants that have a retention of their own.
+    /// List the default retention of each signal and all tenant overrides.
     List,
-    /// Keep metrics, logs or traces for so long. What is older is deleted, in windows of two hours.
+    /// Set the retention period of metrics, logs or traces. Older data is deleted in two-hour windows.
     #[command(after_help = "\
-With --tenant it is that tenant's own retention; `everyone` instead of a time ends that.
+With --tenant, sets an override for that tenant; pass `everyone` as the period to remove the override.
+Shortening a retention period (the default is `forever`) requires --yes.
 
 Examples:
-  otelctl retention set logs 30d
+  otelctl retention set logs 30d --yes
   otelctl retention set traces forever
   otelctl --tenant shop retention set logs 1w --yes")]
     Set {
         #[arg(value_parser = ["metrics", "logs", "traces"])]
         signal: String,
-        /// Such as 36h, 30d or 2w; `forever`, or `everyone`
+        /// Retention period such as 36h, 30d, 2w or `forever`; `everyone` removes a tenant's override.
         keep: String,
-        /// It may delete data that is kept now.
+        /// Confirm a shorter retention period, which permanently deletes older data.
         #[arg(long)]
         yes: bool,
     },
@@ -218,44 +234,47 @@ Examples:
 
 #[derive(Subcommand)]
 pub(crate) enum ShardsCommand {
-    /// Every shard: epoch, replicas and their states, and where a move leads.
+    /// List shards with their epoch, replica states and running moves.
     #[command(after_help = "Example:\n  otelctl shards list")]
     List,
-    /// Bring every shard to where it should be, by the nodes that there are.
+    /// Move shards until data is spread evenly across the storage nodes.
     #[command(after_help = "\
-Begins by itself when a storage node joins. Writes and queries go on meanwhile, and a few shards move at a time. It goes
-on when this command ends; the same one shows again how far it is.
+Rebalancing starts automatically when a storage node joins, and moves a few shards at a time.
+Writes and queries continue. The operation keeps running if you interrupt this command; run the command
+again to follow its progress.
 
 Examples:
   otelctl shards rebalance --dry-run
   otelctl shards rebalance
   otelctl shards rebalance --pause")]
     Rebalance(RebalanceArguments),
-    /// Change how many replicas each shard has, the replication factor.
+    /// Change the replication factor (the number of replicas per shard).
     #[command(after_help = "\
-Writes and queries go on meanwhile. It goes on when this command ends; the same one shows again how far it is.
+Lowering the replication factor deletes the surplus replicas without asking for confirmation.
+Writes and queries continue. The operation keeps running if you interrupt this command; run the command
+again to follow its progress.
 
 Example:
   otelctl shards replicas 3")]
     Replicas {
-        /// 1 to 7; each is on a storage node of its own.
+        /// Replicas per shard, 1 to 7. Requires at least that many storage nodes.
         replicas: u32,
-        /// Return at once.
+        /// Start the change without waiting for it to finish.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Change the number of shards, or show it. More of them let more nodes share the load.
+    /// Show or change the shard count. More shards spread the load over more nodes.
     #[command(after_help = "\
-The new number holds for data of a time that nobody can have sent yet: about a day from now, unless
-`ingest.future_max_ms` is less. Older data stays in its shards until it expires. Nothing is copied.
+The new count takes effect for timestamps beyond `ingest.clock_skew_max`, by default about a day from now.
+Older data stays in its current shards until it expires. No data is copied.
 
 Example:
   otelctl shards count 128")]
     Count {
-        /// About ten for each storage node is plenty [default: show it]
+        /// New shard count; about ten per storage node is enough. Omit to show the current count.
         shards: Option<u32>,
     },
-    /// Move one replica of a shard from a node to another one. A later rebalance may move it back.
+    /// Move one replica of a shard to another node. A later rebalance may move it back.
     #[command(after_help = "Example:\n  otelctl shards move 17 --from storage-1 --to storage-4")]
     Move {
         shard: u32,
@@ -263,30 +282,31 @@ Example:
         from: String,
         #[arg(long)]
         to: String,
-        /// Return at once.
+        /// Start the move without waiting for it to finish.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Go on without what is lost, where shards have lost a majority of their replicas for good.
+    /// Recover shards that permanently lost their quorum. Acknowledged data may be lost.
     #[command(after_help = "\
-Without --yes it says which shards that is and what is lost, and changes nothing. Better than this is to bring a lost
-store's directory back, if there is one.
+Without --yes, lists the affected shards and changes nothing. If the data directory of a lost replica
+still exists, start its node with that directory instead.
 
-Exit status: 0 nothing is lost, or the loss is accepted; 1 there are losses to accept.
+Exit status: 0 nothing is lost, or the loss was accepted; 1 --yes is required.
 
 Example:
   otelctl shards accept-loss
   otelctl shards accept-loss --yes")]
     AcceptLoss {
-        /// Accept what is listed.
+        /// Confirm the permanent loss of the listed data.
         #[arg(long)]
         yes: bool,
     },
-    /// Do the replicas hold the same rows? Each reads all that it has, so this takes a while.
+    /// Verify that the replicas of each shard hold the same rows. Reads all data, so it can be slow.
     #[command(after_help = "\
-Rows with event times of the last minute are left out: they may be on their way to some replicas.
+Rows with timestamps in the last minute are ignored, because they may still be replicating. Only shards
+that differ are listed; -o json shows the row count and hash of every replica.
 
-Exit status: 0 all are equal, 1 some differ or did not answer, 2 no answer.
+Exit status: 0 all shards are equal, 1 some differ or could not be verified, 2 no response.
 
 Examples:
   otelctl shards compare --timeout 600
@@ -299,63 +319,64 @@ Examples:
 
 #[derive(Args)]
 pub(crate) struct RebalanceArguments {
-    /// Show the moves and what they would copy, and change nothing.
+    /// Show the planned moves and their sizes without changing anything.
     #[arg(long, conflicts_with_all = ["pause", "resume", "cancel"])]
     pub(crate) dry_run: bool,
-    /// Begin no more moves; those that have begun end.
+    /// Let running moves finish, but start no new ones.
     #[arg(long, conflicts_with_all = ["resume", "cancel"])]
     pub(crate) pause: bool,
-    /// Go on after --pause; the same as without any of these.
+    /// Resume after --pause (same as passing no option).
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) resume: bool,
-    /// Begin no more moves, and take back those that have begun.
+    /// Stop rebalancing and roll back running moves.
     #[arg(long)]
     pub(crate) cancel: bool,
-    /// Return at once.
+    /// Start rebalancing without waiting for it to finish.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 #[derive(Args)]
 pub(crate) struct BackupArguments {
-    /// A directory, or s3://, gs:// or az://BUCKET/PREFIX.
+    /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
     pub(crate) target: String,
-    /// Remove older backups of this cluster than so many, and what only they need. One backup at a time, please.
+    /// Keep this cluster's N newest backups; delete older ones and unreferenced files. Do not run during
+    /// another backup.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["list", "verify"])]
     pub(crate) keep: Option<u32>,
-    /// Show the backups that are there, and make none.
+    /// List existing backups instead of creating one.
     #[arg(long, conflicts_with = "verify")]
     pub(crate) list: bool,
-    /// Read all files of all backups, and say which are damaged.
+    /// Verify the checksums of all existing backups instead of creating one.
     #[arg(long)]
     pub(crate) verify: bool,
 }
 
 #[derive(Args)]
 pub(crate) struct RestoreArguments {
-    /// Where the backup is: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
+    /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
     pub(crate) source: String,
-    /// Which one, as `otelctl backup --list` names them [default: the newest]
+    /// Restore this backup, as named by `otelctl backup --list` (default: the newest, from any cluster).
     #[arg(long, value_name = "NAME")]
     pub(crate) backup: Option<String>,
 }
 
 #[derive(Subcommand)]
 pub(crate) enum QueryCommand {
-    /// Metrics, in Prometheus' language.
+    /// Query metrics with PromQL.
     #[command(after_help = "\
 Examples:
   otelctl query promql 'up'
   otelctl query promql 'rate(http_server_requests_total[5m])' --start 1h --step 1m
   otelctl query promql 'up' --time 2026-01-31T12:00:00Z")]
     Promql(QueryArguments),
-    /// Logs, in Loki's language.
+    /// Query logs with LogQL.
     #[command(after_help = "\
 Examples:
   otelctl query logql '{service_name=\"checkout\"} |= \"error\"' --start 15m --limit 20
   otelctl query logql 'sum by (service_name) (rate({service_name=~\".+\"}[5m]))'")]
     Logql(QueryArguments),
-    /// Traces, in Tempo's language.
+    /// Query traces with TraceQL.
     #[command(after_help = "\
 Example:
   otelctl query traceql '{ resource.service.name = \"checkout\" }' --start 1h --limit 10")]
@@ -364,22 +385,22 @@ Example:
 
 #[derive(Args)]
 pub(crate) struct QueryArguments {
-    /// The query, in one argument: put it in single quotes.
+    /// Query expression. Put it in single quotes to protect it from the shell.
     pub(crate) query: String,
-    /// Ask for a range from here: an age like 15m or 1h30m, a time like 2026-01-31T12:00:00Z, unix seconds, or now.
-    /// Log lines are looked for in the last hour when nothing is said.
+    /// Start the range at this time: an age like 15m or 1h30m, a time like 2026-01-31T12:00:00Z, unix
+    /// seconds, or now. Log queries default to the last hour.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) start: Option<u64>,
-    /// … to here, in the same forms (default: now).
+    /// End the range at this time, in the same formats as --start (default: now).
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "start")]
     pub(crate) end: Option<u64>,
-    /// Distance of the points of a range, like 30s or 1m.
+    /// Set the interval between the points of a range query, like 30s or 1m.
     #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, requires = "start")]
     pub(crate) step: Option<Duration>,
-    /// Ask for one moment, in the same forms (default: now).
+    /// Run an instant query at this time, in the same formats as --start (default: now).
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "start")]
     pub(crate) time: Option<u64>,
-    /// Most log lines or traces to show.
+    /// Return at most this many log lines or traces.
     #[arg(long)]
     pub(crate) limit: Option<u32>,
 }
@@ -388,7 +409,7 @@ fn parse_time(text: &str) -> Result<u64, String> {
     time::parse(text, now_unix_nano())
 }
 
-#[allow(clippy::disallowed_methods, reason = "a command line tool lives in real time")]
+#[allow(clippy::disallowed_methods, reason = "a command line tool uses the real clock")]
 pub(crate) fn now_unix_nano() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

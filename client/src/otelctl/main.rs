@@ -1,4 +1,4 @@
-//! `otelctl`: looks at a cluster, changes its topology and asks it questions.
+//! `otelctl`: inspects, administers and queries an oteld cluster.
 
 mod arguments;
 mod backup;
@@ -19,7 +19,7 @@ use arguments::{
     ShardsCommand, StorageCommand,
 };
 
-/// Range in which log lines are looked for when nobody names one: the last hour.
+/// Default time range of log queries: one hour.
 const LINES_RANGE_NANOS: u64 = 3_600_000_000_000;
 
 const EXIT_DEGRADED: u8 = 1;
@@ -37,7 +37,7 @@ async fn main() -> ExitCode {
             if let Some(advice) = advice(&error) {
                 eprintln!("{advice}");
             }
-            // For `cluster status` whatever keeps it from an answer is as bad as unavailable.
+            // `cluster status` reports any failure to get the status as "unavailable".
             let status = matches!(arguments.command, Command::Cluster { command: ClusterCommand::Status });
             let refused = matches!(error, ClientError::Refused { .. });
             ExitCode::from(if refused && !status { EXIT_REFUSED } else { EXIT_UNAVAILABLE })
@@ -91,12 +91,14 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         Command::Storage { command: Some(StorageCommand::Orphans { yes }) } => {
             let count = |left: &[OrphanedObjects]| left.iter().map(|of| of.objects).sum::<u64>();
             let mut left = client.orphans().await?;
+            let mut deleted = 0;
             while *yes && !left.is_empty() {
                 let before = count(&left);
                 left = client.remove_orphans().await?;
-                eprintln!("objects left: {}", count(&left));
+                deleted += before.saturating_sub(count(&left));
+                eprintln!("deleted {deleted} objects, {} remaining", count(&left));
                 if left.is_empty() {
-                    // Some may be in another object store, of other nodes.
+                    // List again: other nodes may use a different object store.
                     left = client.orphans().await?;
                 }
                 if count(&left) >= before {
@@ -107,7 +109,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         }
         Command::Storage { command: None } => {
             let mut storage = client.storage().await?;
-            // Files with rows of many tenants may have some of this one.
+            // Keep multi-tenant segments, which may contain rows of the selected tenant.
             storage.retain(|of| is_of(arguments, of.tenant.as_deref()));
             print(output, &storage, || status_table::storage(&storage));
         }
@@ -151,14 +153,15 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// True for what is of the tenant that was asked for, or of all.
+/// Returns true if an entry passes the `--tenant` filter. Entries without a tenant always pass.
 fn is_of(arguments: &Arguments, tenant: Option<&str>) -> bool {
     let asked = arguments.tenant.as_deref();
     asked.is_none() || tenant.is_none() || tenant == asked
 }
 
 fn when(language: Language, query: &QueryArguments) -> When {
-    // Lines are of a range; what begins with a selector asks for lines, and a metric of them with a function.
+    // Log queries need a range. They start with a stream selector, whereas metric queries start with a
+    // function.
     let asks_for_lines = language == Language::LogQl && query.query.trim_start().starts_with('{');
     match (query.start, query.time) {
         (None, None) if asks_for_lines => {
@@ -180,22 +183,22 @@ fn print(output: Output, value: &impl Serialize, table: impl FnOnce() -> String)
         Output::Table => table(),
         Output::Json => serde_json::to_string_pretty(value).expect("these types have string keys only"),
     };
-    // A reader that went away (`otelctl … | head`) is no error.
+    // Ignore a closed pipe, as in `otelctl ... | head`.
     let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
 }
 
 fn advice(error: &ClientError) -> Option<&'static str> {
     match error {
         ClientError::NoAnswer { cause, .. } if cause == oteld_client::client::TIMED_OUT => {
-            Some("`--timeout 300` waits longer, in seconds.")
+            Some("To wait longer, pass --timeout SECONDS.")
         }
         ClientError::NoAnswer { .. } => Some(
             "Is a node running there? `oteld dev` starts a cluster whose query port is 8081.\n\
-             Another node: otelctl --endpoint http://HOST:8081 …, or set OTELCTL_ENDPOINT.",
+             To use another node, run otelctl --endpoint http://HOST:8081 …, or set OTELCTL_ENDPOINT.",
         ),
-        ClientError::Unexpected { .. } => {
-            Some("Is this oteld's query port (8081 by default), and otelctl of the same version?")
-        }
+        ClientError::Unexpected { .. } => Some(
+            "Check that the endpoint is oteld's query port (8081 by default) and that the versions match.",
+        ),
         ClientError::Endpoint { .. } | ClientError::Refused { .. } => None,
     }
 }

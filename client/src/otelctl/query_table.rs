@@ -1,4 +1,4 @@
-//! Shows answers of the query APIs as text for people; one of unknown shape as the JSON that it is.
+//! Renders query responses as text tables. Unrecognized responses are printed as JSON.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::status_table::table;
 use crate::time;
 
-/// The `data` of Prometheus' and Loki's query answers.
+/// The `data` field of a Prometheus or Loki query response.
 #[derive(Deserialize)]
 #[serde(tag = "resultType", content = "result", rename_all = "lowercase")]
 enum Data {
@@ -38,11 +38,12 @@ struct Series {
 #[derive(Deserialize)]
 struct Stream {
     stream: BTreeMap<String, String>,
-    /// Nanoseconds as text, the line, and perhaps structured metadata.
+    /// Log entries, each an array of a nanosecond timestamp string, the line and optional structured
+    /// metadata.
     values: Vec<Vec<Value>>,
 }
 
-/// Tempo's search answer.
+/// Response of Tempo's search API.
 #[derive(Deserialize)]
 struct Search {
     traces: Vec<Trace>,
@@ -57,14 +58,14 @@ struct Trace {
     root_service_name: String,
     #[serde(default)]
     root_trace_name: String,
-    /// 64-bit integers are text in protobuf's JSON.
+    /// Start time as a number or string: protobuf JSON encodes 64-bit integers as strings.
     #[serde(default)]
     start_time_unix_nano: Value,
     #[serde(default)]
     duration_ms: u64,
 }
 
-/// Tempo's answer to a query for metrics of spans.
+/// Response to a TraceQL metrics query.
 #[derive(Deserialize)]
 struct SpanMetrics {
     series: Vec<SpanSeries>,
@@ -107,10 +108,10 @@ pub(crate) fn render(answer: &Value) -> String {
     if let Ok(metrics) = SpanMetrics::deserialize(answer) {
         return render_span_metrics(metrics);
     }
-    serde_json::to_string_pretty(answer).expect("JSON was JSON before")
+    serde_json::to_string_pretty(answer).expect("a JSON value is serializable")
 }
 
-/// The server's remarks on the result: that it is partial, or a limit was hit.
+/// Returns the response's `warnings` and `infos`, such as notices of partial or truncated results.
 pub(crate) fn warnings(answer: &Value) -> Vec<String> {
     let lists = ["warnings", "infos"].iter().filter_map(|key| answer.get(key)?.as_array());
     lists.flatten().filter_map(|warning| warning.as_str().map(str::to_owned)).collect()
@@ -147,7 +148,7 @@ fn render_data(data: Data) -> String {
     rows.to_string()
 }
 
-/// Shows one line for each record, all streams together, in the order of time.
+/// Renders the records of all streams, one per line, sorted by time.
 fn render_streams(streams: Vec<Stream>) -> String {
     let mut lines: Vec<(u64, String, String)> = Vec::new();
     for stream in &streams {
@@ -202,7 +203,7 @@ fn render_span_metrics(metrics: SpanMetrics) -> String {
     rows.to_string()
 }
 
-/// A series as Prometheus writes it: `name{label="value"}`.
+/// Formats labels in Prometheus notation: `name{label="value"}`.
 fn labels(labels: &BTreeMap<String, String>) -> String {
     let name = labels.get("__name__").cloned().unwrap_or_default();
     let rest =
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_results_are_said() {
+    fn partial_results_are_reported() {
         assert_eq!(warnings(&json!({ "warnings": ["partial: 1 of 3 nodes"] })), ["partial: 1 of 3 nodes"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster, its nodes and its shards as text for people.
+//! Renders admin API responses as text tables.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -18,7 +18,7 @@ const UNKNOWN: &str = "-";
 
 pub(crate) fn cluster(status: &ClusterStatus) -> String {
     let mut out = String::new();
-    let id = status.cluster_id.as_deref().unwrap_or("not founded yet");
+    let id = status.cluster_id.as_deref().unwrap_or("not bootstrapped yet");
     // Writing to a String does not fail.
     let _ = writeln!(out, "{}  cluster {id}", status.verdict.to_string().to_uppercase());
     for reason in &status.reasons {
@@ -28,9 +28,9 @@ pub(crate) fn cluster(status: &ClusterStatus) -> String {
     let _ = match (&meta.leader, &meta.seen_by) {
         (Some(leader), _) => writeln!(out, "\nMeta: term {}, leader {leader}", meta.term),
         (None, Some(member)) => {
-            writeln!(out, "\nMeta: term {}, no leader, as {member} sees it", meta.term)
+            writeln!(out, "\nMeta: term {}, no leader, according to {member}", meta.term)
         }
-        (None, None) => writeln!(out, "\nMeta: no member answers"),
+        (None, None) => writeln!(out, "\nMeta: no member is reachable"),
     };
     let mut members = table(&["MEMBER", "ADDRESS", "ROLE", "LAST INDEX"], &[3]);
     for member in &meta.members {
@@ -74,6 +74,12 @@ pub(crate) fn nodes(nodes: &[NodeStatus]) -> String {
     rows.to_string()
 }
 
+/// Formats the number of shards on each storage node, as in `s1 16, s2 15`.
+pub(crate) fn shard_counts(nodes: &[NodeStatus]) -> String {
+    let storage = nodes.iter().filter(|node| node.replica.is_some());
+    storage.map(|node| format!("{} {}", node.name, node.shards)).collect::<Vec<_>>().join(", ")
+}
+
 pub(crate) fn shards(shards: &[ShardStatus]) -> String {
     let mut rows = table(&["SHARD", "EPOCH", "REPLICAS", "MOVING TO", "STEP"], &[0, 1]);
     for shard in shards {
@@ -89,7 +95,7 @@ pub(crate) fn shards(shards: &[ShardStatus]) -> String {
 }
 
 pub(crate) fn retention(retention: &[RetentionStatus]) -> String {
-    let mut rows = table(&["SIGNAL", "TENANT", "KEPT", "NOTHING BEFORE"], &[]);
+    let mut rows = table(&["SIGNAL", "TENANT", "RETENTION", "EXPIRED BEFORE"], &[]);
     for one in retention {
         let floor = Some(one.floor_unix_nano).filter(|floor| *floor > 0);
         rows.add_row([
@@ -117,8 +123,7 @@ pub(crate) fn layouts(layouts: &[ShardLayout]) -> String {
 
 pub(crate) fn storage(storage: &[StorageStatus]) -> String {
     if storage.is_empty() {
-        return "Nothing is in files: what comes is in memory, and in the log, for up to five minutes."
-            .to_owned();
+        return "No segments yet. New data stays in memory and in the WAL for up to five minutes.".to_owned();
     }
     let mut rows = table(
         &[
@@ -128,11 +133,11 @@ pub(crate) fn storage(storage: &[StorageStatus]) -> String {
             "BYTES",
             "PER ROW",
             "LAST DAY",
-            "TO 7 DAYS",
-            "TO 30 DAYS",
+            "1-7 DAYS",
+            "7-30 DAYS",
             "OLDER",
-            "IN OBJECTS",
-            "SINCE",
+            "TIERED",
+            "OLDEST",
         ],
         &[2, 3, 4, 5, 6, 7, 8, 9],
     );
@@ -141,7 +146,7 @@ pub(crate) fn storage(storage: &[StorageStatus]) -> String {
         let [day, week, month, older] = one.bytes_by_age;
         rows.add_row([
             one.signal.clone(),
-            one.tenant.clone().unwrap_or_else(|| "many".to_owned()),
+            one.tenant.clone().unwrap_or_else(|| "(multiple)".to_owned()),
             one.rows.to_string(),
             bytes(all),
             format!("{:.1} B", all as f64 / one.rows.max(1) as f64),
@@ -158,7 +163,7 @@ pub(crate) fn storage(storage: &[StorageStatus]) -> String {
 
 pub(crate) fn orphans(orphans: &[OrphanedObjects]) -> String {
     if orphans.is_empty() {
-        return "The object store has nothing of replicas that are gone.".to_owned();
+        return "No orphaned objects.".to_owned();
     }
     let mut rows = table(&["REPLICA", "OBJECTS", "BYTES"], &[1, 2]);
     for of in orphans {
@@ -167,7 +172,7 @@ pub(crate) fn orphans(orphans: &[OrphanedObjects]) -> String {
     rows.to_string()
 }
 
-/// As `retention set` takes it.
+/// Formats a retention period in the syntax that `retention set` accepts.
 fn kept(seconds: u64) -> String {
     match seconds / 3600 {
         0 => "forever".to_owned(),
@@ -178,7 +183,7 @@ fn kept(seconds: u64) -> String {
 
 pub(crate) fn rebalance(status: &RebalanceStatus) -> String {
     if status.moves.is_empty() {
-        return format!("The nodes hold as much as each other; rebalancing is {}.", status.state);
+        return format!("The cluster is balanced: 0 moves planned. Rebalancing is {}.", status.state);
     }
     let mut rows = table(&["SHARD", "FROM", "TO", "TO COPY", ""], &[0, 3]);
     for planned in &status.moves {
@@ -187,16 +192,16 @@ pub(crate) fn rebalance(status: &RebalanceStatus) -> String {
             planned.from.join(", "),
             planned.to.join(", "),
             or_unknown(planned.bytes.map(bytes)),
-            if planned.has_begun { "moves now" } else { "" }.to_owned(),
+            if planned.has_begun { "in progress" } else { "" }.to_owned(),
         ]);
     }
     let all: u64 = status.moves.iter().filter_map(|planned| planned.bytes).sum();
     let (count, state) = (status.moves.len(), status.state);
     let time = match status.seconds {
         Some(seconds) => {
-            format!("about {} at the speed of the last copies", HumanDuration(Duration::from_secs(seconds)))
+            format!("about {} at the last measured copy rate", HumanDuration(Duration::from_secs(seconds)))
         }
-        None => "and how long that takes is not known before something was copied".to_owned(),
+        None => "duration unknown (no copy rate measured yet)".to_owned(),
     };
     format!(
         "{rows}\n\n{count} moves, {} to copy, {time}. Rebalancing is {state}; nothing was changed.",
@@ -206,9 +211,9 @@ pub(crate) fn rebalance(status: &RebalanceStatus) -> String {
 
 pub(crate) fn losses(losses: &[LostShard]) -> String {
     if losses.is_empty() {
-        return "No shard has lost a majority of its replicas for good.".to_owned();
+        return "No shard has permanently lost a majority of its replicas.".to_owned();
     }
-    let mut rows = table(&["SHARD", "LOST WITH", "LEFT ON", "LEFT", "WHAT IS LOST"], &[0, 3]);
+    let mut rows = table(&["SHARD", "LOST REPLICAS", "SURVIVORS", "SURVIVING DATA", "LOST DATA"], &[0, 3]);
     for lost in losses {
         rows.add_row([
             lost.shard.to_string(),
@@ -221,36 +226,48 @@ pub(crate) fn losses(losses: &[LostShard]) -> String {
     rows.to_string()
 }
 
+/// Formats a replica comparison: a table of the shards that differ, each error once, and totals. A shard whose
+/// replicas did not all return a hash counts as not verified, unless the returned hashes already differ.
 pub(crate) fn comparison(compared: &[ShardComparison]) -> String {
     let mut rows = table(&["SHARD", "EPOCH", "NODE", "ROWS", "HASH", ""], &[0, 1, 3]);
     let mut errors = BTreeSet::new();
-    for shard in compared {
+    let (mut different, mut unverified) = (0_usize, 0_usize);
+    for shard in compared.iter().filter(|shard| !shard.equal) {
         for replica in &shard.replicas {
-            let says = match &replica.error {
-                Some(_) => "NO ANSWER",
-                None if shard.equal => "",
-                None => "DIFFERS",
-            };
             errors.extend(replica.error.as_ref().map(|error| format!("{}: {error}\n", replica.node)));
+        }
+        let hashes: BTreeSet<_> = shard.replicas.iter().filter_map(|replica| replica.hash.as_ref()).collect();
+        if hashes.len() < 2 {
+            unverified += 1;
+            continue;
+        }
+        different += 1;
+        for replica in &shard.replicas {
+            let result = if replica.hash.is_some() { "DIFFERS" } else { "NOT VERIFIED" };
             rows.add_row([
                 shard.shard.to_string(),
                 shard.epoch.to_string(),
                 replica.node.clone(),
                 or_unknown(replica.rows),
                 or_unknown(replica.hash.as_ref()),
-                says.to_owned(),
+                result.to_owned(),
             ]);
         }
     }
-    let errors: String = errors.into_iter().collect();
-    let differ = compared.iter().filter(|shard| !shard.equal).count();
-    format!(
-        "{rows}\n\n{errors}{} shards compared, {differ} with replicas that differ or did not answer",
-        compared.len()
-    )
+    let mut out = if different > 0 { format!("{rows}\n\n") } else { String::new() };
+    out.extend(errors);
+    let (total, equal) = (compared.len(), compared.len() - different - unverified);
+    let _ = write!(
+        out,
+        "{total} shards compared: {equal} equal, {different} different, {unverified} not verified"
+    );
+    if unverified > 0 {
+        out.push_str("\nIf shards are moving or a node is restarting, compare again afterwards.");
+    }
+    out
 }
 
-/// Names, with the state of those that are not simply active.
+/// Formats the replicas' node names, adding the state of each replica that is not active.
 fn replicas(replicas: &[ReplicaStatus]) -> String {
     let names = replicas.iter().map(|replica| match replica.state {
         ReplicaState::Active => replica.node.clone(),

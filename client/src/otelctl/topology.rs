@@ -1,4 +1,4 @@
-//! Nodes that leave and shards that move: asks for the change, and shows how far it is.
+//! Commands that change the topology (drain, remove, move, rebalance) and display their progress.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -17,18 +17,18 @@ use crate::status_table;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Longest time without an answer: the node that is asked may be restarting.
+/// How long progress polling tolerates an unreachable endpoint, which may be restarting.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// Time without progress after which it is said why.
+/// Time without progress after which the cluster's health problems are printed.
 const STILL_MAX: Duration = Duration::from_secs(20);
 
-/// What is still to be done.
+/// Remaining work of a topology change.
 struct Left {
-    /// Replicas of shards that still have to move.
+    /// Number of shards that still have to move.
     shards: u64,
     bytes: u64,
-    /// The reason why it does not go on.
+    /// Reason why the operation was interrupted, if it was.
     stopped: Option<String>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn node(
     }
     let left = async || {
         let nodes = client.nodes().await?;
-        // A node that was removed is not there any more.
+        // A removed node is no longer listed.
         let node = nodes.into_iter().find(|node| node.name == *name);
         let is_active = node.as_ref().is_some_and(|node| node.state == NodeState::Active);
         let stopped = is_active.then(|| format!("{name} was activated again"));
@@ -67,9 +67,7 @@ pub(crate) async fn node(
     }
     match change {
         NodeChange::Drain => {
-            println!(
-                "{name} holds no shard any more and can be switched off; `otelctl node remove {name}` forgets it"
-            );
+            println!("{name} is drained and can be shut down; run `otelctl node remove {name}` to remove it");
         }
         _ if client.nodes().await?.iter().any(|node| node.name == *name) => {
             println!("{}", client.change_node(name, change).await?.message);
@@ -103,7 +101,7 @@ pub(crate) async fn rebalance(
         let stopped = matches!(state, RebalanceState::Paused | RebalanceState::Cancelled);
         let shards = match state {
             RebalanceState::Idle => 0,
-            // The leader looks once more before it says that all are in their places.
+            // Keep waiting until the leader confirms that the cluster is balanced.
             _ => moves.len().max(1) as u64,
         };
         let bytes = moves.iter().filter_map(|planned| planned.bytes).sum();
@@ -112,7 +110,7 @@ pub(crate) async fn rebalance(
     if !follow(client, left).await? {
         return Ok(ExitCode::from(EXIT_REFUSED));
     }
-    println!("the nodes hold as much as each other");
+    println!("rebalancing finished; shards per node: {}", status_table::shard_counts(&client.nodes().await?));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -137,7 +135,7 @@ pub(crate) async fn move_shard(
     if shards.iter().flat_map(|one| &one.replicas).any(|replica| replica.node == to) {
         return Ok(ExitCode::SUCCESS);
     }
-    eprintln!("the move was taken back");
+    eprintln!("the move was rolled back");
     Ok(ExitCode::from(EXIT_REFUSED))
 }
 
@@ -151,12 +149,12 @@ pub(crate) async fn replicas(client: &Client, wanted: u32, no_wait: bool) -> Res
     };
     if !no_wait {
         follow(client, left).await?;
-        println!("every shard has as many replicas");
+        println!("all {} shards now have replication factor {wanted}", client.shards().await?.len());
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says what is lost, and goes on without it where the answer to that is known to be yes.
+/// Lists the shards that lost their quorum, and accepts the data loss if `yes` is set.
 pub(crate) async fn accept_loss(client: &Client, yes: bool, output: Output) -> Result<ExitCode, ClientError> {
     let losses = client.losses().await?;
     crate::print(output, &losses, || status_table::losses(&losses));
@@ -164,7 +162,7 @@ pub(crate) async fn accept_loss(client: &Client, yes: bool, output: Output) -> R
         return Ok(ExitCode::SUCCESS);
     }
     if !yes {
-        eprintln!("Nothing was changed. `otelctl shards accept-loss --yes` goes on without what is lost.");
+        eprintln!("Nothing was changed. To accept the data loss, run `otelctl shards accept-loss --yes`.");
         return Ok(ExitCode::from(EXIT_REFUSED));
     }
     let shards = losses.iter().map(|lost| lost.shard).collect();
@@ -172,15 +170,15 @@ pub(crate) async fn accept_loss(client: &Client, yes: bool, output: Output) -> R
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows what is left until nothing is; false when it was stopped. Says what is wrong with the cluster where nothing moves
-/// for long.
+/// Polls `left` and shows progress until no work remains. Returns false if the operation was interrupted.
+/// Prints the cluster's health problems when progress stalls.
 async fn follow(
     client: &Client,
     left: impl AsyncFn() -> Result<Left, ClientError>,
 ) -> Result<bool, ClientError> {
     let first = left().await?;
     if first.shards > 0 {
-        eprintln!("It goes on without this command: the same one shows it again.");
+        eprintln!("The operation continues if you interrupt this command; run it again to follow progress.");
     }
     let has_bytes = first.bytes > 0;
     let bar = ProgressBar::new(if has_bytes { first.bytes } else { first.shards });
@@ -223,7 +221,7 @@ async fn follow(
         if moved.elapsed() >= STILL_MAX {
             moved = Instant::now();
             let reasons = client.cluster_status().await.map(|status| status.reasons).unwrap_or_default();
-            let say = || eprintln!("nothing has moved for {} s; {}", STILL_MAX.as_secs(), reasons.join("; "));
+            let say = || eprintln!("no progress for {} s; {}", STILL_MAX.as_secs(), reasons.join("; "));
             bar.suspend(say);
         }
     }

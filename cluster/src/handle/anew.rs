@@ -1,5 +1,5 @@
-//! A member that begins anew: at the head of a group of its own, when the one that it was in has lost its majority for good,
-//! or in a group that did so without it.
+//! Resets a meta member's Raft state, either to force a new Raft group after a permanent loss of quorum, or
+//! to rejoin a group that no longer includes the member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,26 +13,27 @@ use super::Inner;
 use crate::raft::MESSAGE_BYTES_MAX;
 use crate::state::{ClusterState, INDEXES_AHEAD, NodeState};
 
-/// Longest wait for a member that begins anew to lead.
+/// Timeout for a member to become leader after it forces a new Raft group.
 const LEADS_WAIT: Duration = Duration::from_secs(15);
 
-/// A node that was heard of within this knows its leader.
+/// A node whose last heartbeat is more recent than this is assumed to know the current leader.
 const HEARD: Duration = Duration::from_secs(3);
 
-/// Longest wait for one that does not.
+/// Timeout for announcing the leader to one node.
 const STRANGER_WAIT: Duration = Duration::from_millis(500);
 
-/// The way in which a member begins anew.
+/// How a meta member restarts after discarding its Raft state.
 #[derive(Clone, Debug)]
 pub(super) enum Anew {
-    /// As the only member of a group that begins with this state.
+    /// Force a new single-member Raft group that starts from this metadata.
     Alone(Arc<ClusterState>),
-    /// As somebody whom the group takes in.
+    /// Join the existing Raft group as a new member.
     Joining,
 }
 
 impl Inner {
-    /// Ends the member's part in its group, and has it begin anew. Where it was told so already, nothing changes.
+    /// Requests that the local member leave its Raft group and reset. Does nothing if a reset is already
+    /// pending.
     pub(super) fn begin_anew(&self, how: Anew) {
         self.anew.send_if_modified(|waiting| {
             let is_news = waiting.is_none();
@@ -41,21 +42,23 @@ impl Inner {
         });
     }
 
-    /// Waits until the member is to begin anew.
+    /// Waits until a reset of the local member is requested.
     pub(super) async fn until_anew(&self) -> Anew {
         let mut orders = self.anew.subscribe();
         let order = orders.wait_for(Option::is_some).await.ok().and_then(|order| order.clone());
-        order.expect("the sender lives in this handle")
+        order.expect("the handle owns the sender")
     }
 
-    /// Begins a group with `state` and this member alone.
+    /// Forces a new Raft group with this node as its only member and `state` as its metadata.
     ///
     /// # Errors
-    /// Why it does not, in words for an operator.
+    /// A message for the operator if recovery is refused or times out.
     pub(super) async fn recover(&self, state: ClusterState) -> Result<(), String> {
         let name = &self.my.name;
         if !self.my.roles.meta {
-            return Err(format!("{name} has no role `meta`: start it with one, or choose another node"));
+            return Err(format!(
+                "{name} does not have the `meta` role: restart it with that role, or choose another node"
+            ));
         }
         if let Some(why) = &*self.stopped.borrow() {
             return Err(format!("the meta member of {name} has stopped: {why}"));
@@ -66,7 +69,7 @@ impl Inner {
         let changed_at = state.changed_at;
         tracing::warn!(
             changed_at,
-            "the meta group has lost its majority: this member begins a new one alone"
+            "the meta group has lost its quorum; forcing a new group with this node as its only member"
         );
         self.begin_anew(Anew::Alone(Arc::new(state)));
         let mut states = self.state.subscribe();
@@ -77,11 +80,12 @@ impl Inner {
             }
         };
         timeout(LEADS_WAIT, leads).await.map_err(|_| {
-            format!("{name} does not lead yet: `otelctl cluster status` tells when it does, its log why not")
+            format!("{name} has not become the meta leader yet; check `otelctl cluster status` and its log")
         })
     }
 
-    /// True when the group has a leader that a majority follows. One that has lost it goes on leading until it hears otherwise.
+    /// Returns whether the group has a leader confirmed by a quorum. A linearizable read is needed because a
+    /// leader that lost its quorum still considers itself the leader.
     async fn is_led(&self) -> bool {
         let wait = self.options.timing.propose;
         let Some(member) = self.member() else { return false };
@@ -96,8 +100,9 @@ impl Inner {
         })
     }
 
-    /// True when a node has heard of a state that no other one of this member's group can be so far ahead of: another group
-    /// goes on with the metadata. A member that has just joined has no state yet.
+    /// Returns whether this member's Raft group was superseded by disaster recovery: another node reports a
+    /// log index, `heard_index`, too far ahead to come from the same group. False for a new member without
+    /// state.
     pub(super) fn is_left_behind(&self, heard_index: u64) -> bool {
         let Some(member) = self.member() else { return false };
         let own = member.watch().borrow().clone();
@@ -105,8 +110,8 @@ impl Inner {
     }
 }
 
-/// Tells nodes that this leader does not hear of where it is, and how far the metadata is. They may not know it since the
-/// group began anew; and one that leads a group which was given up, and is back, hears so that it is left behind.
+/// Sends the leader's address and log index to nodes that are not sending heartbeats. After disaster recovery
+/// they may not know the new leader, and a returning leader of the old group learns that it is superseded.
 pub(super) async fn tell_strangers(inner: &Inner, time_unix_nano: u64) {
     let state = inner.state.borrow().clone();
     let mut addresses: BTreeSet<String> =
@@ -138,7 +143,8 @@ pub(super) async fn tell_strangers(inner: &Inner, time_unix_nano: u64) {
     join_all(addresses.into_iter().map(tell)).await;
 }
 
-/// Has the node at `address` begin a group with `state`; see [`MetaHandle::recover_at`](super::MetaHandle::recover_at).
+/// Tells the node at `address` to force a new Raft group from `state`; see
+/// [`MetaHandle::recover_at`](super::MetaHandle::recover_at).
 pub(super) async fn recover_at(inner: &Inner, address: &str, state: &ClusterState) -> Result<(), String> {
     let client = inner.channels.client(address).map_err(|error| error.to_string())?;
     let mut client = client.max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -146,6 +152,6 @@ pub(super) async fn recover_at(inner: &Inner, address: &str, state: &ClusterStat
     match timeout(LEADS_WAIT * 2, client.recover(request)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("{address} does not answer")),
+        Err(_) => Err(format!("the recovery request to {address} timed out")),
     }
 }

@@ -1,4 +1,4 @@
-//! Asking the leader, wherever it is: members that are known are tried in turn and point to the leader.
+//! Sends requests to the meta leader, trying each known member in turn and following redirects.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -16,31 +16,32 @@ use super::Inner;
 use crate::raft::{AppliedState, Written};
 use crate::state::ClusterState;
 
-/// Pause after a round in which nobody led.
+/// Backoff after trying all known members without finding the leader.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
-/// Longest wait for one member when the request may be repeated elsewhere.
+/// Timeout of one attempt of an idempotent request, after which the next member is tried.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A member's answer.
+/// A meta member's response to a request meant for the leader.
 pub(super) enum Reply<T> {
     Done(T),
-    /// The request had no effect; the leader's address, or empty.
+    /// The member is not the leader, so the request had no effect. Holds the leader's address, empty if
+    /// unknown.
     NotLeader(String),
     Unknown(String),
 }
 
-/// The error of a request that the leader did not answer.
+/// Failure to get a response from the meta leader.
 #[derive(Debug, Error)]
 pub(super) enum AskError {
-    /// The request had no effect.
+    /// No leader was found before the timeout; the request had no effect.
     #[error("no leader of the meta group was found: {0}")]
     NoLeader(String),
-    #[error("the outcome is unknown: {0}")]
+    #[error("the outcome of the request to the meta leader is unknown: {0}")]
     Unknown(String),
 }
 
 impl Inner {
-    /// Addresses at which members may be, the last known leader's first.
+    /// Returns the addresses of possible meta members, starting with the last known leader.
     pub(super) fn candidates(&self) -> Vec<String> {
         let mut addresses: Vec<String> = Vec::new();
         addresses.extend(self.leader.lock().clone());
@@ -60,8 +61,8 @@ impl Inner {
         distinct
     }
 
-    /// Sends a request to the leader. With `repeatable`, a lost answer is asked for again; without, it is
-    /// [`AskError::Unknown`].
+    /// Sends a request to the meta leader. If a response is lost, a `repeatable` (idempotent) request is
+    /// retried; any other request fails with [`LeaderRpcError::Unknown`].
     pub(super) async fn ask_leader<T, F, R>(
         &self,
         timeout: Duration,
@@ -73,9 +74,10 @@ impl Inner {
         R: Future<Output = Result<Reply<T>, Status>>,
     {
         let deadline = Instant::now() + timeout;
-        let mut reason = "no member is known".to_owned();
+        let mut reason = "no meta member address is known".to_owned();
         let mut hint: Option<String> = None;
-        // Members that moved are pointed to where they were until the group has recorded where they are.
+        // Ignore redirects to unresponsive addresses: after a member's address changes, redirects point to
+        // the old one until the group records the change.
         let mut silent: BTreeSet<String> = BTreeSet::new();
         loop {
             let mut round = self.candidates();
@@ -102,7 +104,7 @@ impl Inner {
                         return Ok(answer);
                     }
                     Ok(Ok(Reply::NotLeader(leader))) => {
-                        reason = format!("{address} does not lead");
+                        reason = format!("{address} is not the leader");
                         if !leader.is_empty() && leader != address && !silent.contains(&leader) {
                             hint = Some(leader);
                             break;
@@ -113,7 +115,9 @@ impl Inner {
                         return Err(AskError::Unknown(format!("{address}: {status}")));
                     }
                     Err(_) if !repeatable => {
-                        return Err(AskError::Unknown(format!("{address} did not answer in {patience:?}")));
+                        return Err(AskError::Unknown(format!(
+                            "{address} did not respond within {patience:?}"
+                        )));
                     }
                     Ok(Ok(Reply::Unknown(why))) => reason = format!("{address}: {why}"),
                     Ok(Err(status)) => {
@@ -121,7 +125,7 @@ impl Inner {
                         silent.insert(address);
                     }
                     Err(_) => {
-                        reason = format!("{address} did not answer in {patience:?}");
+                        reason = format!("{address} did not respond within {patience:?}");
                         silent.insert(address);
                     }
                 }
@@ -132,7 +136,7 @@ impl Inner {
     }
 }
 
-/// True when the request certainly never left: there was no connection.
+/// Returns whether `status` is a connection error, which proves that the request was never sent.
 pub(super) fn was_not_sent(status: &Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -144,34 +148,35 @@ pub(super) fn was_not_sent(status: &Status) -> bool {
     false
 }
 
-/// Reads a member's answer to a command.
+/// Decodes the response of a `Propose` RPC.
 pub(super) fn proposed(reply: ProposeReply) -> Result<Reply<Written>, Status> {
-    let damaged =
-        |error: rmp_serde::decode::Error| Status::internal(format!("the answer does not parse: {error}"));
+    let corrupt = |error: rmp_serde::decode::Error| {
+        Status::internal(format!("cannot decode the meta leader's response: {error}"))
+    };
     let index = reply.log_index;
     Ok(match reply.outcome {
         Some(propose_reply::Outcome::Applied(bytes)) => {
-            Reply::Done(Written { index, answer: Ok(rmp_serde::from_slice(&bytes).map_err(damaged)?) })
+            Reply::Done(Written { index, answer: Ok(rmp_serde::from_slice(&bytes).map_err(corrupt)?) })
         }
         Some(propose_reply::Outcome::Rejected(bytes)) => {
-            Reply::Done(Written { index, answer: Err(rmp_serde::from_slice(&bytes).map_err(damaged)?) })
+            Reply::Done(Written { index, answer: Err(rmp_serde::from_slice(&bytes).map_err(corrupt)?) })
         }
         Some(propose_reply::Outcome::NotLeader(other)) => Reply::NotLeader(other.leader_address),
         Some(propose_reply::Outcome::Unknown(why)) => Reply::Unknown(why),
-        None => Reply::Unknown("the answer is empty".to_owned()),
+        None => Reply::Unknown("the meta member sent an empty response".to_owned()),
     })
 }
 
-/// Reads a member's answer to a read.
+/// Decodes the response of a `Read` RPC.
 pub(super) fn read(reply: ReadReply) -> Result<Reply<AppliedState>, Status> {
     Ok(match reply.outcome {
         Some(read_reply::Outcome::State(bytes)) => {
             let state = ClusterState::decode(&bytes)
-                .map_err(|error| Status::internal(format!("the state does not parse: {error}")))?;
+                .map_err(|error| Status::internal(format!("cannot decode the cluster metadata: {error}")))?;
             Reply::Done(AppliedState { index: reply.log_index, state: Arc::new(state) })
         }
         Some(read_reply::Outcome::NotLeader(other)) => Reply::NotLeader(other.leader_address),
         Some(read_reply::Outcome::Unavailable(why)) => Reply::Unknown(why),
-        None => Reply::Unknown("the answer is empty".to_owned()),
+        None => Reply::Unknown("the meta member sent an empty response".to_owned()),
     })
 }

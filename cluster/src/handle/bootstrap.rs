@@ -1,4 +1,5 @@
-//! A member's way into the group: it finds out whether there is one, forms it, starts in it or joins it.
+//! Bootstraps a meta member: probes for an existing Raft group, then forms a group, resumes its membership or
+//! joins.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -23,28 +24,30 @@ use crate::raft::{Member, MemberOptions, StartError, found_no_space};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(150);
-/// Pause before a member whose disk was full is started again.
+/// Backoff before restarting a member that stopped because its disk was full.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// Pause between two looks at whether the group knows this member's address.
+/// Interval between checks that the Raft membership has this member's current address.
 const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
-/// Number of election timeouts (the shortest) without a leader after which a member asks to be taken back into the
-/// group.
+/// Number of minimum election timeouts without a leader after which a member requests to rejoin the group.
 const LEADERLESS_ELECTIONS: u32 = 6;
 
-/// The error of a member that cannot run.
+/// An error that prevents the meta member from running.
 #[derive(Debug, Error)]
 enum BootstrapError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(transparent)]
     Start(#[from] StartError),
-    #[error("the member's id cannot be written: {0}")]
+    #[error("cannot persist the meta member id: {0}")]
     Identity(#[from] std::io::Error),
 }
 
-/// Runs until the handle is closed, or the member cannot go on: gets an id where there is none, then runs Raft. A
-/// member whose disk is full is started again until there is space: what it could not write it has told nobody, and
-/// what it wrote before is whole. After any other error nothing is known about the disk.
+/// Runs the meta member until the handle is closed or a fatal error occurs: obtains a member id if needed,
+/// then runs Raft.
+///
+/// A full disk restarts the member until space is available. That is safe because failed writes were never
+/// acknowledged and earlier writes are intact. Other errors are fatal since they leave the disk state
+/// unknown.
 pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, DirectoryError>) {
     loop {
         let error = tokio::select! {
@@ -56,17 +59,17 @@ pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, Directo
             Err(error) = run_once(&inner, opened) => error,
         };
         let why = error.to_string();
-        // A log that was stopped is let go of when its last write ends, however long that takes.
+        // A stopped log stays locked until its last write finishes, however long that takes.
         let is_closing = matches!(error, BootstrapError::Directory(DirectoryError::InUse(_)));
         if !is_closing && !found_no_space(&error) {
-            tracing::error!(why, "the meta member has stopped; it goes on when the node is started again");
+            tracing::error!(why, "the meta member has stopped; restart the node to resume");
             inner.stopped.send_replace(Some(why));
-            // Its directory stays open, so that nobody uses it before that.
+            // Keep the directory locked so that it cannot be used before the node restarts.
             inner.member.send_replace(None);
             return;
         }
         if inner.stopped.borrow().is_none() {
-            tracing::error!(why, "the meta member has stopped; it goes on when its disk has space again");
+            tracing::error!(why, "the meta member has stopped; it will resume when disk space is available");
             inner.stopped.send_replace(Some(why));
         }
         inner.stop_member().await;
@@ -75,7 +78,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, Directo
     }
 }
 
-/// Ends the member's part in its group, sets its directory aside and opens a new one.
+/// Stops the local member, quarantines its Raft files and opens a fresh directory.
 async fn begin_anew(inner: &Inner, how: Anew) -> Result<Directory, DirectoryError> {
     inner.stop_member().await;
     inner.used.store(false, Ordering::Release);
@@ -99,7 +102,7 @@ async fn run_once(
     inner.show(&directory);
     let member = start(inner, directory).await?;
     if inner.stopped.send_replace(None).is_some() {
-        tracing::info!("the meta member goes on");
+        tracing::info!("the meta member has resumed");
     }
     tokio::select! {
         biased;
@@ -117,7 +120,7 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
         None => loop {
             let probes = probe_all(inner, incarnation).await;
             let step = first_step(&inner.my.name, incarnation, &inner.options.members, &probes);
-            // Whoever was in a cluster forms no other one, whatever the founders say or do not say.
+            // A node that has belonged to a cluster never forms another, regardless of the probe results.
             let was_in_one = inner.state.borrow().cluster.is_some();
             match step {
                 Step::Form(_) | Step::Wait(_) if was_in_one => {
@@ -126,8 +129,8 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
                     }
                     if !std::mem::replace(&mut is_told, true) {
                         tracing::warn!(
-                            "no leader of the meta group answers. If all its members are lost, `otelctl cluster recover` begins a \
-                         new group from what nodes know"
+                            "no meta leader found; if all members are lost, run `otelctl cluster recover` to force a \
+                         new group from the metadata cached on other nodes"
                         );
                     }
                 }
@@ -144,19 +147,20 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
                 Step::Join => match join(inner, incarnation).await {
                     Ok(id) => break id,
                     Err(reason) => {
-                        tracing::debug!(%reason, "waits to join the meta group");
-                        // It takes no member that only removed nodes had the name of. Once registered, this is another.
+                        tracing::debug!(%reason, "waiting to join the meta group");
+                        // The group rejects names that belong only to removed nodes, so register as a new
+                        // node first.
                         match inner.propose(registration(inner)).await {
                             Ok(Applied::Node(id)) => inner.registered_as(id),
                             Err(ProposeError::Rejected(rejected)) => {
-                                tracing::error!(%rejected, "the cluster refuses this node");
+                                tracing::error!(%rejected, "the cluster rejected this node's registration");
                                 tokio::time::sleep(REFUSED_PAUSE).await;
                             }
-                            answer => tracing::debug!(?answer, "waits to be registered"),
+                            answer => tracing::debug!(?answer, "waiting to be registered"),
                         }
                     }
                 },
-                Step::Wait(reason) => tracing::debug!(%reason, "waits for the meta group"),
+                Step::Wait(reason) => tracing::debug!(%reason, "waiting for the meta group"),
             }
             tokio::time::sleep(PAUSE).await;
         },
@@ -175,15 +179,15 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
     let member = Arc::new(Member::start(&inner.env, id, log, inner.channels.clone(), options).await?);
     if let Some(members) = members {
         let names: Vec<&str> = members.values().map(|node| node.name.as_str()).collect();
-        tracing::info!(members = names.join(", "), "forms the meta group");
+        tracing::info!(members = names.join(", "), "forming the meta group");
         member.form(members).await?;
     }
     inner.member.send_replace(Some(member.clone()));
     Ok(member)
 }
 
-/// Asks every founder for its directory and the group that it knows. The own answer needs no network. It is that of an
-/// unused directory: where the own id was never used, forming the group with it is safe.
+/// Probes every founding member for its directory incarnation and known Raft membership. The local node is
+/// reported as unused without an RPC: its id was never used, so forming the group with it is safe.
 async fn probe_all(inner: &Inner, incarnation: Incarnation) -> BTreeMap<String, Probe> {
     let own = (inner.my.name.clone(), Probe { incarnation, members: BTreeMap::new(), used: false });
     let others = inner.options.members.iter().filter(|founder| founder.name != inner.my.name);
@@ -192,7 +196,7 @@ async fn probe_all(inner: &Inner, incarnation: Incarnation) -> BTreeMap<String, 
 }
 
 impl Inner {
-    /// Asks the node at an address who it is; `None` where no answer comes in time.
+    /// Requests the identity of the node at `address`. Returns `None` on error or timeout.
     pub(super) async fn probe(&self, address: &str) -> Option<ProbeReply> {
         let mut client = self.channels.client(address).ok()?;
         let reply = tokio::time::timeout(PROBE_TIMEOUT, client.probe(ProbeRequest {})).await;
@@ -207,7 +211,7 @@ async fn probe(inner: &Inner, founder: &Founder) -> Option<(String, Probe)> {
             expected = founder.name,
             found = name,
             address = founder.address,
-            "another node answers"
+            "the node at a configured meta member address has an unexpected name"
         );
         return None;
     }
@@ -220,7 +224,7 @@ fn known_member(member: MetaMember) -> Option<(MetaId, MetaNode)> {
     Some((MetaId(member.id), MetaNode { name: member.name, address: member.address, incarnation }))
 }
 
-/// Reads an incarnation from a message.
+/// Decodes an incarnation id from 16 big-endian bytes.
 pub(super) fn parse_incarnation(bytes: &Bytes) -> Option<Incarnation> {
     Some(Incarnation(u128::from_be_bytes(bytes.as_ref().try_into().ok()?)))
 }
@@ -239,15 +243,15 @@ async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String>
                 Some(join_reply::Outcome::Id(id)) => Reply::Done(MetaId(id)),
                 Some(join_reply::Outcome::NotLeader(other)) => Reply::NotLeader(other.leader_address),
                 Some(join_reply::Outcome::Unknown(why)) => Reply::Unknown(why),
-                None => Reply::Unknown("the answer is empty".to_owned()),
+                None => Reply::Unknown("the meta member sent an empty response".to_owned()),
             })
         }
     });
     ask.await.map_err(|error| error.to_string())
 }
 
-/// Tells the group when this member is at another address than it knows, and asks to be taken back when it has
-/// heard of no leader for long: it may have been removed while its node was away.
+/// Sends a new join request if this member's address changed, or if it has had no leader for a long time,
+/// since it may have been removed while it was down.
 async fn stay_in(inner: &Inner, incarnation: Incarnation) -> Infallible {
     let leaderless_max = inner.options.timing.election * LEADERLESS_ELECTIONS;
     let mut leaderless = Duration::ZERO;
@@ -264,10 +268,15 @@ async fn stay_in(inner: &Inner, incarnation: Incarnation) -> Infallible {
         match join(inner, incarnation).await {
             Ok(id) if id == member.id => {}
             Ok(id) => {
-                tracing::warn!(%id, "the meta group has begun anew without this member: it joins it");
+                tracing::warn!(
+                    node = inner.my.name,
+                    new_member_id = %id,
+                    "this node is no longer in the meta group (it was removed, or the group was recovered without it); \
+                     rejoining as a new member"
+                );
                 inner.begin_anew(Anew::Joining);
             }
-            Err(reason) => tracing::debug!(%reason, "the group does not take this member in yet"),
+            Err(reason) => tracing::debug!(%reason, "cannot rejoin the meta group yet"),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Asking one member of the group from outside of the cluster: for tools and tests that must know what each single
-//! request did. Nodes ask through [`MetaHandle`](super::MetaHandle), which finds the leader by itself.
+//! A client that sends single requests to a specific meta member, for tools and tests that need the outcome
+//! of each attempt. Nodes use [`MetaHandle`](super::MetaHandle), which finds the leader and retries.
 
 use std::sync::Arc;
 
@@ -13,35 +13,37 @@ use crate::command::{Applied, Command, Rejected};
 use crate::raft::{AppliedState, Channels, Written};
 use crate::state::ClusterState;
 
-/// One member's answer to one request.
+/// Outcome of a single request to one meta member.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer<T> {
     Done(T),
-    /// The request had no effect. The leader's address as the cluster knows it; empty where the member knows none.
+    /// The member is not the leader, so the request had no effect. Holds the leader's address, empty if
+    /// unknown.
     NotLeader(String),
-    /// The request had no effect: there was no connection to the member.
+    /// Connecting to the member failed, so the request had no effect.
     NotSent(String),
-    /// The outcome is unknown: a command may be applied, now or later. A read failed.
+    /// The outcome is unknown: a command may have been applied, or may be later. For a read, this is a
+    /// failure.
     Unknown(String),
 }
 
-/// A command that is in the log for good.
+/// Log index and result of a command committed to the Raft log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposed {
-    /// The command's index in the log, which it has whether it was applied or rejected.
+    /// Raft log index of the command. Rejected commands have one too.
     pub log_index: u64,
     pub answer: Result<Applied, Rejected>,
 }
 
-/// A linearizable read.
+/// Result of a linearizable read of the cluster metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StateRead {
-    /// The last index that the state has applied.
+    /// Index of the last Raft log entry applied to `state`.
     pub log_index: u64,
     pub state: Arc<ClusterState>,
 }
 
-/// Connections to members, by address. Cheap to clone.
+/// Client for individual meta members, with connections cached by address. Cheap to clone.
 #[derive(Clone)]
 pub struct MetaClient {
     channels: Channels,
@@ -52,10 +54,10 @@ impl MetaClient {
         MetaClient { channels: Channels::new(net, &[]) }
     }
 
-    /// Sends a command to the member at `address` (`host:port`), once. Waits as long as the member takes: a caller
-    /// that gives up before does not know the outcome.
+    /// Proposes a command to the member at `address` (`host:port`), without retry or timeout. If the caller
+    /// cancels the call, the outcome is unknown.
     pub async fn propose(&self, address: &str, command: &Command) -> Answer<Proposed> {
-        let packed = rmp_serde::to_vec_named(command).expect("a command always packs into memory");
+        let packed = rmp_serde::to_vec_named(command).expect("serializing a command cannot fail");
         let request = ProposeRequest { packed: packed.into(), cluster: Bytes::new() };
         let mut client = match self.channels.client(address) {
             Ok(client) => client,
@@ -66,7 +68,7 @@ impl MetaClient {
         answer(address, reply, done)
     }
 
-    /// Asks the member at `address` for the state, once.
+    /// Reads the cluster metadata from the member at `address`, without retry.
     pub async fn read(&self, address: &str) -> Answer<StateRead> {
         let mut client = match self.channels.client(address) {
             Ok(client) => client,

@@ -1,5 +1,5 @@
-//! A member's directory: its identity, its log, its last promise and its snapshot. They belong together: where one of
-//! them is lost or damaged, a vote may be lost, so all are set aside and the node joins under a new member id.
+//! A meta member's data directory: identity, Raft log, persisted vote and snapshot. If any of them is missing
+//! or corrupt, a vote may have been lost, so all are quarantined and the node rejoins under a new member id.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -18,49 +18,51 @@ use crate::membership::MetaNode;
 use crate::raft::{BackendError, Change, LogBackend, PromiseFile, SledLog, begin_anew};
 
 const INCARNATION: &str = "incarnation";
-/// sled writes as it opens. What it does without space must not be taken for damage, which ends the member.
+/// Free disk space required to open the Raft log. sled writes while opening, and a failure caused by a full
+/// disk must not be mistaken for corruption, which discards the member's state.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 
-/// The error of a member's directory that cannot be used.
+/// Failure to open a meta member's data directory.
 #[derive(Debug, Error)]
 pub enum DirectoryError {
-    #[error("another process uses {}", .0.display())]
+    #[error("the meta directory {} is locked by another process", .0.display())]
     InUse(PathBuf),
-    #[error("the directory of the meta member fails: {0}")]
+    #[error("cannot access the meta directory: {0}")]
     Io(#[from] io::Error),
     #[error(transparent)]
     Log(#[from] BackendError),
 }
 
-/// An open directory.
+/// A meta member's open and locked data directory.
 pub(super) struct Directory {
     pub(super) incarnation: Incarnation,
-    /// `None` until the group gave one, and while the log is empty: then asking again is safe.
+    /// Raft member id. `None` until one is assigned, and while the log is empty, when it is safe to request
+    /// it again.
     pub(super) id: Option<MetaId>,
-    /// True when an id was given, even if it was never used.
+    /// Whether a Raft member id was ever assigned, even if it was never used.
     pub(super) was_given_id: bool,
     pub(super) log: Arc<dyn LogBackend>,
-    /// Keeps others out.
+    /// Exclusive lock on the directory, released on drop.
     pub(super) lock: Box<dyn Send + Sync>,
 }
 
-/// The file with the member's identity.
+/// Content of the member's identity file.
 #[derive(Serialize, Deserialize)]
 struct Identity {
     incarnation: Incarnation,
     id: Option<MetaId>,
 }
 
-/// The state of a member's directory at a start.
+/// Result of validating a member's directory at startup.
 enum Found {
     Usable(Incarnation, Option<MetaId>),
     Fresh,
-    /// The directory cannot be trusted, for this reason.
+    /// The directory is corrupt or incomplete, for the given reason.
     Lost(String),
 }
 
 impl Directory {
-    /// Opens or makes the directory. Calls block.
+    /// Opens or creates the directory, quarantining its files if they are corrupt. Does blocking I/O.
     pub(super) fn open(env: &Env, dir: &Path, kind: &MetaLog) -> Result<Self, DirectoryError> {
         env.disk.create_dir_all(dir)?;
         let lock = env.disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
@@ -69,7 +71,7 @@ impl Directory {
         })?;
         let free = env.disk.free_bytes(dir)?;
         if free < FREE_BYTES_MIN {
-            let why = format!("{free} bytes are free and {FREE_BYTES_MIN} are needed");
+            let why = format!("not enough disk space: {free} bytes free, {FREE_BYTES_MIN} needed");
             return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
         }
         let (log, found) = match open_log(env, dir, kind)? {
@@ -85,7 +87,7 @@ impl Directory {
         let (log, found) = match found {
             Found::Lost(reason) => {
                 drop(log);
-                tracing::error!(%reason, "the meta member lost its directory and joins again under a new id");
+                tracing::error!(%reason, "the meta directory is corrupt or incomplete; rejoining with a new member id");
                 set_aside(env, dir, kind)?;
                 (open_log(env, dir, kind)?.map_err(BackendError::Damaged)?, Found::Fresh)
             }
@@ -100,7 +102,8 @@ impl Directory {
         Ok(Directory { incarnation, id, was_given_id, log, lock })
     }
 
-    /// Sets the directory aside and makes a new one. Blocks.
+    /// Quarantines the member's files and, when forcing a new Raft group, writes that group's initial state.
+    /// Does blocking I/O.
     pub(super) fn begin_anew(
         env: &Env,
         dir: &Path,
@@ -116,17 +119,17 @@ impl Directory {
         let id = state.begin_anew(my.name.clone(), incarnation);
         let node = MetaNode { name: my.name.clone(), address: my.address.clone(), incarnation };
         begin_anew(&*env.disk, &*log, &snapshot_path(dir), (id, node), &state)?;
-        // Last: a directory without an id whose log was used is taken for a lost one.
+        // Write the id last: after a crash, a used log without an id is treated as lost.
         Ok(Directory::remember(env, dir, incarnation, id)?)
     }
 
-    /// Remembers the id that the group gave; before Raft runs under it. Blocks.
+    /// Persists the assigned member id. Must be called before Raft runs with that id. Does blocking I/O.
     pub(super) fn remember(env: &Env, dir: &Path, incarnation: Incarnation, id: MetaId) -> io::Result<()> {
         write_identity(env, dir, &Identity { incarnation, id: Some(id) })
     }
 }
 
-/// The snapshot's file.
+/// Returns the path of the Raft snapshot file.
 pub(super) fn snapshot_path(dir: &Path) -> PathBuf {
     dir.join("snapshot")
 }
@@ -135,7 +138,7 @@ fn identity_path(dir: &Path) -> PathBuf {
     dir.join("member")
 }
 
-/// The file of the member's last promise.
+/// Returns the path of the file that holds the member's persisted vote.
 pub(super) fn promise_path(dir: &Path) -> PathBuf {
     dir.join("promise")
 }
@@ -149,7 +152,7 @@ fn write_identity(env: &Env, dir: &Path, identity: &Identity) -> io::Result<()> 
     checked_file::write(&*env.disk, &identity_path(dir), &bytes)
 }
 
-/// The log, or why it is lost.
+/// Opens the Raft log. The inner `Err` describes corruption; the outer one is any other failure.
 fn open_log(
     env: &Env,
     dir: &Path,
@@ -161,7 +164,7 @@ fn open_log(
     };
     env.disk.create_dir_all(&path)?;
     env.disk.sync_dir(dir)?;
-    // sled panics on some damaged files.
+    // sled panics on some corrupt files.
     let opened = std::panic::catch_unwind(AssertUnwindSafe(|| SledLog::open(&*env.disk, &path)));
     match opened {
         Ok(Ok(log)) => Ok(Ok(Arc::new(log))),
@@ -171,12 +174,12 @@ fn open_log(
             Ok(error) => Ok(Err(error.to_string())),
             Err(error) => Ok(Err(error.to_string())),
         },
-        Err(_) => Ok(Err("sled panicked on its files".to_owned())),
+        Err(_) => Ok(Err("sled panicked while opening the Raft log".to_owned())),
     }
 }
 
-/// True when sled could not get its lock, which it says in words only. It lets go of the lock some time after it was
-/// closed.
+/// Returns whether sled failed to acquire its file lock, which only the error text reveals. sled holds the
+/// lock for a short time after it is closed.
 fn is_lock(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
@@ -201,20 +204,22 @@ fn examine(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Found, Directo
         Err(error) => return Err(error.into()),
     };
     let Some(identity) = identity else {
-        return if used { lost("its log has no identity") } else { Ok(Found::Fresh) };
+        return if used { lost("the member identity file is missing") } else { Ok(Found::Fresh) };
     };
     let Ok(identity) = serde_json::from_slice::<Identity>(&identity) else {
-        return lost("its identity does not parse");
+        return lost("cannot parse the member identity file");
     };
     if log.get(INCARNATION)? != Some(identity.incarnation.0.to_be_bytes().to_vec()) {
-        return lost("its log is not the one of its identity");
+        return lost("the Raft log does not match the member identity file");
     }
     if used && identity.id.is_none() {
-        return lost("its log was used without an id");
+        return lost("the Raft log is not empty but no member id is recorded");
     }
     match checked_file::read(&*env.disk, &snapshot_path(dir)) {
-        Ok(None) if log.get("purged")?.is_some() => lost("the snapshot behind its log is gone"),
-        Ok(Some(_)) if !voted => lost("the log behind its snapshot is gone"),
+        Ok(None) if log.get("purged")?.is_some() => {
+            lost("the Raft log was purged but the snapshot is missing")
+        }
+        Ok(Some(_)) if !voted => lost("a Raft snapshot exists but the log is missing"),
         Ok(_) => Ok(Found::Usable(identity.incarnation, identity.id)),
         Err(error) if is_damage(&error) => lost(&error.to_string()),
         Err(error) => Err(error.into()),
@@ -229,13 +234,13 @@ fn found_directory(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Incarn
     Ok(incarnation)
 }
 
-/// Renames what is there, so that somebody can look at it.
+/// Renames the member's files with a `lost-*` extension, keeping them for inspection by an operator.
 fn set_aside(env: &Env, dir: &Path, kind: &MetaLog) -> io::Result<()> {
     let suffix = format!("lost-{:016x}", env.random.next_u64());
     if let MetaLog::Simulated(log) = kind {
         log.clear();
     }
-    // The log goes last: with it, whatever is left after a crash in between is set aside too.
+    // Rename the log last, so that after a crash here the next start quarantines the remaining files too.
     for path in [identity_path(dir), snapshot_path(dir), promise_path(dir), log_path(dir)] {
         if env.disk.exists(&path)? {
             env.disk.rename(&path, &path.with_extension(&suffix))?;

@@ -1,5 +1,5 @@
-//! The watched copy: every state that the group commits, published here and saved, so that a node starts from it when
-//! the group is away. This file also registers the node and sends its heartbeats.
+//! Maintains the node's local copy of the cluster metadata and persists it, so that the node can start while
+//! the meta group is unavailable. Also registers the node and sends its heartbeats.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -29,25 +29,25 @@ fn saved_path(dir: &Path) -> PathBuf {
     dir.join("state")
 }
 
-/// The state that was saved last; an unreadable one counts as none. Blocks.
+/// Loads the saved copy of the metadata, or `None` if it is missing or unreadable. Does blocking I/O.
 pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Option<ClusterState> {
     let bytes = match checked_file::read(disk, &saved_path(dir)) {
         Ok(bytes) => bytes?,
         Err(error) => {
-            tracing::warn!(%error, "the saved copy of the metadata is not used");
+            tracing::warn!(%error, "cannot read the saved copy of the metadata; ignoring it");
             return None;
         }
     };
     match ClusterState::decode(&bytes) {
         Ok(state) => Some(state),
         Err(error) => {
-            tracing::warn!(%error, "the saved copy of the metadata does not parse");
+            tracing::warn!(%error, "cannot decode the saved copy of the metadata; ignoring it");
             None
         }
     }
 }
 
-/// Saves every published state, the newest where they come faster than the disk.
+/// Persists the metadata whenever it changes, skipping to the newest version if changes outpace the disk.
 pub(super) async fn save(inner: Arc<Inner>) {
     let mut states = inner.state.subscribe();
     while states.changed().await.is_ok() {
@@ -56,17 +56,17 @@ pub(super) async fn save(inner: Arc<Inner>) {
         let written =
             inner.env.tasks.blocking(move || checked_file::write(&*env.disk, &path, &state.encode()));
         if let Err(error) = written.await {
-            tracing::warn!(%error, "the copy of the metadata is not saved");
+            tracing::warn!(%error, "cannot save the local copy of the metadata");
         }
     }
 }
 
 impl Inner {
-    /// Takes a state if it is newer; the watched copy never goes back.
+    /// Replaces the local copy of the metadata if `state` is newer and belongs to the same cluster.
     pub(super) fn publish(&self, state: Arc<ClusterState>) {
         self.state.send_if_modified(|known| {
             if known.cluster.is_some() && state.cluster.is_some() && known.cluster != state.cluster {
-                tracing::error!(known = ?known.cluster, found = ?state.cluster, "the state of another cluster");
+                tracing::error!(known = ?known.cluster, found = ?state.cluster, "ignoring another cluster's state");
                 return false;
             }
             let newer = state.changed_at > known.changed_at;
@@ -78,8 +78,8 @@ impl Inner {
     }
 }
 
-/// Follows the member of this process while it runs, else any other one. A new member waits for its own: it has yet
-/// to find out which cluster it belongs to.
+/// Keeps the local metadata up to date from the local meta member if it is running, otherwise from a remote
+/// one. A new meta node waits for its local member, which has yet to determine which cluster it belongs to.
 pub(super) async fn follow(inner: Arc<Inner>) {
     let mut members = inner.member.subscribe();
     loop {
@@ -105,7 +105,7 @@ async fn follow_own(inner: &Inner, mut states: watch::Receiver<Arc<ClusterState>
         let state = states.borrow_and_update().clone();
         inner.publish(state);
         if states.changed().await.is_err() {
-            // It has stopped, and whoever stops it takes it away.
+            // The member has stopped. The caller cancels this future once the member is removed.
             std::future::pending::<()>().await;
         }
     }
@@ -115,7 +115,7 @@ async fn follow_others(inner: &Inner) -> Infallible {
     loop {
         for address in inner.candidates() {
             if let Err(status) = follow_at(inner, &address).await {
-                tracing::debug!(address, %status, "stops following");
+                tracing::debug!(address, %status, "the metadata watch stream failed");
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -130,11 +130,11 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
     let mut last: Option<Arc<ClusterState>> = None;
     while let Some(reply) = replies.message().await? {
         let state = ClusterState::decode(&reply.state)
-            .map_err(|error| Status::data_loss(format!("a state does not parse: {error}")))?;
+            .map_err(|error| Status::data_loss(format!("cannot decode a metadata update: {error}")))?;
         let state = Arc::new(match (reply.is_patch, last) {
             (false, _) => state,
             (true, Some(last)) => patched(&last, state),
-            (true, None) => return Err(Status::data_loss("a patch came first")),
+            (true, None) => return Err(Status::data_loss("received a metadata patch before the full state")),
         });
         inner.publish(state.clone());
         last = Some(state);
@@ -142,7 +142,7 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Registers this node once the cluster has a name, and again whenever the record differs from what it is.
+/// Registers this node once the cluster is initialized, and again whenever its record is out of date.
 pub(super) async fn register(inner: Arc<Inner>) {
     let mut states = inner.state.subscribe();
     loop {
@@ -151,7 +151,7 @@ pub(super) async fn register(inner: Arc<Inner>) {
         let registered = *inner.node_id.borrow();
         let last = registered.and_then(|id| state.nodes.get(&id));
         if last.is_some_and(|node| node.state == NodeState::Removed) {
-            tracing::warn!("this node was removed from the cluster; a restart registers it as another one");
+            tracing::warn!("this node was removed from the cluster; a restart registers it as a new node");
             return;
         }
         if known.is_some_and(|(_, node)| is_me(&inner, node)) {
@@ -159,14 +159,14 @@ pub(super) async fn register(inner: Arc<Inner>) {
         } else if state.cluster.is_some() {
             match inner.propose(registration(&inner)).await {
                 Ok(Applied::Node(_)) | Ok(Applied::Unchanged) => {}
-                Ok(other) => tracing::error!(?other, "registering gave no node id"),
+                Ok(other) => tracing::error!(?other, "node registration did not return a node id"),
                 Err(ProposeError::Rejected(rejected)) => {
-                    tracing::error!(%rejected, "the cluster refuses this node");
+                    tracing::error!(%rejected, "the cluster rejected this node's registration");
                     tokio::time::sleep(REFUSED_PAUSE).await;
                     continue;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "registers again");
+                    tracing::debug!(%error, "node registration failed; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
@@ -185,7 +185,7 @@ fn is_me(inner: &Inner, node: &Node) -> bool {
         && (node.replica, node.feature_level) == (my.replica, FEATURE_LEVEL)
 }
 
-/// The command that registers this node, or records what it is now.
+/// Builds the command that registers this node or updates its record.
 pub(super) fn registration(inner: &Inner) -> Command {
     let my = inner.my.clone();
     Command::RegisterNode {
@@ -199,8 +199,8 @@ pub(super) fn registration(inner: &Inner) -> Command {
 }
 
 impl Inner {
-    /// Takes the id that the cluster gave this node, unless it has a later one: a member that replays the log passes
-    /// states in which a removed node had its name.
+    /// Records the id assigned to this node unless a higher one is known. During log replay, a member passes
+    /// through states in which its name belonged to a node that was later removed.
     pub(super) fn registered_as(&self, id: NodeId) {
         self.node_id.send_if_modified(|known| {
             let is_later = *known < Some(id);
@@ -212,7 +212,7 @@ impl Inner {
     }
 }
 
-/// Tells the leader that this node lives.
+/// Sends periodic heartbeats to the meta leader.
 pub(super) async fn heartbeat(inner: Arc<Inner>) {
     loop {
         let name = inner.my.name.clone();
@@ -239,7 +239,7 @@ pub(super) async fn heartbeat(inner: Arc<Inner>) {
                 }
             });
             if let Err(error) = ask.await {
-                tracing::debug!(%error, "no heartbeat");
+                tracing::debug!(%error, "cannot send a heartbeat to the meta leader");
                 if oteld_env::mutant("map-dropped-without-a-leader") {
                     inner.state.send_replace(Arc::default());
                 }

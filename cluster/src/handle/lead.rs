@@ -1,5 +1,5 @@
-//! The leader's own work: it names the cluster, places the shards, makes members that caught up voters, takes in those
-//! that join, and advances the time that retention goes by.
+//! Background duties of the meta leader: initializing the cluster, placing shards, admitting members,
+//! promoting learners to voters, and advancing the cluster time used for retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,33 +17,33 @@ use crate::plan::place_new;
 use crate::raft::{Member, WriteError};
 use crate::state::{ClusterState, Node, NodeState};
 
-/// Pauses between two steps: after one that changed something, and the longest while nothing changes.
+/// Minimum interval between iterations of the leader loop.
 const PAUSE: Duration = Duration::from_millis(100);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
-/// A learner this close to the end of the log may become a voter.
+/// Maximum replication lag, in log entries, at which a learner may be promoted to voter.
 const LAG_MAX: u64 = 64;
 
-/// A node that was heard of within this is there.
+/// A node counts as alive if its last heartbeat is more recent than this.
 const HEARD: Duration = Duration::from_secs(10);
 
-/// The leader's memory, from the moment that it leads.
+/// In-memory state of the meta leader, reset when leadership is lost.
 struct Watch {
     since: Instant,
     retention: RetentionWatch,
-    /// A storage node that could be given up, and since when.
-    alone_away: Option<(NodeId, Instant)>,
-    /// Nodes that were given up, and since when this member knows.
-    given_up: BTreeMap<NodeId, Instant>,
+    /// The only unreachable storage node, a candidate to be declared dead, and when it became the candidate.
+    suspect: Option<(NodeId, Instant)>,
+    /// Nodes declared dead, with the time at which this leader first saw them in that state.
+    dead_since: BTreeMap<NodeId, Instant>,
 }
 
 impl Default for Watch {
     fn default() -> Self {
-        let (retention, alone_away, given_up) = Default::default();
-        Watch { since: Instant::now(), retention, alone_away, given_up }
+        let (retention, suspect, dead_since) = Default::default();
+        Watch { since: Instant::now(), retention, suspect, dead_since }
     }
 }
 
-/// Runs until the handle is closed; idle while this member does not lead.
+/// Runs the leader loop until the handle is closed. Does nothing while this member is not the leader.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut watch = Watch::default();
     let mut states = inner.state.subscribe();
@@ -51,7 +51,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
     loop {
         tokio::time::sleep(PAUSE).await;
         let _ = timeout(idle, states.changed()).await;
-        // Nobody is served before the shards have places.
+        // Do not back off before the shards are placed: no request can be served until then.
         let is_forming = states.borrow_and_update().shards.is_empty();
         idle = if is_forming { Duration::ZERO } else { (idle + PAUSE).min(IDLE_PAUSE) };
         let Some(member) = inner.member() else { continue };
@@ -63,14 +63,14 @@ pub(super) async fn run(inner: Arc<Inner>) {
             Ok(false) => {}
             Ok(true) => idle = Duration::ZERO,
             Err(error) => {
-                tracing::debug!(%error, "a step of the leader is to be repeated");
+                tracing::debug!(%error, "a meta leader operation failed; retrying");
                 idle = Duration::ZERO;
             }
         }
     }
 }
 
-/// True when there was something to change.
+/// Runs one iteration of the leader loop. Returns whether it proposed a change.
 async fn step(inner: &Inner, member: &Member, watch: &mut Watch) -> Result<bool, WriteError> {
     let timeout = inner.options.timing.propose;
     let state = member.watch().borrow().clone();
@@ -80,9 +80,9 @@ async fn step(inner: &Inner, member: &Member, watch: &mut Watch) -> Result<bool,
         .or_else(|| change_of_a_node(inner, &state, watch));
     let Some(command) = command else { return Ok(changed) };
     match member.write(command, timeout).await?.answer {
-        // A new leader looks at the state before it has applied all of the log, so it may repeat what was done.
+        // A new leader may act before it has applied the whole log, and so repeat an earlier command.
         Err(Rejected::AlreadyPlaced | Rejected::AlreadyInitialised(_)) | Ok(_) => {}
-        Err(rejected) => tracing::warn!(%rejected, "a step of the leader was refused"),
+        Err(rejected) => tracing::warn!(%rejected, "a command proposed by the meta leader was rejected"),
     }
     Ok(true)
 }
@@ -104,47 +104,48 @@ fn next_command(inner: &Inner, member: &Member, state: &ClusterState) -> Option<
         .then_some(Command::RaiseFeatureLevel { to: known })
 }
 
-/// Gives up a storage node that is away for long, or takes one in again. Only heartbeats count that came since this member
-/// leads: before, they went to another one.
+/// Returns a command that declares a long-unreachable storage node dead or reactivates one that is back. Only
+/// heartbeats since this member became leader count, because earlier ones went to the previous leader.
 fn change_of_a_node(inner: &Inner, state: &ClusterState, watch: &mut Watch) -> Option<Command> {
     let heartbeats = inner.heartbeats.lock();
     let is_heard = |name: &str| {
         heartbeats.get(name).is_some_and(|heard| heard.at >= watch.since && heard.at.elapsed() < HEARD)
     };
     let is_down = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
-    watch.given_up.retain(|id, _| is_down(id));
+    watch.dead_since.retain(|id, _| is_down(id));
     for id in state.nodes.keys().filter(|id| is_down(id)) {
-        watch.given_up.entry(*id).or_insert_with(Instant::now);
+        watch.dead_since.entry(*id).or_insert_with(Instant::now);
     }
-    // Its last heartbeat may be younger than the news that it is gone for good.
+    // A recent heartbeat is not enough: it must have arrived after the node was declared dead.
     let is_back = |id: NodeId, node: &Node| {
         heartbeats
             .get(&node.name)
-            .is_some_and(|heard| watch.given_up.get(&id).is_some_and(|gone| heard.at > *gone))
+            .is_some_and(|heard| watch.dead_since.get(&id).is_some_and(|gone| heard.at > *gone))
     };
     if let Some(command) = absence::next_return(state, &is_back) {
-        tracing::info!(?command, "a node that was given up is back");
+        tracing::info!(?command, "reactivating a node that was declared dead");
         return Some(command);
     }
-    // Right after a change of the leader nobody was heard of yet.
+    // Right after a leader change, no heartbeats have arrived yet.
     let alone = absence::alone_away(state, &is_heard).filter(|_| watch.since.elapsed() >= HEARD);
-    let node = match (alone, watch.alone_away) {
+    let node = match (alone, watch.suspect) {
         (Some(node), Some((known, _))) if known == node => node,
         (node, _) => {
-            watch.alone_away = node.map(|node| (node, Instant::now()));
+            watch.suspect = node.map(|node| (node, Instant::now()));
             return None;
         }
     };
-    let away = watch.alone_away.map(|(_, since)| since.elapsed()).unwrap_or_default();
+    let away = watch.suspect.map(|(_, since)| since.elapsed()).unwrap_or_default();
     let replace_after = inner.options.replace_after;
     if replace_after.is_zero() || away < replace_after {
         return None;
     }
-    tracing::warn!(%node, ?away, "a storage node is given up: its shards are replaced");
+    let name = state.nodes.get(&node).map_or("unknown", |node| node.name.as_str());
+    tracing::warn!(node = name, unreachable_for = ?away, "declaring a storage node dead; its replicas will be replaced");
     Some(Command::SetNodeState { node, expect: NodeState::Active, to: NodeState::Down })
 }
 
-/// True when there was something to change.
+/// Makes the next Raft membership change, if one is needed, and returns whether it did.
 async fn change_members(
     member: &Member,
     state: &ClusterState,
@@ -168,7 +169,7 @@ async fn change_members(
         (voters, nodes, caught_up)
     };
     if let Some(next) = next_voters(&voters, &nodes, &caught_up, &removed) {
-        tracing::info!(?voters, ?next, "changes the voters of the meta group");
+        tracing::info!(?voters, ?next, "changing the voters of the meta group");
         return member.change_voters(next, timeout).await.map(|()| true);
     }
     if let Some(id) = leaving(&voters, &nodes, &removed).iter().find(|id| !voters.contains(id)) {
@@ -177,13 +178,14 @@ async fn change_members(
     Ok(false)
 }
 
-/// Names that only removed nodes had.
+/// Returns the names of removed nodes that no current node reuses.
 fn removed_names(state: &ClusterState) -> BTreeSet<&str> {
     let names = state.nodes.values().map(|node| node.name.as_str());
     names.filter(|name| state.node_by_name(name).is_none()).collect()
 }
 
-/// Takes a directory into the group, or records where it is now. Only the leader can.
+/// Adds a joining member to the Raft group as a learner, or updates its address if it is already a member.
+/// Returns its member id. Fails unless called on the leader.
 pub(super) async fn admit(
     member: &Member,
     name: String,
@@ -207,7 +209,7 @@ pub(super) async fn admit(
     let allocate = Command::AllocateMeta { name: name.clone(), incarnation };
     let id = match member.write(allocate, timeout).await?.answer {
         Ok(Applied::Meta(id)) => id,
-        Ok(other) => return Err(WriteError::Unknown(format!("an id was asked for, {other:?} came"))),
+        Ok(other) => return Err(WriteError::Unknown(format!("expected a meta member id, got {other:?}"))),
         Err(rejected) => return Err(WriteError::Unknown(rejected.to_string())),
     };
     member.add_learner(id, MetaNode { name, address, incarnation }, timeout).await?;

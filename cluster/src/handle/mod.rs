@@ -1,5 +1,5 @@
-//! The handle by which the other parts of a node watch and change the metadata. Every node has one, with or without
-//! the meta role.
+//! [`MetaHandle`], through which a node watches and changes the cluster metadata. Every node has one, with or
+//! without the meta role.
 
 mod anew;
 mod ask;
@@ -48,30 +48,32 @@ pub use patch::patch;
 pub use service::MetaService;
 pub use status::{MemberStatus, Status};
 
-/// Longest wait until Raft's tasks let go of a closed member's log.
+/// Timeout for Raft's tasks to release the log after the member is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_PAUSE: Duration = Duration::from_millis(5);
 
-/// The error of a command that was refused or has no answer.
+/// Failure to apply a proposed metadata command.
 #[derive(Debug, Error)]
 pub enum ProposeError {
-    /// The state refuses it; nothing changed.
+    /// The state machine rejected the command; the metadata is unchanged.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// The command had no effect.
+    /// No leader was found before the timeout; the command had no effect.
     #[error("no leader of the meta group was found: {0}")]
     NoLeader(String),
-    /// The command may be applied, now or later. Those with move ids or expectations can be repeated.
+    /// The command may have been applied, or may be later. Commands with a move id or an expected value are
+    /// safe to retry.
     #[error("the command's outcome is unknown: {0}")]
     Unknown(String),
 }
 
-/// A linearizable read that found no confirmed leader in time.
+/// A linearizable metadata read failed, usually because no leader was confirmed before the timeout.
 #[derive(Debug, Error)]
-#[error("the metadata cannot be read: {0}")]
+#[error("cannot read the cluster metadata: {0}")]
 pub struct ReadStateError(String);
 
-/// A node's door to the metadata. Cheap to clone; the last one that is dropped ends its tasks.
+/// A node's interface for reading and changing the cluster metadata. Cheap to clone; dropping the last clone
+/// aborts the background tasks.
 #[derive(Clone)]
 pub struct MetaHandle {
     inner: Arc<Inner>,
@@ -84,41 +86,40 @@ struct Inner {
     options: MetaOptions,
     dir: PathBuf,
     channels: Channels,
-    /// The watched copy.
+    /// Local copy of the cluster metadata, published to watchers.
     state: watch::Sender<Arc<ClusterState>>,
-    /// This node's id, once it is registered as it is.
+    /// This node's id; `None` until its current configuration is registered.
     node_id: watch::Sender<Option<NodeId>>,
-    /// The incarnation of the member's directory; `None` without the meta role, and before the directory could be
-    /// opened.
+    /// Random id of the meta directory; `None` without the meta role or before the directory is opened.
     incarnation: Mutex<Option<Incarnation>>,
-    /// True when the member was given an id, so that there is a group, whatever this process has found out about it.
+    /// Whether this member was ever assigned a Raft id, which proves that a group already exists.
     used: AtomicBool,
-    /// The running member.
+    /// The local Raft member, if it is running.
     member: watch::Sender<Option<Arc<Member>>>,
-    /// The member's open directory.
+    /// The local member's data directory, if it is open.
     directory: Mutex<Option<Directory>>,
-    /// The reason why the member does not run; `None` where it does, or is still finding its group.
+    /// The error that stopped the local member; `None` while it is running or bootstrapping.
     stopped: watch::Sender<Option<String>>,
-    /// The order to begin anew, until the member does.
+    /// A requested reset of the local member's Raft state; cleared once it is carried out.
     anew: watch::Sender<Option<Anew>>,
     /// Address at which the leader was last found.
     leader: Mutex<Option<String>>,
-    /// The last heartbeat from each node, by name; meaningless where this member does not lead.
+    /// Latest heartbeat from each node, by node name. Only meaningful on the leader.
     heartbeats: Mutex<BTreeMap<String, Heartbeat>>,
-    /// The reason why the leader lets retention wait; meaningless where this member does not lead.
+    /// The reason why retention is paused, if it is. Only meaningful on the leader.
     retention_waits: Mutex<Option<String>>,
-    /// What watchers of this member were sent last.
+    /// Cache of the last metadata patch sent to watchers.
     patches: Arc<Patches>,
-    /// A random number of this process.
+    /// Random nonzero id of this process, used to detect duplicate node names.
     process: u64,
-    /// True once the node stops.
+    /// Set to true when the node starts shutting down.
     is_leaving: watch::Sender<bool>,
 }
 
 /// The last heartbeat that the leader got from a node.
 struct Heartbeat {
     at: Instant,
-    /// The time on the node's clock.
+    /// The sender's wall-clock time, in Unix nanoseconds.
     time_unix_nano: u64,
 }
 
@@ -133,10 +134,11 @@ impl Drop for Running {
 }
 
 impl MetaHandle {
-    /// Opens the metadata in `dir`, which belongs to it alone, and takes part in the group in the background:
-    /// with the meta role as a member (forming, starting in or joining the group), else as a watcher. Returns at
-    /// once; the saved copy, if there is one, is the first state. Mount [`MetaHandle::service`] at
-    /// `my.address`, or nobody finds this node.
+    /// Opens the metadata in `dir`, which must not be shared, and starts the background tasks. A node with
+    /// the meta role forms, resumes or joins the Raft group; other nodes only watch it.
+    ///
+    /// Does not wait for the group: the initial state is the saved copy, if any. The caller must serve
+    /// [`MetaHandle::service`] at `my.address` so that other nodes can reach this one.
     ///
     /// # Errors
     /// When the directory of a member cannot be used. A damaged one is set aside, and the member joins again
@@ -161,7 +163,7 @@ impl MetaHandle {
             true => Some(open_directory(&env, dir, &options.log).await),
             false => None,
         };
-        // Without space the member has to wait, and not the node, which can still be read from.
+        // A full disk delays only the meta member. The node still starts, so that it can serve reads.
         let opened = match opened {
             Some(Err(error)) if !found_no_space(&error) => return Err(error),
             opened => opened,
@@ -212,19 +214,19 @@ impl MetaHandle {
         Ok(MetaHandle { inner, tasks: Arc::new(Running(Mutex::new(tasks))) })
     }
 
-    /// The gRPC service that others reach this node's part of the group by.
+    /// Returns this node's gRPC service for Raft and metadata RPCs.
     pub fn service(&self) -> MetaServer<MetaService> {
         MetaServer::new(MetaService { inner: self.inner.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Commits a command, through whoever leads.
+    /// Commits a command through the current leader and returns its effect.
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.inner.propose(command).await
     }
 
-    /// The state, not older than this call.
+    /// Performs a linearizable read of the cluster metadata.
     pub async fn read(&self) -> Result<Arc<ClusterState>, ReadStateError> {
         let inner = &self.inner;
         let timeout = inner.options.timing.propose;
@@ -232,7 +234,9 @@ impl MetaHandle {
             match member.read(timeout).await {
                 Ok(applied) => return Ok(applied.state),
                 Err(ReadError::NotLeader) => {}
-                Err(ReadError::Unavailable(why)) => tracing::debug!(why, "reads elsewhere"),
+                Err(ReadError::Unavailable(why)) => {
+                    tracing::debug!(why, "the local metadata read failed; trying other members")
+                }
             }
         }
         let ask = inner.ask_leader(timeout, true, |mut client| async move {
@@ -241,66 +245,70 @@ impl MetaHandle {
         let AppliedState { state, .. } = ask.await.map_err(|error| ReadStateError(error.to_string()))?;
         let known = inner.state.borrow().cluster;
         if known.is_some() && known != state.cluster {
-            return Err(ReadStateError("the members belong to another cluster".to_owned()));
+            return Err(ReadStateError("the meta members belong to another cluster".to_owned()));
         }
         inner.publish(state.clone());
         Ok(state)
     }
 
-    /// The last known state and every later one. It never goes back, and is there without the group.
+    /// Subscribes to the local copy of the metadata. The copy only moves forward, and stays available while
+    /// the meta group is down.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner.state.subscribe()
     }
 
-    /// The last known state.
+    /// Returns the local copy of the metadata, which may be stale.
     pub fn state(&self) -> Arc<ClusterState> {
         self.inner.state.borrow().clone()
     }
 
-    /// This node's id; waits until the group has registered it as it is.
+    /// Waits until this node's current configuration is registered, then returns its node id.
     pub async fn node_id(&self) -> NodeId {
         let mut ids = self.inner.node_id.subscribe();
         let id = ids.wait_for(Option::is_some).await.ok().and_then(|id| *id);
-        id.expect("the sender lives in this handle")
+        id.expect("the handle owns the sender")
     }
 
-    /// True when this node leads the group, as far as it knows.
+    /// Returns whether this node believes that it is the meta leader.
     pub fn leads(&self) -> bool {
         self.inner.member().is_some_and(|member| member.leads())
     }
 
-    /// The reason why the member of this process stopped; `None` while it does its part. One whose disk was full goes
-    /// on by itself, others when the node is started again.
+    /// Subscribes to the error that stopped the local meta member (`None` if it has not stopped). After a
+    /// full disk the member resumes automatically; other errors require a node restart.
     pub fn stopped(&self) -> watch::Receiver<Option<String>> {
         self.inner.stopped.subscribe()
     }
 
-    /// Has the node at `address` begin a group with `state` and itself alone, see [`ClusterState::recovered`]. For a group that
-    /// has lost its majority for good. Members that were only away join the new group when they hear of it.
+    /// Recovers from a permanent loss of the meta quorum: the node at `address` forces a new single-member
+    /// Raft group from `state` (see [`ClusterState::recovered`]). Surviving members join it once they
+    /// discover it.
     ///
     /// # Errors
-    /// Why it does not, in words for an operator.
+    /// A message for the operator if recovery is refused or times out.
     pub async fn recover_at(&self, address: &str, state: &ClusterState) -> Result<(), String> {
         anew::recover_at(&self.inner, address, state).await
     }
 
-    /// The group as the leader sees it, or as any member does; `None` where none answers.
+    /// Fetches the meta group's status from the leader, or else from any member. `None` if no member
+    /// responds.
     pub async fn status(&self) -> Option<Status> {
         status::ask(&self.inner).await
     }
 
-    /// The group as the member of this process knows it; `None` where there is none.
+    /// Returns the local member's view of the meta group, or `None` if no member runs on this node.
     pub fn own_status(&self) -> Option<Status> {
         let own = status::message(&self.inner);
         (own.member != 0).then(|| own.into())
     }
 
-    /// Sends watchers to another member. Their streams would hold the connections of a node that stops.
+    /// Closes all watch streams so that watchers reconnect to another member. Open streams would delay
+    /// shutdown.
     pub fn leave(&self) {
         self.inner.is_leaving.send_replace(true);
     }
 
-    /// Ends this node's part in the group and lets go of its directory.
+    /// Stops the background tasks and the local member, and unlocks the directory.
     pub async fn close(self) {
         let tasks: Vec<JoinHandle<()>> = self.tasks.0.lock().drain(..).collect();
         for task in tasks {
@@ -311,7 +319,7 @@ impl MetaHandle {
     }
 }
 
-/// The member's directory. Waits a little for whoever is just closing it.
+/// Opens the member's directory, retrying for up to `CLOSE_TIMEOUT` while it is still locked.
 async fn open_directory(env: &Env, dir: &Path, log: &MetaLog) -> Result<Directory, DirectoryError> {
     let deadline = Instant::now() + CLOSE_TIMEOUT;
     loop {
@@ -330,13 +338,13 @@ impl Inner {
         self.member.borrow().clone()
     }
 
-    /// Makes the directory's incarnation, and whether it was given an id, known to those who probe this node.
+    /// Publishes the directory's incarnation, and whether it has a member id, for use in probe responses.
     fn show(&self, directory: &Directory) {
         *self.incarnation.lock() = Some(directory.incarnation);
         self.used.fetch_or(directory.was_given_id, Ordering::AcqRel);
     }
 
-    /// Ends the member and closes its directory, once none of Raft's tasks reads or writes there any more.
+    /// Stops the local member and unlocks its directory once all Raft tasks have released the log.
     async fn stop_member(&self) {
         if let Some(member) = self.member.send_replace(None) {
             member.stop().await;
@@ -350,7 +358,7 @@ impl Inner {
         drop(lock);
     }
 
-    /// The cluster's id as messages carry it; empty while this node does not know one.
+    /// Returns the cluster id in wire format, or empty bytes if it is not known yet.
     fn cluster_bytes(&self) -> Bytes {
         let cluster = self.state.borrow().cluster;
         cluster.map(|id| Bytes::copy_from_slice(&id.0.to_be_bytes())).unwrap_or_default()
@@ -374,7 +382,7 @@ impl Inner {
                 Err(WriteError::Unknown(why)) => return Err(ProposeError::Unknown(why)),
             }
         }
-        let packed = rmp_serde::to_vec_named(&command).expect("a command always packs into memory");
+        let packed = rmp_serde::to_vec_named(&command).expect("serializing a command cannot fail");
         let packed = Bytes::from(packed);
         let ask = self.ask_leader(timeout, false, |mut client| {
             let request = ProposeRequest { packed: packed.clone(), cluster: self.cluster_bytes() };

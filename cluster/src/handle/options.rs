@@ -1,4 +1,4 @@
-//! A node's description of itself for the meta group, and the options of its part in the group.
+//! The local node's registration details and its meta group options.
 
 use std::time::Duration;
 
@@ -8,34 +8,35 @@ use crate::membership::Founder;
 use crate::raft::SimulatedLog;
 use crate::state::{Roles, Settings};
 
-/// This node, as it registers itself at each start.
+/// Details of the local node, registered with the meta group at every startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MyNode {
-    /// Unique in the cluster; it decides which node this is.
+    /// Node name, which identifies the node and must be unique in the cluster.
     pub name: String,
-    /// `host:port` at which others reach its node RPC.
+    /// Advertised `host:port` for RPCs from other nodes.
     pub address: String,
     pub roles: Roles,
     pub zone: Option<String>,
-    /// The identity of its store; present exactly with the storage role.
+    /// Id of the node's store; set if and only if the node has the storage role.
     pub replica: Option<ReplicaId>,
 }
 
-/// Options of a node's part in the meta group.
+/// Options for running or watching the meta group on one node.
 #[derive(Clone, Debug)]
 pub struct MetaOptions {
-    /// The members that form the group at the first start, the same list on every node; later the addresses at
-    /// which members are looked for.
+    /// Founding members of the Raft group; must be the same on every node. After bootstrap, the list provides
+    /// seed addresses for finding the group.
     pub members: Vec<Founder>,
-    /// Settings that the cluster is formed with; without effect once it is.
+    /// Initial cluster settings. Ignored once the cluster is initialized.
     pub settings: Settings,
     pub timing: Timing,
     pub log: MetaLog,
-    /// Time without a heartbeat after which the shards of a storage node are replaced; zero is never.
+    /// Time without a heartbeat after which a storage node's replicas are replaced. Zero disables
+    /// replacement.
     pub replace_after: Duration,
-    /// Log entries after which a snapshot is taken.
+    /// Number of Raft log entries between snapshots.
     pub snapshot_entries: u64,
-    /// Log entries that are kept behind a snapshot, for members that lag a little.
+    /// Number of Raft log entries retained after a snapshot, so that slightly lagging members can catch up.
     pub kept_entries: u64,
 }
 
@@ -55,23 +56,23 @@ impl MetaOptions {
     }
 }
 
-/// The place of a member's Raft log.
+/// Storage backend of a member's Raft log.
 #[derive(Clone, Debug)]
 pub enum MetaLog {
-    /// In sled, in the member's directory.
+    /// A sled database in the member's directory.
     Sled,
-    /// In memory, for simulations: the same one is given again when the member restarts.
+    /// An in-memory log for simulations. Pass the same instance when the member restarts.
     Simulated(SimulatedLog),
 }
 
 /// Intervals and time-outs of the meta group.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Time between two heartbeats of the leader. An append must be durable on a follower within it.
+    /// Raft heartbeat interval. A follower must persist an append within this time.
     pub heartbeat: Duration,
     /// The shortest election timeout; the longest is twice that.
     pub election: Duration,
-    /// Longest wait for a command; after it the outcome is unknown.
+    /// Timeout for committing a command, after which its outcome is unknown.
     pub propose: Duration,
 }
 

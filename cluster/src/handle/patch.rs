@@ -1,24 +1,24 @@
-//! What watchers get of a change: the metadata without the shards that stayed as they were. In a large cluster these are
-//! nearly all of it, and every node watches.
+//! Incremental metadata updates for watchers. A patch omits unchanged shards, which make up nearly all the
+//! metadata of a large cluster and would otherwise be sent to every node.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::state::ClusterState;
 
-/// The last patch. Most watchers are at the same state, and need the same.
+/// Caches the last encoded metadata patch, since most watchers need the same one.
 #[derive(Default)]
 pub(super) struct Patches(Mutex<Option<Encoded>>);
 
 struct Encoded {
-    /// [`ClusterState::changed_at`] of the states before and after.
+    /// [`ClusterState::changed_at`] of the state that the patch applies to.
     from: u64,
     to: u64,
     bytes: Bytes,
 }
 
 impl Patches {
-    /// What makes `state` of `last`, encoded.
+    /// Returns the encoded patch that turns `last` into `state`.
     pub(super) fn between(&self, last: &ClusterState, state: &ClusterState) -> Bytes {
         let mut known = self.0.lock();
         match &*known {
@@ -34,20 +34,20 @@ impl Patches {
     }
 }
 
-/// `state` with those shards only that are not as in `last`.
+/// Builds a metadata patch: a copy of `state` with only the shards that changed since `last`.
 pub fn patch(last: &ClusterState, state: &ClusterState) -> ClusterState {
     let mut patch = state.clone();
     patch.shards.retain(|shard| last.shard(shard.shard) != Some(shard));
     patch
 }
 
-/// The state that a patch of `last` stands for.
+/// Applies `patch` to `last` and returns the resulting full state.
 pub(super) fn patched(last: &ClusterState, patch: ClusterState) -> ClusterState {
     let mut shards = last.shards.clone();
     for shard in &patch.shards {
         match shards.get_mut(shard.shard.0 as usize) {
             Some(known) => *known = shard.clone(),
-            // New ones come in their order, and none ever goes.
+            // New shards arrive in id order, and shards are never removed.
             None => shards.push(shard.clone()),
         }
     }
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_makes_the_new_state_of_the_old_one() {
+    fn a_patch_turns_the_old_state_into_the_new_one() {
         let patches = Patches::default();
         let states = [state(1, &[]), state(2, &[1, 1, 1]), state(3, &[1, 2, 1]), state(9, &[3, 2, 1, 1, 1])];
         for (last, state) in states.iter().zip(&states[1..]) {

@@ -1,4 +1,5 @@
-//! The leader's look at the nodes' clocks, which decides the time that retention goes by.
+//! Advances the cluster time used for retention, based on the clock readings in node heartbeats. Runs on the
+//! leader.
 
 use std::time::Duration;
 
@@ -9,17 +10,17 @@ use crate::command::Command;
 use crate::retention::{LEAP_WAIT, Verdict, agreed_time, judge};
 use crate::state::{ClusterState, NodeState};
 
-/// A clock that was not heard of for so long counts as unknown.
+/// Clock readings from heartbeats older than this are ignored.
 const HEARD_MAX: Duration = Duration::from_secs(10);
 
-/// The leader's memory between two looks at the clocks, from the moment that it leads.
+/// Tracks how long this leader has been deferring a suspicious forward jump of the cluster time.
 #[derive(Default)]
 pub(super) struct RetentionWatch {
     doubted_since: Option<Instant>,
 }
 
 impl RetentionWatch {
-    /// The command that the clocks ask for, if any.
+    /// Returns an `AdvanceTime` command if one is due and the node clocks are plausible.
     pub(super) fn next(&mut self, inner: &Inner, state: &ClusterState) -> Option<Command> {
         let agreed = clocks(inner, state);
         let now = Instant::now();
@@ -35,8 +36,8 @@ impl RetentionWatch {
                 self.doubted_since = Some(now);
                 let ahead = agreed.unwrap_or(0).saturating_sub(state.time_unix_nano) / 3_600_000_000_000;
                 let why = format!(
-                    "retention drops nothing for {} h: the nodes' clocks are {ahead} h ahead of what they last \
-                     agreed on; set them right if they are wrong",
+                    "retention is paused for {} h: the nodes' clocks are {ahead} h ahead of the last recorded \
+                     cluster time; correct the clocks if they are wrong",
                     LEAP_WAIT.as_secs() / 3600
                 );
                 tracing::warn!("{why}");
@@ -48,8 +49,8 @@ impl RetentionWatch {
     }
 }
 
-/// The time that the leader and a majority of the storage nodes have reached. A node's clock has gone on since it
-/// was heard of; by how much less than that its heartbeat took is of no account here.
+/// Returns the Unix time in nanoseconds that the leader and a majority of storage nodes have reached. Each
+/// reading is advanced by the age of its heartbeat; network latency is ignored.
 fn clocks(inner: &Inner, state: &ClusterState) -> Option<u64> {
     let counts = |state: NodeState| !matches!(state, NodeState::Removed | NodeState::Down);
     let storage = state.nodes.values().filter(|node| node.roles.storage && counts(node.state));

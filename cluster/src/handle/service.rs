@@ -1,4 +1,5 @@
-//! The gRPC service of the meta group. A node without a running member answers too: that it does not lead.
+//! The gRPC service of the meta group. A node without a running member serves it too, responding "not
+//! leader".
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,9 +29,9 @@ use crate::handle::status::member_message;
 use crate::raft::{CallError, Member, ReadError, WriteError};
 use crate::state::ClusterState;
 
-/// States that wait for a slow watcher.
+/// Number of metadata updates buffered for a slow watcher.
 const WATCH_QUEUE: usize = 2;
-/// Longest time that a watched member may be without a leader before its watchers are sent elsewhere.
+/// Time without a leader after which a member closes its watch streams, so that watchers try another member.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 /// Serves the meta group's RPCs. Made by [`MetaHandle::service`](super::MetaHandle::service).
@@ -43,7 +44,8 @@ impl MetaService {
         self.inner.member().ok_or_else(NotLeader::default)
     }
 
-    /// Refuses a node of another cluster, which only a wrong address sends here (PROTOCOL, E1).
+    /// Rejects a request from a node of another cluster, which indicates a misconfigured address
+    /// (PROTOCOL, E1).
     fn check_cluster(&self, sender: &Bytes) -> Result<(), Status> {
         let own = self.inner.cluster_bytes();
         if sender.is_empty() || own.is_empty() || *sender == own {
@@ -66,10 +68,14 @@ pub(super) fn incarnation_bytes(incarnation: Incarnation) -> Bytes {
 impl Meta for MetaService {
     async fn raft(&self, request: Request<RaftRequest>) -> Result<Response<RaftReply>, Status> {
         let request = request.into_inner();
-        let member = self.inner.member().ok_or_else(|| Status::unavailable("the member does not run yet"))?;
+        let member =
+            self.inner.member().ok_or_else(|| Status::unavailable("no meta member is running here"))?;
         let target = parse_incarnation(&request.target_incarnation);
         if request.target != member.id.0 || target != *self.inner.incarnation.lock() {
-            return Err(Status::failed_precondition(format!("this is not member {}", request.target)));
+            return Err(Status::failed_precondition(format!(
+                "this node is not meta member {}",
+                request.target
+            )));
         }
         match member.call(request.call(), &request.packed).await {
             Ok(packed) => Ok(Response::new(RaftReply { packed: packed.into() })),
@@ -80,7 +86,7 @@ impl Meta for MetaService {
     }
 
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {
-        // Empty of a node that is no member.
+        // Empty if this node is not a meta member.
         let incarnation = self.inner.incarnation.lock().map(incarnation_bytes).unwrap_or_default();
         let members = self.inner.member().map(|member| member.members()).unwrap_or_default();
         let members =
@@ -94,7 +100,7 @@ impl Meta for MetaService {
         let JoinRequest { name, address, incarnation, cluster } = request.into_inner();
         self.check_cluster(&cluster)?;
         let incarnation = parse_incarnation(&incarnation)
-            .ok_or_else(|| Status::invalid_argument("an incarnation has 16 bytes"))?;
+            .ok_or_else(|| Status::invalid_argument("the incarnation id must be 16 bytes long"))?;
         let timeout = self.inner.options.timing.propose;
         let outcome = match self.member() {
             Err(not_leader) => join_reply::Outcome::NotLeader(not_leader),
@@ -116,8 +122,9 @@ impl Meta for MetaService {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster)?;
-        let command: Command = rmp_serde::from_slice(&request.packed)
-            .map_err(|error| Status::invalid_argument(format!("the command does not parse: {error}")))?;
+        let command: Command = rmp_serde::from_slice(&request.packed).map_err(|error| {
+            Status::invalid_argument(format!("cannot decode the metadata command: {error}"))
+        })?;
         let pack = |packed: Result<Vec<u8>, rmp_serde::encode::Error>| {
             packed.map(Bytes::from).map_err(|error| Status::internal(error.to_string()))
         };
@@ -168,7 +175,8 @@ impl Meta for MetaService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchReply, Status>> + Send>>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let member = self.inner.member().ok_or_else(|| Status::unavailable("the member does not run yet"))?;
+        let member =
+            self.inner.member().ok_or_else(|| Status::unavailable("no meta member is running here"))?;
         let (sender, receiver) = mpsc::channel(WATCH_QUEUE);
         let mut is_leaving = self.inner.is_leaving.subscribe();
         let states = send_states(self.inner.patches.clone(), member, request.into_inner(), sender);
@@ -191,7 +199,7 @@ impl Meta for MetaService {
         let leads = self.inner.member().is_some_and(|member| member.leads());
         let other_leads = !leader_address.is_empty();
         if (leads || other_leads) && !cluster.is_empty() && self.inner.is_left_behind(heard_index) {
-            tracing::warn!(node = name, "another meta group goes on without this member: it joins that one");
+            tracing::warn!(node = name, "a recovered meta group has superseded this member's; joining it");
             self.inner.begin_anew(Anew::Joining);
         } else if leads && !other_leads {
             self.inner.heard_from(name, time_unix_nano);
@@ -206,8 +214,9 @@ impl Meta for MetaService {
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {
         let RecoverRequest { state, cluster } = request.into_inner();
         self.check_cluster(&cluster)?;
-        let state = ClusterState::decode(&state)
-            .map_err(|error| Status::invalid_argument(format!("the state does not parse: {error}")))?;
+        let state = ClusterState::decode(&state).map_err(|error| {
+            Status::invalid_argument(format!("cannot decode the cluster metadata: {error}"))
+        })?;
         self.inner.recover(state).await.map_err(Status::failed_precondition)?;
         Ok(Response::new(RecoverReply {}))
     }
@@ -217,7 +226,7 @@ impl Meta for MetaService {
     }
 }
 
-/// Sends every state beyond the one that the watcher has, until the watcher leaves, the member stops, or it has lost the group.
+/// Streams metadata updates to a watcher until it disconnects, or the member stops or stays without a leader.
 async fn send_states(
     encoded: Arc<Patches>,
     member: Arc<Member>,

@@ -1,4 +1,4 @@
-//! A group in turmoil: simulated time and network, logs that lose what was not synced.
+//! Tests the meta group under `turmoil`, with simulated time and network, and logs that lose unsynced writes.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use crate::state::{Roles, Settings};
 const PORT: u16 = 7070;
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 
-/// A connection that tonic's server takes.
+/// Adapts a simulated connection for tonic's server.
 struct Accepted(Conn);
 
 impl Connected for Accepted {
@@ -117,7 +117,7 @@ async fn leader(handle: &MetaHandle) -> String {
     }
 }
 
-/// Set while the scenario waits for all members to lose power at once.
+/// Flag by which the scenario requests a simultaneous power loss of all members; cleared by the test driver.
 type PowerLoss = Arc<Mutex<bool>>;
 
 async fn scenario(dir: TempDir, power_loss: PowerLoss) -> turmoil::Result {
@@ -147,7 +147,7 @@ async fn scenario(dir: TempDir, power_loss: PowerLoss) -> turmoil::Result {
             break state;
         }
     };
-    assert_eq!(state.options["x"], "3", "a power loss forgets nothing that was answered");
+    assert_eq!(state.options["x"], "3", "a power loss loses no acknowledged write");
     set(&handle, "4").await;
     let state = handle.read().await?;
     assert_eq!((state.options["x"].as_str(), state.shards.len(), state.nodes.len()), ("4", 4, 4));

@@ -1,4 +1,4 @@
-//! The state of the group as an operator sees it.
+//! Status reporting for the meta group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use crate::raft::Metrics;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest time without a leader before the log says so.
+/// Time without a leader after which a warning is logged.
 const LEADERLESS: Duration = Duration::from_secs(3);
 
-/// The meta group, as one member sees it; only the leader knows how far the others are.
+/// Raft status of the meta group as seen by one member. Only the leader reports replication progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Status {
-    /// The member that answered; `None` while it has no id.
+    /// Id of the reporting member; `None` if it has no id yet.
     pub member: Option<MetaId>,
     pub term: u64,
     pub leader: Option<MetaId>,
@@ -33,13 +33,13 @@ pub struct Status {
     pub snapshot_index: u64,
     pub purged_index: u64,
     pub members: Vec<MemberStatus>,
-    /// Milliseconds since the leader heard from each node, by name; empty from any other member.
+    /// Node name and age of its last heartbeat in milliseconds. Empty unless reported by the leader.
     pub heartbeats: Vec<(String, u64)>,
-    /// The reason why the leader lets retention wait; `None` where it does not, and from any other member.
+    /// The reason why retention is paused, if it is. Only reported by the leader.
     pub retention_waits: Option<String>,
 }
 
-/// The state of one member.
+/// Raft role and replication progress of one meta member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberStatus {
     pub id: MetaId,
@@ -47,7 +47,7 @@ pub struct MemberStatus {
     pub address: String,
     /// `leader`, `follower` or `learner`.
     pub role: String,
-    /// The last log index that it is known to hold.
+    /// Highest Raft log index known to be replicated to the member.
     pub matched_index: Option<u64>,
 }
 
@@ -75,7 +75,7 @@ impl From<StatusReply> for Status {
     }
 }
 
-/// The group's state as this member sees it.
+/// Builds the `Status` RPC response from the local member's view of the group.
 pub(super) fn message(inner: &Inner) -> StatusReply {
     let Some(member) = inner.member() else { return StatusReply::default() };
     let metrics = member.metrics().borrow().clone();
@@ -110,7 +110,7 @@ pub(super) fn message(inner: &Inner) -> StatusReply {
     }
 }
 
-/// The leader's view where it answers, else that of any member that does.
+/// Fetches the group's status from the leader, falling back to any member that responds.
 pub(super) async fn ask(inner: &Inner) -> Option<Status> {
     let own = message(inner);
     if own.member != 0 && own.member == own.leader {
@@ -130,7 +130,7 @@ pub(super) async fn ask(inner: &Inner) -> Option<Status> {
     any.map(Status::from)
 }
 
-/// Logs who leads whenever that changes, as this member sees it. Runs until the handle is closed.
+/// Logs every change of the meta leader seen by this node, until the handle is closed.
 pub(super) async fn say_leader(inner: Arc<Inner>) {
     let mut members = inner.member.subscribe();
     let mut said = None;
@@ -145,7 +145,7 @@ pub(super) async fn say_leader(inner: Arc<Inner>) {
     }
 }
 
-/// Runs until the member stops.
+/// Logs leader changes from one member's Raft metrics until that member stops.
 async fn say_leader_of(mut metrics: watch::Receiver<Metrics>, said: &mut Option<MetaId>) {
     loop {
         let (leader, term, name) = {
@@ -154,8 +154,9 @@ async fn say_leader_of(mut metrics: watch::Receiver<Metrics>, said: &mut Option<
             let name = now.current_leader.and_then(|id| nodes.get_node(&id)).map(|node| node.name.clone());
             (now.current_leader, now.current_term, name)
         };
-        if leader.is_some() && leader != *said {
-            tracing::info!(leader = name.unwrap_or_default(), term, "the meta group has a leader");
+        // A joining member learns the leader's id before it receives the membership that holds the leader's name.
+        if let Some(name) = name.filter(|_| leader != *said) {
+            tracing::info!(leader = name, term, "the meta group has a leader");
             *said = leader;
         }
         let changed = match leader.is_none() && said.is_some() {
@@ -163,7 +164,7 @@ async fn say_leader_of(mut metrics: watch::Receiver<Metrics>, said: &mut Option<
             true => match timeout(LEADERLESS, metrics.wait_for(|now| now.current_leader.is_some())).await {
                 Ok(found) => found.map(drop),
                 Err(_) => {
-                    tracing::warn!(term, "the meta group has no leader: topology changes wait");
+                    tracing::warn!(term, "the meta group has no leader: topology changes are blocked");
                     *said = None;
                     Ok(())
                 }
@@ -175,7 +176,7 @@ async fn say_leader_of(mut metrics: watch::Receiver<Metrics>, said: &mut Option<
     }
 }
 
-/// A member as messages show it.
+/// Converts a meta member to its protobuf representation.
 pub(super) fn member_message(id: oteld_ids::MetaId, node: MetaNode, voter: bool) -> MetaMember {
     let incarnation = incarnation_bytes(node.incarnation);
     MetaMember { id: id.0, name: node.name, address: node.address, incarnation, voter }

@@ -1,5 +1,5 @@
-//! Whole groups over loopback sockets, each node in a runtime of its own: dropping the runtime ends the node
-//! between two steps, as a crash does.
+//! Tests whole meta groups over loopback sockets. Each node has its own tokio runtime; dropping it simulates
+//! a crash.
 
 #![allow(clippy::disallowed_methods, reason = "tests make their own sockets and directories")]
 
@@ -27,7 +27,7 @@ mod watch;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A node's place in the world, which outlives its processes.
+/// A test node's name, address, roles and data directory, which persist across restarts.
 struct Place {
     name: String,
     address: String,
@@ -107,7 +107,7 @@ impl Process {
         runtime.block_on(async { tokio::time::timeout(PATIENCE, future).await.expect("is done in time") })
     }
 
-    /// Waits until the watched copy satisfies `condition`.
+    /// Waits until the node's local copy of the metadata satisfies `condition`.
     fn wait(&self, condition: impl Fn(&ClusterState) -> bool) -> Arc<ClusterState> {
         let mut states = self.handle.watch();
         self.run(async { states.wait_for(|state| condition(state)).await.expect("is open").clone() })
@@ -197,7 +197,7 @@ fn a_first_start_forms_one_group_places_the_shards_and_is_watched_everywhere() {
 }
 
 #[test]
-fn the_group_goes_on_without_its_leader_and_takes_it_back() {
+fn the_group_survives_the_loss_and_return_of_its_leader() {
     let places = places();
     let mut rest = start_all(&places);
     let cluster = rest[0].handle.state().cluster;
@@ -218,7 +218,7 @@ fn the_group_goes_on_without_its_leader_and_takes_it_back() {
     assert_eq!((state.cluster, setting(&state, "x")), (cluster, Some("2")));
 }
 
-/// Such a leader goes on in its term, without an entry of its own to commit.
+/// A restarted leader resumes its old term, so it has no new entry to commit before serving reads.
 #[test]
 fn a_leader_that_restarts_reads_nothing_older_than_it_acknowledged() {
     let places = places();
@@ -277,7 +277,7 @@ fn a_member_that_lags_behind_the_log_catches_up_by_a_snapshot() {
     let purged = leader.wait_status(|status| status.purged_index > 30).purged_index;
     let place = places.iter().find(|place| place.name == lagging).expect("has a place");
     let back = Process::start(place, &options(&places));
-    // Not the watched copy, which is another member's until its own runs.
+    // Check the member's own state: the node's local copy comes from a remote member until this one runs.
     let own = back.run(async {
         let mut members = back.handle.inner.member.subscribe();
         let member = members.wait_for(Option::is_some).await.expect("is open").clone().expect("runs");
@@ -385,7 +385,7 @@ fn a_minority_answers_neither_reads_nor_commands() {
     assert!(!leader.handle.state().shards.is_empty(), "the watched copy stays");
 }
 
-/// Asks every member in turn until one answers.
+/// Sends a request to each member in turn until one succeeds.
 async fn until_done<T>(places: &[Place], ask: impl AsyncFn(&str) -> Answer<T>) -> T {
     loop {
         for place in places {
@@ -431,7 +431,7 @@ fn log_indexes_grow_with_every_command_and_reads_are_not_below_them() {
 }
 
 #[test]
-fn a_request_to_nobody_was_not_sent_and_one_to_a_follower_names_the_leader() {
+fn a_request_to_a_closed_port_was_not_sent_and_one_to_a_follower_names_the_leader() {
     let places = places();
     let processes = start_all(&places);
     let leader = processes[0].leader();
@@ -439,11 +439,11 @@ fn a_request_to_nobody_was_not_sent_and_one_to_a_follower_names_the_leader() {
         let place = places.iter().find(|place| (place.name == leader) == leads);
         place.expect("there are both").address.as_str()
     };
-    let nobody = place("nobody", true).address;
+    let unused = place("unused", true).address;
     let set = Command::SetSetting { name: "x".into(), expect: None, to: Some("1".into()) };
     processes[0].run(async {
         let client = MetaClient::new(Env::real().net);
-        let sent = client.propose(&nobody, &set).await;
+        let sent = client.propose(&unused, &set).await;
         assert!(matches!(sent, Answer::NotSent(_)), "{sent:?}");
         let hint = Answer::NotLeader(address(true).to_owned());
         assert_eq!(client.propose(address(false), &set).await, hint);
@@ -506,7 +506,7 @@ fn a_member_whose_log_came_back_older_joins_under_a_new_id() {
 }
 
 #[test]
-fn a_member_whose_disk_is_full_goes_on_when_there_is_space() {
+fn a_member_whose_disk_is_full_resumes_when_there_is_space() {
     let disk = Arc::new(FaultyDisk::new(1, false));
     let places = [place("a", true)];
     let env = Env { disk: disk.clone(), ..Env::real() };
@@ -514,7 +514,7 @@ fn a_member_whose_disk_is_full_goes_on_when_there_is_space() {
     process.wait(|state| state.node_by_name("a").is_some());
     let id = process.handle.inner.member().expect("runs").id;
     disk.set_capacity_bytes(Some(0));
-    // A snapshot is written in between, which is the first that needs space of this disk.
+    // These writes trigger a snapshot, which is the first write that needs space on this disk.
     let mut stopped = process.handle.stopped();
     let fill = || async {
         let mut written = 0;
@@ -546,7 +546,7 @@ fn a_member_whose_disk_is_full_goes_on_when_there_is_space() {
 }
 
 #[test]
-fn a_directory_without_its_log_is_set_aside() {
+fn a_directory_without_its_log_is_quarantined() {
     let (env, dir) = (Env::real(), tempfile::tempdir().expect("a directory"));
     let open = || Directory::open(&env, dir.path(), &MetaLog::Sled);
     let reopen = || {

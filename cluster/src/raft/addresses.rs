@@ -1,6 +1,6 @@
-//! The addresses at which a member is tried: the one that the group recorded, and the one in the configuration. All
-//! members may have moved at once, and then nothing can be recorded before they found each other. A wrong address does
-//! no harm: every request names the member and its directory.
+//! Chooses between a member's address in the Raft membership and its configured address. If all members
+//! change address at once, they must reconnect before they can record the change. Trying a wrong address is
+//! harmless because every request carries the target's member id and incarnation.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 
 use crate::membership::{Founder, MetaNode};
 
-/// Addresses to try, by member. One that did not answer makes way for the other.
+/// Alternates between each member's recorded and configured address after a failed attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
-    /// Addresses in the configuration, by name.
+    /// Configured member addresses, by node name.
     configured: BTreeMap<String, String>,
-    /// The address that is tried next, where it is not the recorded one.
+    /// Address to try next for each member; absent if it is the one recorded in the Raft membership.
     next: Mutex<BTreeMap<MetaId, String>>,
 }
 
@@ -24,7 +24,7 @@ impl Addresses {
         Addresses { configured, next: Mutex::default() }
     }
 
-    /// Begins a try to reach a member. It failed unless [`Attempt::answered`] is called.
+    /// Starts an attempt to reach a member. It counts as failed unless [`Attempt::succeeded`] is called.
     pub(crate) fn attempt<'a>(&'a self, target: MetaId, node: &'a MetaNode) -> Attempt<'a> {
         let known = self.next.lock().get(&target).cloned();
         let configured = self.configured.get(&node.name);
@@ -32,7 +32,7 @@ impl Addresses {
         Attempt { addresses: self, target, node, address, answered: false }
     }
 
-    /// Lets the next attempt go to the other address, if there is one.
+    /// Records a failed attempt, so that the next one uses the member's other address, if any.
     fn failed(&self, target: MetaId, node: &MetaNode, address: &str) {
         let mut next = self.next.lock();
         match self.configured.get(&node.name) {
@@ -42,7 +42,7 @@ impl Addresses {
     }
 }
 
-/// A try under way. One that is dropped, as by a time-out, failed.
+/// An in-flight attempt to reach a member. Dropping it, for example on timeout, records a failure.
 pub(crate) struct Attempt<'a> {
     addresses: &'a Addresses,
     target: MetaId,
@@ -52,7 +52,7 @@ pub(crate) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Notes that the member answered at this address.
+    /// Records that the member responded at this address.
     pub(crate) fn answered(mut self) {
         self.answered = true;
     }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_places_take_turns_until_one_answers() {
+    fn the_two_addresses_alternate_until_one_responds() {
         let founder = Founder { name: "a".into(), address: "new:1".into() };
         let addresses = Addresses::new(&[founder]);
         let node = |name: &str| MetaNode {

@@ -1,4 +1,4 @@
-//! The log of a member that is to lead a group of its own, which begins with a state that another group has left.
+//! Initializes the Raft storage of a new single-member group from recovered metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,10 +14,11 @@ use crate::checked_file;
 use crate::membership::MetaNode;
 use crate::state::ClusterState;
 
-/// The first term of the group.
+/// Initial Raft term of the new group.
 const TERM: u64 = 1;
 
-/// Writes the snapshot, and an empty log that goes on from it. Blocks.
+/// Writes a snapshot of `state` with `id` as the only voter, and an empty log that follows it. Does blocking
+/// I/O.
 pub(crate) fn begin_anew(
     disk: &dyn Disk,
     log: &dyn LogBackend,

@@ -1,20 +1,20 @@
-//! openraft stops a member at any error of its disk, and keeps only the error's text. A full disk is no reason to stop
-//! for good, so what openraft is given says whether it was one.
+//! Carries the "disk full" condition through openraft's errors. openraft stops a member on any storage error
+//! and keeps only its text, but a full disk is recoverable, so such errors are tagged.
 
 use std::error::Error;
 use std::io;
 
 use openraft::AnyError;
 
-/// The type of an error that says that there was no space.
+/// `AnyError` type tag that marks a disk-full error.
 const NO_SPACE: &str = "no space";
 
-/// Turns an error of the disk into openraft's, marked where the disk was full.
+/// Converts a storage error to openraft's error type, tagging it if the disk was full.
 pub(super) fn disk_error(error: &(dyn Error + 'static)) -> AnyError {
     AnyError::from_dyn(error, found_no_space(error).then(|| NO_SPACE.to_owned()))
 }
 
-/// True when a write failed as there was no space for it, and nothing else happened to the disk.
+/// Returns whether `error` or any of its sources is a disk-full error.
 pub(crate) fn found_no_space(error: &(dyn Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {

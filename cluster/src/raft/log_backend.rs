@@ -1,26 +1,26 @@
-//! The Raft log's interface to a disk: entries by index, a few named values, and a sync that makes both durable. Calls
-//! block.
+//! Storage interface of the Raft log: indexed entries, a few named values, and a sync that makes both
+//! durable. All methods do blocking I/O.
 
 use std::io;
 use std::ops::Range;
 
 use thiserror::Error;
 
-/// An error of a [`LogBackend`]. After a failed write or sync nothing is known about the disk, and the member must
-/// stop; where a write only found no space, the log can be opened again.
+/// An error of a [`LogBackend`]. A failed write or sync leaves the disk state unknown, so the member must
+/// stop. If a write failed only because the disk was full, the log can be reopened.
 #[derive(Debug, Error)]
 pub enum BackendError {
-    /// The bytes on disk are not those that were written: the directory must be set aside, with its member id.
-    #[error("the Raft log is damaged: {0}")]
+    /// The log is corrupt. Its directory must be quarantined and its member id never reused.
+    #[error("the Raft log is corrupt: {0}")]
     Damaged(String),
-    #[error("the Raft log's disk failed: {0}")]
+    #[error("I/O error in the Raft log: {0}")]
     Io(#[from] io::Error),
-    #[error("sled failed: {0}")]
+    #[error("sled error in the Raft log: {0}")]
     Sled(#[from] sled::Error),
 }
 
 impl BackendError {
-    /// The operating system's error behind it, where there is one: neither damage nor a fault of sled.
+    /// Extracts the underlying I/O error, or returns `self` for corruption and internal sled errors.
     pub fn into_io(self) -> Result<io::Error, BackendError> {
         match self {
             BackendError::Io(error) | BackendError::Sled(sled::Error::Io(error)) => Ok(error),
@@ -32,7 +32,7 @@ impl BackendError {
 /// One change of the log or of a named value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The entry at the index; indexes are contiguous.
+    /// Writes the log entry at the given index. Indexes must be contiguous.
     Put(u64, Vec<u8>),
     /// Removes the entry at the index and all after it.
     TruncateFrom(u64),
@@ -42,16 +42,17 @@ pub enum Change {
     Set(&'static str, Vec<u8>),
 }
 
-/// A disk for one member's log. One writer at a time; readers at any time.
+/// Storage for one member's Raft log. Supports a single writer and concurrent readers.
 pub trait LogBackend: Send + Sync + 'static {
-    /// Makes the changes in order, all or none of them; visible at once, durable after [`LogBackend::sync`].
+    /// Applies `changes` atomically and in order. They are visible immediately and durable after
+    /// [`LogBackend::sync`].
     fn write(&self, changes: Vec<Change>) -> Result<(), BackendError>;
     /// Makes everything written so far durable, across power loss.
     fn sync(&self) -> Result<(), BackendError>;
-    /// The entries of `range` that exist, in order, verified.
+    /// Returns the index and bytes of each existing entry in `range`, in order, with checksums verified.
     fn read(&self, range: Range<u64>) -> Result<Vec<(u64, Vec<u8>)>, BackendError>;
-    /// The last entry.
+    /// Returns the index and bytes of the last entry, or `None` if the log is empty.
     fn last(&self) -> Result<Option<(u64, Vec<u8>)>, BackendError>;
-    /// A named value, verified.
+    /// Returns the value stored under `name`, with its checksum verified.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackendError>;
 }

@@ -1,5 +1,5 @@
-//! openraft's log storage over a [`LogBackend`]. A vote and an append are durable before they are acknowledged, and
-//! a vote is also kept in a [`PromiseFile`].
+//! Implements openraft's log storage on a [`LogBackend`]. Votes and appends are durable before they are
+//! acknowledged, and votes are also copied to a [`VoteFile`].
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -20,12 +20,12 @@ pub(super) const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 pub(super) const PURGED: &str = "purged";
 
-/// Most entries that replication reads at once.
+/// Maximum number of log entries per read during replication.
 const READ_ENTRIES_MAX: u64 = 256;
 
 type Entry = openraft::Entry<Types>;
 
-/// The log of one member. Clones read the same log.
+/// One member's Raft log. Clones share the same backend.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     backend: Arc<dyn LogBackend>,
@@ -38,7 +38,7 @@ impl LogStore {
         LogStore { backend, promise, tasks }
     }
 
-    /// Runs `work` on the backend away from the reactor.
+    /// Runs `work` on the blocking thread pool and converts its error to an openraft storage error.
     async fn blocking<T, W>(
         &self,
         verb: ErrorVerb,
@@ -59,30 +59,30 @@ fn named<T: DeserializeOwned>(log: &dyn LogBackend, name: &str) -> Result<Option
     log.get(name)?.map(|bytes| unpack(name, &bytes)).transpose()
 }
 
-/// The last vote.
+/// Reads the last Raft vote stored in the log.
 pub(super) fn vote(log: &dyn LogBackend) -> Result<Option<Vote<MetaId>>, BackendError> {
     named(log, VOTE)
 }
 
-/// The last entry that a snapshot replaces.
+/// Reads the id of the last log entry that was purged after a snapshot.
 pub(super) fn purged(log: &dyn LogBackend) -> Result<Option<LogId>, BackendError> {
     named(log, PURGED)
 }
 
-/// The end of the log, which may be in the snapshot.
+/// Returns the id of the last log entry, or of the last purged entry if the log is empty.
 pub(super) fn last_log_id(log: &dyn LogBackend) -> Result<Option<LogId>, BackendError> {
     let last = log.last()?.map(|(index, bytes)| entry(index, &bytes)).transpose()?;
     Ok(last.map(|entry| *entry.get_log_id()).or(purged(log)?))
 }
 
-/// Reads an entry.
+/// Deserializes the Raft log entry at `index` from `bytes`.
 pub(super) fn entry(index: u64, bytes: &[u8]) -> Result<Entry, BackendError> {
     unpack(&format!("entry {index}"), bytes)
 }
 
 fn unpack<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, BackendError> {
     rmp_serde::from_slice(bytes)
-        .map_err(|error| BackendError::Damaged(format!("{what} does not parse: {error}")))
+        .map_err(|error| BackendError::Damaged(format!("cannot decode {what}: {error}")))
 }
 
 impl RaftLogReader<Types> for LogStore {
@@ -133,7 +133,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &Vote<MetaId>) -> Result<(), StorageError<MetaId>> {
         let (vote, promise) = (*vote, self.promise.clone());
         self.blocking(ErrorVerb::Write, ErrorSubject::Vote, move |backend| {
-            // A member with entries and no vote at all would not start.
+            // The mutant keeps the first vote, because a member with entries but no vote would not start.
             if oteld_env::mutant("vote-not-persisted") && self::vote(backend)?.is_some() {
                 return Ok(());
             }
@@ -150,7 +150,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<MetaId>> {
-        // Not synced: a lost mark only means that the leader tells it again.
+        // No sync is needed: if the commit index is lost, the leader sends it again.
         let bytes = pack(&committed);
         self.blocking(ErrorVerb::Write, ErrorSubject::Store, move |backend| {
             backend.write(vec![Change::Set(COMMITTED, bytes)])

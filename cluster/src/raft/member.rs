@@ -1,5 +1,4 @@
-//! One running member of the group: openraft with its storage and network, behind the few calls that the rest
-//! of the crate makes.
+//! A running Raft member: a small wrapper around openraft and its storage and network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,7 +21,7 @@ use crate::command::{Applied, Command, Rejected};
 use crate::membership::MetaNode;
 use crate::state::ClusterState;
 
-/// Bytes of a snapshot that travel in one RPC.
+/// Size of the snapshot chunk sent in one RPC.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Options of a running member.
@@ -31,17 +30,17 @@ pub(crate) struct MemberOptions {
     pub(crate) heartbeat: Duration,
     /// The shortest election timeout; the longest is twice that.
     pub(crate) election: Duration,
-    /// Entries after which a snapshot is taken.
+    /// Number of log entries between snapshots.
     pub(crate) snapshot_entries: u64,
-    /// Entries that stay in the log behind a snapshot.
+    /// Number of log entries retained after a snapshot covers them.
     pub(crate) kept_entries: u64,
-    /// The snapshot's file; its directory exists.
+    /// Path of the snapshot file. Its directory must exist.
     pub(crate) snapshot: PathBuf,
-    /// The file of its last promise.
+    /// Path of the file that holds the persisted vote.
     pub(crate) promise: PathBuf,
 }
 
-/// A command that is in the log for good.
+/// Log index and result of a committed command.
 #[derive(Debug)]
 pub(crate) struct Written {
     /// The command's index in the log.
@@ -49,7 +48,7 @@ pub(crate) struct Written {
     pub(crate) answer: Result<Applied, Rejected>,
 }
 
-/// A state, and how much of the log it has applied.
+/// The cluster metadata and the last Raft log index applied to it.
 #[derive(Debug)]
 pub(crate) struct AppliedState {
     /// Index of the last applied entry, whether it changed the state or not; 0 before the first one.
@@ -57,48 +56,48 @@ pub(crate) struct AppliedState {
     pub(crate) state: Arc<ClusterState>,
 }
 
-/// The error of a command that has no answer.
+/// Failure to commit a command through this member.
 #[derive(Debug, Error)]
 pub(crate) enum WriteError {
-    /// The command had no effect.
-    #[error("this member does not lead")]
+    /// This member is not the leader; the command had no effect.
+    #[error("this meta member is not the leader")]
     NotLeader,
-    /// The command may be applied, now or later.
+    /// The outcome is unknown: the command may have been applied, or may be later.
     #[error("{0}")]
     Unknown(String),
 }
 
-/// The error of a read.
+/// Failure of a linearizable read on this member.
 #[derive(Debug, Error)]
 pub(crate) enum ReadError {
-    #[error("this member does not lead")]
+    #[error("this meta member is not the leader")]
     NotLeader,
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// The error of another member's RPC that was not served.
+/// An invalid Raft RPC received from another member.
 #[derive(Debug, Error)]
 pub(crate) enum CallError {
-    #[error("the request does not parse: {0}")]
+    #[error("cannot decode the Raft request: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
-    #[error("no such call")]
+    #[error("unknown Raft RPC type")]
     NoSuchCall,
 }
 
-/// A running member.
+/// A running member of the meta Raft group.
 pub(crate) struct Member {
     pub(crate) id: MetaId,
     raft: Raft<Types>,
     state_machine: StateMachine,
 }
 
-/// The error of a member that did not start.
+/// Failure to start or run a Raft member.
 #[derive(Debug, Error)]
 pub(crate) enum StartError {
-    #[error("the snapshot cannot be read: {0}")]
+    #[error("cannot read the Raft snapshot: {0}")]
     Snapshot(std::io::Error),
-    #[error("Raft cannot run: {0}")]
+    #[error("fatal Raft error: {0}")]
     Raft(#[from] Box<Fatal<MetaId>>),
 }
 
@@ -136,7 +135,7 @@ impl Member {
         self.raft.metrics()
     }
 
-    /// The state as of the last applied entry, and every later one.
+    /// Subscribes to the metadata as applied by this member's state machine.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.state_machine.watch()
     }
@@ -145,7 +144,7 @@ impl Member {
         self.raft.metrics().borrow().state == ServerState::Leader
     }
 
-    /// The leader that this member knows, if it is another one.
+    /// Returns the current leader, or `None` if it is unknown or is this member.
     pub(crate) fn other_leader(&self) -> Option<MetaNode> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -162,7 +161,7 @@ impl Member {
         membership.nodes().map(|(id, node)| (*id, (node.clone(), voters.contains(id)))).collect()
     }
 
-    /// Forms the group, once: a member that knows one already changes nothing.
+    /// Initializes the Raft group with `members`. Does nothing if this member is already initialized.
     pub(crate) async fn form(&self, members: BTreeMap<MetaId, MetaNode>) -> Result<(), StartError> {
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -182,20 +181,20 @@ impl Member {
         match written {
             Err(_) => Err(WriteError::Unknown(format!("not committed within {timeout:?}"))),
             Ok(Err(RaftError::Fatal(fatal))) => Err(WriteError::Unknown(fatal.to_string())),
-            // openraft says so before an append, and also after one that a new leader overwrote on this member
-            // but that may survive on others.
+            // openraft returns this both before appending and after a new leader overwrote the local entry,
+            // which may still survive on other members.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(WriteError::Unknown("the leader changed".to_owned()))
             }
             Ok(Err(RaftError::APIError(error))) => Err(WriteError::Unknown(error.to_string())),
             Ok(Ok(written)) => match written.data {
                 Answer(Some(answer)) => Ok(Written { index: written.log_id.index, answer }),
-                Answer(None) => unreachable!("a command always has an answer"),
+                Answer(None) => unreachable!("a command always has a result"),
             },
         }
     }
 
-    /// The state, not older than this call.
+    /// Performs a linearizable read of the metadata. Fails unless this member is the leader.
     pub(crate) async fn read(&self, timeout: Duration) -> Result<AppliedState, ReadError> {
         if !self.leads() {
             return Err(ReadError::NotLeader);
@@ -203,9 +202,9 @@ impl Member {
         if oteld_env::mutant("stale-metadata-read") {
             return Ok(self.state_machine.applied());
         }
-        // A leader that restarts within its term goes on leading. It then knows neither how far the log was committed
-        // before nor has it an entry of its own to wait for, so that openraft would show a state from before its end.
-        // All that was ever committed is in a leader's log: the state of all of that is never too old.
+        // A leader that restarts within its term stays leader, but has lost the commit index and has no new
+        // entry to wait for, so openraft could serve stale state. A leader's log contains every committed
+        // entry, so wait until the whole log is applied.
         let last_in_log = self.raft.metrics().borrow().last_log_index;
         let last_in_log = last_in_log.filter(|_| !oteld_env::mutant("restarted-leader-reads-at-once"));
         let deadline = tokio::time::Instant::now() + timeout;
@@ -236,7 +235,7 @@ impl Member {
         self.change(ChangeMembers::AddNodes([(id, node)].into()), timeout).await
     }
 
-    /// Records another address of the same directory.
+    /// Updates the address of an existing member.
     pub(crate) async fn set_node(
         &self,
         id: MetaId,
@@ -246,7 +245,7 @@ impl Member {
         self.change(ChangeMembers::SetNodes([(id, node)].into()), timeout).await
     }
 
-    /// Makes `voters` the voters; those that were and are not any more leave the group.
+    /// Replaces the voter set with `voters`. Former voters are removed from the group.
     pub(crate) async fn change_voters(
         &self,
         voters: BTreeSet<MetaId>,
@@ -255,7 +254,7 @@ impl Member {
         self.change(ChangeMembers::ReplaceAllVoters(voters), timeout).await
     }
 
-    /// Takes a learner out of the group.
+    /// Removes a learner from the group.
     pub(crate) async fn remove_learner(&self, id: MetaId, timeout: Duration) -> Result<(), WriteError> {
         self.change(ChangeMembers::RemoveNodes([id].into()), timeout).await
     }
@@ -290,7 +289,7 @@ impl Member {
         }
     }
 
-    /// Waits until the member has stopped by itself, and says why.
+    /// Waits until Raft stops with a fatal error, and returns that error.
     pub(crate) async fn stopped(&self) -> Box<Fatal<MetaId>> {
         let mut metrics = self.raft.metrics();
         let stopped = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
@@ -298,10 +297,10 @@ impl Member {
         Box::new(why.unwrap_or(Fatal::Panicked))
     }
 
-    /// Ends the member's tasks.
+    /// Shuts down the member's Raft tasks.
     pub(crate) async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "a Raft task did not end well");
+            tracing::warn!(%error, "a Raft task failed during shutdown");
         }
     }
 }

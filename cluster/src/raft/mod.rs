@@ -1,4 +1,5 @@
-//! Raft, by openraft over tonic, with its log in sled. No other module uses openraft or sled directly.
+//! Raft replication using openraft, with tonic for transport and sled for the log. No other module uses
+//! openraft or sled directly.
 
 mod addresses;
 mod anew;
@@ -32,12 +33,12 @@ pub(crate) use promise::PromiseFile;
 pub use simulated_log::SimulatedLog;
 pub use sled_log::SledLog;
 
-/// The state machine's answer to an entry; entries of Raft's own have none.
+/// Result of applying a log entry; `None` for Raft's internal blank and membership entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer(pub(crate) Option<Result<Applied, Rejected>>);
 
 openraft::declare_raft_types!(
-    /// The types of this Raft group.
+    /// openraft type configuration of the meta group.
     pub(crate) Types:
         D = Command,
         R = Answer,
@@ -52,7 +53,7 @@ pub(crate) type LogId = openraft::LogId<MetaId>;
 pub(crate) type Metrics = openraft::RaftMetrics<MetaId, MetaNode>;
 
 fn pack<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).expect("plain values always pack into memory")
+    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail")
 }
 
 #[cfg(test)]

@@ -25,18 +25,16 @@ use super::addresses::Addresses;
 use super::{Types, pack};
 use crate::membership::{Founder, MetaNode};
 
-/// Longest message between members: a whole state.
+/// Maximum size of a meta RPC message. It must fit the entire cluster metadata.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between two pings on a connection, and the longest wait for the answer to one. A connection that swallows
-/// packets is given up after both.
+/// HTTP/2 keep-alive interval and timeout. An unresponsive connection is closed after twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
-/// Pause before a member that could not be reached is tried again.
+/// Backoff before retrying an unreachable member.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Connections to members, one per address, made when it is first used, and the addresses at which members are tried.
-/// Cheap to clone.
+/// Pool of lazily connected gRPC channels to meta members, one per address. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Channels {
     net: Net,
@@ -45,15 +43,15 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    /// `members` are those of the configuration.
+    /// Creates an empty pool. The configured `members` provide fallback addresses.
     pub(crate) fn new(net: Net, members: &[Founder]) -> Self {
         Channels { net, addresses: Arc::new(Addresses::new(members)), open: Arc::default() }
     }
 
-    /// A client of the member at `address` (`host:port`); it connects with its first request.
+    /// Returns a client for the member at `address` (`host:port`), which connects on first use.
     ///
     /// # Errors
-    /// When the address is not one.
+    /// If the address is malformed.
     pub(crate) fn client(&self, address: &str) -> Result<MetaClient<Channel>, tonic::transport::Error> {
         let mut open = self.open.lock();
         let channel = match open.get(address) {
@@ -83,7 +81,7 @@ impl Channels {
     }
 }
 
-/// The way from this member to another one.
+/// Raft RPC client for one remote member.
 pub(crate) struct Link {
     channels: Channels,
     target: MetaId,

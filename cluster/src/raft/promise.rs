@@ -1,5 +1,6 @@
-//! A member's last promise, in a file beside its log: a log that came back older than it must not be used. sled cannot
-//! say so itself, as it opens what is left of its files without a word. Calls block.
+//! A copy of the member's last Raft vote, stored outside the log to detect a log that has rolled back and
+//! must not be used. sled cannot detect this: it silently opens whatever remains of its files. All methods do
+//! blocking I/O.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,14 +15,15 @@ use super::log_store::{entry, last_log_id, purged, vote};
 use super::{BackendError, LogBackend, LogId, pack};
 use crate::checked_file;
 
-/// The last vote, and the end of the log when it was given.
+/// The member's last Raft vote, and the id of its last log entry at the time of that vote.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Promise {
     vote: Vote<MetaId>,
     last: Option<LogId>,
 }
 
-/// The promise's file. It is never ahead of the log: written after the log's sync, lowered before the log is cut.
+/// File with a copy of the last vote and log position, used to detect log rollback. It is never ahead of the
+/// log: it is written after the log is synced, and lowered before the log is truncated.
 #[derive(Clone)]
 pub(crate) struct PromiseFile {
     disk: Arc<dyn Disk>,
@@ -33,12 +35,12 @@ impl PromiseFile {
         PromiseFile { disk, path }
     }
 
-    /// Keeps a vote; `last` and the vote itself are durable in the log.
+    /// Persists `vote` and the log position `last`. Both must already be durable in the log.
     pub(super) fn keep(&self, vote: Vote<MetaId>, last: Option<LogId>) -> io::Result<()> {
         self.write(Promise { vote, last })
     }
 
-    /// Takes back what was said of the log from `index` on, which is about to be cut.
+    /// Lowers the recorded log position below `index`. Call this before truncating the log from `index`.
     pub(super) fn lower(&self, index: u64, log: &dyn LogBackend) -> Result<(), BackendError> {
         let Some(promise) =
             self.read()?.filter(|promise| promise.last.is_some_and(|last| last.index >= index))
@@ -56,24 +58,24 @@ impl PromiseFile {
         Ok(self.write(Promise { last, ..promise })?)
     }
 
-    /// Checks that the log is the one that the promise was made with. Returns why it is not; `None` where nothing is
-    /// known to be lost. There is no file before the first vote.
+    /// Checks the log against the persisted vote. Returns a description if the log lost a vote or entries,
+    /// and `None` if no loss is detectable. The file does not exist before the first vote.
     ///
     /// # Errors
-    /// When the file or the log cannot be read, or is damaged.
+    /// If the file or the log is unreadable or corrupt.
     pub(crate) fn broken_by(&self, log: &dyn LogBackend) -> Result<Option<String>, BackendError> {
         let vote = vote(log)?;
-        // A founder's first entry is older than any vote.
+        // A founder writes entry 0 before its first vote.
         if vote.is_none() && log.last()?.is_some_and(|(index, _)| index > 0) {
-            return Ok(Some("its log has entries and no vote".to_owned()));
+            return Ok(Some("the Raft log has entries but no vote".to_owned()));
         }
         let Some(promise) = self.read()? else { return Ok(None) };
         let last = last_log_id(log)?;
         if !vote.is_some_and(|vote| vote >= promise.vote) {
-            return Ok(Some(format!("its log has the vote {vote:?} and not {}", promise.vote)));
+            return Ok(Some(format!("the Raft log has vote {vote:?}, expected at least {}", promise.vote)));
         }
         if last < promise.last {
-            return Ok(Some(format!("its log ends at {last:?} and not at {:?}", promise.last)));
+            return Ok(Some(format!("the Raft log ends at {last:?}, expected at least {:?}", promise.last)));
         }
         Ok(None)
     }
@@ -81,7 +83,7 @@ impl PromiseFile {
     fn read(&self) -> Result<Option<Promise>, BackendError> {
         let bytes = checked_file::read(&*self.disk, &self.path)?;
         let parsed = bytes.map(|bytes| rmp_serde::from_slice(&bytes)).transpose();
-        parsed.map_err(|error| BackendError::Damaged(format!("the promise does not parse: {error}")))
+        parsed.map_err(|error| BackendError::Damaged(format!("cannot decode the persisted vote: {error}")))
     }
 
     fn write(&self, promise: Promise) -> io::Result<()> {

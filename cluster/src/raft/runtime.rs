@@ -1,4 +1,5 @@
-//! openraft's door to the runtime, with the randomness of its election timeouts taken from the node's own source.
+//! An async runtime for openraft that draws election timeouts from the node's seedable random number
+//! generator.
 
 use std::future::Future;
 use std::time::Duration;
@@ -11,12 +12,12 @@ tokio::task_local! {
     static RANDOM: Random;
 }
 
-/// Runs `future`, and all that openraft spawns in it, with `random` as its randomness.
+/// Runs `future`, and every task that openraft spawns from it, with `random` as the random number generator.
 pub(super) async fn with_random<F: Future>(random: Random, future: F) -> F::Output {
     RANDOM.scope(random, future).await
 }
 
-/// Tokio with a seed. Tasks inherit the randomness of the task that spawned them.
+/// The tokio runtime with seeded randomness. Tasks inherit the generator of the task that spawned them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SeededRuntime;
 
@@ -82,7 +83,7 @@ impl AsyncRuntime for SeededRuntime {
     }
 }
 
-/// The node's randomness, as the version of `rand` that openraft knows wants it.
+/// Adapts the node's random number generator to the `rand` version that openraft uses.
 pub(crate) struct TaskRandom(Random);
 
 impl RngCore for TaskRandom {

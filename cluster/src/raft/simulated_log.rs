@@ -1,5 +1,4 @@
-//! A log in memory that forgets what was not synced when it crashes. Nothing in it depends on time, threads or
-//! randomness of its own.
+//! A deterministic in-memory Raft log that can lose unsynced writes in a simulated crash.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::log_backend::{BackendError, Change, LogBackend};
 
-/// A log for simulations. Cheap to clone; clones are the same disk.
+/// An in-memory Raft log for simulations. Clones share the same content.
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedLog(Arc<Mutex<Disk>>);
 
@@ -52,12 +51,12 @@ impl SimulatedLog {
         SimulatedLog::default()
     }
 
-    /// Makes the disk empty, durably.
+    /// Erases the whole log, including synced data.
     pub fn clear(&self) {
         *self.0.lock() = Disk::default();
     }
 
-    /// Power loss: of the writes since the last sync, some first ones survive, as `random` decides.
+    /// Simulates a power loss: only a random prefix of the unsynced writes survives.
     pub fn crash(&self, random: &Random) {
         let mut disk = self.0.lock();
         let kept = random.in_range(0..disk.unsynced.len() as u64 + 1) as usize;

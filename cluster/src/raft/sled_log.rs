@@ -1,9 +1,10 @@
-//! The Raft log in sled.
+//! A Raft log backend on sled, with workarounds for sled's limitations:
 //!
-//! sled's limits are handled here: its flush is no fsync of the device, so every sync ends with one on a handle
-//! of our own; its values carry no checksum that it verifies on read, so ours do; an item of its own log of about
-//! 128 KiB and more goes to a file without any fsync, and such an item can be a whole leaf, so long entries are cut
-//! into pieces that leave a full leaf far below that; and a log with holes does not open.
+//! - sled's flush does not fsync the device, so every sync also fsyncs a separate handle of the file.
+//! - sled does not verify checksums on read, so values carry their own.
+//! - sled writes items of about 128 KiB or more, which can be whole leaves, to blob files without fsync. Long
+//!   entries are therefore split into chunks that keep a full leaf well below that size.
+//! - A log with missing entries fails to open.
 
 use std::io;
 use std::ops::Range;
@@ -15,22 +16,22 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::log_backend::{BackendError, Change, LogBackend};
 
-/// Longest piece of an entry. sled splits a leaf beyond 16 values and merges one of fewer than 4 into another: 20
-/// pieces are 80 KiB.
+/// Maximum chunk size of a log entry. A sled leaf holds at most 20 values (split above 16, merged below 4), so it
+/// stays within 80 KiB, below the size at which sled writes unsynced blob files.
 const PIECE_BYTES: usize = 4 << 10;
-/// sled's cache; the log is short and read once.
+/// Size of sled's page cache. It is small because the log is short and read once.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// Extension of the snapshot that sled writes as it opens. It would take one that was cut off for its newest one, and
-/// for damage.
+/// Extension of the temporary snapshot that sled writes while opening. Leftovers are deleted, because sled
+/// would load a truncated one and report corruption.
 const INTERRUPTED: &str = "generating";
 
 const ENTRY: u8 = b'e';
 const NAMED: u8 = b'n';
-/// Index of the last purged entry, 8 bytes little-endian.
+/// Key under which the index of the last purged entry is stored, as 8 little-endian bytes.
 const PURGED: &str = "backend.purged";
 
-/// A log in a directory of its own.
+/// A Raft log stored in a dedicated sled database.
 #[derive(Debug)]
 pub struct SledLog {
     db: sled::Db,
@@ -38,10 +39,11 @@ pub struct SledLog {
 }
 
 impl SledLog {
-    /// Opens the log of `dir`, which must exist, and checks that no entry is missing.
+    /// Opens the log in `dir`, which must exist, and checks that no entry is missing.
     ///
     /// # Errors
-    /// [`BackendError::Damaged`], or sled's own error: the log must not be used again under its member id.
+    /// On I/O failure. After [`BackendError::Corrupt`] or an internal sled error, the member id must not be
+    /// reused.
     pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, BackendError> {
         let left = disk.list(dir)?;
         let left = left.iter().filter(|file| file.extension().is_some_and(|end| end == INTERRUPTED));
@@ -58,48 +60,48 @@ impl SledLog {
         match log.sync().and_then(|()| Ok(disk.sync_dir(dir)?)) {
             Ok(()) => Ok(log),
             Err(error) => {
-                // sled syncs when it is dropped, and panics where that fails. It would look like damage.
+                // sled syncs on drop and panics if that fails, which would be mistaken for corruption.
                 let _ = catch_unwind(AssertUnwindSafe(|| drop(log)));
                 Err(error)
             }
         }
     }
 
-    /// The error to report after sled failed. sled does not tell a write that found no space from one that was lost on
-    /// its way to the disk. After the second, nothing is known about the file, and the next sync of a handle that is
-    /// as old fails.
+    /// Chooses the error to report after a sled failure. sled does not distinguish a full disk from a failed
+    /// writeback, which leaves the file in an unknown state. An fsync of our own handle fails only in the
+    /// second case.
     fn failed(&self, error: sled::Error) -> BackendError {
         self.sync_file().err().unwrap_or(error.into())
     }
 
-    /// Syncs the log's file. None of its errors is one of a full disk: after a failed sync nothing is known about the
-    /// file.
+    /// Fsyncs the database file. A failure is never reported as a full disk, which would be retried, because
+    /// it leaves the file in an unknown state.
     fn sync_file(&self) -> Result<(), BackendError> {
         let synced = self.file.sync_data();
-        Ok(synced.map_err(|error| io::Error::other(format!("cannot sync the log: {error}")))?)
+        Ok(synced.map_err(|error| io::Error::other(format!("cannot sync the Raft log: {error}")))?)
     }
 
     fn check_holes(&self) -> Result<(), BackendError> {
         let mut expected = self.purged()?.map(|purged| (purged + 1, 0u16));
-        let mut pieces = 0;
+        let mut chunks = 0;
         for item in self.db.scan_prefix([ENTRY]) {
             let (key, value) = item?;
-            let (index, piece) = parse_entry_key(&key)?;
+            let (index, chunk) = parse_entry_key(&key)?;
             let body = verified(&key, &value)?;
-            let found = expected.is_none_or(|expected| expected == (index, piece));
-            if !found || (expected.is_none() && (index, piece) != (0, 0)) {
+            let found = expected.is_none_or(|expected| expected == (index, chunk));
+            if !found || (expected.is_none() && (index, chunk) != (0, 0)) {
                 return Err(BackendError::Damaged(format!(
-                    "entry {index}.{piece} where {expected:?} belongs"
+                    "found entry {index} chunk {chunk}, expected {expected:?}"
                 )));
             }
-            if piece == 0 {
-                pieces = piece_count(body)?;
+            if chunk == 0 {
+                chunks = chunk_count(body)?;
             }
-            expected = Some(if piece + 1 < pieces { (index, piece + 1) } else { (index + 1, 0) });
+            expected = Some(if chunk + 1 < chunks { (index, chunk + 1) } else { (index + 1, 0) });
         }
         match expected {
-            Some((index, piece)) if piece != 0 => {
-                Err(BackendError::Damaged(format!("entry {index} ends before piece {piece}")))
+            Some((index, chunk)) if chunk != 0 => {
+                Err(BackendError::Damaged(format!("entry {index} ends before chunk {chunk}")))
             }
             _ => Ok(()),
         }
@@ -131,21 +133,21 @@ impl SledLog {
         let mut missing = 0;
         for item in items {
             let (key, value) = item?;
-            let (index, piece) = parse_entry_key(&key)?;
+            let (index, chunk) = parse_entry_key(&key)?;
             let body = verified(&key, &value)?;
-            if piece == 0 {
-                missing = piece_count(body)? - 1;
+            if chunk == 0 {
+                missing = chunk_count(body)? - 1;
                 entries.push((index, body[2..].to_vec()));
                 continue;
             }
             match entries.last_mut() {
                 Some((last, bytes)) if *last == index && missing > 0 => bytes.extend_from_slice(body),
-                _ => return Err(BackendError::Damaged(format!("a stray piece of entry {index}"))),
+                _ => return Err(BackendError::Damaged(format!("a stray chunk of entry {index}"))),
             }
             missing -= 1;
         }
         if missing > 0 {
-            return Err(BackendError::Damaged(format!("an entry lacks {missing} pieces")));
+            return Err(BackendError::Damaged(format!("an entry lacks {missing} chunks")));
         }
         Ok(entries)
     }
@@ -201,12 +203,12 @@ impl LogBackend for SledLog {
 }
 
 fn put(batch: &mut sled::Batch, index: u64, bytes: &[u8]) {
-    let pieces = bytes.len().div_ceil(PIECE_BYTES).max(1);
-    let count = u16::try_from(pieces).expect("an entry is shorter than 256 MiB, as messages are");
+    let chunks = bytes.len().div_ceil(PIECE_BYTES).max(1);
+    let count = u16::try_from(chunks).expect("an entry is shorter than 256 MiB, as messages are");
     let (first, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES));
     insert(batch, entry_key(index, 0), &[&count.to_be_bytes()[..], first].concat());
-    for (piece, body) in (1..).zip(rest.chunks(PIECE_BYTES)) {
-        insert(batch, entry_key(index, piece), body);
+    for (chunk, body) in (1..).zip(rest.chunks(PIECE_BYTES)) {
+        insert(batch, entry_key(index, chunk), body);
     }
 }
 
@@ -215,9 +217,9 @@ fn insert(batch: &mut sled::Batch, key: Vec<u8>, body: &[u8]) {
     batch.insert(key, value);
 }
 
-/// `e`, index, piece; big-endian, so that keys sort as entries do.
-fn entry_key(index: u64, piece: u16) -> Vec<u8> {
-    [&[ENTRY][..], &index.to_be_bytes(), &piece.to_be_bytes()].concat()
+/// Builds the sled key of an entry chunk: `e`, log index, chunk number. Big-endian, so keys sort in log order.
+fn entry_key(index: u64, chunk: u16) -> Vec<u8> {
+    [&[ENTRY][..], &index.to_be_bytes(), &chunk.to_be_bytes()].concat()
 }
 
 fn named_key(name: &str) -> Vec<u8> {
@@ -225,16 +227,16 @@ fn named_key(name: &str) -> Vec<u8> {
 }
 
 fn parse_entry_key(key: &[u8]) -> Result<(u64, u16), BackendError> {
-    let damaged = || BackendError::Damaged("a key is not one of an entry".to_owned());
-    let (index, piece) = key.get(1..).and_then(<[u8]>::split_first_chunk::<8>).ok_or_else(damaged)?;
-    let piece: [u8; 2] = piece.try_into().map_err(|_| damaged())?;
-    Ok((u64::from_be_bytes(*index), u16::from_be_bytes(piece)))
+    let corrupt = || BackendError::Damaged("malformed log entry key".to_owned());
+    let (index, chunk) = key.get(1..).and_then(<[u8]>::split_first_chunk::<8>).ok_or_else(corrupt)?;
+    let chunk: [u8; 2] = chunk.try_into().map_err(|_| corrupt())?;
+    Ok((u64::from_be_bytes(*index), u16::from_be_bytes(chunk)))
 }
 
-fn piece_count(body: &[u8]) -> Result<u16, BackendError> {
+fn chunk_count(body: &[u8]) -> Result<u16, BackendError> {
     match body.first_chunk::<2>() {
         Some(count) if *count != [0, 0] => Ok(u16::from_be_bytes(*count)),
-        _ => Err(BackendError::Damaged("an entry has no piece count".to_owned())),
+        _ => Err(BackendError::Damaged("an entry has no chunk count".to_owned())),
     }
 }
 

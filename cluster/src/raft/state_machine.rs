@@ -1,5 +1,5 @@
-//! The state in memory and its last snapshot on disk: after a start, Raft applies the log beyond the snapshot
-//! again.
+//! The Raft state machine: the metadata in memory and its latest snapshot on disk. On startup, Raft replays
+//! the log entries after the snapshot.
 
 use std::io::Cursor;
 use std::path::PathBuf;
@@ -24,13 +24,13 @@ use crate::state::ClusterState;
 
 type Snapshot = openraft::Snapshot<Types>;
 
-/// The replicated state of one member. Clones are the same one.
+/// One member's Raft state machine. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     env: Env,
-    /// The snapshot's file.
+    /// Path of the snapshot file.
     path: PathBuf,
-    /// The log that the snapshot belongs to, which counts as in use as long as a snapshot may be written.
+    /// Keeps the log, and thus the directory lock, in use for as long as a snapshot may be written.
     _log: Arc<dyn LogBackend>,
     applied: Arc<Mutex<Applied>>,
     snapshot: Arc<Mutex<Option<Saved>>>,
@@ -44,7 +44,7 @@ struct Applied {
     state: Arc<ClusterState>,
 }
 
-/// A snapshot as it is on disk.
+/// On-disk format of a Raft snapshot.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Saved {
     pub(super) meta: SnapshotMeta<MetaId, MetaNode>,
@@ -52,7 +52,7 @@ pub(super) struct Saved {
     pub(super) state: Vec<u8>,
 }
 
-/// Bytes as MessagePack's own bytes, not as a list of numbers.
+/// Serializes a `Vec<u8>` as MessagePack binary instead of an array of integers.
 mod serde_bytes_vec {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -67,10 +67,10 @@ mod serde_bytes_vec {
 }
 
 impl StateMachine {
-    /// Starts from the snapshot in the file, if there is one.
+    /// Opens the state machine, restoring the snapshot at `path` if it exists.
     ///
     /// # Errors
-    /// When the file is there and cannot be trusted.
+    /// If the snapshot file is unreadable or corrupt.
     pub(crate) async fn open(env: Env, path: PathBuf, log: Arc<dyn LogBackend>) -> std::io::Result<Self> {
         let (disk, file) = (env.disk.clone(), path.clone());
         let bytes = env.tasks.blocking(move || checked_file::read(&*disk, &file)).await?;
@@ -86,12 +86,12 @@ impl StateMachine {
         Ok(StateMachine { env, path, _log: log, applied, snapshot, publish })
     }
 
-    /// The state as of the last applied entry, and every later one.
+    /// Subscribes to the metadata, which is updated as log entries are applied.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.publish.subscribe()
     }
 
-    /// The state as of the last applied entry.
+    /// Returns the current metadata and the index of the last applied entry.
     pub(crate) fn applied(&self) -> AppliedState {
         let applied = self.applied.lock();
         AppliedState { index: applied.last.map_or(0, |last| last.index), state: applied.state.clone() }

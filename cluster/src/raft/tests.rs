@@ -1,4 +1,4 @@
-//! The log's backends against openraft's own suite, against damage, and against death in mid-write.
+//! Tests the log backends with openraft's conformance suite, with corruption, and with kills during writes.
 
 #![allow(clippy::disallowed_methods, reason = "tests make their own directories and processes")]
 
@@ -17,7 +17,7 @@ use super::log_store::LogStore;
 use super::state_machine::StateMachine;
 use super::*;
 
-/// Opens a log. sled lets go of the lock of one that was closed some time later, when its threads get to run.
+/// Opens a log, retrying while it is locked: sled releases its lock asynchronously after a close.
 fn open_log(dir: &Path) -> Result<SledLog, BackendError> {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
@@ -184,7 +184,7 @@ fn a_simulated_crash_loses_only_what_was_not_synced() {
     assert!(lost > 0, "some crash must have lost something");
 }
 
-/// Set in the child process of the test below: the directory that it writes to until it is killed.
+/// Environment variable that tells the kill test's child process which directory to write to.
 const CHILD: &str = "OTELD_TEST_SLED_CHILD";
 
 #[test]
@@ -243,7 +243,8 @@ fn write_until_killed(dir: &Path) -> ! {
     unreachable!("killed before")
 }
 
-/// A log of five entries of term 1 and a vote, with its promise; then `change` is made behind the promise's back.
+/// Builds a log with entries and a persisted vote, applies `change` to the log alone, and returns the result
+/// of rollback detection.
 async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
     use openraft::storage::RaftLogStorage;
     let (dir, disk) = (tempfile::tempdir().expect("a directory"), std::sync::Arc::new(RealDisk::new()));
@@ -263,15 +264,15 @@ async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_log_that_is_older_than_a_promise_is_found_out() {
+async fn a_log_older_than_the_persisted_vote_is_detected() {
     let older_vote = |log: &SimulatedLog| {
         let vote = pack(&openraft::Vote::new(1, MetaId(1)));
         log.write(vec![Change::Set("vote", vote)]).expect("writes");
     };
-    let reason = broken_by(older_vote).await.expect("breaks the promise");
+    let reason = broken_by(older_vote).await.expect("is a rollback");
     assert!(reason.contains("vote"), "{reason}");
     let cut = |log: &SimulatedLog| log.write(vec![Change::TruncateFrom(3)]).expect("writes");
-    let reason = broken_by(cut).await.expect("breaks the promise");
+    let reason = broken_by(cut).await.expect("is a rollback");
     assert!(reason.contains("ends"), "{reason}");
     assert!(broken_by(SimulatedLog::clear).await.is_some());
     assert_eq!(broken_by(|_| ()).await, None);

@@ -1,5 +1,5 @@
-//! Changes of the number of shards (PROTOCOL, LAYOUTS): rows of a time to come go to new shards, and what is there stays
-//! in the old ones until it expires.
+//! Shard count changes (PROTOCOL, LAYOUTS). Rows of future windows go to a new layout of shards; existing
+//! data stays in the old shards until it expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,12 +10,12 @@ use super::{ClusterState, ShardLayout};
 use crate::command::{Applied, Rejected};
 use crate::plan::has_majority;
 
-/// Most shards that a cluster may have, all layouts together.
+/// Maximum total number of shards across all layouts.
 pub const SHARDS_MAX: usize = 1 << 16;
 
 impl ClusterState {
-    /// The layouts in the order of their times, the first of which takes all that is older than the second; empty before
-    /// the shards are placed.
+    /// Returns all shard layouts in time order; the first starts at window 0. Empty before the initial
+    /// placement.
     pub fn layouts(&self) -> Vec<ShardLayout> {
         let first =
             ShardLayout { from: Window(0), first: Shard(0), shards: self.shards.len() as u32, is_open: true };
@@ -45,11 +45,11 @@ impl ClusterState {
         }
         let invalid = |reason: String| Err(Rejected::Invalid("the number of shards".to_owned(), reason));
         if sets.is_empty() || actual + sets.len() > SHARDS_MAX {
-            return invalid(format!("with those that hold older rows there may be 1 to {SHARDS_MAX}"));
+            return invalid(format!("it must be 1 to {SHARDS_MAX}, including shards of older layouts"));
         }
         let last = self.layouts().pop().expect("there are shards");
         if from <= last.from {
-            return invalid("a later change is made already".to_owned());
+            return invalid("a change is already scheduled for the same or a later time".to_owned());
         }
         if let Some((shard, moving)) =
             self.shards.iter().find_map(|shard| Some((shard.shard, shard.moving.as_ref()?)))
@@ -57,7 +57,7 @@ impl ClusterState {
             return Err(Rejected::ShardBusy { shard, id: moving.id });
         }
         let placed = self.place(sets, Shard(expect), self.replication_factor())?;
-        // The new epoch is what tells everybody: who does not know when the old shards end cannot write to them any more.
+        // Bumping the epoch fences off writers that do not know the old shards' end window.
         for shard in &mut self.shards[last.first.0 as usize..] {
             shard.entry.epoch = Epoch(shard.entry.epoch.0 + 1);
             shard.entry.until = Some(from);
@@ -67,7 +67,8 @@ impl ClusterState {
         Ok(Applied::Done)
     }
 
-    /// The layout that is to be opened next, and the places of the shards before it.
+    /// Returns the index range of the preceding layout's shards, and the first layout not yet open for
+    /// writes.
     pub fn next_to_open(&self) -> Option<(Range<usize>, ShardLayout)> {
         let layouts = self.layouts();
         let next = layouts.iter().position(|layout| !layout.is_open)?;
@@ -75,18 +76,19 @@ impl ClusterState {
         Some((last.first.0 as usize..layouts[next].first.0 as usize, layouts[next]))
     }
 
-    /// True when so many stores know where their shards end that no quorum can be without one (PROTOCOL, LAYOUTS).
+    /// Returns whether the next layout can be opened for writes: for each shard of the preceding layout, the
+    /// stores in `told`, which know its end window, must form a quorum (PROTOCOL, LAYOUTS).
     pub fn can_open(&self, told: &BTreeMap<Shard, BTreeSet<ReplicaId>>) -> bool {
         self.next_to_open().is_some_and(|(last, _)| {
             self.shards[last].iter().all(|shard| {
-                // What has lost a majority for good gives no complete answer to anybody.
+                // A shard that permanently lost its quorum cannot serve complete reads anyway.
                 !has_majority(self, &shard.entry.old)
                     || told.get(&shard.shard).is_some_and(|stores| shard.entry.quorum().is_reached(stores))
             })
         })
     }
 
-    /// True when the shard takes rows, as far as layouts say.
+    /// Returns whether the layout that `shard` belongs to has been opened for writes.
     pub fn is_open(&self, shard: Shard) -> bool {
         self.later_layouts.iter().all(|layout| layout.is_open || shard < layout.first)
     }
@@ -100,10 +102,10 @@ impl ClusterState {
             return Ok(Applied::Unchanged);
         }
         if self.next_to_open().is_none_or(|(_, next)| next.from != from) {
-            return Err(Rejected::StepMissing("no such layout is to be opened next".to_owned()));
+            return Err(Rejected::StepMissing("this shard layout is not the next to be opened".to_owned()));
         }
         if !self.can_open(told) {
-            return Err(Rejected::NoMajority("of each shard's stores knows where it ends".to_owned()));
+            return Err(Rejected::NoMajority("too few replicas know of the shard count change".to_owned()));
         }
         let layout = self.later_layouts.iter_mut().find(|layout| layout.from == from);
         layout.expect("it is the next one").is_open = true;

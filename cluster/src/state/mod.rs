@@ -1,8 +1,8 @@
-//! The cluster's metadata: one value, changed only by [`ClusterState::apply`], equal on every member that applied the
-//! same log. Its parts are defined in `types`; each other module applies the commands of one subject.
+//! The cluster metadata, a deterministic state machine changed only by [`ClusterState::apply`]. `types`
+//! defines its data types; each other module applies one group of commands.
 //!
-//! Serialised as MessagePack maps by field names, so that fields can be added with a default. No field is a hash
-//! map: equal states have equal bytes.
+//! The state is serialized as MessagePack with named fields, so fields can be added with a default. It
+//! contains no hash maps, so equal states serialize to equal bytes.
 
 mod layouts;
 mod moves;
@@ -29,43 +29,45 @@ pub use types::{
     TenantEntry,
 };
 
-/// The feature level of this binary: the highest that it understands. What each allows to be written:
-/// - 1: the formats of the first versions;
-/// - 2: tables whose columns are found by id, in batches and segments; `WriteBack` and `CheckCaughtUp` between nodes;
-/// - 3: definitions that are named by BLAKE3;
-/// - 4: templates of texts in segments;
-/// - 5: points in the order of their metrics in segments;
-/// - 6: more than one layout of shards, and several commands in one entry of the log;
-/// - 7: objects that replicas share;
-/// - 8: packed columns in segments.
+/// Highest feature level that this binary supports. Each level enables:
+/// - 1: the initial formats;
+/// - 2: columns addressed by id in batches and segments; the `WriteBack` and `CheckCaughtUp` RPCs;
+/// - 3: definitions identified by BLAKE3 hashes;
+/// - 4: text templates in segments;
+/// - 5: points sorted by metric in segments;
+/// - 6: multiple shard layouts, and batches of commands in one Raft log entry;
+/// - 7: objects shared between replicas;
+/// - 8: compressed columns in segments.
 pub const FEATURE_LEVEL: u32 = 8;
 
 /// The metadata that the meta group agrees on.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterState {
-    /// `None` until the first command.
+    /// The cluster id; `None` until the cluster is initialized.
     pub cluster: Option<ClusterId>,
     pub feature_level: u32,
     pub settings: Settings,
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Every Raft member id that was ever given, with the directory it was given to.
+    /// All allocated Raft member ids, with the node name and directory incarnation of each.
     pub meta_members: BTreeMap<MetaId, MetaMember>,
-    /// The next ids to give.
+    /// The next node id to allocate.
     pub next_node: NodeId,
     pub next_meta: MetaId,
-    /// Shard `i` at index `i`; empty until they are placed.
+    /// The shard map, indexed by shard number; empty before the initial placement.
     pub shards: Vec<ShardEntry>,
-    /// The layouts after the first one, see [`ClusterState::layouts`].
+    /// Shard layouts added by shard count changes; see [`ClusterState::layouts`].
     pub later_layouts: Vec<ShardLayout>,
     pub tenants: BTreeMap<String, TenantEntry>,
-    /// The time that a majority of the storage nodes had reached, in nanoseconds, as floors saw it last.
+    /// Cluster time at which retention floors were last computed, in Unix nanoseconds. A majority of storage
+    /// node clocks had reached it.
     pub time_unix_nano: u64,
-    /// Floors of every tenant that has no retention of its own, in nanoseconds of event time.
+    /// Retention floor per signal for tenants without a retention override, as event time in Unix
+    /// nanoseconds.
     pub floors: BTreeMap<Signal, u64>,
-    /// Named settings that parts of a node read at run time.
+    /// Cluster-wide settings that can be changed at run time, by name.
     pub options: BTreeMap<String, String>,
-    /// Every time an operator accepted the loss of data.
+    /// Audit log of the data losses accepted by an operator.
     pub losses: Vec<Loss>,
     /// Index in the Raft log of the last command that changed this state; grows with every change.
     pub changed_at: u64,
@@ -126,34 +128,36 @@ impl ClusterState {
         }
     }
 
-    /// The form of snapshots and saved copies: a MessagePack map by names.
+    /// Serializes the metadata as MessagePack with named fields, the format of snapshots and saved copies.
     pub fn encode(&self) -> Vec<u8> {
-        rmp_serde::to_vec_named(self).expect("a state always packs into memory")
+        rmp_serde::to_vec_named(self).expect("serializing the metadata cannot fail")
     }
 
+    /// Deserializes the output of [`ClusterState::encode`].
+    ///
     /// # Errors
-    /// When `bytes` are not an encoded state.
+    /// If `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Result<ClusterState, rmp_serde::decode::Error> {
         rmp_serde::from_slice(bytes)
     }
 
-    /// The node that has a name now; removed nodes do not count.
+    /// Looks up a node by name, ignoring removed nodes.
     pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &Node)> {
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| node.name == name && node.state != NodeState::Removed).map(|(id, n)| (*id, n))
     }
 
-    /// The node that has a store now.
+    /// Looks up the node whose current store has the id `replica`.
     pub fn node_by_replica(&self, replica: ReplicaId) -> Option<(NodeId, &Node)> {
         self.nodes.iter().find(|(_, node)| node.replica == Some(replica)).map(|(id, node)| (*id, node))
     }
 
-    /// A shard of the map.
+    /// Looks up a shard in the shard map.
     pub fn shard(&self, shard: Shard) -> Option<&ShardEntry> {
         self.shards.get(shard.0 as usize)
     }
 
-    /// Shards of which a node holds a replica, or is to hold one.
+    /// Returns the shards that have a replica on `node` or are moving one to it.
     pub fn shards_of(&self, node: NodeId) -> impl Iterator<Item = &ShardEntry> {
         let shards = self.shards.iter();
         shards.filter(move |shard| shard.entry.members().iter().any(|member| member.node == node))

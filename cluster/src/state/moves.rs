@@ -1,5 +1,5 @@
-//! The steps of a move, one command each (PROTOCOL, M1 to M6). Every command names its move and the epoch it expects,
-//! so that a repeated one is recognised and a late one refused.
+//! The steps of a shard move, one command each (PROTOCOL, M1 to M6). Every command carries its move id and
+//! expected epoch, so retries are idempotent and stale commands are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::command::{Applied, Rejected};
 use crate::shard_map::{Behind, Member, majority};
 
 impl ClusterState {
-    /// Commits the joint epoch (PROTOCOL, M1).
+    /// Starts a move by entering a joint configuration of the old and `new` replica sets (PROTOCOL, M1).
     pub(super) fn start_move(
         &mut self,
         shard: Shard,
@@ -37,7 +37,7 @@ impl ClusterState {
         let joint = expect.next();
         let new = members(new, joint, &old);
         if same_stores(&new, &old) {
-            let reason = "it is the current one".to_owned();
+            let reason = "it is the same as the current replica set".to_owned();
             return Err(Rejected::Invalid("the replica set".to_owned(), reason));
         }
         entry.entry.new = Some(new);
@@ -46,9 +46,9 @@ impl ClusterState {
         Ok(Applied::Epoch(joint))
     }
 
-    /// Records who of the old set learnt the joint epoch, and up to where each published (PROTOCOL, M2). Positions
-    /// may be added later, so that a move does not depend on the first majority alone; the first one of each store
-    /// stays.
+    /// Records which old replicas have adopted the joint epoch, and their published WAL positions
+    /// (PROTOCOL, M2). More replicas may be added later, so that the move does not depend on the first
+    /// majority. A recorded position never changes.
     pub(super) fn record_fence(
         &mut self,
         shard: Shard,
@@ -70,7 +70,7 @@ impl ClusterState {
         fenced.retain(|replica, _| old.iter().any(|member| member.replica == *replica));
         fenced.extend(known.clone());
         if !majority(&old, |replica| fenced.contains_key(&replica)) {
-            return Err(Rejected::NoMajority("of the old set is fenced".to_owned()));
+            return Err(Rejected::NoMajority("too few of the old replicas are fenced".to_owned()));
         }
         if fenced == known {
             return Ok(Applied::Unchanged);
@@ -79,8 +79,8 @@ impl ClusterState {
         Ok(Applied::Done)
     }
 
-    /// Commits the new set alone, once every newcomer and a majority of that set hold what was fenced
-    /// (PROTOCOL, M3 and M4).
+    /// Finishes a move by switching to the new replica set, provided that every added replica and a majority
+    /// of that set have caught up to the fenced positions (PROTOCOL, M3 and M4).
     pub(super) fn finish_move(
         &mut self,
         shard: Shard,
@@ -93,17 +93,21 @@ impl ClusterState {
         }
         let entry = self.moving_at(shard, expect, id)?;
         if !matches!(&entry.moving, Some(Move { step: MoveStep::Fenced { .. }, .. })) {
-            return Err(Rejected::StepMissing("the old set is not fenced".to_owned()));
+            return Err(Rejected::StepMissing("the old replica set is not fenced".to_owned()));
         }
         entry.entry.is_held(holds).map_err(|behind| match behind {
-            Behind::Majority => Rejected::NoMajority("of the new set holds the fenced positions".to_owned()),
-            Behind::Newcomer(replica) => Rejected::StepMissing(format!("newcomer {replica} is not complete")),
+            Behind::Majority => {
+                Rejected::NoMajority("too few replicas of the new set have caught up".to_owned())
+            }
+            Behind::Newcomer(replica) => {
+                Rejected::StepMissing(format!("new replica {replica} has not caught up"))
+            }
         })?;
         let new = entry.entry.new.clone().unwrap_or_default();
         Ok(end(entry, id, new))
     }
 
-    /// Commits the old set alone (PROTOCOL, M6).
+    /// Cancels a move by reverting to the old replica set at a new epoch (PROTOCOL, M6).
     pub(super) fn cancel_move(
         &mut self,
         shard: Shard,
@@ -118,9 +122,10 @@ impl ClusterState {
         Ok(end(entry, id, old))
     }
 
-    /// The override (PROTOCOL, MOVE): no fence and no majority is asked for, and the loss is written down. The new set
-    /// is of survivors of the old one alone, or of none of them: beside a survivor, a store that holds nothing yet
-    /// would count as complete, and two of those would be a quorum that misses what is not lost.
+    /// Forces a new replica set without fencing or quorum, and records the data loss (PROTOCOL, MOVE).
+    ///
+    /// `set` must contain only surviving replicas or only new ones. In a mixed set, empty stores would count
+    /// as complete and could form a quorum that misses the surviving data.
     pub(super) fn accept_data_loss(
         &mut self,
         shard: Shard,
@@ -138,8 +143,7 @@ impl ClusterState {
         let survives = |store: &&(NodeId, ReplicaId)| old.iter().any(|member| member.replica == store.1);
         let survivors = set.iter().filter(survives).count();
         if survivors != 0 && survivors != set.len() {
-            let reason =
-                "it has survivors of the old set and others: name the survivors, others come by moves";
+            let reason = "it mixes surviving and new replicas; list only the survivors, moves add the rest";
             return Err(Rejected::Invalid("the replica set".to_owned(), reason.to_owned()));
         }
         let entry = self.shard_at(shard, expect)?;
@@ -161,7 +165,7 @@ impl ClusterState {
     }
 }
 
-/// Ends a joint epoch with `set` alone, at the next epoch.
+/// Ends the move `id`, making `set` the shard's only replica set at the next epoch.
 fn end(entry: &mut ShardEntry, id: MoveId, set: Vec<Member>) -> Applied {
     entry.entry.epoch = entry.entry.epoch.next();
     entry.entry.old = set;

@@ -8,7 +8,7 @@ use super::{ClusterState, FEATURE_LEVEL, MetaMember, Node, NodeState, Settings};
 use crate::command::{Applied, Rejected};
 
 impl ClusterState {
-    /// Replicas of nodes that were not removed, and of shards.
+    /// Returns the ids of all stores that belong to a current node or appear in a replica set.
     pub fn replicas(&self) -> BTreeSet<ReplicaId> {
         let is_there = |node: &&Node| node.state != NodeState::Removed;
         let of_nodes = self.nodes.values().filter(is_there).filter_map(|node| node.replica);
@@ -44,12 +44,12 @@ impl ClusterState {
             return Err(Rejected::Invalid("node".to_owned(), reason));
         }
         if node.roles.storage != node.replica.is_some() {
-            let reason = "a node has a store exactly when it has the storage role".to_owned();
+            let reason = "a node must have a store if and only if it has the storage role".to_owned();
             return Err(Rejected::Invalid("node".to_owned(), reason));
         }
         if node.feature_level < self.feature_level {
             let reason = format!(
-                "its binary knows feature level {}, the cluster is at {}",
+                "its binary knows feature level {} at most, but the cluster is at {}; upgrade the node",
                 node.feature_level, self.feature_level
             );
             return Err(Rejected::Invalid("node".to_owned(), reason));
@@ -116,8 +116,8 @@ impl ClusterState {
         Ok(Applied::Meta(id))
     }
 
-    /// The highest feature level that every node knows, and this binary too. Once the cluster is at it, nodes write what
-    /// only those binaries can read, and an older one is refused.
+    /// Returns the highest feature level supported by every node and by this binary. Once the cluster is
+    /// raised to it, nodes write the new formats and older binaries are rejected.
     pub fn feature_level_known(&self) -> u32 {
         let nodes = self.nodes.values().filter(|node| node.state != NodeState::Removed);
         nodes.map(|node| node.feature_level).min().unwrap_or(self.feature_level).min(FEATURE_LEVEL)

@@ -1,25 +1,27 @@
-//! The state that a meta group begins anew with, once the one before has lost its majority for good: the newest that is
-//! known of each part, moved so far ahead that nothing which the lost members may have given out can be taken for newer.
+//! Builds the initial metadata of a new meta group after a permanent loss of quorum. It merges the newest
+//! surviving copies, then advances all counters past any value that the lost members could have issued.
 
 use oteld_ids::{Incarnation, MetaId, MoveId, Shard};
 
 use super::{ClusterState, MetaMember, Move, MoveStep, ShardEntry};
 use crate::shard_map::Member;
 
-/// Log indexes that the lost members may have used beyond any that is known. A state of theirs that turns up later is older
-/// than what begins now.
+/// Number of Raft log indexes skipped in recovery, so that any state from the lost members that reappears
+/// later compares as older.
 pub const INDEXES_AHEAD: u64 = 1 << 20;
 
-/// The same for the epochs of a shard, and for the ids of nodes and members.
+/// Number of shard epochs, node ids and member ids skipped in recovery, to avoid values issued by lost
+/// members.
 const AHEAD: u64 = 1 << 10;
 
 impl ClusterState {
-    /// What is left of the metadata in the copies that nodes have; `None` where none of them knows a cluster. An entry of a
-    /// shard may be newer than the rest of its copy: stores learn entries from each other. Of two groups that begin from
-    /// equal copies the one with the later `unix_seconds` is ahead.
+    /// Rebuilds the metadata from the nodes' cached `copies`, or returns `None` if none is initialized.
     ///
-    /// A shard that was on the move stays so. Its move goes on from the beginning: the last members of the lost group may
-    /// have ended it, and told a store that has left the shard since.
+    /// Shard configurations are merged individually, because stores also learn them from each other. Of two
+    /// recoveries from the same copies, the one with the later `unix_seconds` wins.
+    ///
+    /// In-progress moves restart from the beginning: the lost members may have finished a move and told a
+    /// store that has since dropped the shard.
     pub fn recovered(copies: &[ClusterState], unix_seconds: u64) -> Option<ClusterState> {
         let newest =
             copies.iter().filter(|copy| copy.cluster.is_some()).max_by_key(|copy| copy.changed_at)?;
@@ -32,7 +34,7 @@ impl ClusterState {
             if let Some(newest) = known.max_by_key(|known| known.entry.epoch) {
                 shard.entry = newest.entry.clone();
             }
-            // A change of the number of shards that nobody but stores has heard of never happened.
+            // Undo a shard count change that stores know of but the recovered metadata does not.
             shard.entry.until =
                 shard.entry.until.filter(|until| layouts.iter().any(|next| next.from == *until));
             begin_moves_again(shard);
@@ -43,7 +45,7 @@ impl ClusterState {
         Some(state)
     }
 
-    /// Makes a directory the only member of the group.
+    /// Replaces all meta members with a single new one, and returns its id.
     pub(crate) fn begin_anew(&mut self, name: String, incarnation: Incarnation) -> MetaId {
         let id = self.next_meta;
         self.next_meta = id.next();
@@ -51,8 +53,8 @@ impl ClusterState {
         id
     }
 
-    /// A shard of which the lost members may have committed another set since, that is known to none of `has_answered`: no
-    /// majority of the last known set has.
+    /// Returns a shard for which the responding replicas (`has_answered`) are not a quorum. The lost meta
+    /// members may have committed a newer replica set for it that none of them knows.
     pub fn not_surely_newest(&self, has_answered: impl Fn(&Member) -> bool) -> Option<Shard> {
         let is_sure = |shard: &&ShardEntry| {
             let answered = shard.entry.members().into_iter().filter(&has_answered);
@@ -62,7 +64,7 @@ impl ClusterState {
     }
 }
 
-/// Raises the epoch; of a move that is under way nothing counts that was reached.
+/// Advances the shard's epoch for recovery and resets any in-progress move to its first step.
 fn begin_moves_again(shard: &mut ShardEntry) {
     shard.entry.epoch.0 += AHEAD;
     let id = shard.moving.take().map(|moving| moving.id);
@@ -72,7 +74,7 @@ fn begin_moves_again(shard: &mut ShardEntry) {
     };
     let old = &shard.entry.old;
     for member in new.iter_mut().filter(|member| !old.iter().any(|old| old.replica == member.replica)) {
-        // The move may have been cancelled, and the newcomer have deleted what it had.
+        // The move may have been cancelled, in which case the new replica deleted its data.
         member.since_epoch = shard.entry.epoch;
     }
     let id = id.unwrap_or(MoveId(shard.entry.epoch.0.into()));
@@ -92,7 +94,7 @@ mod tests {
         ids.iter().map(member).collect()
     }
 
-    /// A copy with one shard.
+    /// Builds a node's copy of the metadata with a single shard.
     fn copy(changed_at: u64, epoch: u64, old: &[u64], new: Option<&[u64]>) -> ClusterState {
         let entry = ShardConfig {
             epoch: Epoch(epoch),
@@ -112,7 +114,7 @@ mod tests {
 
     #[test]
     fn the_newest_of_each_part_counts_and_moves_begin_again() {
-        // A store has learnt the end of a move that the newest copy does not know.
+        // One store knows that the move finished, but the newest copy does not.
         let copies = [copy(70, 4, &[1, 2, 3], Some(&[2, 3, 4])), copy(60, 5, &[2, 3, 4], None)];
         let state = ClusterState::recovered(&copies, 1_800_000_000).unwrap();
         let ShardEntry { entry, moving, last_move, .. } = &state.shards[0];

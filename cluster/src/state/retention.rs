@@ -1,4 +1,5 @@
-//! Retention: the time that data is kept, and the floors that follow from it. A floor never falls, whatever is set.
+//! Retention periods and the retention floors derived from them. A floor never decreases, even if the period
+//! is extended.
 
 use oteld_ids::{Signal, Window};
 
@@ -6,7 +7,7 @@ use super::ClusterState;
 use crate::command::Applied;
 use crate::retention::{floor_at, parse_retention};
 
-/// The named setting that holds the retention of a signal, as [`parse_retention`] reads it.
+/// Returns the name of the cluster setting for `signal`'s retention period, in [`parse_retention`] syntax.
 pub fn retention_setting(signal: Signal) -> &'static str {
     match signal {
         Signal::Metrics => "retention.metrics",
@@ -15,25 +16,27 @@ pub fn retention_setting(signal: Signal) -> &'static str {
     }
 }
 
-/// The signal whose retention a named setting holds.
+/// Returns the signal that `setting` applies to, if it is the name of a retention setting.
 pub(super) fn signal_of(setting: &str) -> Option<Signal> {
     Signal::ALL.into_iter().find(|signal| retention_setting(*signal) == setting)
 }
 
 impl ClusterState {
-    /// Seconds that data of tenants without a retention of their own is kept; 0 is for ever.
+    /// Returns the default retention period of `signal` in seconds; 0 means forever. Tenants may override it.
     pub fn retention_seconds(&self, signal: Signal) -> u64 {
         let set = self.options.get(retention_setting(signal)).and_then(|text| parse_retention(text).ok());
         set.or(self.settings.retention_seconds.get(&signal).copied()).unwrap_or(0)
     }
 
-    /// The tenant's floor: its rows with an event time below this, in nanoseconds, do not exist anywhere.
+    /// Returns the tenant's retention floor in Unix nanoseconds. Rows with an earlier event time have
+    /// expired.
     pub fn floor(&self, tenant: &str, signal: Signal) -> u64 {
         let everyone = self.floors.get(&signal).copied().unwrap_or(0);
         self.own_floor(tenant, signal).unwrap_or(everyone)
     }
 
-    /// The tenant's floor where it is not that of everyone: it has a retention of its own, or was raised above.
+    /// Returns the tenant-specific retention floor, if the tenant overrides the retention period or its floor
+    /// is above the default one.
     pub fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
         let everyone = self.floors.get(&signal).copied().unwrap_or(0);
         let entry = self.tenants.get(tenant)?;
@@ -41,14 +44,15 @@ impl ClusterState {
         (entry.limits.retention_seconds.contains_key(&signal) || own > everyone).then_some(own)
     }
 
-    /// True when [`AdvanceTime`](crate::command::Command::AdvanceTime) would raise a floor, or a window has passed
-    /// since the last one.
+    /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` would raise a
+    /// retention floor or move the cluster time into another window.
     pub fn is_time_due(&self, unix_nano: u64) -> bool {
         self.time_unix_nano / Window::NANOS != unix_nano / Window::NANOS
             || !self.floors_due(unix_nano).is_empty()
     }
 
-    /// The floors that are higher at a time than they are: of a tenant, or of everyone.
+    /// Returns the retention floors to raise at time `unix_nano`, as `(tenant, signal, new floor)`. A tenant
+    /// of `None` means the default floor.
     fn floors_due(&self, unix_nano: u64) -> Vec<(Option<String>, Signal, u64)> {
         let mut due = Vec::new();
         for signal in Signal::ALL {
@@ -74,7 +78,7 @@ impl ClusterState {
         due
     }
 
-    /// Takes the agreed time, which may also be an earlier one, and raises the floors that are due.
+    /// Sets the cluster time, which may move backwards, and raises the retention floors that are due.
     pub(super) fn advance_time(&mut self, unix_nano: u64) -> Applied {
         if !self.is_time_due(unix_nano) {
             return Applied::Unchanged;

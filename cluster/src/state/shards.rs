@@ -1,4 +1,4 @@
-//! The first placement, and what every change of a shard's set must respect.
+//! Initial shard placement and validation of replica sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use crate::command::{Applied, Rejected};
 use crate::placement::{Candidate, Loads};
 use crate::shard_map::{Member, ShardConfig};
 
-/// The named setting that holds how many replicas each shard is to have, once somebody has changed that.
+/// Name of the cluster setting that overrides the initial replication factor.
 pub const REPLICATION_FACTOR: &str = "meta.replication_factor";
 
-/// Most replicas that a shard may have.
+/// Maximum number of replicas per shard.
 pub(super) const REPLICAS_MAX: usize = 9;
 
 impl ClusterState {
-    /// Nodes that may be given shards, with their stores.
+    /// Returns the active storage nodes, which are eligible for new replicas, with their store ids.
     pub fn placeable(&self) -> Vec<(Candidate, ReplicaId)> {
         let candidate = |(id, node): (&NodeId, &super::Node)| {
             let replica = node.replica.filter(|_| node.roles.storage && node.state == NodeState::Active)?;
@@ -25,7 +25,7 @@ impl ClusterState {
         self.nodes.iter().filter_map(candidate).collect()
     }
 
-    /// Replicas that each shard is to have, where there are nodes enough.
+    /// Returns the target number of replicas per shard. Shards have fewer if there are not enough nodes.
     pub fn replication_factor(&self) -> u32 {
         let changed = self.options.get(REPLICATION_FACTOR).and_then(|text| text.parse().ok());
         changed.unwrap_or(self.settings.replication_factor).clamp(1, REPLICAS_MAX as u32)
@@ -44,7 +44,7 @@ impl ClusterState {
         Ok(Applied::Epoch(epoch))
     }
 
-    /// New shards with these sets, numbered from `first` on, which are to have so many replicas.
+    /// Validates the replica `sets` and creates one shard for each, numbered from `first`.
     pub(super) fn place(
         &self,
         sets: &[Vec<(NodeId, ReplicaId)>],
@@ -60,8 +60,8 @@ impl ClusterState {
             self.check_set(set, &[])?;
             let ids: Vec<NodeId> = set.iter().map(|(node, _)| *node).collect();
             if ids.len() != replicas || !places.is_spread(&ids) {
-                let reason = format!("it must name {replicas} nodes, in as many zones as there are");
-                return Err(Rejected::Invalid(format!("the set of shard {shard}"), reason));
+                let reason = format!("it must have {replicas} nodes, spread over as many zones as possible");
+                return Err(Rejected::Invalid(format!("the replica set of shard {shard}"), reason));
             }
             let entry = ShardConfig { epoch, old: members(set, epoch, &[]), new: None, until: None };
             shards.push(ShardEntry { shard, entry, moving: None, last_move: None });
@@ -69,8 +69,8 @@ impl ClusterState {
         Ok(shards)
     }
 
-    /// Checks the members of a new set: distinct nodes, registered with exactly these stores; newcomers (not in
-    /// `kept`) must be active.
+    /// Validates a replica set: its nodes must be distinct, and each replica not already in `kept` must be
+    /// the current store of an active storage node.
     pub(super) fn check_set(&self, set: &[(NodeId, ReplicaId)], kept: &[Member]) -> Result<(), Rejected> {
         let invalid = |reason: String| Err(Rejected::Invalid("the replica set".to_owned(), reason));
         if set.is_empty() || set.len() > REPLICAS_MAX {
@@ -78,7 +78,7 @@ impl ClusterState {
         }
         let distinct: BTreeSet<NodeId> = set.iter().map(|(node, _)| *node).collect();
         if distinct.len() != set.len() {
-            return invalid("it names a node twice".to_owned());
+            return invalid("it contains the same node twice".to_owned());
         }
         let placeable: BTreeMap<NodeId, ReplicaId> =
             self.placeable().into_iter().map(|(candidate, replica)| (candidate.node, replica)).collect();
@@ -96,20 +96,20 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The shard at the expected epoch.
+    /// Returns the shard for modification, or an error if it does not exist or is not at epoch `expect`.
     pub(super) fn shard_at(&mut self, shard: Shard, expect: Epoch) -> Result<&mut ShardEntry, Rejected> {
         let entry = self.shards.get_mut(shard.0 as usize).ok_or(Rejected::NoSuchShard(shard))?;
         let actual = entry.entry.epoch;
         if actual == expect { Ok(entry) } else { Err(Rejected::EpochIs { shard, expected: expect, actual }) }
     }
 
-    /// True when a move of that id has already ended in the shard.
+    /// Returns whether `id` is the shard's most recently finished or cancelled move.
     pub(super) fn move_ended(&self, shard: Shard, id: MoveId) -> bool {
         self.shard(shard).is_some_and(|shard| shard.last_move == Some(id))
     }
 }
 
-/// The set as members: those that are in `kept` keep the epoch at which they came.
+/// Converts `set` to members that join at `epoch`. Members already in `kept` retain their original epoch.
 pub(super) fn members(set: &[(NodeId, ReplicaId)], epoch: Epoch, kept: &[Member]) -> Vec<Member> {
     let member = |(node, replica): &(NodeId, ReplicaId)| {
         let known = kept.iter().find(|known| (known.node, known.replica) == (*node, *replica));

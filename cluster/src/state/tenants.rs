@@ -6,11 +6,11 @@ use super::{ClusterState, Limits, retention};
 use crate::command::{Applied, Rejected};
 use crate::retention::parse_retention;
 
-/// Longest name or value of a setting, tenant name or token hash, in bytes.
+/// Maximum length of a setting name, setting value or tenant name, in bytes.
 pub(super) const TEXT_LENGTH_MAX: usize = 4096;
 
 impl ClusterState {
-    /// The limits of a tenant; those of one without any are the default.
+    /// Returns the tenant's limits, or the defaults if none are set.
     pub fn limits(&self, tenant: &str) -> Limits {
         self.tenants.get(tenant).map(|entry| entry.limits.clone()).unwrap_or_default()
     }
@@ -30,7 +30,7 @@ impl ClusterState {
             return Err(Rejected::Differs { what: format!("limits of tenant {tenant}"), actual: None });
         }
         let entry = self.tenants.entry(tenant).or_default();
-        // From here on the tenant's own floors count: they begin where those of everyone are.
+        // The tenant's own retention floors apply from now on, so start them at the default floors.
         for signal in limits.retention_seconds.keys() {
             let floor = entry.floors.entry(*signal).or_default();
             *floor = self.floors.get(signal).copied().unwrap_or(0).max(*floor);

@@ -75,7 +75,7 @@ fn cancel(expect: u64) -> Command {
     Command::CancelMove { shard: SHARD, expect: Epoch(expect), id: ID }
 }
 
-/// Three nodes hold shard 0; a fourth joins afterwards.
+/// Builds a cluster in which three nodes hold all shards and a fourth is empty.
 fn three_and_one() -> ClusterState {
     let mut state = formed(3, 2);
     assert_eq!(state.apply(10, register(4)), Ok(Applied::Node(NodeId(4))));
@@ -131,7 +131,7 @@ fn a_move_needs_the_expected_epoch_and_a_registered_store() {
 }
 
 #[test]
-fn accepted_data_loss_is_written_down() {
+fn accepted_data_loss_is_recorded() {
     let mut state = three_and_one();
     let lost = "rows of shard 0".to_owned();
     let mixed = Command::AcceptDataLoss {
@@ -150,7 +150,7 @@ fn accepted_data_loss_is_written_down() {
 }
 
 #[test]
-fn rows_to_come_go_to_new_shards_and_nobody_writes_to_the_old_ones_unknowing() {
+fn a_shard_count_change_fences_the_old_shards_before_opening_the_new_ones() {
     let mut state = formed(3, 2);
     let change = |state: &ClusterState, from, expect, shards| Command::ChangeShardCount {
         from: Window(from),
@@ -174,7 +174,7 @@ fn rows_to_come_go_to_new_shards_and_nobody_writes_to_the_old_ones_unknowing() {
         |shards: Range<u32>, nodes: &[u64]| shards.map(|shard| (Shard(shard), stores(nodes))).collect();
     let open = |from, told| Command::OpenShards { from: Window(from), told };
     let too_few = state.apply(17, open(100, told(0..1, &[1, 2])));
-    assert!(matches!(too_few, Err(Rejected::NoMajority(_))), "nobody of shard 1 knows where it ends");
+    assert!(matches!(too_few, Err(Rejected::NoMajority(_))), "no replica of shard 1 acknowledged");
     assert!(matches!(state.apply(17, open(100, told(0..2, &[1]))), Err(Rejected::NoMajority(_))));
     assert!(matches!(state.apply(17, open(101, told(0..6, &[1, 2]))), Err(Rejected::StepMissing(_))));
     assert!(state.is_open(Shard(1)) && !state.is_open(Shard(2)));
@@ -192,7 +192,7 @@ fn rows_to_come_go_to_new_shards_and_nobody_writes_to_the_old_ones_unknowing() {
 }
 
 #[test]
-fn commands_of_one_entry_are_taken_or_refused_by_themselves() {
+fn batched_commands_are_applied_or_rejected_independently() {
     let mut state = three_and_one();
     let other = Command::StartMove { shard: Shard(1), expect: Epoch(7), id: ID, new: pairs(&[2, 3, 4]) };
     let both = Command::Each { commands: vec![other, start(1, &[2, 3, 4])] };
@@ -246,7 +246,7 @@ const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 const NOW: u64 = 10_001 * HOUR_NANOS;
 
 #[test]
-fn time_raises_the_floors_of_everyone_and_of_tenants_with_a_retention_of_their_own() {
+fn advancing_time_raises_default_and_tenant_retention_floors() {
     let mut state = formed(1, 1);
     let set = |to: &str| Command::SetSetting {
         name: retention_setting(Signal::Logs).into(),
@@ -255,7 +255,7 @@ fn time_raises_the_floors_of_everyone_and_of_tenants_with_a_retention_of_their_o
     };
     let advance = |unix_nano| Command::AdvanceTime { unix_nano };
     assert_eq!(state.apply(11, advance(NOW)), Ok(Applied::Done));
-    assert_eq!(state.floor("t", Signal::Logs), 0, "what nobody limited is kept for ever");
+    assert_eq!(state.floor("t", Signal::Logs), 0, "data is retained forever by default");
     assert!(matches!(state.apply(12, set("a while")), Err(Rejected::Invalid(..))));
     assert_eq!(state.apply(13, set("100h")), Ok(Applied::Done));
     assert_eq!(state.apply(14, advance(NOW)), Ok(Applied::Done), "due in the same window");
@@ -289,7 +289,7 @@ fn nodes_of(count: u64) -> impl Strategy<Value = Vec<u64>> {
     prop::collection::vec(1..=count, 1..4)
 }
 
-/// Without a retention as often as with one of a few.
+/// Generates tenant limits, half of which override the retention period.
 fn any_limits() -> impl Strategy<Value = Limits> {
     prop::option::of(0u64..4).prop_map(|hours| Limits {
         retention_seconds: hours.iter().map(|hours| (Signal::Metrics, hours * 3600)).collect(),
@@ -342,7 +342,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn any_history_keeps_the_promises_of_the_map(commands in prop::collection::vec(any_command(), 0..60)) {
+    fn any_history_preserves_shard_map_invariants(commands in prop::collection::vec(any_command(), 0..60)) {
         let mut state = formed(4, 2);
         let mut copy = state.clone();
         for (index, command) in (100..).zip(commands) {

@@ -1,4 +1,4 @@
-//! The types that [`ClusterState`](super::ClusterState) consists of; commands carry some of them too.
+//! The data types of [`ClusterState`](super::ClusterState), some of which also appear in commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::shard_map::{Member, ShardConfig};
 
-/// Settings that the cluster is formed with.
+/// Initial cluster settings, fixed when the cluster is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// Replicas of a shard at the first placement; [`ClusterState::replication_factor`](super::ClusterState) says how many
-    /// there are to be now.
+    /// Initial number of replicas per shard. For the current value, see
+    /// [`ClusterState::replication_factor`](super::ClusterState::replication_factor).
     pub replication_factor: u32,
-    /// Shards of the first layout.
+    /// Initial number of shards.
     pub shards: u32,
-    /// Storage nodes that must have registered before the shards are placed.
+    /// Number of storage nodes that must register before the initial shard placement.
     pub expected_storage_nodes: u32,
-    /// Version of the pure function that splits a request into parts.
+    /// Version of the algorithm that splits a write request into per-shard parts.
     pub split_version: u32,
-    /// Seconds that data is kept; absent or 0 is for ever. The settings `retention.<signal>` count instead where there
-    /// are any.
+    /// Initial retention period per signal, in seconds; absent or 0 means forever. Overridden by the
+    /// `retention.<signal>` settings.
     pub retention_seconds: BTreeMap<Signal, u64>,
 }
 
@@ -29,12 +29,12 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub name: String,
-    /// `host:port` of its node RPC.
+    /// The node's RPC address, as `host:port`.
     pub address: String,
     pub roles: Roles,
     pub zone: Option<String>,
     pub state: NodeState,
-    /// The identity of its store, as it last reported it.
+    /// Id of the node's store as of its last registration; `None` without the storage role.
     pub replica: Option<ReplicaId>,
     #[serde(default)]
     pub feature_level: u32,
@@ -53,36 +53,36 @@ pub struct Roles {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// Registered, and gets no shards yet. Nodes are registered as active, so nothing sets this yet.
+    /// Registered but not yet eligible for shards. Currently unused: nodes register as `Active`.
     Joining,
     Active,
-    /// Its shards are to be moved away; it gets none.
+    /// The node's shards are being moved to other nodes, and it receives no new ones.
     Draining,
-    /// Declared lost by an operator; its shards are to be replaced.
+    /// Declared dead by an operator, or by the leader after a long outage. The node's replicas are replaced.
     Down,
-    /// Gone; its id is never used again.
+    /// Permanently removed from the cluster. The node id is never reused.
     Removed,
 }
 
-/// A directory that holds a Raft log and vote.
+/// Owner of a Raft member id: a node name and the random id of its meta directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaMember {
     pub name: String,
     pub incarnation: Incarnation,
 }
 
-/// A shard: its entry of the shard map, and the changes of that.
+/// A shard's record in the metadata: its replica configuration and the state of its moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardEntry {
     pub shard: Shard,
     pub entry: ShardConfig,
-    /// The move that is under way; there is one exactly while the entry is joint.
+    /// The move in progress; set if and only if the shard configuration is joint.
     pub moving: Option<Move>,
-    /// The last move that ended, so that a repeated command is recognised.
+    /// Id of the last finished or cancelled move, used to recognize retried commands.
     pub last_move: Option<MoveId>,
 }
 
-/// A move that has begun and neither ended nor been cancelled (PROTOCOL, MOVE).
+/// An in-progress change of a shard's replica set (PROTOCOL, MOVE).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     pub id: MoveId,
@@ -92,21 +92,22 @@ pub struct Move {
 /// The step that a move has reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveStep {
-    /// The joint epoch is committed (PROTOCOL, M1); the old set must learn it.
+    /// The joint configuration is committed (PROTOCOL, M1) but not yet acknowledged by the old replicas.
     Joint,
-    /// A majority of the old set or more is fenced, at these positions (PROTOCOL, M2). A store that holds all up to
-    /// those of any majority holds all that was ever acknowledged before the joint epoch (PROTOCOL, M3).
+    /// At least a majority of the old replicas are fenced at these WAL positions (PROTOCOL, M2). A store that
+    /// catches up to the positions of any majority has every write acknowledged before the joint epoch
+    /// (PROTOCOL, M3).
     Fenced { positions: BTreeMap<ReplicaId, LogPrefix> },
 }
 
-/// The shards that take the rows of a window: those of the last layout that does not begin after it.
+/// A contiguous range of shards that stores all windows from `from` until the next layout starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLayout {
     pub from: Window,
-    /// The first of its shards, whose numbers follow each other.
+    /// Number of the layout's first shard; the others follow consecutively.
     pub first: Shard,
     pub shards: u32,
-    /// True once a majority of the stores of each shard before knows of it: until then it takes no rows.
+    /// Whether the layout accepts writes. Set once a quorum of each shard of the previous layout knows of it.
     pub is_open: bool,
 }
 
@@ -115,25 +116,25 @@ pub struct ShardLayout {
 #[serde(default)]
 pub struct TenantEntry {
     pub limits: Limits,
-    /// Event times in nanoseconds; rows below do not exist anywhere, see
+    /// Retention floor per signal, in Unix nanoseconds: older rows have expired. See
     /// [`ClusterState::floor`](super::ClusterState::floor).
     pub floors: BTreeMap<Signal, u64>,
-    /// SHA-256 of its bearer tokens, in hexadecimal. Nothing asks for tokens yet.
+    /// Hexadecimal SHA-256 hashes of the tenant's bearer tokens. Not checked yet.
     pub tokens: BTreeSet<String>,
 }
 
-/// Limits of a tenant; `None` is the node's default. So far only the retention is in force.
+/// Per-tenant limits; `None` means the node's default. Only the retention period is enforced so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
     pub ingest_bytes_per_second: Option<u64>,
     pub series_max: Option<u64>,
     pub query_bytes_max: Option<u64>,
-    /// Seconds that data is kept, instead of the cluster's retention; 0 is for ever.
+    /// Retention period per signal in seconds, overriding the cluster default; 0 means forever.
     pub retention_seconds: BTreeMap<Signal, u64>,
 }
 
-/// An accepted loss of data.
+/// Audit record of a data loss that an operator accepted for one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
     pub shard: Shard,

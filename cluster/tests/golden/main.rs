@@ -1,10 +1,10 @@
-//! The Raft log and the state that earlier versions wrote, kept as files beside this test: every later version has to
-//! read them, and to come to the same state from the same commands.
+//! Compatibility test with golden files of the Raft commands and metadata written by earlier versions. Every
+//! later version must decode them and compute the same state from the same commands.
 //!
-//! A change of the metadata adds a directory with the next number, written before the change is merged by
+//! Before merging a change to the metadata format, add the next numbered directory with
 //! `cargo test -p oteld-cluster --test golden -- --ignored`.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(clippy::disallowed_methods, reason = "reads files of the repository")]
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// The numbered directories, oldest first.
+/// Returns the golden file directories, one per format version, oldest first.
 fn versions() -> Vec<PathBuf> {
     let entries = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let mut versions: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
@@ -49,7 +49,7 @@ fn logs_and_states_of_every_version_are_read() {
     }
 }
 
-/// Every command that some part of a node sends.
+/// Returns the sample command sequence written to new golden files.
 fn commands() -> Vec<Command> {
     let replica = |node: u64| ReplicaId(u128::from(node) << 64 | 7);
     let register = |node: u64| Command::RegisterNode {

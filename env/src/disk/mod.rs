@@ -1,8 +1,8 @@
-//! Files. Calls block: run them on [`crate::Tasks::blocking`], never on the reactor.
+//! File system abstraction. All calls block: run them with [`crate::Tasks::blocking`], never on an async
+//! worker.
 //!
-//! The contract is POSIX's, and no more: bytes are durable after [`DiskFile::sync_data`], a created, renamed or
-//! removed name is durable after [`Disk::sync_dir`] of its directory. Whatever was not synced may be lost, in
-//! part or whole, by a crash.
+//! Durability follows POSIX and no more: data is durable after [`DiskFile::sync_data`], and a create, rename
+//! or removal after [`Disk::sync_dir`] of its directory. A crash may lose any part of the unsynced changes.
 
 mod faulty;
 mod points;
@@ -18,38 +18,39 @@ pub use points::POINTS;
 pub use real::RealDisk;
 pub use sim::{Amount, Fault, Lost, On, SimDisk};
 
-/// Extension of a file that is to replace another.
+/// Extension of the temporary file written by [`Disk::replace`].
 const TEMPORARY: &str = "tmp";
 
-/// True when an error says that there is no space.
+/// Returns whether `error` means that the disk is full or a quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// True when an error says that something was lacking which may be there again soon: space, file descriptors, memory.
+/// Returns whether `error` is a possibly transient shortage of disk space, file descriptors or memory.
 pub fn is_lacking(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(rustix::io::Errno::from_raw_os_error);
     let lacking = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE, rustix::io::Errno::NOMEM];
     is_full(error) || errno.is_some_and(|errno| lacking.contains(&errno))
 }
 
-/// An error after which it is not known whether a file was replaced.
+/// A failure of [`Disk::replace`] that leaves it unknown whether the file was durably replaced.
 #[derive(Debug, thiserror::Error)]
-#[error("the new file may be there, and may not be durable: {0}")]
+#[error("replacing the file failed, and either the old or the new version may survive a crash: {0}")]
 struct Undecided(io::Error);
 
-/// True when [`Disk::replace`] failed so late that the old file may be gone, or come back.
+/// Returns whether [`Disk::replace`] failed during or after its rename, so that either version of the file
+/// may survive a crash.
 pub fn is_undecided(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Undecided>())
 }
 
-/// A file system: the machine's, the machine's with faults, or a simulated one.
+/// A file system: real, real with injected faults, or simulated.
 pub trait Disk: Send + Sync + Debug {
-    /// Makes the directory and those above it.
+    /// Creates `dir` and any missing parent directories.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Opens for reading and writing; with `create`, makes an empty file where there is none.
+    /// Opens a file for reading and writing. With `create`, creates it if it does not exist.
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn DiskFile>>;
-    /// Replaces `to` by `from` in one step; durable after [`Disk::sync_dir`].
+    /// Atomically renames `from` to `to`, replacing any existing file. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file; durable after [`Disk::sync_dir`].
     fn remove_file(&self, path: &Path) -> io::Result<()>;
@@ -59,18 +60,19 @@ pub trait Disk: Send + Sync + Debug {
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     /// True when a file or directory of that name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Takes the lock that keeps a second process out of a data directory; held until dropped.
+    /// Takes an exclusive lock on the file at `path`, held until the returned guard is dropped.
     ///
     /// # Errors
-    /// `WouldBlock` when another holder has it.
+    /// `WouldBlock` if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// Bytes that can still be written on the file system that holds `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Says that the work of the caller is at one of [`POINTS`]; a disk with faults may lose power there.
+    /// Marks a crash point, one of [`POINTS`], at which a test disk may simulate a power loss. No-op in
+    /// production.
     fn reach(&self, _point: &'static str) {}
 
-    /// The whole file.
+    /// Reads the whole file at `path`.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path, false)?;
         let mut bytes = vec![0; file.len()? as usize];
@@ -78,11 +80,11 @@ pub trait Disk: Send + Sync + Debug {
         Ok(bytes)
     }
 
-    /// Writes `bytes` to `path` so that a crash leaves the old file or the new one, whole: temporary name,
-    /// sync, rename, directory sync.
+    /// Atomically and durably replaces the content of `path`: writes a temporary file, syncs it, renames it
+    /// and syncs the directory.
     ///
     /// # Errors
-    /// Those of the disk. The old file is there as it was, unless [`is_undecided`] says that this is not known.
+    /// On any I/O error. The old file is unchanged unless [`is_indeterminate`] is true for the error.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let dir = path.parent().unwrap_or_else(|| Path::new("."));
         let mut temporary = path.as_os_str().to_owned();
@@ -102,7 +104,7 @@ pub trait Disk: Send + Sync + Debug {
                 self.rename(&temporary, path).map_err(|e| if is_full(&e) { e } else { undecided(e) })
             });
         if let Err(error) = written {
-            // On a full disk the space is needed; what cannot be removed now is found by the next attempt.
+            // Free the space in case the disk is full. If this fails, the next attempt removes the file.
             let _ = self.remove_file(&temporary);
             return Err(error);
         }
@@ -113,7 +115,8 @@ pub trait Disk: Send + Sync + Debug {
         self.sync_dir(dir).map_err(undecided)
     }
 
-    /// Removes what a [`Disk::replace`] that a crash interrupted left in `dir`. Only for who alone uses it.
+    /// Deletes temporary files left in `dir` by an interrupted [`Disk::replace`]. Requires exclusive use of
+    /// `dir`.
     fn remove_interrupted(&self, dir: &Path) -> io::Result<()> {
         let files = self.list(dir)?;
         let left =
@@ -122,23 +125,23 @@ pub trait Disk: Send + Sync + Debug {
     }
 }
 
-/// An open file. Offsets are bytes from the start; nothing has a position of its own.
+/// An open file with positional I/O: every read and write takes a byte offset.
 pub trait DiskFile: Send + Sync + Debug {
-    /// Fills `into`.
+    /// Reads exactly `into.len()` bytes starting at `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the file ends before.
+    /// `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
-    /// Writes all of `bytes`, growing the file where needed.
+    /// Writes all of `bytes` at `offset`, extending the file if needed.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Cuts the file, or grows it with zeros.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Makes the bytes and the length durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// Gives up what is cached of some bytes, which are not those that were written. True where reading them again may give
-    /// others.
+    /// Invalidates any cached copy of a byte range that was found corrupt. Returns whether rereading it may
+    /// help.
     fn forget_cached(&self, _offset: u64, _len: u64) -> bool {
         false
     }

@@ -1,37 +1,37 @@
-//! Named moments of the store's work at which the order of what is made durable matters, and where a test can have
-//! the power go.
+//! Crash points: named steps in the store where the order of syncs matters, and where tests can inject a
+//! power loss.
 
 use std::collections::BTreeMap;
 
-/// Every point, by name.
+/// Names of all crash points.
 pub const POINTS: &[&str] = &[
-    // A file replaced by another (a manifest, a promise): the new one is synced under its temporary name.
+    // Atomic replacement (of a manifest or vote file, for example): the temporary file is synced.
     "replace.written",
-    // It has the name, and the directory is not synced.
+    // The file is renamed but its directory is not synced.
     "replace.renamed",
-    // The next file of the log has its header; neither it nor its name is synced.
+    // A new WAL file has its header; neither the file nor its directory is synced.
     "wal.file_created",
     "wal.group_written",
-    // Nothing of it is published yet.
+    // The WAL group is synced but not yet published.
     "wal.group_synced",
-    // One segment of a flush is synced; its name is not.
+    // One flushed segment is synced but its directory is not.
     "flush.segment_written",
     "flush.before_commit",
-    // The files of the log that it makes superfluous are still there.
+    // The WAL files made obsolete by the flush still exist.
     "flush.after_commit",
     "compaction.before_commit",
-    // The inputs are still there.
+    // The compaction's input segments still exist.
     "compaction.after_commit",
-    // A segment is in the object store, and only its file counts.
+    // A segment is uploaded, but the manifest still references its local file.
     "tiering.uploaded",
-    // Its end has a file of its own, and no manifest names that.
+    // The segment index is in its own file, which the manifest does not reference yet.
     "tiering.before_commit",
-    // The same of a received segment, whose file is still there.
+    // The same for a staged segment received from a peer, whose local file still exists.
     "shelf.named",
-    // Received segments have their names, and no manifest names them.
+    // Received segments are renamed but not yet in the manifest.
     "install.before_commit",
     "install.after_commit",
-    // Pulled parts are durable, the cursor over them is not.
+    // Pulled parts are durable but the replication cursor is not.
     "cursor.before_write",
     "cursor.written",
     "boot.before_commit",
@@ -42,16 +42,16 @@ pub const POINTS: &[&str] = &[
     "entry.after_commit",
 ];
 
-/// Counts how often each point was reached, and knows at which one a test waits.
+/// Counts hits of each crash point and tracks which ones are armed.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     counts: BTreeMap<&'static str, u64>,
-    /// The point, and how many times it is still to be passed.
+    /// For each armed crash point, the number of hits left until it triggers.
     armed: BTreeMap<&'static str, u64>,
 }
 
 impl Reached {
-    /// Arms a point: the `nth` time from now that it is reached is the last.
+    /// Arms a crash point to trigger on its `nth` hit from now.
     pub(super) fn arm(&mut self, point: &'static str, nth: u64) {
         self.armed.insert(point, nth);
     }
@@ -60,7 +60,7 @@ impl Reached {
         self.armed.clear();
     }
 
-    /// Counts that a point was reached; true when this is where a test waited.
+    /// Records a hit of `point` and returns whether it triggers a crash.
     pub(super) fn reach(&mut self, point: &'static str) -> bool {
         debug_assert!(POINTS.contains(&point), "{point} is not in POINTS");
         *self.counts.entry(point).or_default() += 1;

@@ -1,6 +1,6 @@
 //! The machine's file system.
 
-#![allow(clippy::disallowed_methods, reason = "this is the door to the file system")]
+#![allow(clippy::disallowed_methods, reason = "this module wraps the file system")]
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Disk, DiskFile};
 
-/// Files of the operating system.
+/// A [`Disk`] backed by the operating system's file system.
 #[derive(Debug, Default)]
 pub struct RealDisk;
 

@@ -1,13 +1,13 @@
-//! A disk in memory that behaves as badly as POSIX allows: a crash loses what was not synced, writes tear, a
-//! failed fsync loses its pages, space runs out, bits flip. Seeded by [`Random`], so that a seed replays it.
+//! An in-memory disk that behaves as badly as POSIX allows: crashes lose unsynced data, writes tear, a failed
+//! fsync drops dirty pages, space runs out and bits flip. Deterministic for a given [`Random`] seed.
 //!
-//! The model: a file has durable bytes and a list of writes since its last sync; a directory has durable names
-//! and a list of creates, renames and removals since its last sync. [`SimDisk::crash`] keeps any subset of the
-//! unsynced writes of a file (each possibly cut at a sector) and any prefix of the unsynced changes of a
-//! directory, then forgets the rest. Handles and locks from before a crash are dead.
+//! Each file has durable content and a list of unsynced writes; each directory has durable entries and a list
+//! of unsynced creates, renames and removals. [`SimDisk::crash`] keeps a random subset of the writes
+//! (possibly torn at sector boundaries) and a random prefix of the directory changes, and invalidates all
+//! handles and locks.
 //!
-//! There is no slow disk here: work on it blocks the one thread, whose time stands still. Work waits before it begins
-//! and after it is done instead: [`crate::WorkQueue`].
+//! Latency is not modelled here, because simulated time cannot advance during a blocking call.
+//! [`crate::WorkQueue`] adds delays around blocking work instead.
 
 mod content;
 mod faults;
@@ -36,7 +36,7 @@ pub struct SimDisk(Arc<Mutex<Inner>>);
 #[derive(Debug)]
 struct Inner {
     random: Random,
-    /// Grows with every crash; handles of an older one are dead.
+    /// Incremented on every crash or kill, which invalidates older file handles.
     generation: u64,
     files: BTreeMap<u64, FileState>,
     next_file: u64,
@@ -46,7 +46,7 @@ struct Inner {
     faults: Vec<Injected>,
     powerless: bool,
     changes: u64,
-    /// Operations that an injected fault or a full disk made fail.
+    /// Number of operations that failed because of an injected fault or a full disk.
     struck: u64,
     points: Reached,
     lost: Lost,
@@ -116,30 +116,31 @@ impl SimDisk {
         })))
     }
 
-    /// Power loss and restart: unsynced state is lost in part or whole, handles and locks die, faults are
-    /// forgotten.
+    /// Simulates a power loss and restart: loses a random part of the unsynced changes, invalidates handles
+    /// and locks, and clears injected faults.
     pub fn crash(&self) {
         self.0.lock().crash();
     }
 
-    /// SIGKILL and restart: what was written stays, synced or not; handles and locks die, faults go on.
+    /// Simulates SIGKILL and restart: invalidates handles and locks, but keeps unsynced data and injected
+    /// faults.
     pub fn kill(&self) {
         let mut inner = self.0.lock();
         inner.generation += 1;
         inner.locks.clear();
     }
 
-    /// Arms a fault: the `after`-th operation from now that matches `on` (0 is the next one) does `fault`.
+    /// Arms `fault` to trigger once, on an operation of kind `on`, after skipping `after` such operations.
     pub fn inject(&self, on: On, after: u64, fault: Fault) {
         self.0.lock().faults.push(Injected { on, after, fault });
     }
 
-    /// Forgets injected faults that did not strike yet; armed points stay.
+    /// Clears injected faults that have not triggered yet. Crash points stay armed.
     pub fn clear_faults(&self) {
         self.0.lock().faults.clear();
     }
 
-    /// True after a [`Fault::PowerLoss`] struck, until [`SimDisk::crash`] is called.
+    /// Returns whether a simulated power loss has occurred and [`SimDisk::crash`] has not been called since.
     pub fn is_powerless(&self) -> bool {
         self.0.lock().powerless
     }
@@ -150,20 +151,21 @@ impl SimDisk {
         self.0.lock().struck
     }
 
-    /// The number of operations that changed something so far: the range of points to fail at.
+    /// Returns the number of mutating operations so far, so that a test can inject a fault at each one in
+    /// turn.
     pub fn changes(&self) -> u64 {
         self.0.lock().changes
     }
 
-    /// Sets the size of the disk. Below what is stored, nothing can be written.
+    /// Sets the disk's total capacity. If it is below current usage, all writes fail.
     pub fn set_capacity_bytes(&self, capacity_bytes: u64) {
         self.0.lock().capacity_bytes = capacity_bytes;
     }
 
-    /// Flips bit `bit` (0 to 7) of the byte at `offset`, on the platter and in what is read.
+    /// Flips bit `bit` (0 to 7) of the byte at `offset`, in both the durable and the current content.
     ///
     /// # Errors
-    /// `NotFound` where there is no such file, `UnexpectedEof` beyond its end.
+    /// `NotFound` if the file does not exist; `UnexpectedEof` if `offset` is past its end.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         let mut inner = self.0.lock();
         let id = inner.find(path).ok_or(io::ErrorKind::NotFound)?;
@@ -249,7 +251,7 @@ impl Disk for SimDisk {
         if parent(from) != parent(to) {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "a simulated rename stays in its directory",
+                "the simulated disk cannot rename across directories",
             ));
         }
         let file = inner.find(from).ok_or(io::ErrorKind::NotFound)?;
@@ -338,7 +340,7 @@ impl SimFile {
         let mut inner = self.disk.0.lock();
         inner.check_power()?;
         if inner.generation != self.generation {
-            return Err(io::Error::other("a file handle from before the crash"));
+            return Err(io::Error::other("the file handle was invalidated by a simulated crash"));
         }
         work(&mut inner)
     }

@@ -59,6 +59,20 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.block_on(work)
 }
 
+/// Returns the innermost cause of `error` on one line, with an XML response body reduced to its error code. The outer
+/// errors only add the request URL and timings, which differ between replicas.
+fn root_cause(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    let text = error.to_string();
+    let summary = text.split(['<', '\n']).next().unwrap_or_default().trim_end_matches([':', ' ']);
+    match text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")) {
+        Some((code, _)) => format!("{summary} ({code})"),
+        None => summary.to_owned(),
+    }
+}
+
 impl Bucket {
     pub(super) fn open(
         url: &str,
@@ -82,7 +96,7 @@ impl Bucket {
                 object_store::Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,
                 _ => io::ErrorKind::Other,
             };
-            io::Error::new(kind, format!("{what}: {error}"))
+            io::Error::new(kind, format!("{what}: {}", root_cause(&error)))
         }
     }
 
@@ -173,8 +187,9 @@ impl Objects for Bucket {
             }
         };
         let name = &object.name;
-        wait(writer.shutdown())
-            .map_err(|error| io::Error::other(format!("cannot write {name} in {}: {error}", self.url)))?;
+        wait(writer.shutdown()).map_err(|error| {
+            io::Error::other(format!("cannot write {name} in {}: {}", self.url, root_cause(&error)))
+        })?;
         let found = wait(self.sum(object)).map_err(self.failed("read back", name))?;
         if found != (object.bytes, written) {
             let what = format!(
@@ -279,5 +294,13 @@ mod tests {
         assert!(bucket.list("a").is_err());
         assert!(Bucket::open(&url, &cache, None).unwrap().list("a").is_err(), "after a restart too");
         assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn an_xml_error_body_is_reduced_to_its_code() {
+        let response = "403 Forbidden: <?xml version=\"1.0\"?>\n<Error><Code>AccessDenied</Code></Error>";
+        let error = object_store::Error::Generic { store: "S3", source: response.into() };
+        assert_eq!(root_cause(&error), "403 Forbidden (AccessDenied)");
+        assert_eq!(root_cause(&io::Error::other("connection refused")), "connection refused");
     }
 }

@@ -1,6 +1,6 @@
-//! The object store that a url names, and the way to it.
+//! Parses object store URLs and creates clients for them.
 
-#![allow(clippy::disallowed_methods, reason = "a part of the door to object stores")]
+#![allow(clippy::disallowed_methods, reason = "this module wraps object stores")]
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,16 +16,17 @@ use object_store::{ClientOptions, Error, ObjectStore, RetryConfig};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Longest time for which a request is repeated: uploads are tried again later anyway.
+/// Maximum total time for retrying a request. It can be short because failed uploads are attempted again
+/// later.
 const RETRIED_FOR: Duration = Duration::from_secs(10);
 const CONNECT_WAIT: Duration = Duration::from_secs(3);
 const ANSWER_WAIT: Duration = Duration::from_secs(20);
 
-/// What a url names.
+/// A parsed object store URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Named<'a> {
     Directory(&'a str),
-    /// A bucket of S3, of Google Cloud Storage or a container of Azure, and the folder in it.
+    /// An S3 bucket and a key prefix within it.
     S3(&'a str, &'a str),
     Google(&'a str, &'a str),
     Azure(&'a str, &'a str),
@@ -46,22 +47,23 @@ fn find(url: &str) -> Option<Named<'_>> {
     }
 }
 
-/// Checks that a url names a store: `s3://bucket/folder`, `gs://bucket/folder`, `az://container/folder` or `file:///directory`.
+/// Validates an object store URL: `s3://bucket/folder`, `gs://bucket/folder`, `az://container/folder` or
+/// `file:///directory`.
 ///
 /// # Errors
-/// The text says what is wrong with it.
+/// A message that lists the supported forms.
 pub fn check_url(url: &str) -> Result<(), String> {
     parse(url).map(drop)
 }
 
-/// As [`check_url`].
+/// Parses an object store URL; see [`check_url`] for the supported forms.
 pub(super) fn parse(url: &str) -> Result<Named<'_>, String> {
     let forms = "s3://bucket/folder, gs://bucket/folder, az://container/folder, file:///directory";
-    find(url).ok_or_else(|| format!("`{url}` is none of {forms}"))
+    find(url).ok_or_else(|| format!("`{url}` is not a valid object store URL: expected one of {forms}"))
 }
 
-/// A file in the root of a directory that is a store: without it another directory is there, such as the empty one below a file
-/// system that is not mounted. What is written into that is lost to all when it is mounted again.
+/// A marker file in the root of a `file://` object store, used to detect a missing mount. Objects written to
+/// an empty mount point would be hidden once the file system is mounted again.
 #[derive(Clone, Debug)]
 pub(super) struct Mark(PathBuf);
 
@@ -69,11 +71,12 @@ impl Mark {
     const NAME: &str = ".oteld-history";
     const KNOWN: &str = "marked-url";
 
-    /// Marks the store, if it is a directory: once, as a file in `own_dir` knows. A node that starts before the
-    /// file system is mounted is not to mark what is below.
+    /// Creates the marker file if the store is a directory. A record in `own_dir` ensures that this happens
+    /// only once, so that a node started before the file system is mounted does not mark the empty mount
+    /// point.
     ///
     /// # Errors
-    /// Those of making the directory.
+    /// If the directory cannot be created.
     pub(super) fn put(named: Named<'_>, own_dir: &Path) -> io::Result<Option<Mark>> {
         let Named::Directory(dir) = named else { return Ok(None) };
         let url = format!("file://{dir}");
@@ -85,29 +88,32 @@ impl Mark {
         let text = "Objects of oteld are in this directory. Leave this file here.\n";
         let marked = if mark.exists() { Ok(()) } else { std::fs::write(&mark, text) };
         if let Err(error) = marked.and_then(|()| std::fs::write(&known, &url)) {
-            // Old data can be read there all the same.
-            tracing::warn!(%error, dir, "cannot mark the directory of old data: nothing tells when it is not mounted");
+            // Not fatal: cold data can still be read from the directory.
+            tracing::warn!(%error, dir, "cannot write the object store marker; a missing mount will not be detected");
             return Ok(None);
         }
         Ok(Some(Mark(mark)))
     }
 
-    /// The reason why an object is not there: nothing is gone where all is.
+    /// Returns `not_found` unchanged if the marker exists, and otherwise a mount error, so that a missing
+    /// mount is not mistaken for a lost object.
     pub(super) async fn explain(self, not_found: io::Error) -> io::Error {
-        // On another thread, since a file system that hangs holds up who looks.
+        // Check on a blocking thread, since a hung file system blocks the caller.
         match timeout(ANSWER_WAIT, spawn_blocking(move || self.check())).await {
             Ok(Ok(Ok(()))) => not_found,
             Ok(Ok(Err(gone))) => gone,
-            Ok(Err(_)) | Err(_) => io::Error::other("the file system does not answer"),
+            Ok(Err(_)) | Err(_) => io::Error::other("timed out accessing the object store directory"),
         }
     }
 
+    /// Checks that the store's file system is mounted.
+    ///
     /// # Errors
-    /// Where it is gone.
+    /// If the marker file is missing.
     pub(super) fn check(&self) -> io::Result<()> {
         let what = || {
             format!(
-                "{} is gone: is the file system mounted? Make this file if this is the right directory",
+                "marker file {} is missing: is the file system mounted? If it is, create the file",
                 self.0.display()
             )
         };
@@ -115,8 +121,8 @@ impl Mark {
     }
 }
 
-/// The store that a url names. Credentials, region, account and endpoint come from the variables that the tools of AWS, Google
-/// and Azure read, or from the machine's role.
+/// Creates a client for the object store. Credentials, region, account and endpoint come from the standard
+/// AWS, Google or Azure environment variables, or from the instance role.
 pub(super) fn connect(named: Named<'_>) -> Result<Arc<dyn ObjectStore>, Error> {
     let retry = RetryConfig { retry_timeout: RETRIED_FOR, ..RetryConfig::default() };
     match named {
@@ -143,11 +149,11 @@ fn in_folder(store: impl ObjectStore, folder: &str) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(store, folder))
 }
 
-/// A client for a store at this endpoint, if it is not where it usually is.
+/// Returns the HTTP client options for an object store with an optional custom `endpoint`.
 fn client(endpoint: Option<String>) -> ClientOptions {
     ClientOptions::new()
         .with_allow_http(true)
-        // A client that wants the machine's certificates cannot be made in a small container, which has none.
+        // Skip system certificates for plain HTTP: loading them fails in minimal containers that have none.
         .with_no_system_certificates(endpoint.is_some_and(|url| url.starts_with("http://")))
         .with_connect_timeout(CONNECT_WAIT)
         .with_timeout(ANSWER_WAIT)

@@ -1,4 +1,4 @@
-//! An object store in memory that all machines of a simulation share, as unreliable as real ones.
+//! An in-memory object store with fault injection, shared by all nodes of a simulation.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::{Object, Objects, ReadPart};
 use crate::Random;
 
-/// Objects in memory. Clones are one store; it survives every machine.
+/// An in-memory object store for simulations. Clones share the same objects, which survive node crashes.
 #[derive(Clone, Debug)]
 pub struct SimObjects(Arc<Mutex<Inner>>);
 
@@ -18,46 +18,46 @@ struct Inner {
     random: Random,
     objects: BTreeMap<String, Arc<[u8]>>,
     fails_one_in: u64,
-    is_away: bool,
+    is_down: bool,
     struck: u64,
 }
 
-/// What happens to a call.
+/// Simulated outcome of one object store request.
 enum Fate {
     Works,
-    /// Nothing is done.
+    /// The request fails without any effect.
     Fails,
-    /// It is done, and the answer does not arrive.
+    /// The request takes effect, but the caller gets an error.
     LosesAnswer,
 }
 
 impl SimObjects {
     pub fn new(random: Random) -> Self {
-        let (objects, fails_one_in, is_away, struck) = Default::default();
-        SimObjects(Arc::new(Mutex::new(Inner { random, objects, fails_one_in, is_away, struck })))
+        let (objects, fails_one_in, is_down, struck) = Default::default();
+        SimObjects(Arc::new(Mutex::new(Inner { random, objects, fails_one_in, is_down, struck })))
     }
 
-    /// Makes one call in so many fail, half of them after they did what they were to do; 0 is none.
+    /// Makes one in `calls` requests fail, half of them after taking effect. 0 disables random failures.
     pub fn fail_one_in(&self, calls: u64) {
         self.0.lock().fails_one_in = calls;
     }
 
-    /// Makes every call fail, until it is back.
-    pub fn set_away(&self, is_away: bool) {
-        self.0.lock().is_away = is_away;
+    /// Starts or ends a simulated outage, during which every request fails.
+    pub fn set_away(&self, is_down: bool) {
+        self.0.lock().is_down = is_down;
     }
 
-    /// Damages an object: the bit at this place, counted modulo its length, is another one from now on.
+    /// Corrupts the object `name` by flipping the bit at index `place`, modulo the object's length in bits.
     pub fn flip_bit(&self, name: &str, place: u64) {
         let mut inner = self.0.lock();
-        let object = inner.objects.get_mut(name).expect("an object that is there");
+        let object = inner.objects.get_mut(name).expect("the object exists");
         let mut bytes = object.to_vec();
         let place = (place % (bytes.len() as u64 * 8)) as usize;
         bytes[place / 8] ^= 1 << (place % 8);
         *object = bytes.into();
     }
 
-    /// The number of calls that failed so far.
+    /// Returns the number of injected request failures so far.
     pub fn struck(&self) -> u64 {
         self.0.lock().struck
     }
@@ -69,7 +69,7 @@ impl SimObjects {
 
     fn call<T>(&self, work: impl FnOnce(&mut BTreeMap<String, Arc<[u8]>>) -> io::Result<T>) -> io::Result<T> {
         let mut inner = self.0.lock();
-        let fate = match (inner.is_away, inner.fails_one_in) {
+        let fate = match (inner.is_down, inner.fails_one_in) {
             (true, _) => Fate::Fails,
             (false, 0) => Fate::Works,
             (false, one_in) => match inner.random.in_range(0..2 * one_in) {
@@ -79,7 +79,7 @@ impl SimObjects {
             },
         };
         inner.struck += u64::from(!matches!(fate, Fate::Works));
-        let failed = || Err(io::Error::other("the object store does not answer"));
+        let failed = || Err(io::Error::other("the object store is unreachable"));
         match fate {
             Fate::Works => work(&mut inner.objects),
             Fate::Fails => failed(),

@@ -1,7 +1,7 @@
-//! One seed in a process of its own: the simulation replaces the C library's random numbers and clocks for the whole
-//! process (mad-turmoil), so that hash maps, and whatever crates draw by themselves, are under the seed too.
+//! Runs one seed in its own process. mad-turmoil replaces libc's randomness and clocks for the whole process,
+//! so the seed also controls hash maps and any randomness in dependencies.
 //!
-//! A binary and no part of the library: whatever links mad-turmoil has clocks that stand still.
+//! This is a separate binary because clocks are frozen in any program that links mad-turmoil.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -18,18 +18,18 @@ use rand_for_mad_turmoil::SeedableRng;
 use rand_for_mad_turmoil::rngs::StdRng;
 use tracing_subscriber::layer::SubscriberExt;
 
-/// Run one seed of the simulation and print what it came to as one line of JSON; `jepsen-lite` starts this by itself.
+/// Run one simulation seed and print the result as one line of JSON. Normally started by `jepsen-lite`.
 #[derive(Parser)]
 struct Cli {
     #[arg(long)]
     seed: u64,
-    /// Kinds of fault [default: all that a simulation can do]
+    /// Inject these kinds of faults [default: all that the simulator supports]
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
-    /// A scenario instead of faults of the seed's choice
+    /// Run this scenario instead of a random fault schedule
     #[arg(long, value_parser = scenario)]
     scenario: Option<&'static Scenario>,
-    /// Only these faults of the seed's schedule, by number and with commas between; or `none`
+    /// Inject only these faults of the seed's schedule: comma-separated numbers, or `none`
     #[arg(long)]
     only: Option<Only>,
     /// Write the history to this directory
@@ -38,7 +38,7 @@ struct Cli {
     /// Write the whole trace to standard error
     #[arg(long)]
     trace: bool,
-    /// Switch a planted bug on; dev builds have them
+    /// Enable this planted bug (dev builds only)
     #[arg(long)]
     mutant: Option<String>,
 }
@@ -77,5 +77,5 @@ fn main() -> ExitCode {
 }
 
 fn scenario(name: &str) -> Result<&'static Scenario, String> {
-    Scenario::find(name).ok_or_else(|| format!("there is no scenario `{name}`"))
+    Scenario::find(name).ok_or_else(|| format!("unknown scenario `{name}`"))
 }

@@ -1,10 +1,10 @@
-//! Due items: a complete read must show everything that was acknowledged, or shown by a complete read,
-//! before it was invoked.
+//! Tracks due items. An item is due once it has been acknowledged or returned by a complete read; every
+//! complete read invoked later must return it.
 //!
-//! Events are recorded when they end, so that an acknowledgement between a read's invocation and its end stands before
-//! the read and must not count: every range carries the time since which it is due. Times are exact for the last
-//! [`HORIZON_US`] and coalesced beyond, with the later one, which can only ask for less. State is ranges by signal and
-//! writer. After the elements of Jepsen's `set-full`, each of which is known since an operation.
+//! Operations are recorded on completion, so an acknowledgement concurrent with a read can precede that read
+//! in the history and must not count. Each range therefore carries the time at which it became due. Times are
+//! exact for the last [`HORIZON_US`]. Older ranges are coalesced and take the later time, which can only
+//! weaken the check. Modeled on the known elements of Jepsen's `set-full` checker.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,15 +12,15 @@ use crate::history::event::{Outcome, Read, Way, Write};
 use crate::history::ranges::{Ranges, lacking};
 use crate::workload::item::{Signal, TRACE_STRIDE};
 
-/// Longer than any read lasts.
+/// How long checkers keep exact timestamps, in microseconds. Longer than any read.
 pub(crate) const HORIZON_US: u64 = 300_000_000;
 
-/// The event that made items due.
+/// The event after which reads must return an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
-    /// An acknowledgement by a front.
+    /// Acknowledged by the front with this index.
     Front(u32),
-    /// A complete read of a session.
+    /// Returned by a complete read in this session.
     Shown(u32),
     Several,
 }
@@ -32,16 +32,16 @@ pub(crate) struct Span {
     pub(crate) by: By,
 }
 
-/// Ranges of sequences, each with a time; times come in order.
+/// Ranges of sequence numbers, each with a timestamp. Ranges are inserted in time order.
 #[derive(Default)]
 pub(crate) struct Timed {
     spans: BTreeMap<u64, Span>,
-    /// Time and begin of what may still have to keep its own time.
+    /// Timestamp and start of each range that is too recent to be coalesced.
     young: VecDeque<(u64, u64)>,
 }
 
 impl Timed {
-    /// Spans within `from..to`, cut at its ends.
+    /// Returns the ranges that overlap `from..to`, clipped to its bounds.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64, &Span)> {
         let before = self.spans.range(..from).next_back();
         let rest = self.spans.range(from..to.max(from));
@@ -52,7 +52,7 @@ impl Timed {
             .filter(|(start, end, _)| start < end)
     }
 
-    /// Adds what of `from..to` is not there yet; what is there keeps its earlier time.
+    /// Inserts the missing parts of `from..to`. Existing ranges keep their earlier timestamps.
     pub(crate) fn fill(&mut self, from: u64, to: u64, at_us: u64, by: By) {
         let mut gaps = Vec::new();
         let mut at = from;
@@ -72,7 +72,7 @@ impl Timed {
         self.settle(at_us);
     }
 
-    /// Takes out what lies within `from..to`: how many, and their time.
+    /// Removes `from..to` and returns the length and timestamp of each removed range.
     fn take(&mut self, from: u64, to: u64) -> Vec<(u64, u64)> {
         let inside: Vec<(u64, u64, u64)> =
             self.within(from, to).map(|(start, end, span)| (start, end, span.at_us)).collect();
@@ -91,7 +91,7 @@ impl Timed {
         inside.into_iter().map(|(start, end, at_us)| (end - start, at_us)).collect()
     }
 
-    /// Joins neighbours whose exact time no read can need any more.
+    /// Coalesces adjacent ranges older than [`HORIZON_US`], since no read needs their exact timestamps.
     fn settle(&mut self, now_us: u64) {
         let old = |at_us: u64| at_us + HORIZON_US < now_us;
         while let Some((at_us, from)) = self.young.front().copied().filter(|(at_us, _)| old(*at_us)) {
@@ -132,13 +132,13 @@ fn join(first: Span, second: Span) -> Span {
 /// State of the items of one signal and writer.
 #[derive(Default)]
 pub(crate) struct WriterState {
-    /// In a write whose outcome is recorded, whatever it is.
+    /// Items of all recorded writes, regardless of outcome.
     pub(crate) sent: Ranges,
     pub(crate) acknowledged: Ranges,
-    /// Shown by a complete read.
+    /// Items returned by a complete read.
     pub(crate) shown: Ranges,
     pub(crate) due: Timed,
-    /// Acknowledged, and not shown by a complete read yet.
+    /// Acknowledged items that no complete read has returned yet.
     awaited: Timed,
 }
 
@@ -147,7 +147,7 @@ pub(crate) struct WriterState {
 pub(crate) struct Ledger {
     pub(crate) writers: BTreeMap<(Signal, u32), WriterState>,
     pub(crate) visibility: Visibility,
-    /// Reads that took longer than due times are exact: they were asked for less than they might have to show.
+    /// Number of reads that took longer than [`HORIZON_US`] and were therefore checked less strictly.
     pub(crate) long_reads: u64,
 }
 
@@ -171,17 +171,18 @@ impl Ledger {
         }
     }
 
-    /// Makes due what a complete read shows, from its end on. To be called after the checkers have looked at it.
+    /// Records the items a complete read returned, which later reads must also return. Call after checking
+    /// the read.
     pub(crate) fn shown(&mut self, read: &Read) {
         self.long_reads += u64::from(read.completed_us - read.invoked_us.min(read.completed_us) > HORIZON_US);
         for (writer, ranges) in &read.seen {
-            // Also what is in no write yet: writes are recorded when they end.
+            // Includes items with no recorded write yet, because writes are recorded on completion.
             let state = self.writers.entry((read.signal, *writer)).or_default();
             for (from, to) in ranges {
                 state.shown.insert(*from, *to);
                 state.due.fill(*from, *to, read.completed_us, By::Shown(read.session));
                 for (count, at_us) in state.awaited.take(*from, *to) {
-                    // What is first read when all is over says nothing of visibility.
+                    // Final reads say nothing about visibility latency.
                     if !read.last {
                         self.visibility.add(read.completed_us.saturating_sub(at_us), count);
                     }
@@ -190,7 +191,7 @@ impl Ledger {
         }
     }
 
-    /// By writer, what a complete read had to show and does not.
+    /// Returns the items that a complete read should have returned but did not, by writer.
     pub(crate) fn lacking(&self, read: &Read) -> BTreeMap<u32, Ranges> {
         let mut lacks: BTreeMap<u32, Ranges> = BTreeMap::new();
         let asked = asked(read);
@@ -210,7 +211,8 @@ impl Ledger {
     }
 }
 
-/// Spans of `from..to` that a read must show. A session's own reads are in order also where the clock does not tell.
+/// Returns the ranges in `from..to` that `read` must return. Reads of one session are ordered even if their
+/// timestamps tie.
 pub(crate) fn due_to<'a>(
     read: &'a Read,
     state: &'a WriterState,
@@ -222,7 +224,7 @@ pub(crate) fn due_to<'a>(
     })
 }
 
-/// The sequences that a read asked for.
+/// Returns the ranges of sequence numbers that `read` requested.
 pub(crate) fn asked(read: &Read) -> Vec<(u64, u64)> {
     let (from, to) = (read.scope.from, read.scope.to);
     match read.way {
@@ -233,11 +235,11 @@ pub(crate) fn asked(read: &Read) -> Vec<(u64, u64)> {
     }
 }
 
-/// Times from the acknowledgement of items to the first complete read that shows them; by how often it is read, this is
-/// an upper bound.
+/// Histogram of the time from an item's acknowledgement to the first complete read that returns it. Reads are
+/// periodic, so this is an upper bound on visibility latency.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Visibility {
-    /// Items by upper bound of their time, in microseconds, in steps of about a tenth.
+    /// Item counts by latency upper bound in microseconds. Buckets are about 10% wide.
     buckets: BTreeMap<u64, u64>,
 }
 
@@ -254,7 +256,7 @@ impl Visibility {
         self.buckets.values().sum()
     }
 
-    /// Microseconds within which `hundredths` of a hundred items were shown.
+    /// Returns the latency at percentile `hundredths`, in microseconds.
     pub(crate) fn quantile(&self, hundredths: u64) -> u64 {
         let wanted = (self.count() * hundredths).div_ceil(100);
         let mut seen = 0;
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_keeps_its_time_and_what_is_taken_is_gone() {
+    fn fill_keeps_existing_times_and_take_removes_ranges() {
         let mut timed = Timed::default();
         timed.fill(10, 20, 5, By::Front(0));
         timed.fill(0, 30, 9, By::Front(1));

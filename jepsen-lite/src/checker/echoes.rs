@@ -1,9 +1,9 @@
-//! Identical records that several requests carry: each request's is one, and all of them are kept (P3).
+//! Checks echoes: identical log records sent in several requests. Every copy must be stored (P3).
 //!
-//! An echo is there as often as requests that carry it were acknowledged, at least, and as often as requests were sent,
-//! at most. Fewer that stay fewer is over-eager deduplication (P3), or a loss where none is left (P1); fewer that a
-//! later read makes good was hidden (P4, and P5 where a fault was in force); a number that no request carried is a
-//! phantom (P2). The number of an echo is a sequence, and it is in a read's scope where that sequence is.
+//! A read must return at least one copy per acknowledged request and at most one per sent request. A
+//! permanent shortfall is over-eager deduplication (P3), or data loss if no copy is left (P1). A temporary
+//! shortfall is a stale read (P4, and P5 if a fault was active). An echo that was never sent is a phantom
+//! (P2). An echo is identified by a sequence number, which determines the reads that cover it.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{Found, ItemRef, Promise, Scene};
 use crate::history::event::{Outcome, Read, Way, Write};
 use crate::workload::item::Signal;
 
-/// How often an echo was sent and acknowledged, in eight bits.
+/// Saturation limit of the 4-bit sent and acknowledged counters.
 const TIMES_MAX: u64 = 15;
 
 #[derive(Clone, Copy)]
@@ -24,11 +24,11 @@ struct Sent {
     acknowledged: bool,
 }
 
-/// The echoes of one writer.
+/// The echoes (deliberately identical log records) sent by one writer.
 #[derive(Default)]
 struct Book {
     young: BTreeMap<u64, Vec<Sent>>,
-    /// Beyond the horizon, ascending: the number, how often acknowledged (4 bits), how often sent (4 bits).
+    /// Echoes older than [`HORIZON_US`], sorted and packed as `number << 8 | acknowledged << 4 | sent`.
     old: Vec<u64>,
 }
 
@@ -37,7 +37,7 @@ struct Short {
     faults: Vec<usize>,
     due: u32,
     shown: u32,
-    /// The most that a later complete read showed.
+    /// Highest number of copies returned by a later complete read.
     since: Option<u32>,
 }
 
@@ -62,7 +62,8 @@ impl Book {
         self.old.binary_search_by_key(&number, |packed| packed >> 8)
     }
 
-    /// Of a number: how often due before `before_us`, and how often sent.
+    /// Returns how many copies of record `number` were acknowledged before `before_us`, and how many were
+    /// sent.
     fn times(&self, number: u64, before_us: u64) -> (u32, u32) {
         let (mut due, mut sent) = match self.find(number) {
             Ok(place) => ((self.old[place] >> 4 & 15) as u32, (self.old[place] & 15) as u32),
@@ -85,7 +86,7 @@ impl Book {
         numbers
     }
 
-    /// Moves what lies beyond the horizon to where it takes eight bytes.
+    /// Packs entries older than [`HORIZON_US`] into eight bytes each.
     fn settle(&mut self, now_us: u64) {
         while let Some(first) = self.young.first_entry()
             && first.get().iter().all(|sent| sent.completed_us + HORIZON_US < now_us)
@@ -181,7 +182,7 @@ impl Echoes {
             let left = short.since.unwrap_or(short.shown).max(short.shown);
             let promise = if left == 0 { Promise::P1 } else { Promise::P3 };
             let what = format!(
-                "the log record that {due} acknowledged requests of writer {writer} carry (echo {number}) is there \
+                "log record echo {number} of writer {writer} was acknowledged in {due} requests but appears \
                  {left} times since {read}"
             );
             found.add(promise, short.read.completed_us, what, Some(item(writer, number)));
@@ -204,7 +205,7 @@ fn item(writer: u32, sequence: u64) -> ItemRef {
 
 fn hidden((writer, number): (u32, u64), short: &Short, again: &Read, scene: &Scene, found: &mut Found) {
     let what = format!(
-        "{} says that it is complete and shows the log record echo {number} of writer {writer} {} times instead of {}, \
+        "{} claims to be complete but shows log record echo {number} of writer {writer} {} times instead of {}, \
          {}; {} shows all again",
         short.read.words(&scene.start),
         short.shown,

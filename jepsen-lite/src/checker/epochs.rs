@@ -1,12 +1,11 @@
-//! Epochs and terms, the half of P6 that samples of the nodes show: the epoch of a shard never falls on a node, one
-//! epoch of a shard has one set of replicas everywhere, the meta group's term never falls, and a term has one leader.
+//! The part of P6 checked from node samples: a shard's epoch never decreases on a node, each epoch has one
+//! replica set, Raft terms never decrease, and each term has one leader.
 //!
-//! Samples are taken now and then, so that what happened between two of them is not seen. A node's copy of the metadata
-//! may lag and, after a restart, begin with an older one; so epochs are compared within a boot. Terms are on the disk
-//! of a member before it votes, so that the terms of a member never fall, across all its boots; but members that do not
-//! hear of each other are in different terms, and a node asks whichever it reaches. So terms are compared by the member
-//! that told them, and by the node that asked, whose questions come one after the other. After Raft's election safety
-//! (one leader a term) and etcd's linearizable revision checks.
+//! Changes between samples are not observed. A node's metadata copy may lag and may be older after a restart,
+//! so epochs are compared only within one boot. A member persists its term before voting, so terms are
+//! compared across boots. Partitioned members can be in different terms and a node queries any member it can
+//! reach, so terms are tracked per pair of querying node and responding member. Modeled on Raft's election
+//! safety and etcd's revision checks.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +16,13 @@ use crate::history::event::Sample;
 #[derive(Default)]
 struct Node {
     boot: u32,
-    /// By shard, epoch and when it was seen.
+    /// Last observed epoch and observation time, by shard.
     epochs: BTreeMap<u32, (u64, u64)>,
-    /// By member of the meta group, its term and when it was seen.
+    /// Last observed Raft term and observation time, by meta group member.
     terms: BTreeMap<String, (u64, u64)>,
 }
 
-/// Where something was seen first.
+/// A value, with the node and time at which it was first observed.
 struct Seen<T> {
     what: T,
     node: String,
@@ -33,7 +32,7 @@ struct Seen<T> {
 #[derive(Default)]
 pub(crate) struct Epochs {
     nodes: BTreeMap<String, Node>,
-    /// By shard and epoch.
+    /// First observed replica set, by shard and epoch.
     sets: BTreeMap<(u32, u64), Seen<Vec<String>>>,
     leaders: BTreeMap<u64, Seen<String>>,
 }
@@ -69,7 +68,7 @@ impl Epochs {
         let (before, before_us) = node.terms.insert(member.clone(), (term, at_us)).unwrap_or((term, at_us));
         if term < before {
             let what = format!(
-                "{member} was in term {before} of the meta group at {}, and is in term {term} at {}, both as {} heard",
+                "{member} was in term {before} of the meta group at {}, and is in term {term} at {}, as reported by {}",
                 seconds(before_us),
                 seconds(at_us),
                 sample.node,
@@ -93,7 +92,7 @@ impl Epochs {
     }
 }
 
-/// The order in which a set is named does not matter.
+/// Checks that all samples report the same replica set, in any order, for an epoch of a shard.
 fn one_set(
     sets: &mut BTreeMap<(u32, u64), Seen<Vec<String>>>,
     (shard, epoch): (u32, u64),

@@ -1,21 +1,21 @@
-//! Faults in force at a time: they excuse a partial answer, a refusal or a dead process.
+//! Tracks when faults were active. An active fault can justify a partial response, a rejection or a crash.
 
 use crate::history::event::{Event, FaultBegan};
 
 use super::words::seconds;
 
-/// Connections, caches and elections need a moment after a fault is over.
+/// Grace period after a fault ends, for connections, caches and elections to recover.
 pub(crate) const AFTERMATH_US: u64 = 5_000_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     pub(crate) began: FaultBegan,
-    /// None while it goes on.
+    /// End time, or `None` while the fault is active.
     pub(crate) ended_us: Option<u64>,
 }
 
 impl Fault {
-    /// Whether it was in force at some time of `from_us..=to_us`, or ended less than `aftermath_us` before.
+    /// Whether the fault was active during `from_us..=to_us`, or ended at most `aftermath_us` earlier.
     pub(crate) fn touches(&self, from_us: u64, to_us: u64, aftermath_us: u64) -> bool {
         let gone = self.ended_us.is_some_and(|ended| ended.saturating_add(aftermath_us) < from_us);
         self.began.at_us <= to_us && !gone
@@ -63,12 +63,12 @@ impl Faults {
         self.all.iter().rev().any(|fault| fault.touches(from_us, to_us, aftermath_us))
     }
 
-    /// `while partition (...) was in force`, by their places in the list.
+    /// Describes the faults at the given indexes, for example `under partition (...)`.
     pub(crate) fn words(&self, places: &[usize]) -> String {
         let named: Vec<String> =
             places.iter().filter_map(|place| self.all.get(*place)).map(Fault::words).collect();
         match named.len() {
-            0 => "with no fault in force".to_owned(),
+            0 => "with no active fault".to_owned(),
             1..=3 => format!("under {}", named.join(", ")),
             more => format!("under {} and {} more faults", named[..3].join(", "), more - 3),
         }

@@ -1,4 +1,4 @@
-//! One complete answer and the items that it lacks: P4 and P5 judge it when it is known what became of them.
+//! A read that claimed to be complete but missed items. P4 and P5 classify it at the end of the history.
 
 use std::collections::BTreeMap;
 
@@ -7,30 +7,30 @@ use super::words::{ReadRef, items};
 use super::{ItemRef, Scene};
 use crate::history::ranges::Ranges;
 
-/// Writers that a message names.
+/// Maximum number of writers listed in a violation message.
 const WRITERS_MAX: usize = 4;
 
-/// One complete answer that lacks items.
+/// A read that claimed to be complete but missed items.
 pub(crate) struct Gap {
     pub(crate) read: ReadRef,
-    /// Places of the faults in force.
+    /// Indexes of the faults active during the read.
     pub(crate) faults: Vec<usize>,
-    /// Whether complete reads had shown it before.
+    /// Whether an earlier complete read had returned the missing items.
     pub(crate) shown_before: bool,
-    /// By writer, and not seen again yet.
+    /// Missing items that no later read has returned yet, by writer.
     pub(crate) missing: BTreeMap<u32, Ranges>,
-    /// Seen again, and first by which read.
+    /// Missing items that a later read returned, by writer. `again_by` is the first such read.
     pub(crate) again: BTreeMap<u32, Ranges>,
     pub(crate) again_by: Option<ReadRef>,
 }
 
 impl Gap {
-    /// Whether the answer should have said that it is partial.
+    /// Whether the response should have been marked partial.
     pub(crate) fn is_unsaid(&self) -> bool {
         self.shown_before || !self.faults.is_empty()
     }
 
-    /// The answer, and `which` of the items that it lacks.
+    /// Describes the read and the missing items in `which`.
     pub(crate) fn words(&self, which: &BTreeMap<u32, Ranges>, scene: &Scene) -> String {
         let signal = self.read.signal;
         let mut named: Vec<String> = Vec::new();
@@ -42,10 +42,10 @@ impl Gap {
         if which.len() > WRITERS_MAX {
             named.push(format!("and items of {} more writers", which.len() - WRITERS_MAX));
         }
-        format!("{} says that it is complete and lacks {}", self.read.words(&scene.start), named.join("; "))
+        format!("{} claims to be complete but is missing {}", self.read.words(&scene.start), named.join("; "))
     }
 
-    /// The first of `which`.
+    /// Returns the first item in `which`.
     pub(crate) fn first(&self, which: &BTreeMap<u32, Ranges>) -> Option<ItemRef> {
         let (writer, ranges) = which.first_key_value()?;
         let (sequence, _) = ranges.iter().next()?;

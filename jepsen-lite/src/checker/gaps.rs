@@ -1,10 +1,10 @@
-//! Complete answers that lack what they had to show, and what became of it: the common ground of P1, P4 and P5.
+//! Tracks items missing from complete reads. Shared by the P1, P4 and P5 checkers.
 //!
-//! What an answer lacks is one of three things, and only later reads tell which. Never seen again, and acknowledged,
-//! and in none of the last reads: it is lost, which is P1's to say and nobody else's. Never seen again otherwise: P4.
-//! Seen again: it was hidden. That is always a breach of P4, and of P5 too where the answer should have said that it
-//! is partial: because a fault kept replicas out of reach, or because the items had been shown before and so were not
-//! merely late. Every item is reported once a promise, with the first answer that lacks it.
+//! Later reads determine the violation. An acknowledged item that never reappears and is absent from the
+//! final reads is lost (P1 only). Any other item that never reappears violates P4. An item that reappears
+//! violates P4, and also P5 if the response should have been marked partial: a fault was active, or the item
+//! had been read before and so was not merely late. Each item is reported once per guarantee, with the first
+//! read that missed it.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +18,16 @@ use crate::history::event::Read;
 use crate::history::ranges::Ranges;
 use crate::workload::item::Signal;
 
-/// Answers that are kept to see what becomes of what they lack.
+/// Maximum number of reads with missing items to track. Further reads are only counted.
 const GAPS_MAX: usize = 2_000;
 
 #[derive(Default)]
 struct Reported {
-    /// Items that are in a gap already: those that are unsaid, and others.
+    /// Items already reported missing from a read that should have been marked partial. `late` holds the
+    /// rest.
     unsaid: Ranges,
     late: Ranges,
-    /// Not seen again yet.
+    /// Missing items that no later read has returned yet.
     open: Ranges,
 }
 
@@ -38,7 +39,7 @@ pub(crate) struct Gaps {
 }
 
 impl Gaps {
-    /// Before the ledger knows what the read shows.
+    /// Checks a read for missing items. Call before recording the read in the ledger.
     pub(crate) fn read(&mut self, read: &Read, scene: &Scene) {
         self.again(read);
         if read.partial {
@@ -96,7 +97,7 @@ impl Gaps {
         }
     }
 
-    /// Any answer shows that what it has is there, also a partial one.
+    /// Records previously missing items that `read` returned. Even a partial read proves that they exist.
     fn again(&mut self, read: &Read) {
         if self.gaps.is_empty() {
             return;
@@ -125,7 +126,7 @@ impl Gaps {
         self.gaps.len() + self.dropped as usize
     }
 
-    /// The newest in words.
+    /// Describes the most recent read with missing items.
     pub(crate) fn newest(&self, scene: &Scene) -> Option<String> {
         self.gaps.last().map(|gap| gap.words(&gap.missing, scene))
     }
@@ -133,7 +134,7 @@ impl Gaps {
     pub(crate) fn finish(self, lost: &Lost, scene: &Scene, found: &mut Found) {
         for mut gap in self.gaps {
             for (writer, missing) in &mut gap.missing {
-                // What nobody sent is P2's.
+                // Items that were never sent are reported by P2.
                 let state = scene.ledger.writers.get(&(gap.read.signal, *writer));
                 *missing = state.map(|state| missing.intersect(&state.sent)).unwrap_or_default();
                 if let Some(lost) = lost.ranges.get(&(gap.read.signal, *writer)) {

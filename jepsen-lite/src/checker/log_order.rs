@@ -1,27 +1,28 @@
-//! Log indexes that operations on the metadata return, against real time. They give the order that the search for
-//! linearizability has to look for, over all registers at once, so that a lie about it shows at once.
+//! Checks that the Raft log indexes returned by metadata operations respect real-time order. The indexes give
+//! the linearization order across all registers, so violations are found without a search.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::linearizable::describe;
 use crate::history::event::{MetaOp, MetaOutcome};
 
-/// Operations that are remembered; many more than can run at the same time.
+/// Maximum number of operations retained. Far more than can be concurrent.
 const REMEMBERED_MAX: usize = 1 << 16;
 
-/// Fed with operations in the order in which they ended.
+/// Checks Raft log indexes against real time. Operations must be passed in completion order.
 #[derive(Default)]
 pub struct LogOrder {
-    /// Commands by index: the latest ones.
+    /// The most recent commands, by log index.
     commands: BTreeMap<u64, MetaOp>,
-    /// Operations that had the largest index of all that ended so far, each with its end: both ascend.
+    /// Operations that raised the highest log index seen, as `(completion time, index, operation)`,
+    /// ascending.
     largest: VecDeque<(u64, u64, MetaOp)>,
-    /// Commands and gets that had an index.
+    /// Number of operations whose log index was checked.
     pub checked: u64,
 }
 
 impl LogOrder {
-    /// Says what is wrong with the operation.
+    /// Records an operation and describes the violation if its log index is duplicated or out of order.
     pub fn operation(&mut self, operation: &MetaOp) -> Option<String> {
         let (index, is_command) = match operation.outcome {
             MetaOutcome::Applied { index } | MetaOutcome::Differs { index, .. } => (index, true),
@@ -36,7 +37,7 @@ impl LogOrder {
                 self.commands.pop_first();
             }
         }
-        // One that is recorded late is taken for one that ended late, which proves less and nothing wrong.
+        // Treat an operation recorded late as completing late. This weakens the check but keeps it sound.
         let last = self.largest.back().map_or((0, 0), |(ended_us, index, _)| (*ended_us, *index));
         if index > last.1 {
             let ended_us = operation.completed_us.max(last.0);
@@ -51,7 +52,7 @@ impl LogOrder {
     fn against_earlier(&self, operation: &MetaOp, index: u64, is_command: bool) -> Option<String> {
         if let Some(twin) = self.commands.get(&index).filter(|_| is_command) {
             return Some(format!(
-                "log index {index} is that of {} and of {}",
+                "log index {index} was returned by both {} and {}",
                 describe(twin),
                 describe(operation)
             ));

@@ -1,7 +1,6 @@
-//! Checks what operations on one register saw against the log indexes that they returned: a value is there from the
-//! index at which it was set until the index of the next change. Nothing is searched for, so that it tells more plainly
-//! than a missing order does what went wrong; it knows only values that one operation can have set, and that one for
-//! sure.
+//! Checks observed register values against Raft log indexes: a value is visible from the index that wrote it
+//! until the next change. This explains violations more clearly than the linearizability search, but covers
+//! only values written by exactly one operation that is known to have succeeded.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,10 +8,11 @@ use std::ops::Bound;
 use super::linearizable::describe;
 use crate::history::event::{MetaCall, MetaOp, MetaOutcome};
 
-/// The first operation that saw what the log does not have at its index: when it ended, and what is wrong.
+/// Finds the first operation that observed a value inconsistent with its log index. Returns its completion
+/// time in microseconds and a description.
 pub fn check(operations: &[MetaOp]) -> Option<(u64, String)> {
     let mut changes: BTreeMap<u64, &MetaOp> = BTreeMap::new();
-    // By value, the index at which it was set; `None` where that is not known.
+    // The log index that wrote each value, or `None` if unknown.
     let mut set_at: BTreeMap<u64, Option<u64>> = BTreeMap::new();
     for operation in operations {
         let MetaCall::CompareAndSet { to, .. } = operation.call else { continue };
@@ -29,11 +29,11 @@ pub fn check(operations: &[MetaOp]) -> Option<(u64, String)> {
         }
     }
     operations.iter().find_map(|operation| {
-        // What it saw, and the last index that it can have seen.
+        // The observed value, and the highest index visible to the operation.
         let (value, last) = match (operation.call, operation.outcome) {
             (_, MetaOutcome::Value { value: Some(value), index }) => (value, index),
             (_, MetaOutcome::Differs { actual: Some(value), index }) => (value, index.checked_sub(1)?),
-            // One whose `to` was there already was applied too, and saw nothing of what it expected.
+            // A compare-and-set also succeeds if `to` is already present, without observing `expect`.
             (
                 MetaCall::CompareAndSet { expect: Some(value), to: Some(to) },
                 MetaOutcome::Applied { index },
@@ -45,7 +45,7 @@ pub fn check(operations: &[MetaOp]) -> Option<(u64, String)> {
             format!("{} saw {value}, which was set later, at log index {set}", describe(operation))
         } else {
             let (_, next) = changes.range((Bound::Excluded(set), Bound::Included(last))).next()?;
-            format!("{} saw {value}, which was gone: {}", describe(operation), describe(next))
+            format!("{} saw {value}, which was overwritten: {}", describe(operation), describe(next))
         };
         Some((operation.completed_us, wrong))
     })
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     fn operation(call: MetaCall, outcome: MetaOutcome) -> MetaOp {
-        // All at once: real time says nothing here.
+        // All operations overlap, so real time imposes no order.
         MetaOp { session: 0, key: 0, call, outcome, invoked_us: 0, completed_us: 1 }
     }
 
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_absent_already_can_be_removed_by_all_who_ask() {
+    fn removing_an_absent_value_succeeds() {
         let remove = |index| {
             let call = MetaCall::CompareAndSet { expect: Some(1), to: None };
             operation(call, MetaOutcome::Applied { index })
@@ -107,6 +107,6 @@ mod tests {
         }
         let again = cas(Some(1), 9, MetaOutcome::Applied { index: 30 });
         let (_, what) = check(&history(again)).expect("1 was gone at 20");
-        assert!(what.contains("was gone: a compare-and-set from 1 to 2"), "{what}");
+        assert!(what.contains("was overwritten: a compare-and-set from 1 to 2"), "{what}");
     }
 }

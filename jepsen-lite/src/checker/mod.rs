@@ -1,5 +1,5 @@
-//! Checkers: one file a promise of `docs/fault-injection.md`. They read a history once, from front to back, while it
-//! is made or afterwards, and keep ranges instead of items.
+//! Checkers, one per guarantee in `docs/fault-injection.md`. They process a history in a single pass, live or
+//! offline, and store ranges instead of individual items.
 
 pub(crate) mod words;
 mod faults;
@@ -43,7 +43,7 @@ use self::p10_leaderless::{Leaderless, WithoutLeader};
 use crate::history::event::{Breach, Event, Read, Start, Write};
 use crate::workload::item::Signal;
 
-/// The promises that `docs/fault-injection.md` lists.
+/// The guarantees listed in `docs/fault-injection.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Promise {
     P1,
@@ -72,7 +72,7 @@ impl Promise {
         Promise::P10,
     ];
 
-    /// `P1` to `P10`.
+    /// Returns the guarantee's identifier, `P1` to `P10`.
     pub fn number(self) -> &'static str {
         let name = self.name();
         name.split_once(' ').map_or(name, |(number, _)| number)
@@ -80,16 +80,16 @@ impl Promise {
 
     pub fn name(self) -> &'static str {
         match self {
-            Promise::P1 => "P1 durable",
+            Promise::P1 => "P1 durability",
             Promise::P2 => "P2 no phantoms",
             Promise::P3 => "P3 exact counts",
-            Promise::P4 => "P4 visible",
-            Promise::P5 => "P5 complete or said",
-            Promise::P6 => "P6 one history",
-            Promise::P7 => "P7 moves are invisible",
-            Promise::P8 => "P8 input cannot hurt",
-            Promise::P9 => "P9 slows, never breaks",
-            Promise::P10 => "P10 data path needs no leader",
+            Promise::P4 => "P4 visibility",
+            Promise::P5 => "P5 partial results are flagged",
+            Promise::P6 => "P6 linearizable metadata",
+            Promise::P7 => "P7 transparent moves",
+            Promise::P8 => "P8 safe input handling",
+            Promise::P9 => "P9 backpressure",
+            Promise::P10 => "P10 leaderless data path",
         }
     }
 }
@@ -100,7 +100,7 @@ impl fmt::Display for Promise {
     }
 }
 
-/// One item that a violation is about: the first of them, where there are several.
+/// Identifies the first item affected by a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ItemRef {
     pub signal: Signal,
@@ -108,17 +108,17 @@ pub struct ItemRef {
     pub sequence: u64,
 }
 
-/// Something that the history proves and the promise forbids.
+/// A violation of a guarantee, proven by the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     pub promise: Promise,
-    /// When it showed.
+    /// When the violation was observed, in microseconds since the start of the run.
     pub at_us: u64,
     pub what: String,
     pub item: Option<ItemRef>,
 }
 
-/// Violations of one promise that are kept in words; more are only counted.
+/// Maximum number of violations stored per guarantee. Further violations are only counted.
 const KEPT_MAX: u64 = 200;
 
 /// Collects violations.
@@ -137,7 +137,8 @@ impl Found {
         }
     }
 
-    /// By promise, and then by time; with a last one that counts those that are not kept.
+    /// Returns the violations sorted by guarantee and time, with a summary entry for any that were not
+    /// stored.
     fn finish(mut self) -> Vec<Violation> {
         for (promise, count) in self.counts.into_iter().filter(|(_, count)| *count > KEPT_MAX) {
             let what = format!("{} more", count - KEPT_MAX);
@@ -148,12 +149,12 @@ impl Found {
     }
 }
 
-/// The run so far, as checkers need it to judge an event.
+/// State of the run so far, shared by all checkers.
 pub(crate) struct Scene {
     pub(crate) start: Start,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
-    /// Whether any shard was on several replicas so far, of which one may lack what others acknowledged.
+    /// Whether any shard has had several replicas, so that a replica may have missed acknowledged writes.
     pub(crate) has_peers: bool,
 }
 
@@ -176,18 +177,18 @@ pub struct Checkers {
     whole: bool,
 }
 
-/// Numbers that the checkers proved, beside violations.
+/// Statistics that the checkers collect in addition to violations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Proof {
     pub(crate) lost: u64,
-    /// Acknowledged items that no last read covers.
+    /// Number of acknowledged items that no final read covers.
     pub(crate) uncovered: u64,
     pub(crate) visibility: Visibility,
-    /// Reads compared byte by byte with an earlier one of the same items.
+    /// Number of reads whose digest was compared with an earlier read of the same items.
     pub(crate) compared: u64,
     pub(crate) without_leader: WithoutLeader,
     pub(crate) long_reads: u64,
-    /// Registers of which it could not be told whether they have one history, and why.
+    /// The registers whose linearizability check was inconclusive, with the reason.
     pub(crate) undecided: Vec<String>,
 }
 
@@ -244,13 +245,13 @@ impl Checkers {
             Event::Died(died) => p8_input::died(died, scene, found),
             Event::Breach(Breach { at_us, rule, what }) => {
                 let promise = match rule.as_str() {
-                    // What a cursor passes over is still elsewhere, and answers lack it.
+                    // Data skipped by a cursor still exists on other replicas, but reads miss it.
                     "T1" => Promise::P4,
-                    // Rows that do not exist are shown.
+                    // Reads return rows that do not exist.
                     "A1" => Promise::P2,
                     _ => Promise::P1,
                 };
-                found.add(promise, *at_us, format!("{what}, against {rule}"), None);
+                found.add(promise, *at_us, format!("{what}, violating protocol rule {rule}"), None);
             }
             Event::End(_) => self.whole = true,
             Event::Meta(_) => self.registers.event(event),
@@ -283,7 +284,8 @@ impl Checkers {
         }
     }
 
-    /// The number of violations so far. What a complete answer lacks counts, whatever it turns out to be.
+    /// Returns the number of violations so far, including reads with missing items that are not yet
+    /// classified.
     pub fn violations(&self) -> usize {
         let found = self.found.counts.values().sum::<u64>() as usize;
         found
@@ -293,7 +295,7 @@ impl Checkers {
             + self.overload.count()
     }
 
-    /// One of the newest in words.
+    /// Describes a recent violation, if there is one.
     pub fn newest(&self) -> Option<String> {
         let found = self.found.kept.last();
         let found = found.map(|violation| format!("{}: {}", violation.promise, violation.what));

@@ -1,10 +1,9 @@
-//! P10 the data path needs no leader: while the meta group has no majority, writes are acknowledged and reads are
-//! complete.
+//! P10: writes are acknowledged and reads are complete while the meta group has no quorum.
 //!
-//! Looks at stretches of more than [`STRETCH_US`] in which the meta group had lost its majority, was seen without a
-//! leader, and no other fault was in force or just over: of the writes and of the reads that were begun in any
-//! [`STRETCH_US`] of them, some must have succeeded. One success is enough, so a data path that is merely slow is not
-//! found here. Where nothing was tried, nothing is proven, and coverage says so.
+//! Checks intervals longer than [`STRETCH_US`] in which the meta group was observed without a leader and no
+//! other fault was active or had just ended. In every window of that length, at least one write and one read
+//! must succeed, so a data path that is merely slow passes. If no operations were attempted, coverage reports
+//! the gap.
 
 use super::faults::AFTERMATH_US;
 use super::words::seconds;
@@ -13,13 +12,14 @@ use crate::history::event::{Event, Outcome};
 use crate::history::evidence::LEADERLESS;
 use crate::nemesis::fault::FaultKind;
 
-/// Shorter stretches prove nothing: connections and the last map may come from before.
+/// Minimum leaderless interval to check. In a shorter one, existing connections and cached maps could hide a
+/// failure.
 pub(crate) const STRETCH_US: u64 = 5_000_000;
 
-/// Begun at the end of a stretch, an operation may end after it.
+/// Margin for operations that start near the end of a leaderless interval and complete after it.
 const TAIL_US: u64 = 2_000_000;
 
-/// Operations that were begun in one second.
+/// Counts of the operations invoked in one second.
 #[derive(Clone, Copy, Default)]
 struct Second {
     writes: u64,
@@ -40,7 +40,7 @@ struct Loss {
 }
 
 impl Loss {
-    /// Operations that were begun in these seconds.
+    /// Sums the operation counts of seconds `from..to`.
     fn sum(&self, from: usize, to: usize) -> Second {
         let mut sum = Second::default();
         for second in self.seconds.iter().take(to).skip(from) {
@@ -58,7 +58,7 @@ pub(crate) struct Leaderless {
     losses: Vec<Loss>,
 }
 
-/// Proof that data goes on without a leader.
+/// Counts of operations that succeeded while the meta group had no leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WithoutLeader {
     pub(crate) stretches: u64,
@@ -102,7 +102,8 @@ impl Leaderless {
         });
     }
 
-    /// Under the loss in which it was begun; it succeeded only when it also ended there.
+    /// Counts an operation toward the quorum loss during which it was invoked. It counts as successful only
+    /// if it also completed during that loss.
     fn operation(&mut self, from_us: u64, to_us: u64, done: bool, count: impl Fn(&mut Second, bool)) {
         let loss = self
             .losses
@@ -134,7 +135,7 @@ impl Leaderless {
                 let within = |from: usize| {
                     let (lost, from, to) =
                         (seconds(loss.began_us), seconds(at(from)), seconds(at(from + WINDOW)));
-                    format!("the meta group has no majority since {lost}: from {from} to {to}")
+                    format!("the meta group lost its quorum at {lost}: from {from} to {to}")
                 };
                 if let Some((from, sum)) = no_write {
                     let what = format!("{}, none of {} writes was acknowledged", within(from), sum.writes);
@@ -150,7 +151,7 @@ impl Leaderless {
     }
 }
 
-/// Stretches of whole seconds, counted from the loss's begin, in which nothing else was in force.
+/// Returns the intervals with no other active fault, in whole seconds since the quorum loss began.
 fn quiet(loss: &Loss, scene: &Scene) -> Vec<(usize, usize)> {
     let Some(ended_us) = loss.ended_us else { return Vec::new() };
     let seconds = (ended_us.saturating_sub(loss.began_us + TAIL_US) / 1_000_000) as usize;

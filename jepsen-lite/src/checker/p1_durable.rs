@@ -1,10 +1,10 @@
-//! P1 durable: valid items are not refused, and what was acknowledged is in the last reads.
+//! P1: valid items are not rejected, and every acknowledged item appears in the final reads.
 //!
-//! Proves the loss of every item that was acknowledged before a last complete read that covers it was invoked, and that
-//! no last read shows. Where every last read is partial until the run's bound for healing is over, what none of them
-//! shows is as good as lost. It cannot speak of items that no last read asked for: they are counted, and the run is
-//! then unknown. An item that some answers lack and others show is hidden and not lost: P4 and P5 look for those. After
-//! Jepsen's `set` checker, with several final reads instead of one, and ranges instead of elements.
+//! An item is lost if it was acknowledged before a complete final read covering it was invoked and no final
+//! read returns it. If final reads are still partial at the recovery deadline, items they omit also count as
+//! lost. Items that no final read covers make the verdict unknown. Items missing from only some reads are
+//! left to P4 and P5. Modeled on Jepsen's `set` checker, with several final reads and ranges instead of
+//! elements.
 
 use std::collections::BTreeMap;
 
@@ -15,32 +15,32 @@ use crate::history::event::{Outcome, Read, Start, Write};
 use crate::history::ranges::Ranges;
 use crate::workload::item::Signal;
 
-/// Acknowledgements that a message names.
+/// Maximum number of acknowledgements listed in a violation message.
 const NAMED_MAX: usize = 3;
 
 #[derive(Default)]
 struct Last {
-    /// Due to a last read.
+    /// Items that a complete final read was required to return.
     covered: Ranges,
     seen: Ranges,
-    /// The same of last reads that were partial when nothing should be partial any more.
+    /// Items required of final reads that were still partial after the recovery deadline.
     asked: Ranges,
     shown: Ranges,
 }
 
 #[derive(Default)]
 pub(crate) struct Durable {
-    /// When everything must have healed.
+    /// Deadline by which the cluster must have recovered.
     healed_us: Option<u64>,
     last: BTreeMap<(Signal, u32), Last>,
 }
 
-/// Acknowledged items that the last reads had to show and do not.
+/// Acknowledged items missing from the final reads.
 #[derive(Default)]
 pub(crate) struct Lost {
     pub(crate) ranges: BTreeMap<(Signal, u32), Ranges>,
     pub(crate) items: u64,
-    /// Acknowledged items that no last read covers.
+    /// Number of acknowledged items that no final read covers.
     pub(crate) uncovered: u64,
 }
 
@@ -51,7 +51,7 @@ impl Durable {
         }
         let ranges: Ranges = [(write.from, write.to)].into_iter().collect();
         let what = format!(
-            "{} were refused at {} by {}, and they are valid: {}",
+            "{} are valid but were rejected at {} by {}: {}",
             items(write.signal, write.writer, &ranges),
             seconds(write.completed_us),
             front(&scene.start, write.front),
@@ -65,7 +65,7 @@ impl Durable {
         self.healed_us = Some(at_us.saturating_add(scene.start.recover_us_max));
     }
 
-    /// Before the ledger knows what the read shows.
+    /// Records a final read. Call before recording the read in the ledger.
     pub(crate) fn read(&mut self, read: &Read, ledger: &Ledger) {
         let is_over = self.healed_us.is_some_and(|healed_us| read.completed_us >= healed_us);
         if !read.last || read.partial && !is_over {
@@ -98,10 +98,10 @@ impl Durable {
             let hidden = uncovered.intersect(&last.asked).subtract(&last.shown);
             let (signal, writer) = *key;
             for (ranges, how) in [
-                (lost, "are lost: {}, and in none of the last reads"),
+                (lost, "are lost: {}, but missing from the final reads"),
                 (
                     hidden,
-                    "cannot be read any more: {}; all last reads of them failed or are partial, and none shows them",
+                    "are no longer readable: {}; every final read failed or was partial and omitted them",
                 ),
             ] {
                 let Some((first, _)) = ranges.iter().next() else { continue };
@@ -117,7 +117,7 @@ impl Durable {
     }
 }
 
-/// Since when items are due, and by what.
+/// Describes when the items in `ranges` were acknowledged or first read.
 pub(crate) fn since(state: &WriterState, ranges: &Ranges, start: &Start) -> String {
     let spans = ranges.iter().flat_map(|(from, to)| state.due.within(from, to));
     let mut named: Vec<String> = Vec::new();

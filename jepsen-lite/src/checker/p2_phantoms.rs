@@ -1,10 +1,10 @@
-//! P2 no phantoms: whatever a read shows was sent, as it was sent, before the read ended.
+//! P2: every item a read returns was sent, with the same content, before the read completed.
 //!
-//! Items verify themselves, so that altered bytes are no item at all, and clients report them as strange. Beyond that,
-//! this proves that every item that is shown belongs to a write that had begun, and to what was asked. It cannot see
-//! an altered field that neither the identity nor the digest of P7 covers. Writes are recorded when they end, so that
-//! an item may be shown before its write stands in the history; it is judged when the write comes, or at the end.
-//! After the "unexpected" elements of Jepsen's `set` checker.
+//! Items are self-verifying, so clients report altered items as unexpected. This checker also verifies that
+//! each returned item belongs to an invoked write and matches the query. It cannot detect changes to fields
+//! outside both the item's identity and the P7 digest. Writes are recorded on completion, so an item read
+//! earlier is checked when its write appears, or at the end. Modeled on the unexpected elements of Jepsen's
+//! `set` checker.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::history::event::{Read, Write};
 use crate::history::ranges::{Ranges, lacking};
 use crate::workload::item::Signal;
 
-/// Ranges of a signal and writer that wait for their write at most; more are only counted.
+/// Maximum number of reads, per signal and writer, that await a matching write. Further reads are ignored.
 const AHEAD_MAX: usize = 10_000;
 
-/// Shown, and in no write that is recorded yet.
+/// Items returned by a read before any write of them was recorded.
 struct Ahead {
     ranges: Ranges,
     read: ReadRef,
@@ -53,7 +53,7 @@ impl Phantoms {
         if read.strange_count > 0 || !read.strange.is_empty() {
             let count = read.strange_count.max(read.strange.len() as u32);
             let what = format!(
-                "{} shows {count} things that no client sent: {}",
+                "{} shows {count} items that no client sent: {}",
                 ReadRef::of(read).words(&scene.start),
                 read.strange.join("; ")
             );
@@ -66,7 +66,7 @@ impl Phantoms {
             let inside = read.scope.writers.contains(writer);
             let foreign = if inside { seen.subtract(&asked) } else { seen.clone() };
             if !foreign.is_empty() {
-                report(key, &foreign, &ReadRef::of(read), "which it was not asked for", scene, found);
+                report(key, &foreign, &ReadRef::of(read), "which do not match the query", scene, found);
             }
             self.unknown(key, &seen, read, scene);
         }
@@ -87,7 +87,7 @@ impl Phantoms {
             return;
         }
         let waiting = self.ahead.entry(key).or_default();
-        // The first read that shows an item is the hardest to explain.
+        // The earliest read of an item gives the strictest check.
         for ahead in waiting.iter() {
             unknown = unknown.subtract(&ahead.ranges);
         }
@@ -96,7 +96,8 @@ impl Phantoms {
         }
     }
 
-    /// Of a history that was cut off, writes that were under way are missing, so that nothing can be said.
+    /// Reports items that were read but never sent. Skipped for a truncated history, which lacks in-flight
+    /// writes.
     pub(crate) fn finish(self, whole: bool, scene: &Scene, found: &mut Found) {
         if !whole {
             return;
@@ -106,7 +107,7 @@ impl Phantoms {
             for ahead in waiting {
                 let never = ahead.ranges.subtract(&told);
                 if !never.is_empty() {
-                    report(key, &never, &ahead.read, "which nobody sent", scene, found);
+                    report(key, &never, &ahead.read, "which no client sent", scene, found);
                     told.extend(&never);
                 }
             }

@@ -1,10 +1,9 @@
-//! P3 exact counts: nothing is there twice, however often it was sent, and counts are counts.
+//! P3: retries create no duplicates, and counts are exact.
 //!
-//! Proves that no read shows an item more than once, that identical records of different requests are each there
-//! (see [`super::echoes`]), and that what the cluster counts lies between what was due before the count was invoked
-//! and what had been sent when it ended, so that a duplicate that reads fold together still shows. A count is not
-//! attributed to items: one that is too low may also be a loss, which P1 then names. Jepsen's own `set-full` does not
-//! report duplicates; its `set` asks nothing of how often either.
+//! Checks that no read returns an item twice, that identical records from different requests are all stored
+//! (see [`super::echoes`]), and that a count query lies between the items due at its invocation and the items
+//! sent by its completion. Counts expose duplicates that reads would merge. A low count may also indicate
+//! data loss, in which case P1 identifies the items.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,7 +18,7 @@ const SUM_SLOTS: &[u64] = &[4, 5];
 const HISTOGRAM_SLOTS: &[u64] = &[6, 7];
 const ALL_SLOTS: &[u64] = &[0, 1, 2, 3, 4, 5, 6, 7];
 
-/// Signal and slots of what is counted.
+/// Returns the signal and the workload slots that a count query covers.
 fn counted(of: CountOf) -> (Signal, &'static [u64]) {
     match of {
         CountOf::Sums => (Signal::Metrics, SUM_SLOTS),
@@ -28,10 +27,10 @@ fn counted(of: CountOf) -> (Signal, &'static [u64]) {
     }
 }
 
-/// A count above all writes that are recorded: writes that were under way may explain it.
+/// A count that exceeds the recorded writes. In-flight writes may still explain it.
 struct High {
     count: Count,
-    /// The number above what was sent.
+    /// Number of counted items that no recorded write explains.
     excess: u64,
 }
 
@@ -42,7 +41,7 @@ pub(crate) struct Exact {
 }
 
 impl Exact {
-    /// Before the ledger knows the write.
+    /// Credits a write against counts that were too high. Call before recording the write in the ledger.
     pub(crate) fn write(&mut self, write: &Write, scene: &Scene, found: &mut Found) {
         if self.high.is_empty() {
             return;
@@ -108,7 +107,7 @@ impl Exact {
             self.high.push_back(High { count: count.clone(), excess: count.total - most });
         }
         if count.total < least && !count.partial {
-            let what = format!("{}; at least {least} were due", words(count, scene));
+            let what = format!("{}; expected at least {least}", words(count, scene));
             found.add(Promise::P3, count.completed_us, what, None);
         }
     }

@@ -1,11 +1,9 @@
-//! P4 visible: a complete read shows everything that was acknowledged, or shown by a complete read, before it was
-//! invoked; and a session never sees less than it has seen.
+//! P4: a complete read returns every item that was acknowledged, or returned by a complete read, before its
+//! invocation. Reads within a session are monotonic.
 //!
-//! Proves every breach in what was read: what nobody read in the meantime may have been invisible unnoticed, so the
-//! time to visibility that is reported beside it is an upper bound. Partial answers may lack anything here; whether
-//! they may be partial is P5's. What is lost for good is P1's. After Jepsen's `set-full` (an element is known from its
-//! acknowledgement or its first sight on, and "stale" or "lost" when a later read lacks it); the session's order is
-//! what Elle calls monotonic reads, with which writer sent what known beforehand.
+//! Only observed violations are found, so the reported visibility latency is an upper bound. Partial
+//! responses are left to P5 and permanent loss to P1. Modeled on the stale and lost elements of Jepsen's
+//! `set-full` checker and on Elle's monotonic reads.
 
 use super::gap::Gap;
 use super::{Found, Promise, Scene};
@@ -23,6 +21,6 @@ pub(crate) fn judge(gap: &Gap, scene: &Scene, found: &mut Found) {
 }
 
 pub(crate) fn more(count: u64, found: &mut Found) {
-    let what = format!("{count} more complete answers lack what was due");
+    let what = format!("{count} more reads claim to be complete but are missing items");
     found.add(Promise::P4, 0, what, None);
 }

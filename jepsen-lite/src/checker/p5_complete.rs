@@ -1,11 +1,9 @@
-//! P5 complete or said: an answer that could not reach everything says that it is partial; and when all is healed, no
-//! answer is partial any more.
+//! P5: a response that could not reach all data is marked partial, and no response is partial after recovery.
 //!
-//! Proves that an answer called itself complete, lacked items, and a later read shows them: they were there all the
-//! time and not merely late, because they had been shown before or a fault was in force (see [`super::gaps`]). It
-//! cannot prove that a partial answer was partial for no reason while faults go on; only after healing, and after the
-//! run's bound for it, is every partial answer a breach. No checker of Jepsen's asks this: its systems have no partial
-//! answers.
+//! Reports reads that claimed to be complete but missed items that a later read returned, if the items had
+//! been read before or a fault was active (see [`super::gaps`]). Partial responses are allowed until the
+//! recovery deadline and are violations afterwards. Jepsen has no equivalent checker, because its systems
+//! have no partial responses.
 
 use super::gap::Gap;
 use super::words::{front, seconds};
@@ -18,19 +16,19 @@ pub(crate) fn judge(gap: &Gap, scene: &Scene, found: &mut Found) {
     }
     let again = gap.again_by.as_ref().map(|read| read.words(&scene.start)).unwrap_or_default();
     let what = format!(
-        "{}, {}; they were there: {again} shows them",
+        "{}, {}; the items existed: {again} shows them",
         gap.words(&gap.again, scene),
         scene.faults.words(&gap.faults)
     );
     found.add(Promise::P5, gap.read.completed_us, what, gap.first(&gap.again));
 }
 
-/// Partial answers after healing.
+/// Detects partial responses after the recovery deadline.
 #[derive(Default)]
 pub(crate) struct Healed {
-    /// From when on nothing may be partial.
+    /// Recovery deadline, after which no response may be partial.
     since_us: Option<u64>,
-    /// Partial answers after that: how many, and the first in words.
+    /// Number of partial responses after the recovery deadline.
     partial: u64,
     first: Option<(u64, String)>,
 }
@@ -70,7 +68,7 @@ impl Healed {
         let Some((at_us, first)) = self.first else { return };
         let bound = seconds(scene.start.recover_us_max);
         let what =
-            format!("{first} is partial, more than {bound} after healing; {} such answers", self.partial);
+            format!("{first} is partial, more than {bound} after healing; {} such responses", self.partial);
         found.add(Promise::P5, at_us, what, None);
     }
 }

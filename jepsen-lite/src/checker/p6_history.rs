@@ -1,7 +1,6 @@
-//! P6: one linear history of metadata. Proven of registers that sessions change and read through the meta group: their
-//! answers have an order that respects real time, register by register, and so have the log indexes of all of them, at
-//! which each shows what was set there.
-//! The idea is Knossos's, for etcd; how the order is found stands in [`linearizable`].
+//! P6: metadata is linearizable. Sessions read and update registers through the meta group. Each register's
+//! history must be linearizable, and the returned log indexes must agree with real time and with the observed
+//! values. Modeled on Knossos; see [`linearizable`] for the search.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +9,12 @@ use super::log_order::LogOrder;
 use super::log_values;
 use crate::history::event::{Event, MetaOp};
 
-/// States of the search for each register: some seconds of work.
+/// Maximum search states per register, a few seconds of work.
 const STATES_MAX: u64 = 20_000_000;
-/// Wrong log indexes that are told; the others are counted.
+/// Maximum number of log index violations reported individually. The rest are counted.
 const TOLD_MAX: usize = 10;
 
-/// Something that breaks the promise.
+/// A violation of metadata linearizability (P6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub at_us: u64,
@@ -26,13 +25,13 @@ pub struct Finding {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct P6Result {
     pub findings: Vec<Finding>,
-    /// Registers about which nothing is known, and why: the run is not valid then.
+    /// Registers whose check was inconclusive, with the reason. Any entry prevents a valid verdict.
     pub undecided: Vec<String>,
-    /// Operations with a known outcome.
+    /// Number of operations with a known outcome.
     pub operations: u64,
 }
 
-/// Fed with every event, in the order of the history.
+/// The metadata linearizability checker. Events must be passed in history order.
 #[derive(Default)]
 pub struct P6 {
     registers: BTreeMap<u32, Vec<MetaOp>>,
@@ -54,7 +53,7 @@ impl P6 {
         self.registers.entry(operation.key).or_default().push(operation.clone());
     }
 
-    /// Found so far; whether registers have an order shows at the end.
+    /// Returns the log index violations found so far. Linearizability is checked only by `finish`.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
     }
@@ -114,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_history_keeps_the_promise() {
+    fn a_clean_history_has_no_violations() {
         let result = check(&clean());
         assert_eq!(result, P6Result { operations: 6, ..P6Result::default() });
     }

@@ -1,12 +1,9 @@
-//! P7 moves are invisible: whatever happens to the rows, a read of the same items shows the same bytes; and ingest goes
-//! on while shards move.
+//! P7: reorganizing data does not change query results, and ingestion continues while shards move.
 //!
-//! Two complete reads of the same way, signal and scope that show the same items must have the same digest of labels,
-//! times, values and ids, whatever was flushed, merged, moved or restarted between them: items never change. Which
-//! items must be there is P1 to P5's, so that nothing is asked twice; a field outside of the digest is not seen here.
-//! For ingest: no time of more than [`GAP_US`] between acknowledgements of a signal that clients tried to get, while a
-//! shard was seen moving and with no fault in force, or over for less than the run's bound, that could explain it. The
-//! digest is the comparison of query results before and after a reorganisation that storage engines test with.
+//! Two complete reads of the same query that return the same items must have the same digest of labels,
+//! times, values and ids, regardless of flushes, compactions, moves or restarts. P1 to P5 check which items
+//! are present; fields outside the digest are not checked. While a shard moves, writes of a signal must not
+//! stall for more than [`GAP_US`], unless a fault is active or ended within the recovery timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,16 +13,16 @@ use super::{Found, Promise, Scene};
 use crate::history::event::{Outcome, Read, Sample, Way, Write};
 use crate::workload::item::Signal;
 
-/// Nobody waits longer for an acknowledgement without a reason.
+/// Longest write stall allowed during a shard move when no fault explains it.
 pub(crate) const GAP_US: u64 = 5_000_000;
 
-/// Answers that are kept to compare later ones with; the oldest scopes are forgotten first.
+/// Maximum number of read digests kept for comparison. The oldest are evicted first.
 const KEPT_MAX: usize = 200_000;
 
 type Key = (Signal, Way, (u32, u32), (u64, u64));
 
 struct Shown {
-    /// Hash of which items and echoes, and how often.
+    /// Hash of the identities and multiplicities of the returned items.
     items: u64,
     digest: u64,
     read: ReadRef,
@@ -34,7 +31,7 @@ struct Shown {
 #[derive(Default)]
 struct Ingest {
     acknowledged_us: u64,
-    /// From when to when clients tried in vain since then.
+    /// Time range of the unacknowledged writes since the last acknowledgement.
     in_vain: Option<(u64, u64)>,
 }
 
@@ -43,9 +40,9 @@ pub(crate) struct Moves {
     kept: BTreeMap<Key, Shown>,
     order: VecDeque<Key>,
     ingest: BTreeMap<Signal, Ingest>,
-    /// When shards were last seen on the move, in seconds.
+    /// Recent times at which a shard move was observed, in seconds.
     moving: VecDeque<u64>,
-    /// Reads that were compared with an earlier one.
+    /// Number of reads whose digest was compared with an earlier read.
     pub(crate) compared: u64,
 }
 
@@ -74,7 +71,7 @@ impl Moves {
             self.compared += 1;
             if before.digest != read.digest {
                 let what = format!(
-                    "{} and {} show the same {} of writers {}..{} and sequences {}..{}, and other bytes",
+                    "{} and {} show the same {} of writers {}..{} and sequences {}..{}, with different content",
                     before.read.words(&scene.start),
                     shown.read.words(&scene.start),
                     read.signal.name(),
@@ -124,7 +121,7 @@ impl Moves {
         let moving = self.moving.iter().rev().any(|second| seconds_of.contains(second));
         if moving && !scene.faults.any(from_us, to_us, scene.start.recover_us_max) {
             let what = format!(
-                "no {} were acknowledged from {} to {}, while shards moved and no fault was in force",
+                "no {} were acknowledged from {} to {}, while shards moved and no fault was active",
                 signal.name(),
                 seconds(from_us),
                 seconds(to_us)

@@ -1,10 +1,9 @@
-//! P8 input cannot hurt: what must be refused is refused with the right status and a reason, and no process dies.
+//! P8: invalid input is rejected with the correct status and a reason, and no process crashes.
 //!
-//! Proves it of the kinds of input that probes send. A server error or no answer counts only where no fault was in
-//! force or just over. Another body under a used idempotency key may be accepted then, by replicas that missed the
-//! first one, and must be stored (PROTOCOL, F); an only replica knows every key. A process that died by itself
-//! counts unless a fault was in force that explains it: one that ends processes, or one that strikes the disk of that
-//! very node.
+//! Covers the inputs that probes send. A server error or missing response is a violation only if no fault was
+//! active or had just ended. During a fault, replicas that missed the original request may accept a different
+//! body under the same idempotency key, and must then store it (PROTOCOL, F); a sole replica knows every key.
+//! A crash is a violation unless a fault killed that node or affected its disk.
 
 use super::faults::AFTERMATH_US;
 use super::words::{front, seconds};
@@ -17,23 +16,23 @@ pub(crate) fn probe(probe: &Probe, scene: &Scene, found: &mut Found) {
     let wrong = match probe.status {
         Some(status) if probe.expect.contains(&status) => {
             let refused = status >= 400 && !probe.explained;
-            refused.then(|| format!("refused with {status} and no reason"))
+            refused.then(|| format!("rejected with {status} and no reason"))
         }
         Some(200..300) if probe.stored == Some(true) && scene.has_peers && faulty() => None,
         Some(status @ 200..300) => {
-            let lost = if probe.stored == Some(false) { " and is not there" } else { "" };
+            let lost = if probe.stored == Some(false) { " but not stored" } else { "" };
             Some(format!("accepted with {status}{lost}"))
         }
-        // Overload is said so, and is P9's; whoever is refused for it was not read.
+        // P9 checks overload responses. The request was rejected without being parsed.
         Some(429 | 503) if super::p9_overload::is_overload(probe) => None,
         Some(503) if probe.retry_after && probe.busy => None,
         Some(status) if status < 500 => Some(format!("answered with {status}")),
-        Some(status) => (!faulty()).then(|| format!("answered with {status}, and no fault was in force")),
-        None => (!faulty()).then(|| "not answered at all, and no fault was in force".to_owned()),
+        Some(status) => (!faulty()).then(|| format!("answered with {status} although no fault was active")),
+        None => (!faulty()).then(|| "not answered at all although no fault was active".to_owned()),
     };
     if let Some(wrong) = wrong {
         let what = format!(
-            "{}, sent to {} at {}, was {wrong}; right is {}",
+            "{}, sent to {} at {}, was {wrong}; expected {}",
             probe.kind,
             front(&scene.start, probe.front),
             seconds(probe.invoked_us),
@@ -45,7 +44,7 @@ pub(crate) fn probe(probe: &Probe, scene: &Scene, found: &mut Found) {
 
 pub(crate) fn died(died: &Died, scene: &Scene, found: &mut Found) {
     let explains = |kind: FaultKind| match kind {
-        // The driver may see the end before it has said that it caused it.
+        // The driver may observe the exit before it records the fault that caused it.
         FaultKind::Kill | FaultKind::Power | FaultKind::Wipe => Some(0),
         FaultKind::Disk => Some(AFTERMATH_US),
         FaultKind::Pause
@@ -65,7 +64,8 @@ pub(crate) fn died(died: &Died, scene: &Scene, found: &mut Found) {
         let faults = scene.faults.touching(died.at_us, died.at_us, AFTERMATH_US);
         let faults: Vec<usize> = faults.map(|(place, _)| place).collect();
         let (node, at) = (&died.node, seconds(died.at_us));
-        let what = format!("{node} died by itself at {at}, {}: {}", scene.faults.words(&faults), died.how);
+        let what =
+            format!("{node} exited unexpectedly at {at}, {}: {}", scene.faults.words(&faults), died.how);
         found.add(Promise::P8, died.at_us, what, None);
     }
 }

@@ -1,7 +1,7 @@
-//! P9 slows, never breaks: overload is answered with a delay after which to try again, and memory stays in its budget.
+//! P9: overload responses include a retry delay, and memory stays within budget.
 //!
-//! Proves it of the probes that overload a front, and of the memory that nodes have when they are asked: all that is
-//! resident, and what a front counts as held by requests in flight; a peak between two samples is not seen.
+//! Checks the overload probes, and samples of resident memory and of memory held by in-flight requests. Peaks
+//! between samples are not observed.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::words::{front, seconds};
 use super::{Found, Promise, Scene};
 use crate::history::event::{Probe, Sample};
 
-/// Whether a probe is there to be slowed and not to be refused.
+/// Whether the probe tests overload handling rather than invalid input.
 pub(crate) fn is_overload(probe: &Probe) -> bool {
     probe.kind.contains("overload") || probe.expect.iter().any(|status| [429, 503].contains(status))
 }
 
 #[derive(Default)]
 pub(crate) struct Overload {
-    /// Memory over its budget, by node.
+    /// Peak usage that exceeded its budget, by memory kind and node.
     over: BTreeMap<(Memory, String), Most>,
 }
 
@@ -26,7 +26,7 @@ enum Memory {
     Resident,
 }
 
-/// The most bytes that were seen, and when.
+/// Peak observed memory usage and its time.
 #[derive(Clone, Copy)]
 struct Most {
     at_us: u64,
@@ -39,7 +39,7 @@ impl Overload {
         let Some(status @ (429 | 503)) = probe.status else { return };
         if is_overload(probe) && !probe.retry_after {
             let what = format!(
-                "{}, sent to {} at {}, was answered with {status} and no delay after which to try again",
+                "{}, sent to {} at {}, was answered with {status} but no retry delay",
                 probe.kind,
                 front(&scene.start, probe.front),
                 seconds(probe.invoked_us)
@@ -53,7 +53,7 @@ impl Overload {
             (Memory::Requests, sample.request_bytes, sample.request_bytes_max),
             (Memory::Resident, sample.resident_bytes, scene.start.resident_bytes_max),
         ] {
-            // 0: there is none, or it is not known.
+            // A budget of 0 means unlimited or unknown.
             if budget == 0 || bytes <= budget {
                 continue;
             }
@@ -80,7 +80,7 @@ impl Overload {
                 }
                 Memory::Resident => {
                     let (bytes, budget) = (mib(bytes), mib(budget));
-                    format!("{node} has {bytes} MiB resident at {at}; {budget} MiB is the most")
+                    format!("{node} has {bytes} MiB resident at {at}; the limit is {budget} MiB")
                 }
             };
             found.add(Promise::P9, at_us, what, None);

@@ -1,17 +1,17 @@
-//! Words for times, items and reads, the same in all violations.
+//! Formats times, items and reads for violation messages.
 
 use crate::history::event::{Read, Start, Way};
 use crate::history::ranges::Ranges;
 use crate::workload::item::Signal;
 
-/// Ranges that a message lists before it only counts.
+/// Maximum number of ranges listed in a message. The rest are counted.
 const LISTED_MAX: usize = 4;
 
 pub(crate) fn seconds(at_us: u64) -> String {
     format!("{:.3} s", at_us as f64 / 1e6)
 }
 
-/// `sequences 120..160 and 200..201 (41 items)`.
+/// Formats ranges, for example `sequences 120..160, 200..201 (41 items)`.
 pub(crate) fn sequences(ranges: &Ranges) -> String {
     let listed: Vec<String> =
         ranges.iter().take(LISTED_MAX).map(|(from, to)| format!("{from}..{to}")).collect();
@@ -24,19 +24,19 @@ pub(crate) fn sequences(ranges: &Ranges) -> String {
     format!("sequences {}{more} ({count} {items})", listed.join(", "))
 }
 
-/// `logs of writer 3: sequences 120..160 (40 items)`.
+/// Formats items, for example `logs of writer 3: sequences 120..160 (40 items)`.
 pub(crate) fn items(signal: Signal, writer: u32, ranges: &Ranges) -> String {
     format!("{} of writer {writer}: {}", signal.name(), sequences(ranges))
 }
 
-/// The name of a front, or its place where there is none.
+/// Returns the name of the front at the given index, or `front N` if it has no name.
 pub(crate) fn front(start: &Start, place: u32) -> String {
     let fronts = start.nodes.get("front");
     let name = fronts.and_then(|names| names.get(place as usize));
     name.cloned().unwrap_or_else(|| format!("front {place}"))
 }
 
-/// Enough of a read to find it again.
+/// Identifies a read in the history.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadRef {
     pub(crate) session: u32,
@@ -53,7 +53,7 @@ impl ReadRef {
         ReadRef { session, signal, way, invoked_us, completed_us, front }
     }
 
-    /// `the read of session 2 by front-1 from 1.200 s to 1.300 s`.
+    /// Formats the read, for example `the read of session 2 by front-1 from 1.200 s to 1.300 s`.
     pub(crate) fn words(&self, start: &Start) -> String {
         let way = match self.way {
             Way::Search => "read",

@@ -1,4 +1,4 @@
-//! `jepsen-lite check DIR`: judges a history that a run has left.
+//! `jepsen-lite check DIR`: checks a saved history.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,25 +10,25 @@ use jepsen_lite::verdict::judge;
 
 #[derive(Args)]
 pub(crate) struct CheckOptions {
-    /// Directory of a run, or of `replay --dir`
+    /// Check the history in this directory, written by `run` or `replay --dir`
     dir: PathBuf,
-    /// Write the report to this file too
+    /// Also write an HTML report to this file
     #[arg(long)]
     report: Option<PathBuf>,
 }
 
-/// Prints what the history comes to; the exit status says it too.
+/// Checks a saved history, prints the verdict and returns the matching exit status.
 ///
 /// # Errors
-/// When there is no history, or what is there is none.
+/// Fails if the history is missing or malformed.
 pub(crate) fn check(options: &CheckOptions) -> Result<ExitCode, String> {
     let verdict = judge(&options.dir)?;
     let mut out = std::io::stdout().lock();
-    write!(out, "{verdict}").map_err(|error| format!("cannot print: {error}"))?;
+    write!(out, "{verdict}").map_err(|error| format!("cannot print the verdict: {error}"))?;
     if let Some(path) = &options.report {
         let _ = match report::write(&options.dir, path) {
             Ok(()) => writeln!(out, "report: {}", path.display()),
-            Err(error) => writeln!(out, "there is no report: {error}"),
+            Err(error) => writeln!(out, "cannot create the report: {error}"),
         };
     }
     Ok(ExitCode::from(verdict.result.status()))

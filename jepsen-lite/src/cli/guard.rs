@@ -1,4 +1,4 @@
-//! The hidden command through which the local driver starts processes: they end when the tool does.
+//! Hidden command that the local driver uses to start processes that exit when jepsen-lite does.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use jepsen_lite::local::process;
 
 #[derive(Args)]
 pub(super) struct GuardOptions {
-    /// The process that must be the parent
+    /// Require this parent process id
     parent: u32,
     program: PathBuf,
     arguments: Vec<OsString>,
@@ -17,5 +17,5 @@ pub(super) struct GuardOptions {
 
 pub(super) fn guard(options: &GuardOptions) -> Result<ExitCode, String> {
     let error = process::guard(options.parent, &options.program, &options.arguments);
-    Err(format!("cannot become {}: {error}", options.program.display()))
+    Err(format!("cannot execute {}: {error}", options.program.display()))
 }

@@ -1,4 +1,4 @@
-//! The command line: one file a command.
+//! The command-line interface, with one module per subcommand.
 
 mod run;
 mod progress;
@@ -15,18 +15,18 @@ use clap::{Args, Parser, Subcommand};
 
 const EXAMPLES: &str = "Examples:
   jepsen-lite run --driver local --nodes 5 --rf 3 --time 10m --faults kill,power,partition
-  jepsen-lite sim --seeds 0..100            a hundred simulated clusters under faults
+  jepsen-lite sim --seeds 0..100            simulate 100 clusters under faults
   jepsen-lite replay --seed 7 --trace 2> seed-7.trace
-  jepsen-lite check DIR --report run.html   judge a saved history once more
-  jepsen-lite mutants --all                 whether planted bugs are found
+  jepsen-lite check DIR --report run.html   check a saved history
+  jepsen-lite mutants --all                 verify that planted bugs are detected
 
-Exit status: 0 every promise held, 1 a promise was broken, 2 it could not be told, 3 nothing was tried, for the reason
-that it prints.";
+Exit status: 0 valid (all guarantees held), 1 invalid (a guarantee was violated), 2 unknown (inconclusive),
+3 the test could not run.";
 
-/// Exit status of what could not even begin: not that of a run that proves too little.
+/// Exit status when the test could not start, as opposed to an inconclusive run.
 const NOT_TRIED: u8 = 3;
 
-/// Tries to break oteld's promises, and proves what it tried.
+/// Test oteld's guarantees by injecting faults and checking the recorded history.
 #[derive(Parser)]
 #[command(version, about, after_help = EXAMPLES)]
 struct Cli {
@@ -36,20 +36,20 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Cmd {
-    /// Hurt a real cluster under load: processes or containers
+    /// Inject faults into a real cluster of processes or containers under load
     Run(run::RunOptions),
-    /// Become a process of a run, which ends when the run does
+    /// Execute a program that is killed when the run ends
     #[command(name = jepsen_lite::local::process::GUARD, hide = true)]
     Guard(guard::GuardOptions),
-    /// Run simulated clusters, each seed in a process of its own
+    /// Run simulated clusters under random faults, one process per seed
     Sim(sim::SimOptions),
-    /// Run one seed of the simulation again
+    /// Replay one simulation seed
     Replay(replay::ReplayOptions),
-    /// Do to simulated clusters what broke others
+    /// Simulate scripted failure scenarios, including known failures of other systems
     Scenarios(scenarios::ScenariosOptions),
-    /// Judge the history of a run, offline
+    /// Check a saved history offline
     Check(check::CheckOptions),
-    /// Plant bugs, one at a time, and see whether simulations find them
+    /// Enable planted bugs one at a time and verify that the checkers detect them
     Mutants(mutants::MutantsOptions),
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Also what was asked for with --help.
+            // clap also reports --help as an error.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { NOT_TRIED } else { 0 });
         }
@@ -77,19 +77,19 @@ pub(crate) fn main() -> ExitCode {
     })
 }
 
-/// A share of something that takes long as a whole, so that every change can run one and all are run in turn.
+/// Selects a rotating subset of a slow suite, so that successive CI runs cover all of it.
 #[derive(Args)]
 struct TurnOptions {
-    /// Try so many of them; which ones depends on --turn
+    /// Run only this many entries, selected by --turn
     #[arg(long)]
     some: Option<usize>,
-    /// Which turn of --some this is
+    /// Select the subset for --some; consecutive values rotate through all entries
     #[arg(long, default_value_t = 0)]
     turn: usize,
 }
 
 impl TurnOptions {
-    /// This turn's share of `all`; without --some all of it.
+    /// Returns the subset of `all` selected by `--some` and `--turn`, or everything without `--some`.
     fn choose<T: Clone>(&self, all: &[T]) -> Vec<T> {
         let count = self.some.map_or(all.len(), |some| some.min(all.len()));
         let first = self.turn.wrapping_mul(count) % all.len();
@@ -97,11 +97,11 @@ impl TurnOptions {
     }
 }
 
-/// `FROM..TO`, for clap.
+/// Parses a non-empty seed range, `FROM..TO`.
 fn seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
     let parsed = text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
     match parsed {
         Some(range) if range.start < range.end => Ok(range),
-        _ => Err(format!("`{text}` is not FROM..TO with FROM below TO")),
+        _ => Err(format!("invalid seed range `{text}`: expected FROM..TO with FROM < TO")),
     }
 }

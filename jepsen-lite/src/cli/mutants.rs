@@ -1,4 +1,5 @@
-//! `jepsen-lite mutants`: whether planted bugs are found, each by the checker of the promise that it breaks.
+//! `jepsen-lite mutants`: verifies that each planted bug is detected by the checker of the guarantee it
+//! violates.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -15,34 +16,34 @@ const NOTES: &str = "Examples:
   jepsen-lite mutants --list
   jepsen-lite mutants --all
   jepsen-lite mutants --only ack-before-fsync,quorum-of-one
-  jepsen-lite mutants --some 6 --turn 12    six of them, others with every turn
-  jepsen-lite mutants --only hold-skipped --every-seed --seeds 0..40    how surely it is found
+  jepsen-lite mutants --some 6 --turn 12    test a rotating subset of six
+  jepsen-lite mutants --only hold-skipped --every-seed --seeds 0..40    measure the detection rate
 
-Exit status: 0 each is found by the checker of its own promise, 1 one is not.
+Exit status: 0 if every bug is detected by the expected checker, 1 otherwise.
 
 Only dev builds have planted bugs: cargo build -p jepsen-lite";
 
 #[derive(Args)]
 #[command(after_help = NOTES)]
 pub(crate) struct MutantsOptions {
-    /// Try every planted bug
+    /// Test every planted bug
     #[arg(long, conflicts_with_all = ["only", "some", "list"])]
     all: bool,
-    /// Try these, by name
+    /// Test only the planted bugs with these names
     #[arg(long, value_delimiter = ',', conflicts_with = "some")]
     only: Option<Vec<String>>,
     #[command(flatten)]
     turn: super::TurnOptions,
-    /// List them and what each does
+    /// List the planted bugs and their effects
     #[arg(long)]
     list: bool,
-    /// Seeds that a bug may take to be found
+    /// Try this range of seeds for each bug
     #[arg(long, value_parser = super::seeds, default_value = "0..40")]
     seeds: std::ops::Range<u64>,
-    /// Go on after a bug is found, to tell how many of the seeds find it
+    /// Continue after a bug is detected, to count the seeds that detect it
     #[arg(long)]
     every_seed: bool,
-    /// Seeds that run at the same time; each is one thread
+    /// Run this many seeds in parallel, one thread each
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     jobs: u16,
 }
@@ -50,9 +51,9 @@ pub(crate) struct MutantsOptions {
 /// The result for one planted bug.
 struct Tried {
     mutant: &'static Mutant,
-    /// The seeds whose history its own promise's checker found broken.
+    /// Seeds in which the expected checker detected the bug.
     caught: BTreeSet<u64>,
-    /// Other promises that were seen broken, and broken liveness.
+    /// Other violated guarantees, including liveness.
     also: Vec<String>,
     seeds: u64,
     struck: u64,
@@ -66,7 +67,7 @@ pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
         return Ok(ExitCode::SUCCESS);
     }
     if !mutant::PLANTED {
-        return Err("a release build has no planted bugs: run target/debug/jepsen-lite, of `cargo build -p jepsen-lite`".into());
+        return Err("a release build has no planted bugs: run `cargo build -p jepsen-lite` and use target/debug/jepsen-lite".into());
     }
     let chosen = chosen(options)?;
     let simulator = simulator()?;
@@ -79,7 +80,7 @@ pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
     }
     println!("{}", table(&tried));
     let caught = tried.iter().filter(|one| !one.caught.is_empty()).count();
-    println!("{caught} of {} planted bugs found by the checker of their own promise", tried.len());
+    println!("{caught} of {} planted bugs found by the expected checker", tried.len());
     Ok(ExitCode::from(u8::from(caught < tried.len())))
 }
 
@@ -87,17 +88,17 @@ fn chosen(options: &MutantsOptions) -> Result<Vec<&'static Mutant>, String> {
     if let Some(names) = &options.only {
         let find = |name: &String| {
             let found = mutant::ALL.iter().find(|mutant| mutant.name == name);
-            found.ok_or_else(|| format!("there is no planted bug `{name}`; see `jepsen-lite mutants --list`"))
+            found.ok_or_else(|| format!("unknown planted bug `{name}`; see `jepsen-lite mutants --list`"))
         };
         return names.iter().map(find).collect();
     }
     match options.all || options.turn.some.is_some() {
         true => Ok(options.turn.choose(&mutant::ALL.iter().collect::<Vec<_>>())),
-        false => Err("say which: --all, --only NAMES, --some COUNT, or --list".into()),
+        false => Err("no planted bugs selected: pass --all, --only NAMES, --some COUNT, or --list".into()),
     }
 }
 
-/// Runs seeds until the bug is found, or all of them.
+/// Runs seeds until the bug is detected, or all seeds with `--every-seed`.
 fn attempt(
     options: &MutantsOptions,
     mutant: &'static Mutant,
@@ -109,7 +110,8 @@ fn attempt(
         tried.seeds += 1;
         tried.struck += line.mutant_struck;
         for violation in &line.violations {
-            // What breaks where nothing was planted is no find, and worth a look of its own.
+            // A violation in a run that never triggered the bug is not a detection and needs separate
+            // investigation.
             match line.mutant_struck > 0 && violation.promise.number() == mutant.promise {
                 true => drop(tried.caught.insert(line.seed)),
                 false => tried.also.push(violation.promise.number().to_owned()),
@@ -136,8 +138,8 @@ fn in_words(tried: &Tried) -> String {
             let with: Vec<String> = caught.iter().map(u64::to_string).collect();
             format!("{name}: found by {} with {found} of {seeds} seeds: {}", mutant.promise, with.join(", "))
         }
-        0 if *struck == 0 => format!("{name}: NOT FOUND in {seeds} seeds: none reached it"),
-        0 if also.is_empty() => format!("{name}: NOT FOUND in {seeds} seeds, met {struck} times"),
+        0 if *struck == 0 => format!("{name}: NOT FOUND in {seeds} seeds: never triggered"),
+        0 if also.is_empty() => format!("{name}: NOT FOUND in {seeds} seeds, triggered {struck} times"),
         0 => {
             format!("{name}: found by {} only, not by {}, in {seeds} seeds", also.join(", "), mutant.promise)
         }
@@ -147,7 +149,7 @@ fn in_words(tried: &Tried) -> String {
 fn table(tried: &[Tried]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::ASCII_MARKDOWN).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(["planted bug", "rule", "breaks", "found with", "first seed", "also broken"]);
+    table.set_header(["planted bug", "rule", "violates", "found with", "first seed", "also violated"]);
     for Tried { mutant, caught, also, seeds, .. } in tried {
         let found = format!("{} of {seeds} seeds", caught.len());
         let first = caught.first().map_or("-".to_owned(), u64::to_string);

@@ -1,22 +1,22 @@
-//! Progress of a run: one line that is rewritten on a terminal, and one every ten seconds elsewhere.
+//! Progress output: one line updated in place on a terminal, otherwise a new line every ten seconds.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use jepsen_lite::driver::{Progress, Stage};
 
-/// Between two lines where there is no terminal.
+/// Interval between progress lines when stdout is not a terminal.
 const EVERY: Duration = Duration::from_secs(10);
 
-/// Characters of a line; more would wrap on most terminals, and then it is not rewritten.
+/// Maximum line width in characters. A line that wraps cannot be updated in place.
 const WIDTH: usize = 150;
 
 pub(super) struct Line {
     time: Duration,
     terminal: bool,
-    /// When a line was printed last, where there is no terminal.
+    /// Stage and time of the last printed line, when stdout is not a terminal.
     printed: Option<(Stage, Duration)>,
-    /// For the rate: when items were counted, and how many.
+    /// Time and item count at the last rate calculation.
     counted: (Duration, u64),
     per_second: u64,
 }
@@ -37,7 +37,7 @@ impl Line {
         }
         let text = self.text(progress);
         let mut out = io::stdout().lock();
-        // A terminal that is gone does not end the run.
+        // A closed terminal must not abort the run.
         let _ = if self.terminal {
             let text: String = text.chars().take(WIDTH).collect();
             write!(out, "\r\x1b[K{text}").and_then(|()| out.flush())
@@ -49,7 +49,7 @@ impl Line {
         };
     }
 
-    /// Leaves the line as it is, and goes to the next.
+    /// Terminates the progress line with a newline.
     pub(super) fn end(&self) {
         if self.terminal {
             println!();
@@ -69,8 +69,8 @@ impl Line {
             Stage::Healing => format!("{} s, healing and reading everything", progress.elapsed.as_secs()),
         };
         let anomalies = match (&live.newest, live.violations) {
-            (Some(newest), count) if count > 0 => format!("{count} ANOMALIES, the newest: {newest}"),
-            (_, count) => format!("{count} anomalies"),
+            (Some(newest), count) if count > 0 => format!("{count} VIOLATIONS, latest: {newest}"),
+            (_, count) => format!("{count} violations"),
         };
         let faults = match progress.in_force.as_slice() {
             [] => "no fault".to_owned(),
@@ -104,7 +104,7 @@ mod tests {
         let text = line.text(&progress(Stage::Working, 12, 2));
         assert_eq!(
             text,
-            "12/60 s | 1200 items, 100/s | 0 reads, 0 partial | 2 ANOMALIES, the newest: an item is lost | pause meta-1 + \
+            "12/60 s | 1200 items, 100/s | 0 reads, 0 partial | 2 VIOLATIONS, latest: an item is lost | pause meta-1 + \
              kill front-1"
         );
     }

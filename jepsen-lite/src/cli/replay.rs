@@ -1,4 +1,4 @@
-//! `jepsen-lite replay`: one seed of the simulation again.
+//! `jepsen-lite replay`: reruns one simulation seed.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -15,16 +15,16 @@ use jepsen_lite::verdict::Judgement;
 pub(crate) struct ReplayOptions {
     #[arg(long)]
     seed: u64,
-    /// The kinds of fault that the seed was run with
+    /// Inject these kinds of faults; must match the original run
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
-    /// The scenario that the seed was run with [default: for a planted bug, the one that `mutants` takes for the seed]
+    /// Run this scenario [default: with --mutant, the scenario that `mutants` uses for the seed]
     #[arg(long)]
     scenario: Option<String>,
-    /// Only these faults of the seed's schedule, by number and with commas between; or `none`
+    /// Inject only these faults of the seed's schedule: comma-separated numbers, or `none`
     #[arg(long)]
     only: Option<Only>,
-    /// The planted bug to switch on; only dev builds have them
+    /// Enable this planted bug (dev builds only)
     #[arg(long)]
     mutant: Option<String>,
     /// Write the history to this directory, for `check` and its report
@@ -59,15 +59,15 @@ pub(crate) fn replay(options: &ReplayOptions) -> Result<ExitCode, String> {
     let output = output.map_err(|error| format!("cannot run {}: {error}", simulator.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line: Option<SeedLine> = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
-    let line = line.ok_or_else(|| format!("the simulation ended with {} and said nothing", output.status))?;
-    println!("seed {}, its faults:", line.seed);
+    let line = line.ok_or_else(|| format!("the simulation exited without a result ({})", output.status))?;
+    println!("seed {}, fault schedule:", line.seed);
     line.faults.iter().for_each(|(_, fault)| println!("  {fault}"));
     for (what, count) in &line.coverage {
         println!("  {what:<28} {count}");
     }
     println!("trace: {} lines, {}", line.trace.0, line.trace.1);
     match line.broken_in_words().as_slice() {
-        [] if line.undecided.is_empty() => println!("every promise held"),
+        [] if line.undecided.is_empty() => println!("all guarantees held"),
         [] => {
             line.undecided.iter().for_each(|what| println!("unknown: {what}"));
             return Ok(ExitCode::from(Judgement::Unknown.status()));

@@ -1,4 +1,4 @@
-//! `jepsen-lite scenarios`: what broke others, done to oteld.
+//! `jepsen-lite scenarios`: runs scripted failure scenarios in the simulator.
 
 use std::process::ExitCode;
 
@@ -10,24 +10,24 @@ use jepsen_lite::verdict::Judgement;
 const EXAMPLES: &str = "Examples:
   jepsen-lite scenarios --list
   jepsen-lite scenarios
-  jepsen-lite scenarios --some 14 --turn 3    fourteen of them, others with every turn
+  jepsen-lite scenarios --some 14 --turn 3    run a rotating subset of 14
   jepsen-lite scenarios --only a-retry-overtakes-its-original --seeds 0..50";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ScenariosOptions {
-    /// These, by name [default: all]
+    /// Run only the scenarios with these names [default: all]
     #[arg(long, value_delimiter = ',', conflicts_with = "some")]
     only: Option<Vec<String>>,
     #[command(flatten)]
     turn: super::TurnOptions,
-    /// List them, and where each is known from
+    /// List the scenarios and their origins
     #[arg(long)]
     list: bool,
-    /// Seeds of each
+    /// Run each scenario with this range of seeds
     #[arg(long, value_parser = super::seeds, default_value = "0..2")]
     seeds: std::ops::Range<u64>,
-    /// Seeds that run at the same time; each is one thread
+    /// Run this many seeds in parallel, one thread each
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     jobs: u16,
 }
@@ -43,7 +43,7 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
         None => options.turn.choose(&Scenario::all().collect::<Vec<_>>()),
         Some(names) => {
             let find = |name: &String| {
-                let unknown = || format!("there is no scenario `{name}`; see `jepsen-lite scenarios --list`");
+                let unknown = || format!("unknown scenario `{name}`; see `jepsen-lite scenarios --list`");
                 Scenario::find(name).ok_or_else(unknown)
             };
             names.iter().map(find).collect::<Result<_, _>>()?
@@ -53,7 +53,7 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
     let (mut broken, mut unknown) = (0, 0);
     let seeds = options.seeds.end.saturating_sub(options.seeds.start);
     let mut totals = vec![Totals::default(); chosen.len()];
-    // All seeds of all scenarios in one row, so that every job has something to do.
+    // Queue the seeds of all scenarios together to keep every job busy.
     let run = |number: u64| {
         let (place, seed) = ((number / seeds) as usize, options.seeds.start + number % seeds);
         let seed_options =
@@ -80,11 +80,12 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
     Ok(ExitCode::from(all.status()))
 }
 
-/// Prints what a scenario came to.
+/// Prints and returns a scenario's result.
 fn tell(scenario: &Scenario, totals: &Totals) -> Judgement {
     let happened = |what: &str| totals.coverage.get(what).copied().unwrap_or(0);
     let never = scenario.proof.iter().copied().filter(|what| happened(what) == 0);
-    let mut missing: Vec<String> = never.map(|what| format!("it did not happen: {what}")).collect();
+    let mut missing: Vec<String> =
+        never.map(|what| format!("required event did not occur: {what}")).collect();
     missing.extend(totals.undecided.iter().map(|(seed, what)| format!("seed {seed}: {}", what.join("; "))));
     let proof = scenario.proof.iter().map(|what| format!("{what} {}", happened(what)));
     let proof = proof.collect::<Vec<_>>().join(", ");

@@ -1,4 +1,4 @@
-//! `jepsen-lite sim`: many seeds, and the shortest schedule of one that fails.
+//! `jepsen-lite sim`: runs many seeds and shrinks the fault schedule of the first that fails.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -15,27 +15,27 @@ use jepsen_lite::sim::seed_line::SeedLine;
 use jepsen_lite::simulations::{SeedOptions, Totals, run_seed, run_seeds, simulator};
 use jepsen_lite::verdict::Judgement;
 
-/// Broken promises that are printed of one seed.
+/// Maximum number of violations printed per seed.
 const LINES_MAX: usize = 8;
 
 #[derive(Args)]
 pub(crate) struct SimOptions {
-    /// First and last-but-one seed
+    /// Run the seeds FROM..TO, excluding TO
     #[arg(long, value_parser = super::seeds, default_value = "0..10")]
     seeds: std::ops::Range<u64>,
-    /// Kinds of fault, with commas between [default: all that a simulation can do]
+    /// Inject these comma-separated kinds of faults [default: all that the simulator supports]
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
     /// Run every seed twice and compare the traces
     #[arg(long)]
     twice: bool,
-    /// Seeds that run at the same time; each is one thread
+    /// Run this many seeds in parallel, one thread each
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     jobs: u16,
-    /// Runs that may be spent on shortening the schedule of the first broken seed
+    /// Spend at most this many runs on shrinking the fault schedule of the first failing seed
     #[arg(long, default_value_t = 40)]
     shrink: usize,
-    /// Say what each seed came to
+    /// Print the result of every seed
     #[arg(long)]
     verbose: bool,
 }
@@ -52,8 +52,10 @@ pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode, String> {
         if options.twice {
             let again = run_seed(&simulator, seed, &seed_options)?;
             if again.trace != line.trace {
-                let what =
-                    format!("the second run has another trace: {:?}, not {:?}", again.trace, line.trace);
+                let what = format!(
+                    "nondeterministic run: second trace is {:?}, first was {:?}",
+                    again.trace, line.trace
+                );
                 return Ok(SeedLine { failures: vec![what], result: Judgement::Invalid, ..line });
             }
         }
@@ -62,7 +64,7 @@ pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode, String> {
     let each = |line: SeedLine| {
         totals.add(&line);
         bar.inc(1);
-        bar.set_message(format!("{} broken", totals.broken.len()));
+        bar.set_message(format!("{} failed", totals.broken.len()));
         if options.verbose || !line.holds() {
             bar.suspend(|| show(&line));
         }
@@ -74,20 +76,22 @@ pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode, String> {
     let Some(first) = totals.broken.values().next() else {
         return Ok(ExitCode::from(if missing { 2 } else { 0 }));
     };
-    println!("broken seeds: {:?}", totals.broken.keys().collect::<Vec<_>>());
+    println!("failed seeds: {:?}", totals.broken.keys().collect::<Vec<_>>());
     shorten(options, first, &simulator, &seed_options)?;
     Ok(ExitCode::from(1))
 }
 
+/// Checks that the simulator supports all of `kinds`.
+///
 /// # Errors
-/// When a simulation cannot do one of the kinds.
+/// Names the first unsupported fault kind.
 pub(super) fn possible(kinds: &[FaultKind]) -> Result<(), String> {
     let Some(kind) = kinds.iter().find(|kind| !KINDS.contains(kind)) else { return Ok(()) };
     let can: Vec<&str> = KINDS.iter().map(|kind| kind.name()).collect();
-    Err(format!("a simulation cannot do `{kind}`; it can do {}", can.join(", ")))
+    Err(format!("the simulator does not support `{kind}` faults; supported kinds: {}", can.join(", ")))
 }
 
-/// A line that goes on, where somebody looks.
+/// Creates a progress bar, hidden unless stderr is a terminal.
 fn progress(seeds: u64) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
@@ -95,18 +99,18 @@ fn progress(seeds: u64) -> ProgressBar {
     let bar = ProgressBar::new(seeds);
     let style =
         ProgressStyle::with_template("{elapsed_precise} {wide_bar} {pos}/{len} seeds, {msg}, {eta} left");
-    bar.set_style(style.expect("the template is one that indicatif knows"));
+    bar.set_style(style.expect("the template is valid"));
     bar.enable_steady_tick(Duration::from_secs(1));
     bar
 }
 
 fn show(line: &SeedLine) {
     let mut out = std::io::stdout().lock();
-    let verdict = if line.holds() { "every promise held" } else { "BROKEN" };
+    let verdict = if line.holds() { "all guarantees held" } else { "BROKEN" };
     let count = |what: &str| line.coverage.get(what).copied().unwrap_or(0);
     let _ = writeln!(
         out,
-        "seed {}: {verdict}; {} faults, {} processes ended, {} rows read back, {} moves; trace {} lines {}",
+        "seed {}: {verdict}; {} faults, {} processes killed, {} rows replayed, {} moves; trace {} lines {}",
         line.seed,
         line.faults.len(),
         count(evidence::KILLED),
@@ -124,20 +128,20 @@ fn show(line: &SeedLine) {
     }
 }
 
-/// What random faults must have done at least once over all seeds, and what is unproven without it.
+/// Events that must occur in at least one seed, each with the message to print if it did not.
 const MUST_HAPPEN: &[(&str, &str)] = &[
-    (evidence::REPLAYED_ROWS, "no restart read rows back from the WAL"),
-    (evidence::AMBIGUOUS, "no write whose answer was lost was acknowledged in the end"),
-    (evidence::LEADER_HIT, "no fault struck the leader of the meta group"),
+    (evidence::REPLAYED_ROWS, "no restart replayed rows from the WAL"),
+    (evidence::AMBIGUOUS, "no write was retried successfully after a lost response"),
+    (evidence::LEADER_HIT, "no fault hit the leader of the meta group"),
     (evidence::FLUSHES, "nothing was flushed"),
-    (evidence::COMPACTIONS, "nothing was merged"),
+    (evidence::COMPACTIONS, "no compaction ran"),
     (evidence::MOVES_FINISHED, "no shard moved"),
     (evidence::REPLICAS_COMPARED, "no replicas were compared"),
 ];
 
-/// Says what all seeds came to; whether something that was asked for never struck.
+/// Prints the totals of all seeds. Returns true if required coverage is missing or a check was inconclusive.
 fn conclude(totals: &Totals, kinds: &[FaultKind]) -> bool {
-    println!("{} seeds, {} broken. What they did:", totals.seeds, totals.broken.len());
+    println!("{} seeds, {} failed. Coverage:", totals.seeds, totals.broken.len());
     for (what, count) in &totals.coverage {
         println!("  {what:<28} {count}");
     }
@@ -145,7 +149,7 @@ fn conclude(totals: &Totals, kinds: &[FaultKind]) -> bool {
     for kind in kinds {
         if totals.coverage.get(kind.name()).is_none_or(|proven| *proven == 0) {
             let proofs = evidence::evidence_of(*kind).join(" or ");
-            missing.push(format!("no fault `{kind}` is proven to have struck ({proofs})"));
+            missing.push(format!("no evidence that a `{kind}` fault took effect (expected {proofs})"));
         }
     }
     if kinds == KINDS {
@@ -158,7 +162,7 @@ fn conclude(totals: &Totals, kinds: &[FaultKind]) -> bool {
     !missing.is_empty()
 }
 
-/// The shortest schedule of a broken seed that still breaks the same, as a command.
+/// Shrinks a failing seed's fault schedule and prints the command that reproduces the violation.
 fn shorten(
     options: &SimOptions,
     whole: &SeedLine,
@@ -170,18 +174,15 @@ fn shorten(
     let same = |line: &SeedLine| {
         let promises = |line: &SeedLine| line.violations.iter().map(|one| one.promise).collect::<Vec<_>>();
         let before = promises(whole);
-        // A simulation that did not run breaks nothing.
+        // A simulation that failed to run does not reproduce the violation.
         let ran = line.trace.0 > 0 || whole.trace.0 == 0;
         ran && !line.holds() && (before.is_empty() || promises(line).iter().any(|one| before.contains(one)))
     };
     if options.shrink == 0 {
-        println!("see it again: jepsen-lite replay --seed {seed} {}", seed_options.arguments().join(" "));
+        println!("reproduce with: jepsen-lite replay --seed {seed} {}", seed_options.arguments().join(" "));
         return Ok(());
     }
-    println!(
-        "looking for the shortest schedule of seed {seed} that still fails ({} runs at most)",
-        options.shrink
-    );
+    println!("shrinking the fault schedule of seed {seed} ({} runs at most)", options.shrink);
     let kept = shrink(&all, options.shrink, |only| {
         let options = SeedOptions { only: Some(Only(only.to_vec())), ..seed_options.clone() };
         run_seed(simulator, seed, &options).map(|line| same(&line))
@@ -190,6 +191,6 @@ fn shorten(
         println!("  {fault}");
     }
     let arguments = SeedOptions { only: Some(Only(kept)), ..seed_options.clone() }.arguments();
-    println!("see it again: jepsen-lite replay --seed {seed} {}", arguments.join(" "));
+    println!("reproduce with: jepsen-lite replay --seed {seed} {}", arguments.join(" "));
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Log records of ages around the end of retention: those above the floor stay, and those below it go.
+//! Retention workload: log records above the retention floor must stay, and records below it must be deleted.
 //!
-//! For runs in which right clocks give one floor from start to end.
+//! Requires that the floor stays constant throughout the run on nodes with correct clocks.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,10 +17,10 @@ use crate::history::event::{Breach, Event};
 use crate::history::evidence;
 use crate::workload::answer::of_lines;
 
-/// Between two records, or looks at all of them.
+/// Delay between operations of the retention workload, in milliseconds.
 const PAUSE_MS: Range<u64> = 50..500;
 
-/// Between two looks at the end.
+/// Polling interval while waiting for expired records to disappear.
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// A record that was acknowledged.
@@ -29,7 +29,8 @@ struct Aged {
     time_unix_nano: u64,
 }
 
-/// Writes such records and looks for them until the healing begins, and then until all that is too old is gone.
+/// Writes and reads records near the retention floor until healing begins, then waits for expired records to
+/// disappear.
 pub(super) async fn aged(shared: Rc<Shared>) {
     let floor = shared.plan.floor_unix_nano;
     let mut records = Vec::new();
@@ -55,14 +56,14 @@ pub(super) async fn aged(shared: Rc<Shared>) {
                     format!("{old} log records below the retention floor are still shown after {bound} s");
                 return tell(&shared, "A1", what);
             }
-            // Whether anything can be read at all is what the readers tell.
+            // The readers report unavailability.
             None if Instant::now() >= deadline => return,
             _ => tokio::time::sleep(AGAIN).await,
         }
     }
 }
 
-/// A time within two windows of the floor, often right beside it or beside the next window.
+/// Picks a timestamp within two windows of the retention floor, biased toward boundaries.
 fn some_time(shared: &Shared, floor: u64) -> u64 {
     let far = shared.env.random.in_range(0..4 * Window::NANOS);
     match shared.env.random.in_range(0..6) {
@@ -78,22 +79,23 @@ fn text(number: u64) -> String {
     format!("aged {number}.")
 }
 
-/// Sends one record; `None` where it is not known to be taken.
+/// Sends one log record. Returns `None` unless it was acknowledged.
 async fn write(shared: &Shared, number: u64, time_unix_nano: u64) -> Option<Aged> {
     let address = &shared.targets.fronts[shared.some_front()].otlp_http;
     let request = Request::post("/v1/logs").header("content-type", PROTOBUF);
     let body = noise(&text(number), time_unix_nano);
     let answer = shared.pool.exchange(address, request, body.into(), shared.plan.answer_wait).await.ok()?;
-    // Anything in it is `partial_success`.
+    // A non-empty body is a `partial_success`.
     if answer.status == 200 && !answer.body.is_empty() && time_unix_nano >= shared.plan.floor_unix_nano {
-        let what = format!("a log record above the retention floor was refused for its age {time_unix_nano}");
+        let what =
+            format!("a log record above the retention floor was rejected as too old (time {time_unix_nano})");
         tell(shared, "failure 13", what);
     }
     (answer.status == 200).then_some(Aged { number, time_unix_nano })
 }
 
-/// The number of records below the floor that are shown; `None` where the answer was not complete. Whatever is above
-/// it has to be there, once.
+/// Checks that each record above the retention floor appears exactly once. Returns the number of expired
+/// records still visible, or `None` if the query failed or was partial.
 async fn look(shared: &Shared, records: &[Aged]) -> Option<usize> {
     let floor = shared.plan.floor_unix_nano;
     let path = shared.run.aged(floor - 2 * Window::NANOS..floor + 2 * Window::NANOS);
@@ -108,7 +110,7 @@ async fn look(shared: &Shared, records: &[Aged]) -> Option<usize> {
         if count != 1 {
             let after = (time_unix_nano - floor) / 1_000_000_000;
             let what = format!(
-                "log record {number}, {after} s above the retention floor, was acknowledged and is there {count} times"
+                "log record {number}, {after} s above the retention floor, was acknowledged but appears {count} times"
             );
             tell(shared, "failure 13", what);
         }

@@ -1,4 +1,4 @@
-//! Compares the replicas of each shard, once nothing is sent any more: they must hold the same rows.
+//! Checks that the replicas of each shard converge to the same rows after writes stop.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,20 +13,20 @@ use tokio::time::Instant;
 use super::Shared;
 use crate::history::evidence;
 
-/// Shards that are compared at once. Every replica reads all that it has of them.
+/// Number of shards compared per request. Each replica scans all its data for these shards.
 const AT_ONCE: usize = 4;
 
-/// Before shards that differ are compared again.
+/// Delay before comparing diverged replicas again.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Compares replicas until those of every shard are equal, some shards at a time and each time others first. Large
-/// clusters are compared as far as `plan.recover_max` suffices. Returns what differed to the end.
+/// Compares the replicas of all shards, in random batches, until they match or `plan.recover_max` elapses.
+/// Returns descriptions of the remaining differences.
 pub(super) async fn compare(shared: &Rc<Shared>) -> Vec<String> {
     let deadline = Instant::now() + shared.plan.recover_max;
     let mut open = loop {
         match ask::<Vec<ShardStatus>>(shared, SHARDS_PATH).await {
             Ok(shards) => break shards.iter().map(|shard| shard.shard).collect::<Vec<_>>(),
-            Err(why) if Instant::now() >= deadline => return vec![format!("shards cannot be listed: {why}")],
+            Err(why) if Instant::now() >= deadline => return vec![format!("cannot list shards: {why}")],
             Err(_) => tokio::time::sleep(AGAIN).await,
         }
     };
@@ -47,7 +47,8 @@ pub(super) async fn compare(shared: &Rc<Shared>) -> Vec<String> {
     differ
 }
 
-/// In words, what differed when the time was up, and shards of which nobody has said anything by then.
+/// Polls until the replicas of `shards` match or `deadline` passes. Returns the remaining differences and the
+/// shards that could not be compared.
 async fn until_equal(
     shared: &Rc<Shared>,
     mut shards: Vec<u32>,
@@ -64,7 +65,7 @@ async fn until_equal(
                 shards.retain(|open| !equal.iter().any(|shard| shard.shard == *open));
                 words = differ.iter().map(|shard| (shard.shard, in_words(shared, shard))).collect();
             }
-            Err(why) => tracing::debug!(target: "jepsen", %why, "replicas were not compared"),
+            Err(why) => tracing::debug!(target: "jepsen", %why, "cannot compare replicas"),
         }
         if shards.is_empty() || Instant::now() >= deadline {
             shards.retain(|shard| !words.contains_key(shard));
@@ -77,7 +78,7 @@ async fn until_equal(
 fn in_words(shared: &Shared, shard: &ShardComparison) -> String {
     let says = |replica: &ReplicaDigest| match (&replica.rows, &replica.error) {
         (Some(rows), _) => format!("{} has {rows} rows", replica.node),
-        (None, error) => format!("{}: {}", replica.node, error.as_deref().unwrap_or("no answer")),
+        (None, error) => format!("{}: {}", replica.node, error.as_deref().unwrap_or("no response")),
     };
     let replicas: Vec<String> = shard.replicas.iter().map(says).collect();
     let bound = shared.plan.recover_max.as_secs();

@@ -1,5 +1,4 @@
-//! One HTTP/1.1 request and its answer, over the real network or the simulated one; connections are kept and used
-//! again, as clients do.
+//! HTTP/1.1 client with connection pooling, for the real or the simulated network.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,32 +12,32 @@ use hyper_util::rt::TokioIo;
 use oteld_env::Env;
 use tokio::time::timeout;
 
-/// Idle connections that are kept for an address.
+/// Maximum number of idle connections per address.
 const IDLE_MAX: usize = 16;
 
-/// How long a connection may take to be made.
+/// Timeout for establishing a connection.
 pub(super) const CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 /// The sending side of a connection.
 type Sender = SendRequest<Full<Bytes>>;
 
-/// Connections by address. Clones share them; they stay on one thread.
+/// A single-threaded HTTP connection pool. Clones share the connections.
 #[derive(Clone)]
 pub struct Pool {
     env: Env,
     idle: Rc<RefCell<BTreeMap<String, Vec<Sender>>>>,
 }
 
-/// The answer to a request.
+/// An HTTP response with its full body.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
-    /// `Retry-After` in whole seconds, where it is given.
+    /// Value of the `Retry-After` header, if present.
     pub retry_after: Option<Duration>,
     pub body: Bytes,
 }
 
-/// Why nothing came back.
+/// The reason a request received no response.
 #[derive(Clone, Debug)]
 pub enum NoAnswer {
     /// No connection was made: the request had no effect.
@@ -60,10 +59,10 @@ impl Pool {
         Pool { env, idle: Rc::default() }
     }
 
-    /// Sends to `address` (`host:port`) and waits for the whole answer, `wait` at most.
+    /// Sends a request to `address` (`host:port`) and reads the full response.
     ///
     /// # Errors
-    /// When there is no answer in time.
+    /// Fails if the connection fails or no response arrives within `wait`.
     pub async fn exchange(
         &self,
         address: &str,
@@ -80,7 +79,7 @@ impl Pool {
             let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
             Ok::<_, String>((head, body))
         };
-        let answered = timeout(wait, exchange).await.map_err(|_| "no answer in time".to_owned());
+        let answered = timeout(wait, exchange).await.map_err(|_| "request timed out".to_owned());
         let (head, body) = answered.and_then(|answered| answered).map_err(NoAnswer::Lost)?;
         let after = head.headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         let retry_after = after.and_then(|value| value.parse().ok()).map(Duration::from_secs);
@@ -96,7 +95,7 @@ impl Pool {
         loop {
             let kept = self.idle.borrow_mut().get_mut(address).and_then(Vec::pop);
             match kept {
-                // One that the server has closed meanwhile is not used.
+                // Skip connections that the server has closed.
                 Some(sender) if sender.is_ready() => return Ok(sender),
                 Some(_) => {}
                 None => break,
@@ -113,6 +112,6 @@ impl Pool {
             Ok(sender)
         };
         let connected = timeout(CONNECT_WAIT, connect).await;
-        connected.unwrap_or_else(|_| Err("no connection in time".into())).map_err(NoAnswer::NotSent)
+        connected.unwrap_or_else(|_| Err("connection attempt timed out".into())).map_err(NoAnswer::NotSent)
     }
 }

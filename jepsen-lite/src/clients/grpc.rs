@@ -1,5 +1,5 @@
-//! One gRPC call and its answer, over the real network or the simulated one. By hand: a client would encode the message
-//! again, and a retry has to be the same bytes.
+//! Minimal gRPC client for the real or the simulated network. A generated client would re-encode the message,
+//! but a retry must send identical bytes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,12 +17,12 @@ use tokio::time::timeout;
 use super::exchange::{Answer, CONNECT_WAIT, NoAnswer};
 use crate::workload::item::Signal;
 
-/// Bytes before a message: the compressed flag and the length.
+/// Size of the gRPC message prefix: compression flag and length.
 const HEADER_BYTES: usize = 5;
 
 type Sender = SendRequest<Full<Bytes>>;
 
-/// A connection for each address, which all calls share. Clones share them too; they stay on one thread.
+/// A single-threaded gRPC client with one connection per address. Clones share the connections.
 #[derive(Clone)]
 pub(super) struct Calls {
     env: Env,
@@ -43,11 +43,11 @@ impl Calls {
         Calls { env, connections: Rc::default() }
     }
 
-    /// Exports a message to `address` (`host:port`) and waits for the answer, `wait` at most. The answer has the status
-    /// that OTLP/HTTP has for the same outcome.
+    /// Sends an OTLP export to `address` (`host:port`). The gRPC status is mapped to its OTLP/HTTP
+    /// equivalent.
     ///
     /// # Errors
-    /// When there is no answer in time.
+    /// Fails if the connection fails or no response arrives within `wait`.
     pub(super) async fn export(
         &self,
         address: &str,
@@ -73,13 +73,13 @@ impl Calls {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
             let (head, body) = response.into_parts();
             let body = body.collect().await.map_err(|error| error.to_string())?;
-            // A refusal has its status in the headers.
+            // A trailers-only error response has its status in the headers.
             let trailers = body.trailers().cloned().unwrap_or(head.headers);
             Ok::<_, String>(answer(&trailers, body.to_bytes()))
         };
-        let called = timeout(wait, call).await.map_err(|_| "no answer in time".to_owned());
+        let called = timeout(wait, call).await.map_err(|_| "request timed out".to_owned());
         called.and_then(|called| called).map_err(|why| {
-            // Whatever else is under way on it gets its answer; who comes next has a new one.
+            // In-flight calls keep this connection; later calls open a new one.
             self.connections.borrow_mut().remove(address);
             NoAnswer::Lost(why)
         })
@@ -101,8 +101,9 @@ impl Calls {
             Ok(sender)
         };
         let connected = timeout(CONNECT_WAIT, connect).await;
-        let sender =
-            connected.unwrap_or_else(|_| Err("no connection in time".into())).map_err(NoAnswer::NotSent)?;
+        let sender = connected
+            .unwrap_or_else(|_| Err("connection attempt timed out".into()))
+            .map_err(NoAnswer::NotSent)?;
         self.connections.borrow_mut().insert(address.to_owned(), sender.clone());
         Ok(sender)
     }
@@ -110,7 +111,7 @@ impl Calls {
 
 fn answer(trailers: &HeaderMap, body: Bytes) -> Answer {
     let text = |name: &str| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    // As OTLP/HTTP has them for the same outcomes.
+    // Map to the equivalent OTLP/HTTP status.
     let status = match text("grpc-status") {
         "0" => 200,
         "3" => 400,

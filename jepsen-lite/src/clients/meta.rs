@@ -1,5 +1,5 @@
-//! Sessions that change and read registers of the metadata, through whichever member of the meta group leads. A
-//! register is a setting that holds a decimal number, absent at first.
+//! Metadata workload: sessions read and update registers through the meta group leader. A register is a
+//! setting that holds a decimal number and is initially absent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,23 +13,23 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::history::event::{Event, MetaCall, MetaOp, MetaOutcome};
 use crate::timeline::Timeline;
 
-/// Few, so that sessions meet at each of them.
+/// Number of registers. Kept small so that sessions contend.
 pub const REGISTERS: u32 = 4;
 
-/// What a register is said to hold where it holds no number: no session writes this.
+/// Sentinel recorded when a register's value is not a number. No session writes it.
 pub const NO_NUMBER: u64 = u64::MAX;
 
-/// A call without an answer for so long has an unknown outcome.
+/// Timeout after which a call's outcome is unknown.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// For so long a leader is looked for; then the operation had no effect.
+/// How long to search for a leader before recording the operation as failed.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Before the next member is asked, in milliseconds.
+/// Backoff before trying the next meta group member, in milliseconds.
 const RETRY_MS: std::ops::Range<u64> = 10..60;
-/// Between two operations of a session, in milliseconds.
+/// Delay between operations of a session, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 20..180;
 
-/// Runs session `number` against `members` (`host:port` of the nodes' RPC) until `stop` says so; ends within one
-/// operation from then. Numbers of sessions of a run differ.
+/// Runs a metadata session against `members` (RPC addresses, `host:port`) until `stop` returns true. `number`
+/// must be unique within the run.
 pub async fn session(
     number: u32,
     env: Env,
@@ -38,7 +38,7 @@ pub async fn session(
     record: impl Fn(Event),
     stop: impl Fn() -> bool,
 ) {
-    assert!(!members.is_empty(), "a session has somebody to ask");
+    assert!(!members.is_empty(), "a session needs at least one meta group member");
     let client = MetaClient::new(env.net);
     let at = number as usize % members.len();
     let known = [None; REGISTERS as usize];
@@ -60,11 +60,11 @@ struct Session {
     timeline: Timeline,
     members: Vec<String>,
     client: MetaClient,
-    /// The member that is asked next.
+    /// Index of the member that receives the next request.
     at: usize,
-    /// What each register held last, as far as this session knows.
+    /// The last value this session observed in each register.
     known: [Option<u64>; REGISTERS as usize],
-    /// Values used up. Each is written once in a run: who sees one knows which operation wrote it.
+    /// Counter that makes written values unique, so that each value identifies its write.
     written: u64,
 }
 
@@ -100,11 +100,11 @@ impl Session {
         }
     }
 
-    /// Makes the call, at one member after the other as long as it certainly had no effect. Returns also when the last
-    /// of them was asked: what others said before is no part of the operation, and would only give it more time.
+    /// Performs the call, trying other members while it definitely had no effect. Returns the outcome and the
+    /// start time of the last attempt; including earlier attempts would only weaken the check.
     async fn call(&mut self, key: u32, call: MetaCall) -> (u64, MetaOutcome) {
-        // A member that led until now must not answer any more: some calls go where the leader was not found last,
-        // reads above all, since nothing else shows what it thinks.
+        // A deposed leader must stop serving. Send some calls to a random member, especially reads, since
+        // only they expose stale state.
         if self.one_in(if call == MetaCall::Get { 2 } else { 8 }) {
             self.at = self.env.random.in_range(0..self.members.len() as u64) as usize;
         }
@@ -118,7 +118,7 @@ impl Session {
             };
             match asked {
                 Answer::Done(outcome) => return (invoked_us, outcome),
-                // Never again: it may have been applied.
+                // Do not retry: the command may have been applied.
                 Answer::Unknown(_) if call != MetaCall::Get => {
                     self.next();
                     return (invoked_us, MetaOutcome::Unknown);
@@ -140,7 +140,7 @@ impl Session {
         self.at = (self.at + 1) % self.members.len();
     }
 
-    /// Goes to the leader that a member named, unless it did not answer just now, or can only be reached by nodes.
+    /// Follows a leader hint, unless that member just failed to respond or is not in `members`.
     fn follow(&mut self, leader: &str, silent: &BTreeSet<usize>) {
         let named = self.members.iter().position(|member| member == leader);
         match named.filter(|named| *named != self.at && !silent.contains(named)) {
@@ -166,13 +166,13 @@ impl Session {
             Err(Rejected::Differs { actual, .. }) => {
                 MetaOutcome::Differs { actual: actual.as_deref().map(number), index }
             }
-            // The group has no name yet.
+            // The cluster is not initialized yet.
             Err(_) => MetaOutcome::Failed,
         })
     }
 }
 
-/// An answer that did not come has an unknown outcome.
+/// Converts a response to an outcome. A timeout is an unknown outcome.
 fn settled<T>(
     answer: Result<Answer<T>, tokio::time::error::Elapsed>,
     outcome: impl FnOnce(T) -> MetaOutcome,

@@ -1,5 +1,5 @@
-//! The clients of a run: writers, readers, sessions of the metadata, moves of shards, and probes with bad input. The
-//! same code against simulated clusters, processes and containers; one thread, many tasks.
+//! Workload clients: writers, readers, metadata sessions, shard moves and invalid-input probes. They run as
+//! tasks on one thread, against simulated clusters, processes or containers.
 
 pub mod exchange;
 mod grpc;
@@ -30,23 +30,23 @@ use crate::timeline::Timeline;
 use crate::workload::item::{Run, Signal, TENANT_WRITERS};
 use crate::workload::request::Block;
 
-/// Where a front listens, `host:port` each.
+/// A front's name and listen addresses (`host:port`).
 #[derive(Clone, Debug)]
 pub struct Front {
     pub name: String,
     pub otlp_http: String,
     pub otlp_grpc: String,
-    /// Queries and administration.
+    /// Address of the query and admin APIs.
     pub query: String,
 }
 
-/// Where any node listens, `host:port` each.
+/// A node's name and listen addresses (`host:port`).
 #[derive(Clone, Debug)]
 pub struct NodeAddress {
     pub name: String,
-    /// Administration and `/metrics`.
+    /// Address of the admin API and `/metrics`.
     pub query: String,
-    /// Other nodes.
+    /// Address for node-to-node RPC.
     pub node: String,
 }
 
@@ -55,78 +55,78 @@ pub struct NodeAddress {
 pub struct Targets {
     pub fronts: Vec<Front>,
     pub nodes: Vec<NodeAddress>,
-    /// Where the members of the meta group listen for other nodes.
+    /// RPC addresses of the meta group members.
     pub meta: Vec<String>,
 }
 
-/// The clients' work: how many, how fast, how patient.
+/// Workload parameters: client counts, rates and timeouts.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub writers: u32,
-    /// Of all writers together.
+    /// Total write rate across all writers.
     pub items_per_second: u64,
     pub items_per_request: Range<u64>,
-    /// True where programs say the same again and again: requests with the same bytes, each of which counts. A front that
-    /// dies takes with it what it knows of its answers, so that then nobody could tell them from retries.
+    /// Whether to send distinct requests with identical bytes, all of which must be stored. Requires that
+    /// fronts do not crash, since a front then loses the state that distinguishes such requests from retries.
     pub says_again: bool,
     pub readers: u32,
-    /// Between two reads of a reader.
+    /// Delay between a reader's queries, in milliseconds.
     pub read_pause_ms: Range<u64>,
-    /// Sequences of each writer that one read covers; a multiple of [`crate::workload::item::SLOTS`].
+    /// Number of consecutive items per writer that one read covers. A multiple of
+    /// [`crate::workload::item::SLOTS`].
     pub cell: u64,
-    /// Sessions that change registers of the metadata.
+    /// Number of sessions that read and update metadata registers.
     pub meta_sessions: u32,
-    /// Between two times that moves of shards are asked for.
+    /// Delay between rounds of shard moves, in milliseconds.
     pub move_pause_ms: Range<u64>,
-    /// Shards that may be on their way at a time.
+    /// Maximum number of shards moving concurrently.
     pub moving_max: usize,
-    /// One move of so many gives a shard more replicas, where there are stores for it; later it shrinks again.
+    /// One in this many moves adds replicas to a shard, if enough stores exist. A later move removes them.
     pub grow_one_in: u64,
-    /// Shards that take over from the first ones in the middle of the run; 0: none do.
+    /// Shard count to switch to during the run, or 0 to keep the count.
     pub later_shards: u32,
-    /// Whether to send what must be refused, too.
+    /// Whether to also send invalid requests, which must be rejected.
     pub probes: bool,
-    /// One probe of so many, a multiple of 4, is a burst that is more than a front may hold; 0: none is.
+    /// Every Nth probe is a burst that exceeds a front's memory budget. A multiple of 4; 0 disables bursts.
     pub burst_every: usize,
-    /// The retention floor that right clocks give from start to end, in nanoseconds of event time; 0 where data is kept
-    /// for ever.
+    /// Expected retention floor throughout the run, in Unix nanoseconds. 0 if retention is unlimited.
     pub floor_unix_nano: u64,
     /// `ingest.request_bytes_max` of the fronts.
     pub request_bytes_max: u64,
-    /// How long a client waits for an answer before it sends the same bytes again.
+    /// Timeout for one write attempt, after which the client retries.
     pub answer_wait: Duration,
-    /// How long a reader waits for an answer.
+    /// Timeout for one query.
     pub read_wait: Duration,
-    /// How long a write is tried before its outcome is left unknown.
+    /// How long a write is retried before its outcome is recorded as unknown.
     pub give_up: Duration,
-    /// After healing, how long until everything must be served.
+    /// Time allowed for full recovery after healing.
     pub recover_max: Duration,
 }
 
-/// The phase of a run, as clients follow it.
+/// The current phase of a run, as signaled to the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Work,
-    /// Faults are over: finish, and read everything.
+    /// Faults have ended. Clients finish their writes and perform the final reads.
     Heal,
 }
 
-/// Acknowledged requests that are kept to be sent again much later.
+/// Maximum number of acknowledged requests kept for resending later.
 const KEPT_MAX: u64 = 1_024;
 
 /// A request that a front has just acknowledged.
 pub struct Acknowledged {
     pub signal: Signal,
-    /// Empty for the default one.
+    /// Tenant name, empty for the default tenant.
     pub tenant: String,
     pub idempotency_key: Option<String>,
     pub body: Bytes,
 }
 
-/// Looks at what was acknowledged, where whoever runs the cluster can look into it.
+/// Callback for each acknowledged request, for drivers that can inspect the stores directly.
 pub type Inspect = Box<dyn Fn(Acknowledged)>;
 
-/// What the clients have of whoever drives the run.
+/// Handles that the driver provides to the clients.
 pub struct Driver {
     pub timeline: Timeline,
     pub recorder: Recorder,
@@ -145,17 +145,17 @@ struct Shared {
     phase: watch::Receiver<Phase>,
     pool: Pool,
     calls: Calls,
-    /// By signal and writer, the first sequence that was never sent.
+    /// Next unused sequence number, by signal and writer.
     ends: RefCell<BTreeMap<(Signal, u32), u64>>,
-    /// Some of the requests that were acknowledged, of the whole run.
+    /// A random sample of the requests acknowledged during the run.
     acknowledged: RefCell<Vec<Block>>,
     inspect: Option<Inspect>,
 }
 
-/// Waits until a front says that it is ready.
+/// Waits until all fronts report ready.
 ///
 /// # Errors
-/// After `wait`, with what the fronts say.
+/// Fails after `wait` with the last readiness error.
 pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result<(), String> {
     let pool = Pool::new(env.clone());
     let deadline = Instant::now() + wait;
@@ -180,8 +180,8 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
     }
 }
 
-/// Works until the phase changes, then sends something fresh, reads everything that was ever written, and has replicas
-/// compared. Must run on a `LocalSet`. Returns what could not be done: broken liveness.
+/// Runs the workload until healing begins, then writes new items, performs the final reads and compares
+/// replicas. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
     let Driver { timeline, recorder, phase, inspect } = driver;
     let (pool, calls) = (Pool::new(env.clone()), Calls::new(env.clone()));
@@ -232,7 +232,7 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
     let mut failures = Vec::new();
     for task in running {
         if let Err(error) = task.await {
-            failures.push(format!("a client ended: {error}"));
+            failures.push(format!("a client task failed: {error}"));
         }
     }
     let deadline = Instant::now() + shared.plan.recover_max;
@@ -252,7 +252,7 @@ impl Shared {
         *self.phase.borrow()
     }
 
-    /// The next `count` sequences of a writer.
+    /// Allocates a writer's next `count` sequence numbers.
     fn extend(&self, signal: Signal, writer: u32, count: u64) -> Range<u64> {
         let mut ends = self.ends.borrow_mut();
         let end = ends.entry((signal, writer)).or_default();
@@ -261,13 +261,13 @@ impl Shared {
         from..*end
     }
 
-    /// The first sequence that no writer has sent.
+    /// Returns the lowest sequence number that no writer has used for `signal`.
     fn end(&self, signal: Signal) -> u64 {
         let ends = self.ends.borrow();
         ends.iter().filter(|((of, _), _)| *of == signal).map(|(_, end)| *end).max().unwrap_or(0)
     }
 
-    /// Keeps an acknowledged request, mostly in the place of an earlier one, which it gives.
+    /// Adds an acknowledged request to the sample and returns the request it replaced, if any.
     fn exchange_acknowledged(&self, block: &Block) -> Option<Block> {
         let mut kept = self.acknowledged.borrow_mut();
         match kept.get_mut(self.env.random.in_range(0..KEPT_MAX) as usize) {
@@ -294,14 +294,14 @@ impl Shared {
         self.env.random.in_range(0..count) == 0
     }
 
-    /// How long a writer pauses after `items`, so that all of them together keep their rate.
+    /// Returns how long a writer sleeps after sending `items` items to maintain the total rate.
     fn pause_after(&self, items: u64) -> Duration {
         let writers = u64::from(self.plan.writers);
         let mean_us = items * 1_000_000 * writers / self.plan.items_per_second.max(1);
         Duration::from_micros(self.env.random.in_range(mean_us / 2..mean_us * 3 / 2 + 1))
     }
 
-    /// Sleeps, and wakes when the work is over.
+    /// Sleeps for `pause`, or until the workload phase ends.
     async fn sleep_in_work(&self, pause: Duration) {
         let mut phase = self.phase.clone();
         tokio::select! {

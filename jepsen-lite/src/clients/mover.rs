@@ -1,5 +1,4 @@
-//! Moves shards from store to store while everybody works, as a rebalance does: asks whichever member of the meta group
-//! leads for moves to sets of replicas that are as good as any other.
+//! Moves shards during the workload by proposing random replica sets to the meta group leader.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,15 +14,15 @@ use tokio::time::timeout;
 
 use super::{Phase, Shared};
 
-/// Moves that are asked for at a time.
+/// Number of shard moves proposed per round.
 const MOVES: std::ops::Range<u64> = 1..4;
 
-/// How long a member may take to answer.
+/// Timeout for a request to a meta group member.
 const WAIT: Duration = Duration::from_secs(2);
 
 type Store = (NodeId, ReplicaId);
 
-/// Works until the healing begins. A move that is refused is forgotten: somebody else moves the shard already.
+/// Proposes shard moves until healing begins. Rejections are ignored: the shard is already moving.
 pub(super) async fn mover(shared: Rc<Shared>) {
     let client = MetaClient::new(shared.env.net);
     while shared.phase() == Phase::Work {
@@ -32,7 +31,7 @@ pub(super) async fn mover(shared: Rc<Shared>) {
         for member in &shared.targets.meta {
             let Ok(Answer::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
             for command in moves(&shared, &read.state) {
-                // Whether it began is seen in the shards' epochs.
+                // The sampled epochs show whether the move started.
                 let _ = timeout(WAIT, client.propose(member, &command)).await;
             }
             break;
@@ -40,7 +39,8 @@ pub(super) async fn mover(shared: Rc<Shared>) {
     }
 }
 
-/// Has rows of the window after the run's first one go to other shards, before there are any. Faults may go on meanwhile.
+/// Changes the shard count starting with the run's second window, before any rows are written. Retries
+/// through faults.
 pub(super) async fn change_shard_count(shared: &Shared) {
     let client = MetaClient::new(shared.env.net);
     let from = Window(Window::of(shared.run.start_unix_nano).0 + 1);
@@ -61,7 +61,7 @@ pub(super) async fn change_shard_count(shared: &Shared) {
     }
 }
 
-/// Moves of some of the shards that stand still.
+/// Picks random moves for shards that are not already moving.
 fn moves(shared: &Shared, state: &ClusterState) -> Vec<Command> {
     let random = &shared.env.random;
     let stores: Vec<Store> =
@@ -78,8 +78,8 @@ fn moves(shared: &Shared, state: &ClusterState) -> Vec<Command> {
         if others.is_empty() && old.len() <= usual {
             continue;
         }
-        // Mostly one replica at a time, as a rebalance does; sometimes any others, up to all; and now and then more or
-        // fewer, as another replication factor would have it.
+        // Usually replace one replica, as rebalancing does. Sometimes pick an arbitrary set, or resize the
+        // set as a change of replication factor would.
         let new = match shared.one_in(3) {
             _ if old.len() > usual => some(shared, old.clone(), usual),
             _ if others.len() >= 2 && shared.one_in(shared.plan.grow_one_in) => {

@@ -1,4 +1,5 @@
-//! Input that must be refused, and bursts that are too much: precise answers are expected, and nobody else may notice.
+//! Probes: invalid requests and overload bursts. They must get the correct error without affecting other
+//! clients.
 
 use std::io::Write as _;
 use std::rc::Rc;
@@ -22,29 +23,29 @@ use crate::workload::request::Block;
 
 pub(super) const PROTOBUF: &str = "application/x-protobuf";
 
-/// Between two probes.
+/// Delay between probes, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 200..2_500;
 
-/// Before something is looked for again.
+/// Delay before retrying a failed or partial query.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// What [`bad`] knows.
+/// Number of kinds of invalid request that [`bad`] generates.
 const KINDS: u64 = 11;
 
-/// Requests of a burst. Together they hold more than any budget that a test gives.
+/// Number of requests in a burst. Together they exceed every memory budget used in tests.
 const BURST: usize = 16;
 
-/// Something to send, and the statuses that are right for it.
+/// A probe request and its acceptable HTTP statuses.
 struct Bad {
     kind: &'static str,
     expect: &'static [u16],
-    /// To the query port instead of OTLP's.
+    /// Whether to send the request to the query port instead of the OTLP port.
     is_query: bool,
     request: http::request::Builder,
     body: Bytes,
 }
 
-/// Sends one thing that must be refused after the other until the healing begins, and now and then a burst.
+/// Sends invalid requests and occasional overload bursts until healing begins.
 pub(super) async fn prober(shared: Rc<Shared>) {
     let mut turn = 0_usize;
     let mut kind = shared.env.random.in_range(0..KINDS) as usize;
@@ -77,7 +78,7 @@ pub(super) async fn prober(shared: Rc<Shared>) {
     }
 }
 
-/// Sends something under an idempotency key of its own; the key, once that is acknowledged.
+/// Sends a request with a new idempotency key. Returns the key if the request was acknowledged.
 async fn use_key(shared: &Rc<Shared>, turn: usize) -> Option<String> {
     let key = format!("probe-{turn}");
     let Bad { request, body, .. } = used_key(shared, &key, 0);
@@ -90,7 +91,7 @@ fn text_under(key: &str, version: usize) -> String {
     format!("version {version} under {key}.")
 }
 
-/// Whether a log record of the probes is there once, by a complete answer; none where there is none in time.
+/// Whether the log record with `text` is stored exactly once. `None` if no complete response arrives in time.
 async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
     let path = shared.run.count_noise(text);
     let deadline = Instant::now() + shared.plan.recover_max;
@@ -107,7 +108,8 @@ async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
     None
 }
 
-/// Another body under the same key, as `version` says: it is no retry, and to drop it as one would lose it.
+/// Builds a request with idempotency key `key` and a body that depends on `version`. Treating a different
+/// body as a retry would lose data.
 fn used_key(shared: &Shared, key: &str, version: usize) -> Bad {
     let body = noise(&text_under(key, version), shared.run.start_unix_nano);
     let request = post("/v1/logs", PROTOBUF).header("idempotency-key", key);
@@ -152,7 +154,7 @@ async fn tried(shared: &Rc<Shared>, bad: Bad) -> Probe {
     }
 }
 
-/// Whether there is a sentence in it.
+/// Whether a response body contains an explanation of at least two words.
 fn explains(body: &[u8]) -> bool {
     let text = String::from_utf8_lossy(body);
     text.split_whitespace().filter(|word| word.chars().any(char::is_alphabetic)).count() >= 2
@@ -187,15 +189,15 @@ fn bad(shared: &Shared, kind: usize) -> Bad {
             body.truncate(body.len() - 3);
             otlp("truncated protobuf", &[400], post("/v1/logs", PROTOBUF), body)
         }
-        1 => otlp("bytes that are no protobuf", &[400], post("/v1/traces", PROTOBUF), vec![0xff; 64]),
+        1 => otlp("invalid protobuf", &[400], post("/v1/traces", PROTOBUF), vec![0xff; 64]),
         2 => {
             let body = br#"{"resourceLogs":7}"#.to_vec();
-            otlp("JSON of another shape", &[400], post("/v1/logs", "application/json"), body)
+            otlp("JSON with the wrong schema", &[400], post("/v1/logs", "application/json"), body)
         }
         3 => otlp("unknown content type", &[415], post("/v1/metrics", "text/plain"), whole()),
         4 => {
             let request = post("/v1/logs", PROTOBUF).header("content-encoding", "gzip");
-            otlp("gzip that is none", &[400], request, whole())
+            otlp("invalid gzip", &[400], request, whole())
         }
         5 => {
             let request = post("/v1/logs", PROTOBUF).header("content-encoding", "gzip");
@@ -205,9 +207,9 @@ fn bad(shared: &Shared, kind: usize) -> Bad {
             let body = vec![0; shared.plan.request_bytes_max as usize + 1];
             otlp("oversized request", &[413], post("/v1/logs", PROTOBUF), body)
         }
-        7 => query("PromQL that is none", &[400], "/api/v1/query?query=sum%28"),
-        8 => query("LogQL that is none", &[400], "/loki/api/v1/query_range?query=%7Ba%3D&start=1&end=2"),
-        9 => query("trace id that is none", &[400], "/tempo/api/traces/xyz"),
+        7 => query("invalid PromQL", &[400], "/api/v1/query?query=sum%28"),
+        8 => query("invalid LogQL", &[400], "/loki/api/v1/query_range?query=%7Ba%3D&start=1&end=2"),
+        9 => query("invalid trace id", &[400], "/tempo/api/traces/xyz"),
         _ => query("too many steps", &[400, 422], "/api/v1/query_range?query=up&start=0&end=1e9&step=1ms"),
     }
 }
@@ -216,12 +218,12 @@ fn bomb(bytes: u64) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let zeros = vec![0; 64 << 10];
     for _ in 0..bytes / zeros.len() as u64 {
-        encoder.write_all(&zeros).expect("a vector takes all that is written");
+        encoder.write_all(&zeros).expect("writing to a Vec cannot fail");
     }
-    encoder.finish().expect("a vector takes all that is written")
+    encoder.finish().expect("writing to a Vec cannot fail")
 }
 
-/// A log record that is no item of the run.
+/// Encodes a request with one log record that the checkers do not track.
 pub(super) fn noise(body: &str, time_unix_nano: u64) -> Vec<u8> {
     let body = Some(AnyValue { value: Some(any_value::Value::StringValue(body.into())) });
     let record = LogRecord { time_unix_nano, body, ..LogRecord::default() };
@@ -230,7 +232,7 @@ pub(super) fn noise(body: &str, time_unix_nano: u64) -> Vec<u8> {
     ExportLogsServiceRequest { resource_logs: vec![group] }.encode_to_vec()
 }
 
-/// Many large valid requests at once: each is taken, or refused with a delay after which to try again.
+/// Sends many large valid requests at once. Each must be accepted, or rejected with a retry delay.
 async fn burst(shared: &Rc<Shared>) {
     let size = shared.plan.request_bytes_max as usize / 2;
     let requests = (0..BURST).map(|number| {
@@ -242,7 +244,7 @@ async fn burst(shared: &Rc<Shared>) {
         tokio::task::spawn_local(async move { one(&shared, bad).await })
     });
     for request in requests.collect::<Vec<_>>() {
-        // A panic of the task would be one of ours; the run's end shows it as a client that ended.
+        // A join error can only be a panic in the harness itself.
         let _ = request.await;
     }
 }

@@ -1,4 +1,4 @@
-//! Readers: lists, counts and single traces while faults go on, and at the end all that was ever written.
+//! Readers: searches, counts and trace lookups during faults, and final reads of all written data.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::workload::answer::{of_count, of_search, of_trace};
 use crate::workload::item::{Item, SLOTS, Signal, tenant_of};
 use crate::workload::query::trace_scope;
 
-/// How long to wait before a read of the end is tried again.
+/// Delay before retrying a final read.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Reads this and that until the healing begins. Scopes are cells of a grid, so that the same one is read again and
-/// again while its rows are flushed, merged and moved.
+/// Issues random reads until healing begins. Reads cover fixed ranges of sequence numbers (cells), so the
+/// same query repeats while its rows are flushed, compacted and moved.
 pub(super) async fn reader(shared: Rc<Shared>, session: u32) {
     while shared.phase() == Phase::Work {
         let pause = shared.env.random.in_range(shared.plan.read_pause_ms.clone());
@@ -42,13 +42,13 @@ pub(super) async fn reader(shared: Rc<Shared>, session: u32) {
     }
 }
 
-/// A read that had no answer, or a wrong one.
+/// Builds the history event for a read that failed or got a malformed response.
 fn failed(shared: &Shared, session: u32, signal: Signal, scope: Scope, invoked_us: u64) -> Read {
     let completed_us = shared.timeline.now_us();
     Read { session, signal, scope, invoked_us, completed_us, partial: true, failed: true, ..Read::default() }
 }
 
-/// Reads everything that was ever written, each cell until its answer is complete.
+/// Reads all written data, retrying each range until its response is complete. Returns the liveness failures.
 pub(super) async fn last(shared: &Rc<Shared>, session: u32, deadline: Instant) -> Vec<String> {
     let mut failures = Vec::new();
     for (signal, writers) in
@@ -59,7 +59,7 @@ pub(super) async fn last(shared: &Rc<Shared>, session: u32, deadline: Instant) -
         while from < end {
             let to = (from + shared.plan.cell).min(end);
             let scope = Scope { writers: writers.clone(), from, to };
-            // Reading it all may last longer than healing may: no cell fails for one answer that was late.
+            // The final reads may outlast the recovery deadline, so give each range time for a retry.
             let deadline = deadline.max(Instant::now() + shared.plan.read_wait * 2);
             if let Err(why) = until_complete(shared, session, signal, scope, deadline).await {
                 let bound = shared.plan.recover_max.as_secs();
@@ -88,9 +88,9 @@ async fn until_complete(
         let is_over = Instant::now() >= deadline;
         let why = match searched {
             Ok(false) => return Ok(()),
-            Ok(true) => "the answer is partial".to_owned(),
+            Ok(true) => "the response is partial".to_owned(),
             Err(error) => {
-                // What comes before may only be late.
+                // Failures before the deadline may be transient.
                 if is_over {
                     let failed = failed(shared, session, signal, scope.clone(), invoked_us);
                     shared.recorder.record(Event::Read(Read { last: true, ..failed }));
@@ -105,7 +105,7 @@ async fn until_complete(
     }
 }
 
-/// A cell of the grid that has something: mostly one that is written now, else any.
+/// Picks a non-empty range of sequence numbers to read, usually the newest.
 fn some_cell(shared: &Shared, signal: Signal) -> Option<Scope> {
     let (cell, end) = (shared.plan.cell, shared.end(signal));
     let cells = end.div_ceil(cell);
@@ -117,7 +117,7 @@ fn some_cell(shared: &Shared, signal: Signal) -> Option<Scope> {
     let tenants = shared.tenants();
     let all = tenants[shared.env.random.in_range(0..tenants.len() as u64) as usize].clone();
     let writers = match shared.env.random.in_range(0..3) {
-        // Jaeger's search has no writers.
+        // Jaeger searches are not filtered by writer.
         0 if signal != Signal::Traces => {
             let one = shared.env.random.in_range(all.start.into()..all.end.into()) as u32;
             one..one + 1
@@ -127,14 +127,14 @@ fn some_cell(shared: &Shared, signal: Signal) -> Option<Scope> {
     Some(Scope { writers, from: which * cell, to: (which + 1) * cell })
 }
 
-/// The same writers, at a place where the signal has something.
+/// Clamps `scope` to a range of sequence numbers in which `signal` has data.
 fn cell_of(shared: &Shared, signal: Signal, scope: &Scope) -> Scope {
     let newest = shared.end(signal).div_ceil(shared.plan.cell).saturating_sub(1);
     let from = (scope.from / shared.plan.cell).min(newest) * shared.plan.cell;
     Scope { from, to: from + shared.plan.cell, ..scope.clone() }
 }
 
-/// Lists a scope; whether the answer was partial.
+/// Reads the items in `scope` and records the result. Returns whether the response was partial.
 async fn search(
     shared: &Rc<Shared>,
     session: u32,
@@ -152,7 +152,7 @@ async fn search(
     Ok(partial)
 }
 
-/// One trace by its id, whose spans came in several requests.
+/// Looks up a random trace by id. Its spans were sent in several requests.
 async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), String> {
     let end = shared.end(Signal::Traces);
     if end == 0 {
@@ -163,7 +163,7 @@ async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), String> {
     let path = shared.run.trace_by_id(writer, trace);
     let scope = trace_scope(writer, trace);
     let mut read = Read { session, signal: Signal::Traces, way: Way::TraceById, scope, ..Read::default() };
-    // 206 is Tempo's "partial", 404 its "there is none", which is complete.
+    // In Tempo, 206 is a partial result and 404 is a complete, empty one.
     let (status, body) = ask(shared, &path, "application/protobuf", &mut read, &[200, 206, 404]).await?;
     if status != 404 {
         of_trace(shared.run, &body, &mut read).map_err(|error| error.0)?;
@@ -196,7 +196,7 @@ async fn ask(
     Ok((answer.status, answer.body))
 }
 
-/// Counts in the cluster.
+/// Runs a count query and records the result.
 async fn count(shared: &Rc<Shared>, session: u32, of: CountOf, scope: Scope) -> Result<(), String> {
     if scope.from >= shared.end(if of == CountOf::Lines { Signal::Logs } else { Signal::Metrics }) {
         return Ok(());

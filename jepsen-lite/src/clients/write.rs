@@ -1,6 +1,6 @@
-//! Writers: each owns its series, streams and traces, and sends them as OTLP exporters do. Some requests are held back
-//! and sent late, some are sent again after their acknowledgement, and retries go through other fronts. Gauges get
-//! lesser values for the keys that they have.
+//! Writers. Each owns its series, streams and traces and behaves like an OTLP exporter. Some requests are
+//! delayed, some are resent after acknowledgement, and retries go to other fronts. Some gauge points are
+//! rewritten with smaller values.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,21 +20,21 @@ use crate::history::evidence;
 use crate::workload::item::{Signal, otlp_path, tenant_of};
 use crate::workload::request::{Block, Body, GRPC};
 
-/// Requests that a writer has under way at most; with more, it waits.
+/// Maximum number of in-flight requests per writer.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Backoff of OTLP exporters: doubled with every attempt, with jitter. None comes again within 100 ms.
+/// Initial retry backoff. Doubles with each attempt and is jittered, with a minimum of 100 ms.
 const BACKOFF_FIRST: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// One in so many requests is held back, and one is sent again after it was acknowledged.
+/// One in this many requests is delayed and sent out of order.
 const HOLD_ONE_IN: u64 = 16;
 const RESEND_ONE_IN: u64 = 10;
 
-/// One in so many requests of metrics is followed by one with lesser values.
+/// One in this many metrics requests is followed by one with smaller values for the same points.
 const LESSER_ONE_IN: u64 = 6;
 
-/// Requests with the same bytes, where programs say the same again.
+/// Number of copies sent when the workload includes distinct requests with identical bytes.
 const EQUAL_REQUESTS: usize = 3;
 
 /// A request that is sent later than its successors.
@@ -43,10 +43,10 @@ struct Held {
     block: Block,
 }
 
-/// Items of each signal that every writer sends when all is over: enough to be of many shards.
+/// Items per signal that each writer sends after healing, enough to reach many shards.
 const FRESH_ITEMS: u64 = 64;
 
-/// Writes until the healing begins, then sends what it held back; ends when all outcomes are known.
+/// Writes until healing begins, then sends the delayed requests and waits for all requests to finish.
 pub(super) async fn writer(shared: Rc<Shared>, writer: u32) {
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let mut held: Vec<Held> = Vec::new();
@@ -75,11 +75,11 @@ pub(super) async fn writer(shared: Rc<Shared>, writer: u32) {
     for held in held {
         start(&shared, &in_flight, held.block).await;
     }
-    // All permits back: nothing is under way any more.
+    // Acquiring all permits waits for the in-flight requests.
     let _ = in_flight.acquire_many(IN_FLIGHT_MAX as u32).await;
 }
 
-/// After healing: something fresh of every signal must be acknowledged within the bound.
+/// Checks that new writes of every signal are acknowledged by `deadline`. Returns the liveness failures.
 pub(super) async fn fresh(shared: &Rc<Shared>, writer: u32, deadline: Instant) -> Vec<String> {
     let mut failures = Vec::new();
     for signal in Signal::ALL {
@@ -97,7 +97,7 @@ pub(super) async fn fresh(shared: &Rc<Shared>, writer: u32, deadline: Instant) -
                     let bound = shared.plan.recover_max.as_secs();
                     let name = signal.name();
                     failures.push(format!(
-                        "fresh {name} are not acknowledged {bound} s after the last fault: {why}"
+                        "new {name} are still not acknowledged {bound} s after the last fault: {why}"
                     ));
                     break;
                 }
@@ -107,10 +107,10 @@ pub(super) async fn fresh(shared: &Rc<Shared>, writer: u32, deadline: Instant) -
     failures
 }
 
-/// Cuts a writer's items into requests.
+/// Splits a writer's items into requests.
 struct Blocks {
     writer: u32,
-    /// The record that the next log request carries once more.
+    /// Number of the log record that the next log request repeats.
     echo: Option<u64>,
 }
 
@@ -124,7 +124,8 @@ impl Blocks {
         Block { signal, writer: self.writer, sequences, echo }
     }
 
-    /// Two log requests after each other carry the same record.
+    /// Returns the number of the duplicate record to include. Each pair of consecutive log requests shares
+    /// one.
     fn echo(&mut self, first: u64) -> u64 {
         match self.echo.take() {
             Some(echo) => echo,
@@ -133,7 +134,7 @@ impl Blocks {
     }
 }
 
-/// Sends a block in the background, as soon as fewer than the most are under way.
+/// Waits for an in-flight permit, then sends `block` in the background.
 async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
     let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
     let shared = shared.clone();
@@ -149,15 +150,15 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
     });
 }
 
-/// What comes after an acknowledgement, sometimes: requests are sent again, at once or after flushes, merges and moves,
-/// and gauges get lesser values. Nothing may be seen of it, so only a refusal is recorded.
+/// After an acknowledgement, sometimes resends this or a much older request, or sends smaller values for its
+/// gauges. Neither may change query results, so only rejections are recorded.
 async fn follow(shared: &Shared, block: &Block, front: usize) {
     let earlier = shared.exchange_acknowledged(block);
     let block = earlier.as_ref().filter(|_| shared.one_in(2)).unwrap_or(block);
-    // Log records without a name would be new ones: their client has its answer.
+    // Without an idempotency key, log records resent after an acknowledgement count as new.
     let counts_once = block.signal != Signal::Logs || block.idempotency_key().is_some();
     if counts_once && shared.one_in(RESEND_ONE_IN) {
-        // As a client does that was stopped before it could note the answer.
+        // Mimics a client that crashed before recording the response.
         let invoked_us = shared.timeline.now_us();
         match attempt(shared, block, shared.run.request(block), front).await {
             Attempt::Acknowledged => shared.count(evidence::RESENT),
@@ -196,7 +197,8 @@ fn begun(block: &Block, invoked_us: u64) -> Write {
     }
 }
 
-/// Sends until it is acknowledged, refused for good, or given up; a retry is the same bytes, through another front.
+/// Sends `block` until it is acknowledged, permanently rejected, or `deadline` passes. Each retry sends
+/// identical bytes to the next front.
 async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
     let mut front = shared.env.random.in_range(0..shared.targets.fronts.len() as u64) as usize;
     let mut write = begun(block, shared.timeline.now_us());
@@ -261,9 +263,9 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
     };
     let text = || String::from_utf8_lossy(&answer.body).chars().take(300).collect::<String>();
     match answer.status {
-        // An empty message is full success; anything in it is `partial_success`.
+        // An empty body means full success; anything else is a `partial_success`.
         200 if answer.body.is_empty() || &answer.body[..] == b"{}" => {
-            // Of requests with the same bytes, only one has the id that they give.
+            // Among identical requests, only one gets the id derived from their bytes.
             if let Some(inspect) = shared.inspect.as_ref().filter(|_| block.count() > 0) {
                 inspect(Acknowledged { signal: block.signal, tenant, idempotency_key, body: sent });
             }

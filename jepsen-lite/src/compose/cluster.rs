@@ -1,6 +1,6 @@
-//! The containers of a run: started, asked whether they are ready, and removed at the end.
+//! Starts a run's containers, waits for readiness, and removes them at the end.
 
-#![allow(clippy::disallowed_methods, reason = "starts what is tested, and is part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,59 +18,60 @@ use super::plan::Plan;
 use crate::driver::{self, Addresses, Running, Scene, ask};
 use crate::local::process::resident_bytes;
 
-/// How long a busy machine may take to make and start all containers, and then until all nodes are ready.
+/// Timeout for starting all containers, and separately for all nodes to become ready.
 const START_WAIT: Duration = Duration::from_secs(120);
 
-/// Lines of a log that an error shows.
+/// Number of log lines included in a startup error.
 const TAIL_LINES: &str = "20";
 
-/// A container, and what the run knows of it.
+/// A node's container and its tracked state.
 pub(super) struct Node {
     pub(super) id: String,
     pub(super) addresses: Addresses,
-    /// As it was started: a container that is cut off goes back there.
+    /// The container's original networks, restored when a partition ends.
     pub(super) networks: Vec<Attachment>,
     pub(super) is_storage: bool,
-    /// Whether it was started and not killed since.
+    /// Whether the container was started and has not been killed since.
     pub(super) is_up: bool,
     pub(super) is_paused: bool,
-    /// How many times it was started.
+    /// Number of times the container has been started.
     pub(super) boot: u32,
-    /// When its process started, as the engine says it.
+    /// Process start time as reported by Docker.
     pub(super) started_at: String,
     pid: u32,
 }
 
 impl Node {
-    /// Takes over what the engine says of a process that was started.
+    /// Records the pid and start time of a newly started container.
     pub(super) fn started(&mut self, container: &Container) {
         self.started_at.clone_from(&container.state.started_at);
         self.pid = container.state.pid;
     }
 
-    /// 0 where the engine's processes are not those of this machine.
+    /// Returns the container's resident memory, or 0 if its process is not visible on this host.
     fn resident_bytes(&self) -> u64 {
         let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).unwrap_or_default();
         if groups.contains(&self.id) { resident_bytes(self.pid) } else { 0 }
     }
 }
 
-/// Dropping it removes its containers, networks and volumes, unless they are to be kept.
+/// A cluster of containers. Dropping it removes the containers, networks and volumes unless `--keep` was
+/// given.
 pub(super) struct Cluster {
     pub(super) nodes: BTreeMap<String, Node>,
     plan: Plan,
     dir: PathBuf,
     /// The Compose file of the run.
     file: PathBuf,
-    /// Whether there may be something to remove.
+    /// Whether `docker compose up` was run, so that cleanup is needed.
     was_started: bool,
 }
 
 impl Cluster {
-    /// Everything but the containers.
+    /// Writes the run's Compose file without starting any containers.
     ///
     /// # Errors
-    /// When the Compose file cannot be written to `dir`.
+    /// Fails if the file cannot be written to `dir`.
     pub(super) fn prepare(plan: Plan, dir: &Path) -> Result<Cluster, String> {
         let file = dir.join("compose.json");
         let text = serde_json::to_string_pretty(&plan.document).map_err(|error| error.to_string());
@@ -94,7 +95,8 @@ impl Cluster {
         for container in Container::parse(&docker::run(&["inspect"], &ids).await?)? {
             let name = container.service().unwrap_or_default().to_owned();
             let addresses = self.plan.addresses.get(&name);
-            let addresses = addresses.ok_or_else(|| format!("service `{name}` is not of this run"))?.clone();
+            let addresses =
+                addresses.ok_or_else(|| format!("service `{name}` does not belong to this run"))?.clone();
             let mut node = Node {
                 id: container.id.clone(),
                 addresses,
@@ -115,7 +117,7 @@ impl Cluster {
         missing.map_or(Ok(()), |name| Err(format!("service {name} has no container")))
     }
 
-    /// Waits until every node does all that its roles promise.
+    /// Waits until every node reports ready.
     async fn ready(&self) -> Result<(), String> {
         let deadline = Instant::now() + START_WAIT;
         for (name, node) in &self.nodes {
@@ -132,7 +134,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The services' names say who is in the meta group; their configuration decides it.
+    /// Checks that the actual meta group members match the members implied by the service names.
     async fn check_meta(&self) -> Result<(), String> {
         let topology = &self.plan.topology;
         let query = &self.nodes[&topology.fronts[0]].addresses.query;
@@ -143,28 +145,28 @@ impl Cluster {
         if members == named {
             return Ok(());
         }
-        Err(format!("the meta group is {members:?}, and by the names of the services it is {named:?}"))
+        Err(format!("the meta group is {members:?}, but the service names imply {named:?}"))
     }
 
-    /// The ids of these nodes.
+    /// Returns the container ids of the named nodes.
     ///
     /// # Errors
-    /// When there is no such node: a schedule for another cluster.
+    /// Fails if a node is unknown.
     pub(super) fn ids(&self, names: &[String]) -> Result<Vec<String>, String> {
         let id = |name: &String| match self.nodes.get(name) {
             Some(node) => Ok(node.id.clone()),
-            None => Err(format!("there is no node {name}")),
+            None => Err(format!("unknown node {name}")),
         };
         names.iter().map(id).collect()
     }
 
-    /// Asks the engine for the state of these nodes.
+    /// Runs `docker inspect` on the named nodes.
     async fn inspect(&self, names: &[String]) -> Result<Vec<(String, Container)>, String> {
         inspect(names, &self.ids(names)?).await
     }
 }
 
-/// Asks the engine for the state of the nodes `names` with these `ids`.
+/// Runs `docker inspect` on `ids` and pairs the results with `names`.
 pub(super) async fn inspect(names: &[String], ids: &[String]) -> Result<Vec<(String, Container)>, String> {
     if ids.is_empty() {
         return Ok(Vec::new());
@@ -173,7 +175,7 @@ pub(super) async fn inspect(names: &[String], ids: &[String]) -> Result<Vec<(Str
     if containers.len() != names.len()
         || containers.iter().zip(ids).any(|(container, id)| container.id != *id)
     {
-        return Err("docker inspect answers for other containers than it was asked for".into());
+        return Err("docker inspect returned different containers than requested".into());
     }
     Ok(names.iter().cloned().zip(containers).collect())
 }
@@ -207,25 +209,27 @@ impl driver::Cluster for Cluster {
     }
 }
 
-/// However a run ends, nothing waits for this any more: it may block.
+/// Saves the logs and removes the containers. Blocking is acceptable because the run is over.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if !self.was_started {
             return;
         }
         for (name, node) in &self.nodes {
-            // What it said, as far as it can still be had.
+            // Save the logs on a best-effort basis.
             if let Ok((out, err)) = docker::output(&words(&["logs", "--timestamps", &node.id], &[])) {
                 let _ = std::fs::write(self.dir.join(format!("{name}.log")), out + &err);
             }
         }
         let project = &self.plan.options.project;
         if self.plan.options.keep {
-            eprintln!("kept; remove it with `docker compose -p {project} down --volumes`");
+            eprintln!(
+                "the containers were kept; remove them with `docker compose -p {project} down --volumes`"
+            );
         } else {
             let down = self.compose(&["down", "--volumes", "--timeout", "0"]);
             let removed = docker::now(&down).and_then(|_| docker::check_is_free(project));
-            // What the engine was still at when the run was interrupted is there only now.
+            // Retry: Docker may still have been creating resources when the run was interrupted.
             let removed =
                 removed.or_else(|_| docker::now(&down).and_then(|_| docker::check_is_free(project)));
             if let Err(error) = removed {

@@ -1,4 +1,4 @@
-//! A container's state as `docker inspect` prints it, as far as faults and their proofs need it.
+//! The parts of `docker inspect` output needed to inject and confirm faults.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +16,19 @@ pub(super) struct Container {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct State {
-    /// `created`, `running`, `paused`, `exited`, ...
+    /// Container status, such as `created`, `running`, `paused` or `exited`.
     pub(super) status: String,
     /// A paused container is running too.
     running: bool,
     pub(super) paused: bool,
     #[serde(rename = "OOMKilled", default)]
     oom_killed: bool,
-    /// On the engine's machine; 0 where it does not run.
+    /// Process id on the Docker host, or 0 if the container is not running.
     pub(super) pid: u32,
     exit_code: i64,
     #[serde(default)]
     error: String,
-    /// RFC 3339; another start has another.
+    /// Start time in RFC 3339 format. Changes on every restart.
     pub(super) started_at: String,
 }
 
@@ -60,18 +60,18 @@ struct Ipam {
     ipv4: Option<String>,
 }
 
-/// A container's place in a network, with all that `docker network connect` has to be told to restore it.
+/// A container's network attachment, with the settings `docker network connect` needs to restore it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Attachment {
     pub(super) network: String,
-    /// Names by which others find it.
+    /// The container's DNS aliases in the network.
     aliases: Vec<String>,
-    /// Where the Compose file fixes it.
+    /// Static IP address, if the Compose file sets one.
     ip: Option<String>,
 }
 
 impl Attachment {
-    /// Arguments of `docker` that bring a container back.
+    /// Returns the `docker` arguments that reconnect `container` to the network.
     pub(super) fn connect(&self, container: &str) -> Vec<String> {
         let mut arguments = vec!["network".to_owned(), "connect".to_owned()];
         for alias in &self.aliases {
@@ -86,36 +86,36 @@ impl Attachment {
 }
 
 impl Container {
-    /// The JSON that `docker inspect` prints, in its order.
+    /// Parses `docker inspect` output, preserving its order.
     ///
     /// # Errors
-    /// When it is none.
+    /// Fails if the JSON is malformed.
     pub(super) fn parse(json: &str) -> Result<Vec<Container>, String> {
         serde_json::from_str(json)
-            .map_err(|error| format!("docker inspect prints what is not known: {error}"))
+            .map_err(|error| format!("cannot parse the output of docker inspect: {error}"))
     }
 
-    /// The service whose container it is.
+    /// Returns the container's Compose service name.
     pub(super) fn service(&self) -> Option<&str> {
         self.config.labels.get("com.docker.compose.service").map(String::as_str)
     }
 
-    /// Whether its processes run now.
+    /// Whether the container is running and not paused.
     pub(super) fn runs(&self) -> bool {
         self.state.running && !self.state.paused
     }
 
-    /// Whether there is no process, not even a stopped one.
+    /// Whether the container has no process, running or paused.
     pub(super) fn is_gone(&self) -> bool {
         !self.state.running
     }
 
-    /// Whether it ended by SIGKILL, and not by the kernel's for memory.
+    /// Whether the container was terminated by SIGKILL, other than by the OOM killer.
     pub(super) fn was_killed(&self) -> bool {
         self.state.status == "exited" && self.state.exit_code == 137 && !self.state.oom_killed
     }
 
-    /// Whether it is in no network at all.
+    /// Whether the container is disconnected from all networks.
     pub(super) fn is_isolated(&self) -> bool {
         self.network_settings.networks.is_empty()
     }
@@ -124,7 +124,7 @@ impl Container {
         self.network_settings.networks.contains_key(network)
     }
 
-    /// Its end in words.
+    /// Describes how the container exited.
     pub(super) fn how_it_ended(&self) -> String {
         let State { status, exit_code, oom_killed, error, .. } = &self.state;
         let memory = if *oom_killed { ", out of memory" } else { "" };
@@ -136,7 +136,7 @@ impl Container {
         let networks = self.network_settings.networks.iter();
         let attachment = |(network, endpoint): (&String, &Endpoint)| {
             let mut aliases = endpoint.aliases.clone().unwrap_or_default();
-            // Docker gives it this one by itself.
+            // Docker adds the short container id as an alias automatically.
             aliases.retain(|alias| !self.id.starts_with(alias.as_str()));
             let ip = endpoint.ipam.as_ref().and_then(|ipam| ipam.ipv4.clone()).filter(|ip| !ip.is_empty());
             Attachment { network: network.clone(), aliases, ip }

@@ -1,5 +1,6 @@
-//! Reaches containers through their engine. What the engine says of a container is evidence, and not that a command
-//! succeeded. Nothing of the cluster is borrowed while the engine works: others look at it meanwhile.
+//! Injects faults into containers through Docker. Evidence comes from the inspected container state, not from
+//! a command's success. The cluster is never borrowed across a Docker call, because other tasks use it
+//! concurrently.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,21 +19,20 @@ use crate::driver::nemesis::{Active, InForce, NodeControl};
 use crate::history::evidence;
 use crate::nemesis::fault::{Fault, Link, Shape};
 
-/// Between two looks at all containers.
+/// Interval between inspections of all containers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// On a busy machine the kernel's freezer may not get all threads at once, and the engine gives up ("unable to
-/// freeze").
+/// Retries of `docker pause`, which can fail with "unable to freeze" on a busy machine.
 const PAUSE_TRIES: u32 = 3;
 
-/// Names of nodes with what the engine says of their containers.
+/// Node names with their `docker inspect` results.
 type Looked = Vec<(String, Container)>;
 
 pub(crate) struct ContainerControl {
     cluster: Rc<RefCell<Cluster>>,
     scene: Scene,
     witness: Witness,
-    /// As of the last look, and what the witness had said by then.
+    /// Container states from the last inspection, by node name.
     containers: BTreeMap<String, Container>,
     observation: Option<Observation>,
     looked: Instant,
@@ -54,7 +54,7 @@ impl ContainerControl {
         self.cluster.borrow().ids(names)
     }
 
-    /// Changes or reads a node; `None` where there is none of that name.
+    /// Applies `change` to the named node. Returns `None` if the node is unknown.
     fn with<T>(&self, name: &str, change: impl FnOnce(&mut Node) -> T) -> Option<T> {
         self.cluster.borrow_mut().nodes.get_mut(name).map(change)
     }
@@ -64,14 +64,15 @@ impl ContainerControl {
         inspect(names, &ids).await
     }
 
-    /// The end of a container that was up until now, in words.
+    /// If the container has newly exited, marks the node as down and describes the exit.
     fn end_of(&self, name: &str, container: &Container) -> Option<String> {
         let was_up = |node: &mut Node| std::mem::take(&mut node.is_up);
         let ended = container.is_gone() && self.with(name, was_up) == Some(true);
         ended.then(|| container.how_it_ended())
     }
 
-    /// Kills those that run, all at the same moment. It counts what ran before, and ended by SIGKILL and not by itself.
+    /// Kills the running containers of `nodes` simultaneously. Only confirmed SIGKILL exits count as
+    /// evidence.
     async fn kill<Mark>(&self, active: &mut Active<Mark>, nodes: &[String]) -> Result<(), String> {
         let mut running = self.inspect(nodes).await?;
         for (name, container) in &running {
@@ -97,7 +98,7 @@ impl ContainerControl {
         if missed.is_empty() { Ok(()) } else { Err(missed.join("; ")) }
     }
 
-    /// Pauses them, or none.
+    /// Pauses all of `nodes`, or none on failure.
     async fn pause(&self, nodes: &[String]) -> Result<(), String> {
         let mut failed = String::new();
         for _ in 0..=PAUSE_TRIES {
@@ -112,7 +113,7 @@ impl ContainerControl {
             }
         }
         for node in nodes {
-            // Those that were not paused are told so.
+            // Fails harmlessly for containers that were not paused.
             let _ = docker::run(&["unpause"], &self.ids(from_ref(node))?).await;
         }
         Err(failed)
@@ -130,7 +131,7 @@ impl ContainerControl {
         }
     }
 
-    /// Takes a node all networks in which it still is.
+    /// Disconnects a node from all its networks.
     async fn disconnect(&self, name: &String) -> Result<(), String> {
         let is = self.inspect(from_ref(name)).await?.remove(0).1;
         let networks = self.with(name, |node| node.networks.clone()).unwrap_or_default();
@@ -140,7 +141,7 @@ impl ContainerControl {
         Ok(())
     }
 
-    /// Puts a node back into the networks in which it was started, under the names that it had there.
+    /// Reconnects a node to its original networks with its original aliases.
     async fn reconnect(&self, name: &str, is: &Container) -> Result<(), String> {
         let networks = self.with(name, |node| node.networks.clone()).unwrap_or_default();
         for attachment in networks.iter().filter(|attachment| !is.is_in(&attachment.network)) {
@@ -149,7 +150,8 @@ impl ContainerControl {
         Ok(())
     }
 
-    /// Asks the first front that runs and is in its network, as long as a node is without.
+    /// Requests the list of unreachable nodes from the first running, connected front, unless a request is in
+    /// flight.
     fn call_witness(&mut self) {
         if self.witness.is_asked() {
             return;
@@ -179,7 +181,7 @@ impl NodeControl for ContainerControl {
 
     async fn ended(&mut self) -> Result<Vec<(String, String)>, String> {
         self.looked = Instant::now();
-        // First: it has to be older than what is seen of the containers.
+        // Take the front's report first: it must predate the container states.
         self.observation = if self.witness.has_answered() { self.witness.answer().await } else { None };
         self.containers = self.inspect(&self.nodes()).await?.into_iter().collect();
         let ended = |(name, container)| Some((String::clone(name), self.end_of(name, container)?));
@@ -216,7 +218,7 @@ impl NodeControl for ContainerControl {
         let up = self.with(node, |node| node.is_up.then(|| (node.id.clone(), node.started_at.clone())));
         let (id, since) = up??;
         let said = docker::within(docker::WAIT, docker::words(&["logs", "--since", &since, &id], &[])).await;
-        // What the engine does not say now it says at the next look.
+        // On failure, the next poll tries again.
         Some(said.map_or_else(|_| String::new(), |(out, err)| out + &err))
     }
 
@@ -227,7 +229,7 @@ impl NodeControl for ContainerControl {
             Fault::Pause { .. } | Fault::Meta { pauses: true, .. } => self.pause(&fault.nodes()).await,
             fault => match isolated(fault) {
                 Some(node) => self.disconnect(&node).await,
-                None => Err("the compose driver cannot do that, use --driver local".into()),
+                None => Err("the compose driver does not support this fault, use --driver local".into()),
             },
         }
     }
@@ -237,7 +239,7 @@ impl NodeControl for ContainerControl {
         for active in active.values_mut() {
             let Some(node) = isolated(&active.timed.fault) else { continue };
             is_any_isolated = true;
-            // Cut off before the question and after the answer, by a process that could answer if it were not.
+            // The node must be running, and disconnected from before the request until after the response.
             let container = self.containers.get(&node);
             let is_cut = container.is_some_and(|container| container.runs() && container.is_isolated());
             let is_silent = (self.observation.as_ref())
@@ -278,7 +280,7 @@ impl NodeControl for ContainerControl {
     }
 }
 
-/// The node that a partition cuts from all others: it is at an end of every link.
+/// Returns the node that a single-node partition isolates.
 fn isolated(fault: &Fault) -> Option<String> {
     let Fault::Partition { shape: Shape::Single, cut } = fault else { return None };
     let (first, second) = cut.first()?;

@@ -1,6 +1,6 @@
-//! The `docker` command: what it prints, or why it failed in words that help whoever runs the tool.
+//! Runs the `docker` CLI and turns its failures into actionable errors.
 
-#![allow(clippy::disallowed_methods, reason = "commands containers, and is part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
@@ -12,21 +12,21 @@ use rustix::process::{Pid, Signal};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long an engine may take for anything but starting a cluster.
+/// Timeout for Docker commands other than cluster startup.
 pub(super) const WAIT: Duration = Duration::from_secs(60);
 
-/// Runs a command and waits for it, blocking; what it prints on its standard output.
+/// Runs a Docker command synchronously and returns its stdout.
 ///
 /// # Errors
-/// When it cannot be run or fails: what it says.
+/// Fails if the command cannot start or exits unsuccessfully.
 pub(super) fn now(arguments: &[String]) -> Result<String, String> {
     output(arguments).map(|(out, _)| out)
 }
 
-/// As [`now`], with what it prints on its standard error.
+/// Runs a Docker command synchronously and returns its stdout and stderr.
 ///
 /// # Errors
-/// As [`now`].
+/// Same as [`now`].
 pub(super) fn output(arguments: &[String]) -> Result<(String, String), String> {
     started(arguments).and_then(|child| ended(child, arguments))
 }
@@ -34,7 +34,7 @@ pub(super) fn output(arguments: &[String]) -> Result<(String, String), String> {
 fn started(arguments: &[String]) -> Result<Child, String> {
     let mut command = Command::new("docker");
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    // An interrupt from the terminal is for the tool, which ends the run in order.
+    // A separate process group keeps Ctrl-C from reaching the child, so that the run can shut down cleanly.
     command.process_group(0).spawn().map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
             "there is no `docker` command: the compose driver needs Docker and its Compose plugin".to_owned()
@@ -55,7 +55,7 @@ fn ended(child: Child, arguments: &[String]) -> Result<(String, String), String>
     Err(format!("`docker {what}` failed with {}: {}", output.status, said.trim()))
 }
 
-/// A command that runs. Dropped before its end it is killed, so that it does nothing any more to what comes after it.
+/// A running Docker command. Dropping it kills the command so that it cannot interfere with later ones.
 struct Job {
     group: Pid,
     thread: Option<JoinHandle<()>>,
@@ -65,17 +65,17 @@ impl Drop for Job {
     fn drop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
         if !thread.is_finished() {
-            // The command and its plugins. Fails only where they ended meanwhile.
+            // Kill the command and its plugins. Fails only if they have already exited.
             let _ = rustix::process::kill_process_group(self.group, Signal::KILL);
         }
         let _ = thread.join();
     }
 }
 
-/// As [`output`], without holding up the thread.
+/// Runs a Docker command asynchronously and returns its stdout and stderr.
 ///
 /// # Errors
-/// As [`output`], and after `wait`.
+/// Fails if the command fails or takes longer than `wait`.
 pub(super) async fn within(wait: Duration, arguments: Vec<String>) -> Result<(String, String), String> {
     let what = arguments.join(" ");
     let child = started(&arguments)?;
@@ -87,8 +87,8 @@ pub(super) async fn within(wait: Duration, arguments: Vec<String>) -> Result<(St
     let _job = Job { group, thread: Some(thread) };
     match timeout(wait, told).await {
         Ok(Ok(output)) => output,
-        Ok(Err(_)) => Err(format!("the thread of `docker {what}` broke")),
-        Err(_) => Err(format!("`docker {what}` takes more than {} s", wait.as_secs())),
+        Ok(Err(_)) => Err(format!("the thread of `docker {what}` panicked")),
+        Err(_) => Err(format!("`docker {what}` timed out after {} s", wait.as_secs())),
     }
 }
 
@@ -100,48 +100,48 @@ pub(super) async fn run(command: &[&str], names: &[String]) -> Result<String, St
     within(WAIT, words(command, names)).await.map(|(out, _)| out)
 }
 
-/// The words of a command line.
+/// Concatenates `command` and `more` into an argument list.
 pub(super) fn words(command: &[&str], more: &[String]) -> Vec<String> {
     command.iter().map(ToString::to_string).chain(more.iter().cloned()).collect()
 }
 
-/// Checks that there is an engine with Compose.
+/// Checks that a Docker engine and the Compose plugin are available.
 ///
 /// # Errors
-/// What to do about what is missing.
+/// Names the missing component.
 pub(super) fn check() -> Result<(), String> {
     now(&words(&["version", "--format", "{{.Server.Version}}"], &[])).map_err(|error| {
         if error.starts_with("there is no") {
             return error;
         }
-        format!("no Docker engine answers; start one, or say in DOCKER_HOST where it is. {error}")
+        format!("cannot reach the Docker engine; start it or set DOCKER_HOST. {error}")
     })?;
     let version = now(&words(&["compose", "version", "--short"], &[]));
     version.map_err(|error| format!("docker has no Compose plugin (docker-compose-plugin): {error}"))?;
     Ok(())
 }
 
-/// Asks an image's own binary for its version.
+/// Returns the version reported by the binary in `image`.
 ///
 /// # Errors
-/// What to do where the engine does not have it.
+/// Fails if the image is missing or does not run.
 pub(super) fn version_of(image: &str, files: &str) -> Result<String, String> {
     let id = now(&words(&["image", "inspect", "--format", "{{.Id}}", image], &[])).map_err(|error| {
         format!(
-            "the engine does not have the image {image}; make it with `docker compose {files} build`, or with \
+            "Docker image {image} not found; build it with `docker compose {files} build`, or with \
              `docker/image.sh {image}` from binaries, or name another in OTELD_IMAGE. {error}"
         )
     })?;
     let run = ["run", "--rm", "--pull", "never", "--network", "none", image, "--version"];
-    let version = now(&words(&run, &[])).map_err(|error| format!("{image} does not run: {error}"))?;
+    let version = now(&words(&run, &[])).map_err(|error| format!("cannot run image {image}: {error}"))?;
     let id: String = id.trim().chars().take("sha256:".len() + 12).collect();
     Ok(format!("{} (image {image}, {id})", version.trim()))
 }
 
-/// Checks that nothing has the project's name yet: whatever has it is removed at the end.
+/// Checks that the Compose project does not exist yet, since all its resources are deleted after the run.
 ///
 /// # Errors
-/// What there is, and what to do about it.
+/// Fails if the project has containers, volumes or networks.
 pub(super) fn check_is_free(project: &str) -> Result<(), String> {
     let of_project = format!("label=com.docker.compose.project={project}");
     for (what, list) in [
@@ -152,8 +152,8 @@ pub(super) fn check_is_free(project: &str) -> Result<(), String> {
         let found = now(&words(list, std::slice::from_ref(&of_project)))?;
         if !found.trim().is_empty() {
             return Err(format!(
-                "project {project} has {what} already, of another run or of one that was kept. Give another --project, or \
-                 remove all of it, if that is meant: docker compose -p {project} down --volumes"
+                "project {project} already has {what} from another run. Pass a different --project, or \
+                 delete the project and its data: docker compose -p {project} down --volumes"
             ));
         }
     }
@@ -167,14 +167,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_nobody_waits_for_is_killed_with_what_it_started() {
+    fn dropping_a_job_kills_its_process_group() {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", "sleep 1000 & wait"]).stdout(Stdio::piped()).process_group(0);
         let mut child = command.spawn().unwrap();
         let (group, mut out) = (Pid::from_child(&child), child.stdout.take().unwrap());
         let thread = std::thread::Builder::new().spawn(move || drop(child.wait())).unwrap();
         drop(Job { group, thread: Some(thread) });
-        // It ends when nobody is left who could write.
+        // EOF means that every process holding the pipe has exited.
         assert_eq!(out.read_to_end(&mut Vec::new()).unwrap(), 0);
     }
 }

@@ -1,5 +1,5 @@
-//! Makes a run's own Compose file: the nodes and no other service, on ports of this run alone, and nothing that
-//! outlives it. Pure: from the document that `docker compose config` prints to one of the same form.
+//! Derives a run's Compose file from the output of `docker compose config`: only the oteld nodes, with
+//! dedicated ports and no resources that outlive the run. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::driver::Addresses;
 use crate::nemesis::topology::Topology;
 
-/// Ports within the containers, as `docker/config` has them.
+/// RPC port inside the containers. This and the following ports match `docker/config`.
 const NODE_PORT: u16 = 7070;
 const QUERY_PORT: u16 = 8081;
 const OTLP_HTTP_PORT: u16 = 4318;
@@ -22,21 +22,22 @@ pub(super) struct Nodes {
     pub(super) document: Value,
     pub(super) topology: Topology,
     pub(super) images: BTreeSet<String>,
-    /// Where this machine reaches the nodes.
+    /// Host addresses of the nodes, by name.
     pub(super) addresses: BTreeMap<String, Addresses>,
 }
 
-/// Role and number of a service that is a node: `storage-N`, `meta-N`, `front-N`.
+/// Parses a service name (`storage-N`, `meta-N` or `front-N`) into role and number.
 fn place(name: &str) -> Option<(&str, u32)> {
     let (role, number) = name.rsplit_once('-')?;
     ["storage", "meta", "front"].contains(&role).then_some(())?;
     Some((role, number.parse().ok()?))
 }
 
-/// The nodes of `config`, each with `environment` beside its own. `port` gives addresses of this machine that are free.
+/// Extracts the oteld nodes from `config` and adds `environment` to each. `port` allocates free host
+/// addresses.
 ///
 /// # Errors
-/// What of the file cannot be run without harm to others, or is missing.
+/// Fails if required services are missing or the file uses resources outside the project.
 pub(super) fn nodes(
     mut config: Value,
     project: &str,
@@ -48,22 +49,22 @@ pub(super) fn nodes(
     services.retain(|name, _| place(name).is_some());
     let topology = topology(&services);
     if topology.storage.is_empty() || topology.fronts.is_empty() {
-        return Err("the Compose file has no services storage-1... and front-1...: these are the nodes that the compose \
-                    driver takes, and meta-1... where the meta group is apart"
+        return Err("the Compose file has no services named storage-N or none named front-N: the compose \
+                    driver needs both, and meta-N for a dedicated meta group"
             .into());
     }
     let (mut images, mut addresses, mut volumes) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
     for (name, service) in &mut services {
-        let service = service.as_object_mut().ok_or_else(|| format!("service {name} is no object"))?;
+        let service = service.as_object_mut().ok_or_else(|| format!("service {name} is not a mapping"))?;
         let image = service.get("image").and_then(Value::as_str);
         images.insert(image.ok_or_else(|| format!("service {name} has no image"))?.to_owned());
         volumes.extend(volumes_of(name, service)?);
         if service.contains_key("container_name") {
             return Err(format!(
-                "service {name} has a container_name, and could be somebody else's container"
+                "service {name} sets container_name, which could clash with another project; remove it"
             ));
         }
-        // Other services are left out, and a node that ended shall stay ended until that was seen.
+        // Other services are omitted, and an exited node must stay down until the driver notices.
         for key in ["build", "depends_on", "profiles", "scale", "deploy"] {
             service.remove(key);
         }
@@ -72,7 +73,7 @@ pub(super) fn nodes(
         if own.is_null() {
             *own = json!({});
         }
-        let own = own.as_object_mut().ok_or_else(|| format!("the environment of {name} is no object"))?;
+        let own = own.as_object_mut().ok_or_else(|| format!("the environment of {name} is not a mapping"))?;
         own.extend(environment.iter().map(|(name, value)| (name.clone(), json!(value))));
         let is_front = topology.fronts.contains(name);
         let (ports, reached) =
@@ -80,7 +81,7 @@ pub(super) fn nodes(
         service.insert("ports".into(), ports);
         addresses.insert(name.clone(), reached);
     }
-    let whole = config.as_object_mut().ok_or("the Compose file is no object")?;
+    let whole = config.as_object_mut().ok_or("the Compose file is not a mapping")?;
     if let Some(all) = whole.get_mut("volumes").and_then(Value::as_object_mut) {
         all.retain(|name, _| volumes.contains(name));
     }
@@ -104,10 +105,10 @@ fn topology(services: &Map<String, Value>) -> Topology {
     Topology { storage, meta, fronts: of("front") }
 }
 
-/// The named volumes of a service.
+/// Returns the named volumes of a service.
 ///
 /// # Errors
-/// When it writes to a directory of this machine: what it finds there is not empty, and what it leaves is not removed.
+/// Fails on a writable bind mount, which would neither start empty nor be cleaned up.
 fn volumes_of(name: &str, service: &Map<String, Value>) -> Result<Vec<String>, String> {
     let mounts = service.get("volumes").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let mut volumes = Vec::new();
@@ -118,7 +119,7 @@ fn volumes_of(name: &str, service: &Map<String, Value>) -> Result<Vec<String>, S
             (Some("volume"), Some(source)) => volumes.push(source.to_owned()),
             (Some("bind"), Some(source)) if !is_read_only => {
                 return Err(format!(
-                    "service {name} writes to {source} of this machine, which would neither be empty nor be removed; \
+                    "service {name} writes to {source} on the host, which would neither start empty nor be cleaned up; \
                      the compose driver needs volumes"
                 ));
             }
@@ -128,8 +129,8 @@ fn volumes_of(name: &str, service: &Map<String, Value>) -> Result<Vec<String>, S
     Ok(volumes)
 }
 
-/// Ports that are published, and where they are reached then. Fixed, so that a container that starts again, or is in
-/// its network again, is where it was.
+/// Allocates a node's published ports and returns them with their host addresses. The ports are fixed so that
+/// they survive restarts and reconnects.
 fn published(
     is_front: bool,
     port: &mut impl FnMut() -> io::Result<SocketAddr>,
@@ -152,7 +153,7 @@ fn published(
     Ok((Value::Array(ports), addresses))
 }
 
-/// Volumes and networks go with the project. Those with a name of their own could be another's.
+/// Checks that the volumes or networks belong only to `project`, because they are deleted with it.
 fn check_is_ours(whole: &Map<String, Value>, kind: &str, project: &str) -> Result<(), String> {
     let Some(all) = whole.get(kind).and_then(Value::as_object) else { return Ok(()) };
     for (key, one) in all {
@@ -165,7 +166,7 @@ fn check_is_ours(whole: &Map<String, Value>, kind: &str, project: &str) -> Resul
         if is_external || !name.starts_with(&format!("{project}_")) {
             return Err(format!(
                 "{kind}: `{key}` is called `{name}` and does not belong to project {project} alone; the compose driver \
-                 removes what its project has, and touches nothing of others"
+                 deletes its resources after the run, so remove the `name` or `external` setting"
             ));
         }
     }
@@ -202,7 +203,7 @@ mod tests {
             "volumes": {
                 "front-1": {"name": "p_front-1"}, "storage-1": {"name": "p_storage-1"},
                 "storage-2": {"name": "p_storage-2"}, "storage-10": {"name": "p_storage-10"},
-                "grafana": {"name": "of somebody else"},
+                "grafana": {"name": "another-project"},
             },
         })
     }
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_of_others_is_refused() {
+    fn resources_outside_the_project_are_rejected() {
         type Change = fn(&mut Value);
         let table: [(Change, &str); 6] = [
             (|config| config["volumes"]["storage-1"]["name"] = json!("data"), "`storage-1` is called `data`"),

@@ -1,8 +1,8 @@
-//! The compose driver: the containers of a Compose file, and what Docker can do to them. Kills, pauses, and whole nodes
-//! without a network; the same clients, schedules, history and checkers as for processes.
+//! The compose driver: kills, pauses and isolates the containers of a Compose file, using the same clients,
+//! schedules, history and checkers as the local driver.
 //!
-//! It adds to what the local driver proves: the real image, file systems and networks of containers, names that change
-//! their addresses. It cannot do what needs a hand inside of a process or on a single link.
+//! It also exercises the real image, container file systems and networks, and host names whose addresses
+//! change. It cannot inject faults inside a process or on a single link.
 
 mod docker;
 mod file;
@@ -24,31 +24,31 @@ use crate::nemesis::topology::Topology;
 /// Options of a run on containers.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// As `docker compose -f` takes them: later ones change earlier ones.
+    /// Compose files. Later files override earlier ones, as with `docker compose -f`.
     pub files: Vec<PathBuf>,
-    /// Nothing of that name may exist: everything that has it is removed at the end.
+    /// Compose project name. Must be unused, because the project is deleted after the run.
     pub project: String,
     /// Whether containers and volumes stay at the end.
     pub keep: bool,
     pub replication_factor: u32,
-    /// As the Compose file's nodes are configured, where none are given.
+    /// Shard count, or `None` to use the nodes' own configuration.
     pub shards: Option<u32>,
-    /// That clients will send.
+    /// Total write rate of the workload.
     pub items_per_second: u64,
 }
 
-/// Checks that a kind of fault can strike containers at all.
+/// Checks that the compose driver can inject this kind of fault.
 ///
 /// # Errors
-/// Why not, in words for whoever asked for it.
+/// Explains why the fault kind is unsupported.
 pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -> Result<(), String> {
     let cannot = |what: &str| Err(format!("the compose driver cannot {what}, use --driver local"));
     match kind {
-        FaultKind::Power => cannot("lose what is not synced: the kernel outlives a container and writes it"),
+        FaultKind::Power => cannot("simulate power loss (the host kernel still writes unsynced data)"),
         FaultKind::Link => cannot("slow or break single links of a Docker network"),
         FaultKind::Disk => cannot("make a volume fail"),
-        FaultKind::Clock => cannot("set a clock: containers have that of the machine"),
-        FaultKind::Wipe => cannot("take away a store and leave the rest of its volume"),
+        FaultKind::Clock => cannot("skew clocks (containers share the host clock)"),
+        FaultKind::Wipe => cannot("wipe a store without wiping its whole volume"),
         FaultKind::Drain => cannot("drain nodes"),
         FaultKind::Kill | FaultKind::Pause | FaultKind::Partition | FaultKind::Store | FaultKind::Meta => {
             schedule::possible(kind, topology, replication_factor)
@@ -56,11 +56,11 @@ pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -
     }
 }
 
-/// Must run on a `LocalSet`. `clients` returns what it could not do, once it has read everything after the change to
-/// healing. The containers' logs go beside the history.
+/// Runs a test on containers and saves their logs next to the history. `clients` runs the workload and
+/// returns its liveness failures. Must run on a `LocalSet`.
 ///
 /// # Errors
-/// When the cluster does not start, or the history cannot be written.
+/// Fails if the cluster does not start or the history cannot be written.
 pub async fn run(
     plan: Plan,
     settings: Settings,

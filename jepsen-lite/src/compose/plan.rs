@@ -1,6 +1,6 @@
 //! Gathers what a run needs before it begins: the nodes of the Compose files, ports, images, and a free project.
 
-#![allow(clippy::disallowed_methods, reason = "prepares what is tested, and is part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -15,20 +15,20 @@ use crate::nemesis::topology::Topology;
 /// A cluster that can be started.
 pub struct Plan {
     pub topology: Topology,
-    /// Version and image of what is tested, in words.
+    /// Description of the version and image under test.
     pub tested: String,
     pub(super) options: Options,
     /// The Compose file of the run.
     pub(super) document: Value,
-    /// Where this machine reaches the nodes.
+    /// Host addresses of the nodes, by name.
     pub(super) addresses: BTreeMap<String, Addresses>,
 }
 
 impl Plan {
-    /// Reads the Compose files, and asks the engine for what a run needs.
+    /// Reads the Compose files and checks the Docker prerequisites.
     ///
     /// # Errors
-    /// What is missing, and what to do about it; or what of the files cannot be run.
+    /// Fails if Docker or an image is missing, the project exists, or the files are unsuitable.
     pub fn read(options: Options) -> Result<Plan, String> {
         docker::check()?;
         let files: Vec<String> = (options.files.iter())
@@ -38,8 +38,9 @@ impl Plan {
         let config = ["config", "--format", "json"].map(str::to_owned);
         let config = docker::now(&[compose, config.to_vec()].concat())?;
         let config = serde_json::from_str(&config);
-        let config = config.map_err(|error| format!("docker compose config prints no JSON: {error}"))?;
-        // Held until all are known, so that none is given twice.
+        let config =
+            config.map_err(|error| format!("cannot parse the output of docker compose config: {error}"))?;
+        // Keep the listeners open until all ports are allocated, to avoid duplicates.
         let mut held = Vec::new();
         let port = || -> std::io::Result<SocketAddr> {
             let listener = TcpListener::bind(SocketAddr::new(loopback(), 0))?;
@@ -61,7 +62,7 @@ impl Plan {
     }
 }
 
-/// Settings of all nodes, as variables.
+/// Returns the settings common to all nodes as environment variables.
 fn environment(options: &Options) -> Vec<(String, String)> {
     let replicas = ("meta.replication_factor", options.replication_factor.to_string());
     let shards = options.shards.map(|shards| ("meta.shards", shards.to_string()));

@@ -1,4 +1,4 @@
-//! Proof that a node is cut off, from somebody else: a front that is asked who does not answer.
+//! Confirms a partition independently, by querying a front for the nodes it cannot reach.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 use crate::driver::ask;
 
-/// How long a front may take: it waits for those that do not answer.
+/// Timeout for a cluster status request, during which the front waits for unreachable nodes.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// A front's answer about the nodes that it reaches.
+/// A front's report of unreachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Observation {
-    /// What it says is as of then or later.
+    /// When the request was sent. The report is at least this recent.
     pub(super) asked: Instant,
     /// Nodes that did not answer the front.
     pub(super) silent: BTreeSet<String>,
 }
 
-/// At most one question at a time.
+/// Queries a front for unreachable nodes, with at most one request in flight.
 #[derive(Default)]
 pub(super) struct Witness {
     asking: Option<JoinHandle<Option<Observation>>>,
@@ -36,7 +36,7 @@ impl Witness {
         self.asking.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
-    /// Asks the front that listens there. Must be called on a `LocalSet`.
+    /// Starts a cluster status request to the front at address `query`. Must be called on a `LocalSet`.
     pub(super) fn ask(&mut self, query: String) {
         let asked = Instant::now();
         self.asking = Some(tokio::task::spawn_local(async move {
@@ -45,9 +45,9 @@ impl Witness {
         }));
     }
 
-    /// Takes the answer out; `None` where there is none.
+    /// Waits for the pending request. Returns `None` if there is none or it failed.
     pub(super) async fn answer(&mut self) -> Option<Observation> {
-        // A panic of the task says nothing.
+        // Treat a panic as a failed request.
         self.asking.take()?.await.ok().flatten()
     }
 }

@@ -1,4 +1,4 @@
-//! One GET to a node, on a connection of its own: nodes end and start again between two of them.
+//! HTTP requests to nodes. Each uses a new connection, because nodes restart between requests.
 
 use std::time::Duration;
 
@@ -11,24 +11,24 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::exchange::Pool;
 
-/// Status and body of the answer. Must run on a runtime of one thread.
+/// Sends a GET request and returns the status and body. Requires a single-threaded runtime.
 ///
 /// # Errors
-/// When there is none within `wait`.
+/// Fails if no response arrives within `wait`.
 pub(crate) async fn get(address: &str, path: &str, wait: Duration) -> Result<(u16, Bytes), String> {
     let pool = Pool::new(Env::real());
     let exchange = pool.exchange(address, Request::get(path), Bytes::new(), wait);
     match timeout(wait, exchange).await {
         Ok(Ok(answer)) => Ok((answer.status, answer.body)),
         Ok(Err(error)) => Err(format!("{address}{path}: {}", error.reason())),
-        Err(_) => Err(format!("{address}{path}: no answer within {} ms", wait.as_millis())),
+        Err(_) => Err(format!("{address}{path}: request timed out after {} ms", wait.as_millis())),
     }
 }
 
-/// Sends JSON.
+/// Sends `body` as JSON in a POST request.
 ///
 /// # Errors
-/// When the answer is not 200, or does not come within `wait`.
+/// Fails unless a 200 response arrives within `wait`.
 pub(crate) async fn post_json(
     address: &str,
     path: &str,
@@ -44,14 +44,14 @@ pub(crate) async fn post_json(
             Err(format!("{address}{path}: {} {}", answer.status, String::from_utf8_lossy(&answer.body)))
         }
         Ok(Err(error)) => Err(format!("{address}{path}: {}", error.reason())),
-        Err(_) => Err(format!("{address}{path}: no answer within {} ms", wait.as_millis())),
+        Err(_) => Err(format!("{address}{path}: request timed out after {} ms", wait.as_millis())),
     }
 }
 
-/// The JSON of a 200 answer.
+/// Sends a GET request and parses the JSON response.
 ///
 /// # Errors
-/// When there is no such answer within `wait`.
+/// Fails unless a valid 200 response arrives within `wait`.
 pub(crate) async fn get_json<T: DeserializeOwned>(
     address: &str,
     path: &str,
@@ -63,10 +63,10 @@ pub(crate) async fn get_json<T: DeserializeOwned>(
     }
 }
 
-/// Waits until a node says that it does all that its roles promise. `ended` tells how it ended, where it did.
+/// Polls a node's `/readyz` until it succeeds. `ended` reports whether and how the node exited.
 ///
 /// # Errors
-/// When it ends, or is not ready in time.
+/// Fails if the node exits or is not ready by `deadline`.
 pub(crate) async fn until_ready(
     query: &str,
     deadline: Instant,
@@ -82,7 +82,7 @@ pub(crate) async fn until_ready(
             return Err(how);
         }
         if Instant::now() >= deadline {
-            return Err(format!("not ready in time ({says})"));
+            return Err(format!("timed out waiting for the node to become ready ({says})"));
         }
         sleep(Duration::from_millis(100)).await;
     }

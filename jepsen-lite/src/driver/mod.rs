@@ -1,5 +1,5 @@
-//! Everything that the drivers of real clusters share: the course of a run, the life cycle of its faults, and the
-//! questions to nodes meanwhile. A driver adds the cluster and the control of its nodes.
+//! Code shared by the local and compose drivers: run phases, the nemesis and node sampling. Each driver
+//! supplies the cluster and the means to control its nodes.
 
 pub(crate) mod ask;
 pub(crate) mod sample;
@@ -20,16 +20,15 @@ use crate::history::event::{Died, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 
-/// Largest request of a front; the same as in [`settings`].
+/// Maximum request size configured on the fronts, in bytes.
 pub const REQUEST_BYTES_MAX: u64 = 8_388_608;
 
-/// Bytes that a store keeps for each item of a second: its log is some 40 s long then, and never shorter than the
-/// least.
+/// WAL bytes retained per item/s of write rate, which gives about 40 s of WAL.
 const LOG_BYTES_AN_ITEM: u64 = 2_048;
 const LOG_BYTES_MIN: u64 = 4 << 20;
 
-/// Settings of all nodes beside their names and addresses: small, so that a short run flushes, merges, and outlives
-/// logs, and queries without limits that a test would reach.
+/// Returns the settings common to all nodes. Storage limits are small so that a short run flushes, compacts
+/// and truncates the WAL. Query limits are too high for a test to reach.
 pub(crate) fn settings(items_per_second: u64) -> [(&'static str, String); 7] {
     let log_bytes = items_per_second.saturating_mul(LOG_BYTES_AN_ITEM).max(LOG_BYTES_MIN);
     [
@@ -37,14 +36,14 @@ pub(crate) fn settings(items_per_second: u64) -> [(&'static str, String); 7] {
         ("storage.wal_retention_bytes", log_bytes.to_string()),
         ("storage.min_free_bytes", "64MiB".to_owned()),
         ("ingest.request_bytes_max", REQUEST_BYTES_MAX.to_string()),
-        // Less than a burst holds.
+        // Smaller than an overload burst.
         ("ingest.memory_bytes_max", "32MiB".to_owned()),
         ("query.entries_max", "10000000".to_owned()),
         ("query.series_max", "1000000".to_owned()),
     ]
 }
 
-/// Addresses of a node, `host:port` each; empty where it does not listen.
+/// A node's listen addresses (`host:port`). An address is empty if its listener is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     pub node: String,
@@ -53,17 +52,17 @@ pub struct Addresses {
     pub otlp_grpc: String,
 }
 
-/// A node that runs, as whoever asks it must know.
+/// The information needed to sample a running node.
 pub(crate) struct Running {
     pub(crate) node: String,
-    /// How many times it was started.
+    /// Number of times the node has been started.
     pub(crate) boot: u32,
-    /// 0 where it cannot be told.
+    /// Resident memory in bytes, or 0 if unknown.
     pub(crate) resident_bytes: u64,
     pub(crate) query: String,
 }
 
-/// The run that faults are a part of.
+/// Run state that the nemesis needs: clock, recorder, cluster view and seed.
 #[derive(Clone)]
 pub(crate) struct Scene {
     pub(crate) timeline: Timeline,
@@ -73,21 +72,21 @@ pub(crate) struct Scene {
 }
 
 impl Scene {
-    /// Records the end of a process that no fault brought about.
+    /// Records a process exit that no fault caused.
     pub(crate) fn died(&self, node: &str, how: String) {
         let at_us = self.timeline.now_us();
         self.recorder.record(Event::Died(Died { at_us, node: node.to_owned(), how }));
     }
 }
 
-/// A cluster on real machines. Dropping it takes away what it started.
+/// A cluster of real processes or containers. Dropping it stops them.
 pub(crate) trait Cluster: Sized + 'static {
     type Control: NodeControl;
 
-    /// Starts all nodes, and waits until each does all that its roles promise.
+    /// Starts all nodes and waits until they are ready.
     ///
     /// # Errors
-    /// When one cannot be started, ends, or is not ready in time.
+    /// Fails if a node cannot start, exits, or is not ready in time.
     async fn start(&mut self) -> Result<(), String>;
 
     /// Where clients reach the nodes, by name.
@@ -96,20 +95,20 @@ pub(crate) trait Cluster: Sized + 'static {
     /// The nodes that run at the moment.
     fn running(&self) -> Vec<Running>;
 
-    /// Control of its nodes, for faults.
+    /// Creates the controller that injects faults into the cluster's nodes.
     fn control(cluster: Rc<RefCell<Self>>, scene: Scene) -> Self::Control;
 }
 
-/// A loopback address of this process alone: connections leave from 127.0.0.1, so that no kernel gives the port of a
-/// node that is down to somebody else meanwhile.
+/// Returns a loopback address unique to this process. Outgoing connections use 127.0.0.1, so they cannot take
+/// the port of a node that is down.
 pub(crate) fn loopback() -> IpAddr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 64 + (high & 63), middle, low).into()
 }
 
-/// Rows that a starting node read back from its WAL, as its output says it; `None` until it does.
+/// Parses the number of rows replayed from the WAL out of a node's log. `None` if not logged yet.
 pub(crate) fn rows_read_back(log: &str) -> Option<u64> {
-    let line = log.lines().find(|line| line.contains("segments and WAL are read back"))?;
+    let line = log.lines().find(|line| line.contains("segments loaded and WAL replayed"))?;
     let rows = line.split_once("unflushed_rows=")?.1;
     rows.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
@@ -120,8 +119,8 @@ mod tests {
 
     #[test]
     fn rows_that_a_start_read_back_are_found_in_its_log() {
-        let log = "2026 INFO oteld: starting\n2026 INFO oteld_store: the store is open: segments and WAL are read \
-                   back replica=ab segments=2 wal_bytes=77 unflushed_rows=1234 ms=5\n";
+        let log = "2026 INFO oteld: starting\n2026 INFO oteld_store: the store is open: segments loaded and WAL \
+                   replayed replica=ab segments=2 wal_bytes=77 unflushed_rows=1234 ms=5\n";
         assert_eq!(rows_read_back(log), Some(1234));
         assert_eq!(rows_read_back("2026 INFO oteld: starting"), None);
     }

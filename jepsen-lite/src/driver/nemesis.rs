@@ -1,5 +1,5 @@
-//! The life cycle of faults on a real cluster: each begins, is looked after while it is in force, and ends with the
-//! evidence that it struck. A driver adds what is done to its nodes and seen of them: its [`NodeControl`].
+//! The nemesis for real clusters: starts faults, monitors them, and ends them with evidence of their effect.
+//! Each driver supplies a [`NodeControl`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,14 @@ use crate::nemesis::fault::Fault;
 use crate::nemesis::partition::cuts_off;
 use crate::nemesis::schedule::Timed;
 
-/// An end this soon after a fault of the node's disk comes from it.
+/// A process exit within this time after a disk fault is attributed to that fault.
 const AFTERMATH_US: u64 = 5_000_000;
 
-/// A fault in force. A driver may keep a `Mark` with it, of how things were when it began.
+/// An active fault. `Mark` is driver-specific state captured when the fault began.
 pub(crate) struct Active<Mark> {
     pub(crate) timed: Timed,
     pub(crate) evidence: BTreeMap<&'static str, u64>,
-    /// When it was in force for certain.
+    /// When injection of the fault finished.
     pub(crate) since: Instant,
     pub(crate) mark: Mark,
 }
@@ -30,59 +30,59 @@ impl<Mark> Active<Mark> {
     }
 }
 
-/// Faults in force, by their numbers in the schedule.
+/// Active faults, by their id in the schedule.
 pub(crate) type InForce<Mark> = BTreeMap<u32, Active<Mark>>;
 
-/// Reaches the nodes of a cluster: processes, or containers. Errors say what could not be done, and the run goes on.
+/// Controls and observes a cluster's processes or containers. Errors are reported but do not abort the run.
 pub(crate) trait NodeControl: 'static {
     type Mark: Default;
 
     /// Names of all nodes.
     fn nodes(&self) -> Vec<String>;
 
-    /// Whether it is time to look at the nodes again: some drivers need long for it.
+    /// Whether it is time to poll the nodes again. Polling is slow in some drivers.
     fn is_due(&self) -> bool;
 
-    /// Looks at all nodes: the names of those that ended by themselves since the last look, and how.
+    /// Returns the name and exit reason of each node that exited on its own since the last call.
     async fn ended(&mut self) -> Result<Vec<(String, String)>, String>;
 
-    /// Whether nothing of a node runs.
+    /// Whether the node is paused or has no process.
     fn is_stopped(&self, node: &str) -> bool;
 
-    /// Starts those that have no process; the names of those that it started and that have a store.
+    /// Starts any of `nodes` that are down. Returns the names of the storage nodes it started.
     async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>, String>;
 
-    /// Everything that a node's process printed so far; `None` where there is no process.
+    /// Returns the output of the node's current process, or `None` if the node is down.
     async fn output(&self, node: &str) -> Option<String>;
 
-    /// Does what a fault does at its beginning.
+    /// Injects a fault.
     async fn strike(&mut self, active: &mut Active<Self::Mark>) -> Result<(), String>;
 
-    /// Looks for evidence of the faults in force.
+    /// Collects evidence that the active faults are taking effect.
     async fn look(&mut self, active: &mut InForce<Self::Mark>) -> Result<(), String>;
 
-    /// Takes a fault back, but for the start of nodes that it ended. `others` stay in force.
+    /// Reverts a fault, without restarting killed nodes. The faults in `others` stay active.
     async fn undo(
         &mut self,
         active: &mut Active<Self::Mark>,
         others: &mut InForce<Self::Mark>,
     ) -> Result<(), String>;
 
-    /// Takes away what a fault left of itself on a node, where its end failed.
+    /// Clears any fault state left on a node by a failed `undo`.
     async fn mend(&mut self, node: &str) -> Result<(), String>;
 }
 
-/// Carries faults out on a cluster, and collects what proves that they struck.
+/// Injects faults into a cluster and collects evidence of their effect.
 pub(crate) struct Nemesis<C: NodeControl> {
     control: C,
     scene: Scene,
     active: InForce<C::Mark>,
-    /// Storage nodes that did not say yet what they read back.
+    /// Restarted storage nodes that have not logged their WAL replay yet.
     starting: BTreeSet<String>,
-    /// When a node's disk failed last.
+    /// End time of each node's most recent disk fault.
     disk_failed_us: BTreeMap<String, u64>,
     has_destroyed: bool,
-    /// Whether no fault shall be left on any node.
+    /// Whether the run is in the healing phase, in which all faults must be cleared.
     is_healing: bool,
     notes: Vec<String>,
 }
@@ -105,11 +105,12 @@ impl<C: NodeControl> Nemesis<C> {
         let (id, fault) = (timed.id, &timed.fault);
         if fault.destroys() {
             if self.has_destroyed && !self.scene.seen.borrow().is_whole {
-                return self.note(format!("#{id} left out, because the cluster is not whole again: {fault}"));
+                return self
+                    .note(format!("skipped #{id} because the cluster is still under-replicated: {fault}"));
             }
             self.has_destroyed = true;
         }
-        // Who ended before did not end by this.
+        // Record earlier exits first, so that they are not attributed to this fault.
         self.look().await;
         self.scene.recorder.record(Event::FaultBegan(FaultBegan::of(timed, self.scene.timeline.now_us())));
         let hits_leader = self.hits_leader(fault);
@@ -125,7 +126,7 @@ impl<C: NodeControl> Nemesis<C> {
         }
         active.since = Instant::now();
         self.active.insert(id, active);
-        // A short fault has no time to lose for its proof.
+        // Poll at once, since a short fault leaves little time to collect evidence.
         self.look().await;
     }
 
@@ -138,7 +139,7 @@ impl<C: NodeControl> Nemesis<C> {
     }
 
     pub(super) async fn end(&mut self, id: u32) {
-        // For a fault that was left out there is nothing to end.
+        // The fault may have been skipped.
         if !self.active.contains_key(&id) {
             return;
         }
@@ -168,14 +169,14 @@ impl<C: NodeControl> Nemesis<C> {
         Ok(())
     }
 
-    /// To be called every now and then.
+    /// Polls the nodes if a poll is due. Call periodically.
     pub(super) async fn tick(&mut self) {
         if self.control.is_due() {
             self.look().await;
         }
     }
 
-    /// Notices what happened, and looks for what proves the faults in force.
+    /// Handles node exits and collects evidence for the active faults.
     async fn look(&mut self) {
         match self.control.ended().await {
             Ok(ended) => self.notice_ends(ended).await,
@@ -207,7 +208,7 @@ impl<C: NodeControl> Nemesis<C> {
                         active.count(evidence::KILLED, 1);
                         by_fault = true;
                     }
-                    // It gave up because of its disk, and starts again when the disk is well.
+                    // The node exited because of the disk fault and is restarted when the fault ends.
                     Fault::Disk { .. } => by_fault = true,
                     _ => {}
                 }
@@ -225,7 +226,7 @@ impl<C: NodeControl> Nemesis<C> {
         }
     }
 
-    /// Counts the rows that restarted nodes read back from their WALs, once they say it.
+    /// Counts the rows that restarted nodes replayed from the WAL, according to their logs.
     async fn read_logs(&mut self) {
         for name in std::mem::take(&mut self.starting) {
             let Some(log) = self.control.output(&name).await else { continue };
@@ -236,7 +237,7 @@ impl<C: NodeControl> Nemesis<C> {
         }
     }
 
-    /// Ends every fault, and starts whatever does not run.
+    /// Ends all faults and restarts every node that is down.
     pub(super) async fn heal(&mut self) {
         let ids: Vec<u32> = self.active.keys().copied().collect();
         for id in ids {
@@ -258,12 +259,12 @@ impl<C: NodeControl> Nemesis<C> {
         }
     }
 
-    /// The faults in force, in words.
+    /// Describes the active faults.
     pub(super) fn in_force(&self) -> Vec<String> {
         self.active.values().map(|active| active.timed.fault.to_string()).collect()
     }
 
-    /// Keeps in words what could not be carried out as it was meant; what fails at every look, once.
+    /// Records a deviation from the fault schedule, ignoring duplicates.
     fn note(&mut self, what: String) {
         if !self.notes.contains(&what) {
             self.notes.push(what);

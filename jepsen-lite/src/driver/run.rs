@@ -1,5 +1,5 @@
-//! A run against a real cluster: it starts, clients work while faults strike, then everything heals, and what was
-//! written is read. Which cluster, and how it is hurt, the driver knows.
+//! Runs a test on a real cluster: startup, workload under faults, healing and final reads. The driver
+//! supplies the cluster and the fault injection.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,22 +24,22 @@ use crate::verdict::Verdict;
 
 const TICK: Duration = Duration::from_millis(250);
 
-/// Options of a run, whichever the driver.
+/// Driver-independent options of a run.
 pub struct Settings {
     /// The first line of the history.
     pub start: Start,
-    /// How long clients work under faults, from when the cluster is ready.
+    /// Duration of the workload, measured from when the cluster is ready.
     pub time: Duration,
     pub schedule: Vec<Timed>,
-    /// Where the history goes.
+    /// Directory for the history.
     pub dir: PathBuf,
 }
 
-/// Everything that clients need of a run.
+/// The handles and addresses that the workload clients need.
 pub struct Work {
     pub timeline: Timeline,
     pub recorder: Recorder,
-    /// By name.
+    /// Node addresses by name.
     pub nodes: BTreeMap<String, Addresses>,
     pub fronts: Vec<String>,
     /// Becomes true when faults are over.
@@ -65,19 +65,19 @@ pub struct Progress {
 /// The result of a run.
 pub struct Worked {
     pub verdict: Verdict,
-    /// Faults that could not be carried out as they were meant, in words.
+    /// Descriptions of the faults that could not be injected as scheduled.
     pub notes: Vec<String>,
-    /// Things that the clients could not do.
+    /// Liveness failures reported by the clients.
     pub failures: Vec<String>,
-    /// Whether the time was cut short.
+    /// Whether the workload was stopped early.
     pub interrupted: bool,
 }
 
-/// Must run on a `LocalSet`. `clients` returns what it could not do, once it has read everything after the change to
-/// healing. The cluster is dropped when this returns.
+/// Runs a test on `cluster`, then drops it. `clients` runs the workload and returns its liveness failures.
+/// Must run on a `LocalSet`.
 ///
 /// # Errors
-/// When the cluster does not start, or the history cannot be written.
+/// Fails if the cluster does not start or the history cannot be written.
 pub(crate) async fn run<C: Cluster>(
     mut cluster: C,
     settings: Settings,
@@ -113,11 +113,11 @@ pub(crate) async fn run<C: Cluster>(
     };
     let interrupted = conductor.faults(&settings.schedule, settings.time, &mut show).await;
     recorder.record(Event::Healing(Moment { at_us: timeline.now_us() }));
-    // Whoever was listening has ended, and that is seen there.
+    // Sending fails only if the clients have exited, which is reported separately.
     let _ = heal.send(true);
     conductor.until_read(&mut show).await?;
     sampler.abort();
-    // It has a share of the cluster until it is gone.
+    // The sampler holds a reference to the cluster until it stops.
     let _ = sampler.await;
     let failures = conductor.failures.unwrap_or_default();
     let end = End { at_us: timeline.now_us(), failures: failures.clone(), ..End::default() };
@@ -125,7 +125,7 @@ pub(crate) async fn run<C: Cluster>(
     Ok(Worked { verdict: outcome.verdict, notes: conductor.nemesis.into_notes(), failures, interrupted })
 }
 
-/// Signals that ask the tool to end: Ctrl-C, and a supervisor's. Both end a run in order.
+/// Listens for SIGINT and SIGTERM, both of which end a run gracefully.
 struct Interrupts {
     keyboard: Signal,
     supervisor: Signal,
@@ -147,19 +147,20 @@ impl Interrupts {
     }
 }
 
-/// Carries the schedule out while the clients work.
+/// Executes the fault schedule while the workload runs.
 struct Conductor<C: NodeControl> {
     nemesis: Nemesis<C>,
     begun: Instant,
     recorder: Recorder,
     clients: JoinHandle<Vec<String>>,
     interrupts: Interrupts,
-    /// Things that the clients could not do, once they ended.
+    /// The clients' liveness failures, or `None` while they are running.
     failures: Option<Vec<String>>,
 }
 
 impl<C: NodeControl> Conductor<C> {
-    /// Until the time is up; says whether it was cut short. All faults are over afterwards.
+    /// Executes the fault schedule for `time`, then heals the cluster. Returns whether the run was
+    /// interrupted.
     async fn faults(&mut self, schedule: &[Timed], time: Duration, show: &mut impl FnMut(&Progress)) -> bool {
         let mut steps: VecDeque<(u64, Step<'_>)> = steps(schedule).into();
         let mut ticks = tokio::time::interval(TICK);
@@ -187,10 +188,10 @@ impl<C: NodeControl> Conductor<C> {
         interrupted
     }
 
-    /// Until the clients have read everything.
+    /// Waits for the clients to finish the final reads.
     ///
     /// # Errors
-    /// When somebody does not want to wait for that.
+    /// Fails if interrupted by a signal.
     async fn until_read(&mut self, show: &mut impl FnMut(&Progress)) -> Result<(), String> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -202,7 +203,7 @@ impl<C: NodeControl> Conductor<C> {
                 }
                 ended = &mut self.clients => self.note_end(ended),
                 () = self.interrupts.next() => {
-                    return Err("interrupted before everything was read: the history has no end and proves little".into());
+                    return Err("interrupted before the final reads finished: the history is incomplete".into());
                 }
             }
         }
@@ -210,7 +211,8 @@ impl<C: NodeControl> Conductor<C> {
     }
 
     fn note_end(&mut self, ended: Result<Vec<String>, tokio::task::JoinError>) {
-        self.failures = Some(ended.unwrap_or_else(|error| vec![format!("the clients broke: {error}")]));
+        self.failures =
+            Some(ended.unwrap_or_else(|error| vec![format!("the workload task failed: {error}")]));
     }
 
     fn show(&self, stage: Stage, show: &mut impl FnMut(&Progress)) {

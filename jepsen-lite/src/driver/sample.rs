@@ -1,4 +1,4 @@
-//! Samples: every node is asked about itself and the cluster, about once a second.
+//! Samples each node's metrics and view of the cluster about once per second.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,13 +17,14 @@ use crate::timeline::Timeline;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// How long one answer may take: nodes that answer for the cluster wait for those that do not.
+/// Request timeout. Allows for a node waiting on unreachable peers to report cluster status.
 const WAIT: Duration = Duration::from_millis(2_500);
 
-/// Every node is asked about the cluster once in so many rounds: each such question goes to all nodes.
+/// Cluster status is requested from each node only every this many rounds, because the request fans out to
+/// all nodes.
 const CLUSTER_ROUNDS: usize = 4;
 
-/// Counters of `/metrics` that are kept, and the names that they have in a history.
+/// The `/metrics` counters to record, with their names in the history.
 const COUNTERS: [(&str, &str); 6] = [
     ("oteld_store_flushes_total", evidence::FLUSHES),
     ("oteld_store_compactions_total", evidence::COMPACTIONS),
@@ -33,13 +34,13 @@ const COUNTERS: [(&str, &str); 6] = [
     ("oteld_receive_unwritten_total", "unwritten"),
 ];
 
-/// The cluster as the newest answers show it.
+/// The cluster's state according to the latest samples.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) leader: Option<String>,
     /// Whether every replica of every shard is where it should be.
     pub(crate) is_whole: bool,
-    /// By shard, the newest epoch and its set.
+    /// Latest epoch and replica set, by shard.
     sets: BTreeMap<u32, (u64, Vec<String>)>,
 }
 
@@ -50,7 +51,7 @@ impl Seen {
             status.shards.total > 0 && status.shards.under_replicated == 0 && status.shards.moving == 0;
     }
 
-    /// Counts the shards that have another set than they had.
+    /// Records the sampled replica sets and returns how many changed.
     fn moved(&mut self, shards: &BTreeMap<u32, ShardSample>) -> u64 {
         let mut moved = 0;
         for (shard, now) in shards.iter().filter(|(_, now)| now.new.is_none()) {
@@ -123,7 +124,7 @@ fn of_shard(shard: ShardStatus) -> ShardSample {
     ShardSample { epoch: shard.epoch, set: names(shard.replicas), new: shard.new.map(names) }
 }
 
-/// The counters that are kept, each the sum over its labels.
+/// Extracts the counters in [`COUNTERS`] from `/metrics` text, summed across labels.
 fn counters(metrics: &str) -> BTreeMap<String, u64> {
     let mut counters = BTreeMap::new();
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
@@ -137,7 +138,7 @@ fn counters(metrics: &str) -> BTreeMap<String, u64> {
     counters
 }
 
-/// A value without labels; 0 where there is none.
+/// Returns the value of an unlabeled gauge in `/metrics` text, or 0 if absent.
 fn gauge(metrics: &str, name: &str) -> u64 {
     let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.and_then(|value| value.parse::<f64>().ok()).map_or(0, |value| value as u64)

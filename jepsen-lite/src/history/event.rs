@@ -1,7 +1,7 @@
-//! Events of a history: one a line, in the order in which things ended. Checkers look at nothing else.
+//! History events, one per line in completion order. They are the checkers' only input.
 //!
-//! Operations name ranges of sequence numbers and never list items, so that a day of 100,000 items a second stays
-//! small. All times are microseconds since the run began, on the one clock of the process that made the run.
+//! Operations refer to ranges of sequence numbers instead of items, so a day at 100,000 items per second
+//! stays small. Times are microseconds since the start of the run, on the harness's clock.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::nemesis::fault::FaultKind;
 use crate::nemesis::schedule::Timed;
 use crate::workload::item::Signal;
 
-/// Version of the format; a reader refuses others.
+/// History format version. Readers reject other versions.
 pub const FORMAT: u32 = 1;
 
 /// One line of a history.
@@ -28,17 +28,18 @@ pub enum Event {
     FaultBegan(FaultBegan),
     FaultEnded(FaultEnded),
     Sample(Sample),
-    /// A process ended that no fault had ended.
+    /// A process exited unexpectedly.
     Died(Died),
-    /// A look into the stores showed what may never be.
+    /// A direct check of the stores found a violated protocol rule.
     Breach(Breach),
-    /// Faults are over; from here on everything must heal.
+    /// All faults have ended and the cluster must now recover.
     Healing(Moment),
     End(End),
 }
 
 impl Event {
-    /// When it ended; a history ascends by it. None for what stands outside of time.
+    /// Returns the completion time in microseconds, by which histories are ordered. `None` for the start
+    /// event.
     pub fn at_us(&self) -> Option<u64> {
         match self {
             Event::Start(_) => None,
@@ -58,31 +59,31 @@ impl Event {
     }
 }
 
-/// The first line: what was run.
+/// The first event of a history, with the run's parameters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Start {
     pub format: u32,
-    /// Of the workload: items are computable from it.
+    /// Workload seed, from which all items can be computed.
     pub seed: u64,
     /// Event time of sequence 0, in nanoseconds since the Unix epoch.
     pub start_unix_nano: u64,
-    /// `sim`, `local` or `compose`.
+    /// Driver name: `sim`, `local` or `compose`.
     pub driver: String,
-    /// The command that makes this run again.
+    /// The command line that reproduces this run.
     pub command: String,
-    /// Version and build of what was tested, in words.
+    /// Description of the version and build under test.
     pub tested: String,
     /// Names of the nodes by role: `front`, `storage`, `meta`.
     pub nodes: BTreeMap<String, Vec<String>>,
     pub replication_factor: u32,
-    /// Kinds that the run was asked to use: each must be proven to have struck.
+    /// Requested fault kinds. A valid run needs evidence that each took effect.
     pub faults: Vec<FaultKind>,
-    /// The planted bug, where there is one.
+    /// Name of the enabled planted bug, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    /// How long after healing everything must be served, in microseconds.
+    /// Time allowed for full recovery after healing, in microseconds.
     pub recover_us_max: u64,
-    /// Most memory that a node may have resident, in bytes; 0 where it is not looked at.
+    /// Resident memory limit per node in bytes, or 0 to disable the check.
     #[serde(default)]
     pub resident_bytes_max: u64,
 }
@@ -91,13 +92,13 @@ pub struct Start {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It must be there from now on.
+    /// The write succeeded, so all later reads must return its items.
     #[default]
     Acknowledged,
-    /// No answer, or one that says "try again": it may or may not be there, now or later.
+    /// No response, or a retryable error. The write may take effect at any time, or never.
     Unknown,
-    /// Refused, or accepted with items that the server says it cannot keep. All items are valid, so this is never
-    /// right. It may or may not be there.
+    /// The write was fully or partly rejected, and may or may not be stored. Always a violation, since all
+    /// items are valid.
     Rejected,
 }
 
@@ -108,20 +109,20 @@ pub struct Write {
     pub writer: u32,
     pub from: u64,
     pub to: u64,
-    /// Number of the record that another request carries too, byte for byte. Logs only.
+    /// Number of a log record that another request also contains, byte for byte.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub echo: Option<u64>,
     pub invoked_us: u64,
     pub completed_us: u64,
-    /// How often it was sent before the outcome was known.
+    /// Number of times the request was sent.
     pub attempts: u32,
-    /// Attempts without an answer, or with one that leaves the outcome open.
+    /// Number of attempts with an unknown outcome.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ambiguous: u32,
-    /// The front of the last attempt, by its place in the list of fronts.
+    /// Index of the front used for the last attempt.
     pub front: u32,
     pub outcome: Outcome,
-    /// Why it is not acknowledged.
+    /// The last error, if the write was not acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -130,8 +131,8 @@ fn is_zero(value: &u32) -> bool {
     *value == 0
 }
 
-/// A map whose keys are numbers. Keys of JSON are strings, and of an enum with its tag inside serde has read them as
-/// such before it knows that numbers are wanted.
+/// Deserializes a map with integer keys. serde buffers JSON keys as strings inside an internally tagged enum
+/// and does not convert them.
 fn by_number<'de, D, V>(from: D) -> Result<BTreeMap<u32, V>, D::Error>
 where
     D: Deserializer<'de>,
@@ -139,12 +140,12 @@ where
 {
     let number = |(key, value): (String, V)| match key.parse() {
         Ok(number) => Ok((number, value)),
-        Err(_) => Err(D::Error::custom(format!("`{key}` is no number"))),
+        Err(_) => Err(D::Error::custom(format!("map key `{key}` is not a number"))),
     };
     BTreeMap::<String, V>::deserialize(from)?.into_iter().map(number).collect()
 }
 
-/// The items that a read asked for: those of `writers` with a sequence in `from..to`.
+/// The items a read requested: sequence numbers `from..to` of each of `writers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     pub writers: std::ops::Range<u32>,
@@ -152,21 +153,21 @@ pub struct Scope {
     pub to: u64,
 }
 
-/// The API that a read used; answers are compared only with those of the same.
+/// The API that a read used. Only responses from the same API are compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Way {
-    /// PromQL instant query, LogQL range query, or Jaeger's search: whichever is the signal's.
+    /// A PromQL instant query, LogQL range query or Jaeger search, depending on the signal.
     #[default]
     Search,
     /// Tempo's trace by id.
     TraceById,
 }
 
-/// A read that lists what is there.
+/// A query that lists stored items, and its result.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Read {
-    /// The client; its own reads follow each other.
+    /// Id of the client session. Reads within a session are sequential.
     pub session: u32,
     pub signal: Signal,
     #[serde(default)]
@@ -175,48 +176,47 @@ pub struct Read {
     pub invoked_us: u64,
     pub completed_us: u64,
     pub front: u32,
-    /// Whether the answer says that it may miss rows.
+    /// Whether the response was marked partial.
     pub partial: bool,
-    /// There was an error instead of an answer: partial, and shows nothing.
+    /// Whether the read failed. A failed read is recorded as partial and empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
-    /// By writer, the sequences within the scope that the answer shows: ascending ranges `from..to` that do not touch.
+    /// Returned sequence numbers by writer, as sorted, non-adjacent ranges `from..to`.
     #[serde(deserialize_with = "by_number")]
     pub seen: BTreeMap<u32, Vec<(u64, u64)>>,
-    /// Items that it shows more than once: writer, sequence, how often.
+    /// Items returned more than once, as `(writer, sequence, count)`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repeated: Vec<(u32, u64, u32)>,
-    /// By writer, how often each echo is there: number and count.
+    /// Returned echoes (deliberately identical log records) by writer, as `(number, copies)`.
     #[serde(default, deserialize_with = "by_number", skip_serializing_if = "BTreeMap::is_empty")]
     pub echoes: BTreeMap<u32, Vec<(u64, u32)>>,
-    /// The first few things in the answer that are no items of this run; `strange_count` of them all.
+    /// The first few returned entries that are not valid items of this run. `strange_count` is their total.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub strange: Vec<String>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub strange_count: u32,
-    /// Hash of all that the answer shows of the scope, in an order of its own: every label, time, value and id.
+    /// Order-independent hash of every label, time, value and id of the returned items.
     #[serde(default)]
     pub digest: u64,
-    /// After healing, and of the reads that together cover everything.
+    /// Whether this is one of the final reads, which cover all data after healing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
 }
 
-/// The items of the scope that a count is of.
+/// The kind of item that a count query counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CountOf {
-    /// The total of the delta sums, each of 1: items whose slot is [`crate::workload::item::SeriesSlot::Sum`].
+    /// Total of the delta sums. Each [`crate::workload::item::SeriesSlot::Sum`] item adds 1.
     #[default]
     Sums,
-    /// The same of the counts of histograms with one value each: items in
-    /// [`crate::workload::item::SeriesSlot::Histogram`].
+    /// Total of the histogram counts. Each [`crate::workload::item::SeriesSlot::Histogram`] item adds 1.
     Histograms,
     /// `count_over_time()` of log lines, echoes not included.
     Lines,
 }
 
-/// A read that counts in the cluster instead of listing.
+/// A query that counts items on the server, and its result.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Count {
     pub session: u32,
@@ -229,16 +229,16 @@ pub struct Count {
     pub total: u64,
 }
 
-/// A change or a look at one register of the metadata (a named setting that holds a number).
+/// A get or compare-and-set on a metadata register (a named setting that holds a number).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaOp {
     pub session: u32,
-    /// The register.
+    /// Id of the register.
     pub key: u32,
     pub call: MetaCall,
     pub outcome: MetaOutcome,
     pub invoked_us: u64,
-    /// With an unknown outcome it may still take effect later.
+    /// Completion time. An operation with an unknown outcome may still take effect later.
     pub completed_us: u64,
 }
 
@@ -246,7 +246,7 @@ pub struct MetaOp {
 #[serde(rename_all = "snake_case")]
 pub enum MetaCall {
     Get,
-    /// `None` is absent.
+    /// Sets the register to `to` if it holds `expect`. `None` means absent.
     CompareAndSet {
         expect: Option<u64>,
         to: Option<u64>,
@@ -258,37 +258,37 @@ pub enum MetaCall {
 pub enum MetaOutcome {
     /// The value that a get saw, and its log index.
     Value { value: Option<u64>, index: u64 },
-    /// The compare-and-set was applied, at which log index.
+    /// The compare-and-set succeeded at Raft log index `index`.
     Applied { index: u64 },
-    /// The compare-and-set found another value, at which log index.
+    /// The compare-and-set failed at Raft log index `index` because the register held `actual`.
     Differs {
         actual: Option<u64>,
         #[serde(default)]
         index: u64,
     },
-    /// It had no effect.
+    /// The operation definitely had no effect.
     Failed,
-    /// It may or may not have an effect, now or later.
+    /// The operation may take effect at any time, or never.
     Unknown,
 }
 
-/// A request that must be refused, or overload that must be answered by one.
+/// A deliberately invalid or overloading request, and its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     /// What was sent: `truncated protobuf`, `gzip bomb`, ...
     pub kind: String,
-    /// Statuses that are right.
+    /// Acceptable HTTP statuses.
     pub expect: Vec<u16>,
-    /// None where the connection failed or no answer came.
+    /// HTTP status, or `None` if there was no response.
     pub status: Option<u16>,
-    /// Whether the answer says in words what is wrong.
+    /// Whether the response body explains the error.
     pub explained: bool,
-    /// Whether it carries a delay after which to try again.
+    /// Whether the response has a `Retry-After` header.
     pub retry_after: bool,
-    /// Whether it says that the front has no room for more requests.
+    /// Whether the response reports that the front's memory budget is exhausted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub busy: bool,
-    /// Whether it was there afterwards, where it was accepted and could be looked for.
+    /// Whether an accepted request's data was found later. `None` if not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<bool>,
     pub front: u32,
@@ -299,10 +299,10 @@ pub struct Probe {
 /// A fault begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultBegan {
-    /// Number within the run.
+    /// Id of the fault within the run.
     pub id: u32,
     pub kind: FaultKind,
-    /// In words, with the nodes that it strikes.
+    /// Description of the fault, including the affected nodes.
     pub what: String,
     pub nodes: Vec<String>,
     pub at_us: u64,
@@ -320,26 +320,26 @@ impl FaultBegan {
 pub struct FaultEnded {
     pub id: u32,
     pub at_us: u64,
-    /// Proof that it happened, by the names of [`super::evidence`].
+    /// Counters that show the fault took effect, keyed by the names in [`super::evidence`].
     pub evidence: BTreeMap<String, u64>,
 }
 
 impl FaultEnded {
-    /// Leaves out what was looked for and never seen: it is no evidence.
+    /// Creates the event, omitting evidence counters that are zero.
     pub(crate) fn new(id: u32, at_us: u64, evidence: BTreeMap<&'static str, u64>) -> FaultEnded {
         let evidence = evidence.into_iter().filter(|(_, count)| *count > 0);
         FaultEnded { id, at_us, evidence: evidence.map(|(what, count)| (what.to_owned(), count)).collect() }
     }
 }
 
-/// One node's answers about itself and the cluster.
+/// A snapshot of one node's metrics and view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub at_us: u64,
     pub node: String,
     /// How many times the process was started.
     pub boot: u32,
-    /// By shard: epoch, the names of the set's nodes, and of the set that a move leads to.
+    /// Each shard's epoch, replica set and, during a move, target replica set.
     #[serde(default, deserialize_with = "by_number", skip_serializing_if = "BTreeMap::is_empty")]
     pub shards: BTreeMap<u32, ShardSample>,
     /// The member of the meta group that the node got its leader and term from.
@@ -351,12 +351,12 @@ pub struct Sample {
     pub term: u64,
     #[serde(default)]
     pub resident_bytes: u64,
-    /// Bytes that a front's requests in flight hold, by its own count, and its budget for them; 0 where it has none.
+    /// Memory held by in-flight requests, as reported by the front. 0 on other nodes.
     #[serde(default)]
     pub request_bytes: u64,
     #[serde(default)]
     pub request_bytes_max: u64,
-    /// Counters that only grow within a boot: flushes, compactions, segments installed, rows read back, ...
+    /// Counters that are monotonic within one boot, such as flushes and compactions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub counters: BTreeMap<String, u64>,
 }
@@ -376,11 +376,11 @@ pub struct Died {
     pub how: String,
 }
 
-/// Acknowledged rows are not where they have to be, although nothing was lost yet.
+/// A violated protocol rule, such as under-replicated acknowledged rows, even if no data is lost yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Breach {
     pub at_us: u64,
-    /// The rule of PROTOCOL that says where they have to be.
+    /// Name of the violated rule in `docs/protocol.md`.
     pub rule: String,
     pub what: String,
 }
@@ -390,14 +390,14 @@ pub struct Moment {
     pub at_us: u64,
 }
 
-/// The last line. A history without it was cut off, and proves nothing about what is missing.
+/// The last event of a history. Without it the history is truncated and cannot be valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
     pub at_us: u64,
-    /// Things that the run could not do, such as a last read that stayed partial: broken liveness.
+    /// Liveness failures, such as a final read that stayed partial.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<String>,
-    /// How often each thing of [`super::evidence`] happened that no other event shows.
+    /// Coverage counters that no other event records, keyed by the names in [`super::evidence`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub coverage: BTreeMap<String, u64>,
 }

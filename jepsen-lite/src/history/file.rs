@@ -1,5 +1,5 @@
-//! The file of a history: one event in JSON a line, in zstd, so that it is small and any tool can read it.
-#![allow(clippy::disallowed_methods, reason = "keeps the record of a run; no fault may strike it")]
+//! The history file: zstd-compressed JSON Lines, one event per line.
+#![allow(clippy::disallowed_methods, reason = "the history must bypass fault injection")]
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
@@ -10,10 +10,10 @@ use zstd::stream::write::Encoder;
 
 use super::event::{Event, FORMAT};
 
-/// Name within the run's directory.
+/// Name of the history file in the run's directory.
 pub const NAME: &str = "history.jsonl.zst";
 
-/// More than this of a run's time is not held back, so that not more is lost when the tool is killed.
+/// Flush interval in microseconds of run time. Bounds the events lost if the harness is killed.
 const HELD_US_MAX: u64 = 1_000_000;
 
 const LEVEL: i32 = 3;
@@ -22,16 +22,16 @@ const LEVEL: i32 = 3;
 pub struct HistoryWriter {
     path: PathBuf,
     encoder: Encoder<'static, File>,
-    /// Time of the last event when the file was last up to date.
+    /// Event time of the last flush.
     flushed_us: u64,
     line: Vec<u8>,
 }
 
 impl HistoryWriter {
-    /// Begins the file in `dir`, which is made where it is missing.
+    /// Creates the history file in `dir`, creating the directory if needed.
     ///
     /// # Errors
-    /// When there is a history already, or the directory cannot be written to.
+    /// Fails if a history already exists or the directory is not writable.
     pub fn create(dir: &Path) -> io::Result<Self> {
         let path = dir.join(NAME);
         let begin = || {
@@ -39,12 +39,14 @@ impl HistoryWriter {
             let file = File::options().write(true).create_new(true).open(&path)?;
             Encoder::new(file, LEVEL)
         };
-        let encoder = begin().map_err(|error| about("cannot begin the history", &path, error))?;
+        let encoder = begin().map_err(|error| about("cannot create the history", &path, error))?;
         Ok(HistoryWriter { path, encoder, flushed_us: 0, line: Vec::new() })
     }
 
+    /// Appends an event.
+    ///
     /// # Errors
-    /// When the file cannot be written to.
+    /// Fails if the file cannot be written.
     pub fn write(&mut self, event: &Event) -> io::Result<()> {
         self.line.clear();
         serde_json::to_writer(&mut self.line, event)?;
@@ -65,7 +67,7 @@ impl HistoryWriter {
     /// When the file cannot be written to.
     pub fn finish(self) -> io::Result<()> {
         let finished = self.encoder.finish().and_then(|file| file.sync_all());
-        finished.map_err(|error| about("cannot end the history", &self.path, error))
+        finished.map_err(|error| about("cannot finalize the history", &self.path, error))
     }
 }
 
@@ -73,11 +75,11 @@ fn about(what: &str, path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what} {}: {error}", path.display()))
 }
 
-/// Streams the events of the history in `dir`. The first is always [`Event::Start`]; a history that was cut off ends
-/// with an error of kind [`ErrorKind::UnexpectedEof`], one that is whole with [`Event::End`].
+/// Streams the events of the history in `dir`, from [`Event::Start`] to [`Event::End`]. A truncated history
+/// ends with an [`ErrorKind::UnexpectedEof`] error instead.
 ///
 /// # Errors
-/// When there is no history.
+/// Fails if the history file cannot be opened.
 pub fn read(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<Event>>> {
     let path = dir.join(NAME);
     let file = File::open(&path).map_err(|error| about("cannot read the history", &path, error))?;
@@ -89,7 +91,7 @@ pub fn read(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<Event>>> {
 enum State {
     Begin,
     Middle,
-    /// The last line was the one that ends a history.
+    /// The `end` event has been read.
     Whole,
     Over,
 }
@@ -121,18 +123,20 @@ impl<R: BufRead> Events<R> {
         let event: Event = match serde_json::from_slice(&self.line) {
             Ok(event) => event,
             Err(error) => {
-                return self.fail(ErrorKind::InvalidData, &format!("no event of a history: {error}"));
+                return self.fail(ErrorKind::InvalidData, &format!("invalid history event: {error}"));
             }
         };
         match (self.state, &event) {
             (State::Begin, Event::Start(start)) if start.format == FORMAT => {}
             (State::Begin, Event::Start(start)) => {
                 let format = start.format;
-                let what = format!("format {format}; this version reads format {FORMAT}");
+                let what = format!("unsupported history format {format}; this version reads format {FORMAT}");
                 return self.fail(ErrorKind::InvalidData, &what);
             }
-            (State::Begin, _) => return self.fail(ErrorKind::InvalidData, "a history begins with `start`"),
-            (_, Event::Start(_)) => return self.fail(ErrorKind::InvalidData, "`start` in the middle"),
+            (State::Begin, _) => {
+                return self.fail(ErrorKind::InvalidData, "a history must begin with a `start` event");
+            }
+            (_, Event::Start(_)) => return self.fail(ErrorKind::InvalidData, "duplicate `start` event"),
             _ => {}
         }
         self.at_us = self.at_us.max(event.at_us().unwrap_or(0));
@@ -155,14 +159,16 @@ impl<R: BufRead> Iterator for Events<R> {
                 self.state = State::Over;
                 return None;
             }
-            // The end was read whole; a frame that was not ended takes nothing from it.
+            // The `end` event was read, so an unterminated zstd frame loses nothing.
             (Err(error), State::Whole) if error.kind() == ErrorKind::UnexpectedEof => {
                 self.state = State::Over;
                 return None;
             }
             (Ok(0), _) => return self.cut_off(),
             (Err(error), _) if error.kind() == ErrorKind::UnexpectedEof => return self.cut_off(),
-            (Err(error), _) => return self.fail(ErrorKind::InvalidData, &format!("damaged: {error}")),
+            (Err(error), _) => {
+                return self.fail(ErrorKind::InvalidData, &format!("corrupt history: {error}"));
+            }
             (Ok(_), _) => {}
         }
         self.number += 1;
@@ -170,7 +176,7 @@ impl<R: BufRead> Iterator for Events<R> {
             return self.cut_off();
         }
         if self.state == State::Whole {
-            return self.fail(ErrorKind::InvalidData, "lines after the one that ends a history");
+            return self.fail(ErrorKind::InvalidData, "unexpected data after the `end` event");
         }
         self.parse()
     }
@@ -225,21 +231,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_history_is_refused_in_words() {
+    fn malformed_histories_are_rejected() {
         let error_of = |text: &str| {
             let dir = tempfile::tempdir().unwrap();
             let bytes = zstd::encode_all(text.as_bytes(), 1).unwrap();
             fs::write(dir.path().join(NAME), bytes).unwrap();
             read(dir.path()).unwrap().find_map(Result::err).unwrap().to_string()
         };
-        assert!(error_of("{}\n").contains("line 1: no event of a history"));
-        assert!(error_of("{\"event\":\"healing\",\"at_us\":1}\n").contains("begins with `start`"));
+        assert!(error_of("{}\n").contains("line 1: invalid history event"));
+        assert!(
+            error_of("{\"event\":\"healing\",\"at_us\":1}\n").contains("must begin with a `start` event")
+        );
         let other = serde_json::to_string(&Event::Start(Start { format: 9, ..Start::default() })).unwrap();
         assert!(error_of(&format!("{other}\n")).contains("format 9; this version reads format 1"));
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).err().unwrap().kind(), ErrorKind::NotFound);
         fs::write(dir.path().join(NAME), "plain text").unwrap();
         let error = read(dir.path()).unwrap().find_map(Result::err).unwrap();
-        assert!(error.to_string().contains("damaged"), "{error}");
+        assert!(error.to_string().contains("corrupt history"), "{error}");
     }
 }

@@ -1,13 +1,13 @@
-//! Sets of sequence numbers, kept as half-open ranges: a day of items is a few of them.
+//! Sets of sequence numbers stored as half-open ranges. A day of items needs only a few.
 
 use std::collections::BTreeMap;
 
 use crate::workload::item::SLOTS;
 
-/// Disjoint ranges `from..to` that do not touch.
+/// A set of integers, stored as disjoint, non-adjacent ranges `from..to`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranges {
-    /// First to one past the last.
+    /// Maps each range's start to its exclusive end.
     by_from: BTreeMap<u64, u64>,
 }
 
@@ -25,7 +25,7 @@ impl Ranges {
         self.by_from.len()
     }
 
-    /// The number of numbers in them.
+    /// Returns the number of integers in the set.
     pub fn count(&self) -> u64 {
         self.iter().map(|(from, to)| to - from).sum()
     }
@@ -38,7 +38,7 @@ impl Ranges {
         self.by_from.range(..=number).next_back().is_some_and(|(_, to)| *to > number)
     }
 
-    /// Adds `from..to`; what is there already stays.
+    /// Adds `from..to`, merging it with overlapping and adjacent ranges.
     pub fn insert(&mut self, mut from: u64, mut to: u64) {
         if from >= to {
             return;
@@ -82,7 +82,7 @@ impl Ranges {
         }
     }
 
-    /// Ranges within `from..to`, cut at its ends.
+    /// Returns the ranges that overlap `from..to`, clipped to its bounds.
     pub fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let before = self.by_from.range(..from).next_back();
         let rest = self.by_from.range(from..to.max(from));
@@ -98,7 +98,7 @@ impl Ranges {
         pieces.collect()
     }
 
-    /// Numbers that are here and not in `other`.
+    /// Returns the set difference `self - other`.
     pub fn subtract(&self, other: &Ranges) -> Ranges {
         let mut rest = self.clone();
         other.iter().for_each(|(from, to)| rest.remove(from, to));
@@ -109,13 +109,13 @@ impl Ranges {
         other.iter().for_each(|(from, to)| self.insert(from, to));
     }
 
-    /// How many numbers within `from..to` are in one of the slots.
+    /// Counts the members in `from..to` whose remainder modulo [`SLOTS`] is in `slots`.
     pub fn count_slots(&self, slots: &[u64], from: u64, to: u64) -> u64 {
         self.within(from, to).map(|(from, to)| slots_within(slots, from, to)).sum()
     }
 }
 
-/// How many numbers of `from..to` leave one of `slots` as remainder by [`SLOTS`].
+/// Counts the integers in `from..to` whose remainder modulo [`SLOTS`] is in `slots`.
 pub fn slots_within(slots: &[u64], from: u64, to: u64) -> u64 {
     let below = |end: u64, slot: u64| (end + SLOTS - 1 - slot) / SLOTS;
     slots.iter().map(|slot| below(to, *slot) - below(from, *slot)).sum()
@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// The same changes to ranges and to a plain set.
+    /// Applies the same changes to a `Ranges` and to a reference set.
     fn both(changes: &[(bool, u64, u64)]) -> (Ranges, BTreeSet<u64>) {
         let (mut ranges, mut plain) = (Ranges::new(), BTreeSet::new());
         for (add, from, length) in changes {

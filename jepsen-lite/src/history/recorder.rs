@@ -1,4 +1,4 @@
-//! Takes the events of a run as they happen: to the file, to the checkers, and to the numbers that a person watches.
+//! Passes a run's events to the history file, the checkers and the progress counters.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,13 +9,13 @@ use super::event::{End, Event, Outcome as WriteOutcome, Start};
 use super::file::HistoryWriter;
 use crate::verdict::{Judge, Verdict};
 
-/// The one recorder of a run; clones are the same. For one thread.
+/// Records a run's history. Single-threaded; clones share the same state.
 #[derive(Clone)]
 pub struct Recorder(Rc<RefCell<Option<Recording>>>);
 
 struct Recording {
     file: Option<HistoryWriter>,
-    /// The first thing that went wrong with the file; the run goes on, and says so when it ends.
+    /// The first error writing the history file. Reported when the run ends.
     failed: Option<io::Error>,
     events: Option<Vec<Event>>,
     judge: Judge,
@@ -23,34 +23,34 @@ struct Recording {
     coverage: BTreeMap<String, u64>,
 }
 
-/// Numbers to show while a run goes on.
+/// Progress counters of a running test.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Live {
     pub at_us: u64,
     pub acknowledged_items: u64,
-    /// Requests by outcome.
+    /// Number of acknowledged write requests.
     pub acknowledged: u64,
     pub unknown: u64,
     pub rejected: u64,
     /// Requests that were sent more than once.
     pub retried: u64,
-    /// Reads and counts, and those of them that said that they are partial.
+    /// Number of reads, including count queries.
     pub reads: u64,
     pub partial: u64,
-    /// Broken promises so far, and the newest in words.
+    /// Number of violations so far.
     pub violations: usize,
     pub newest: Option<String>,
 }
 
-/// The verdict on a run, and its events where they were kept.
+/// A run's verdict and, optionally, its events.
 pub struct Outcome {
     pub verdict: Verdict,
-    /// All events, where they were kept.
+    /// All events, or empty unless the recorder was created with `keep`.
     pub events: Vec<Event>,
 }
 
 impl Recorder {
-    /// With `keep`, all events stay in memory too.
+    /// Starts recording. If `keep` is set, events are also kept in memory.
     pub fn new(start: &Start, file: Option<HistoryWriter>, keep: bool) -> Recorder {
         let events = keep.then(Vec::new);
         let (judge, live) = (Judge::new(start), Live::default());
@@ -60,19 +60,20 @@ impl Recorder {
         recorder
     }
 
-    /// Events come in the order in which they ended. What comes after [`Recorder::finish`] is dropped.
+    /// Records an event. Call in completion order. Events after [`Recorder::finish`] are dropped.
     pub fn record(&self, event: Event) {
         if let Some(recording) = self.0.borrow_mut().as_mut() {
             recording.record(event);
         }
     }
 
-    /// Counts one more of what no event shows, by a name of [`crate::history::evidence`]; it stands in the last line.
+    /// Increments a coverage counter named in [`crate::history::evidence`]. Totals are stored in the end
+    /// event.
     pub fn count(&self, what: &str) {
         self.add(what, 1);
     }
 
-    /// As [`Recorder::count`], for several.
+    /// Adds `count` to the coverage counter named `what`.
     pub fn add(&self, what: &str, count: u64) {
         if let Some(recording) = self.0.borrow_mut().as_mut() {
             *recording.coverage.entry(what.to_owned()).or_default() += count;
@@ -89,10 +90,10 @@ impl Recorder {
         }
     }
 
-    /// Writes the last line and judges.
+    /// Writes the end event and returns the verdict.
     ///
     /// # Errors
-    /// When the file could not be written, now or before.
+    /// Fails if any write to the history file failed.
     pub fn finish(self, mut end: End) -> io::Result<Outcome> {
         let Some(mut recording) = self.0.borrow_mut().take() else {
             return Err(io::Error::other("the history was finished already"));

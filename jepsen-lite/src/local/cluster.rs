@@ -1,6 +1,6 @@
 //! All processes of a cluster with the proxies between them: storage nodes, meta members and fronts.
 
-#![allow(clippy::disallowed_methods, reason = "starts what is tested, and is part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,28 +20,28 @@ use super::process_control::ProcessControl;
 use crate::driver::{self, Addresses, Running, Scene, ask, loopback};
 use crate::nemesis::topology::Topology;
 
-/// How long a busy machine may take to start all processes.
+/// Timeout for all processes to become ready, generous enough for a busy machine.
 const START_WAIT: Duration = Duration::from_secs(120);
 
 /// Options of a cluster of processes.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Exists. Data, logs and settings of all nodes go there.
+    /// Existing directory for the data, logs and settings of all nodes.
     pub dir: PathBuf,
     pub oteld: PathBuf,
     pub topology: Topology,
     pub replication_factor: u32,
     pub shards: u32,
-    /// That clients will send.
+    /// Total write rate of the workload.
     pub items_per_second: u64,
     pub seed: u64,
-    /// Whether a kill loses what was not synced.
+    /// Whether killing a node discards its unsynced data.
     pub power_loss: bool,
-    /// Whether this binary has the command [`super::process::GUARD`].
+    /// Whether to start nodes through this binary's [`super::process::GUARD`] subcommand.
     pub guarded: bool,
 }
 
-/// Dropping it kills everything.
+/// A cluster of local processes. Dropping it kills them all.
 pub struct Cluster {
     pub nodes: BTreeMap<String, Node>,
     pub mesh: Mesh,
@@ -49,16 +49,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Everything but the processes.
+    /// Allocates ports, starts the proxies and writes fault settings, without starting any node.
     ///
     /// # Errors
-    /// When ports or files cannot be had.
+    /// Fails if a port or file cannot be created.
     pub fn prepare(options: &Options) -> Result<Cluster, String> {
         let failed =
             |error: io::Error| format!("cannot prepare a cluster in {}: {error}", options.dir.display());
         let ip = loopback();
         let names = options.topology.all();
-        // Held until all are known, so that none is given twice.
+        // Keep the listeners open until all ports are allocated, to avoid duplicates.
         let mut ports = Vec::new();
         let mut free = || -> io::Result<SocketAddr> {
             let listener = TcpListener::bind(SocketAddr::new(ip, 0))?;
@@ -73,7 +73,7 @@ impl Cluster {
         }
         let node_addresses = addresses.iter().map(|(name, four)| (name.clone(), four[0])).collect();
         let mesh = Mesh::start(ip, node_addresses).map_err(failed)?;
-        // A socket's path has little room.
+        // Unix socket paths must be short.
         let sockets = std::env::temp_dir().join(format!("jepsen-lite-{}", std::process::id()));
         std::fs::create_dir_all(&sockets).map_err(failed)?;
         let members: Vec<String> =
@@ -104,15 +104,15 @@ impl Cluster {
         Ok(Cluster { nodes, mesh, sockets })
     }
 
-    /// Waits until every node does all that its roles promise.
+    /// Waits until every node reports ready.
     ///
     /// # Errors
-    /// When one ends, or is not ready in time: what it says, with the end of its log.
+    /// Fails with the tail of a node's log if the node exits or times out.
     async fn ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + START_WAIT;
         for node in self.nodes.values_mut() {
             let query = node.addresses.query.clone();
-            let ended = async || Ok(node.ended().map(|status| format!("ended with {status}")));
+            let ended = async || Ok(node.ended().map(|status| format!("exited with {status}")));
             if let Err(wrong) = ask::until_ready(&query, deadline, ended).await {
                 return Err(format!("{}: {wrong}:\n{}", node.name, node.tail()));
             }
@@ -120,12 +120,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node of that name.
+    /// Returns the named node.
     ///
     /// # Errors
-    /// When there is none: a schedule for another cluster.
+    /// Fails if the node is unknown.
     pub fn node(&mut self, name: &str) -> Result<&mut Node, String> {
-        self.nodes.get_mut(name).ok_or_else(|| format!("there is no node {name}"))
+        self.nodes.get_mut(name).ok_or_else(|| format!("unknown node {name}"))
     }
 }
 

@@ -1,5 +1,4 @@
-//! Commands to a process that runs with faults, over its Unix socket: a JSON line each, answered by a line
-//! each.
+//! Client for a node's fault injection socket. Commands and replies are JSON lines over a Unix socket.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,12 +14,12 @@ use crate::nemesis::fault::{DiskHow, DiskOp};
 /// How long a process may take to answer.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Why a process was not told.
+/// Why a fault command failed.
 #[derive(Debug)]
 pub(super) enum ControlError {
-    /// It said that it cannot, and why.
+    /// The process rejected the command for the given reason.
     Refused(String),
-    /// No answer: it may start, be stopped, or be gone.
+    /// The process did not respond. It may be starting, paused or dead.
     Silent(String),
 }
 
@@ -31,12 +30,13 @@ impl std::fmt::Display for ControlError {
     }
 }
 
-/// The number of times that faults of the disk struck.
+/// Returns the number of disk operations affected by injected faults.
 pub(super) fn disk_struck(struck: Struck) -> u64 {
     struck.eio + struck.no_space + struck.slow
 }
 
-/// `None` for what is done to files of a process that does not run.
+/// Returns the command that injects a disk fault. `None` for bit flips, which are applied while the process
+/// is down.
 pub(super) fn disk(how: DiskHow) -> Option<FaultCommand> {
     let (fault, on, count, ms) = match how {
         DiskHow::Eio { on } => (DiskFaultKind::Eio, operation(on), None, 0),
@@ -56,27 +56,28 @@ fn operation(on: DiskOp) -> On {
     }
 }
 
-/// Says all commands in order.
+/// Sends the commands in order.
 ///
 /// # Errors
-/// When the process refuses one, or does not answer in time.
+/// Fails if the process rejects a command or does not respond in time.
 pub(super) async fn tell(socket: &Path, commands: &[FaultCommand]) -> Result<(), ControlError> {
     converse(socket, commands).await.map(drop)
 }
 
-/// Asks the process for the faults that it has felt so far.
+/// Fetches the process's fault injection statistics.
 ///
 /// # Errors
-/// As [`tell`].
+/// Fails if the process rejects the request or does not respond in time.
 pub(super) async fn stats(socket: &Path) -> Result<FaultStats, ControlError> {
     let reply = converse(socket, &[FaultCommand::Stats]).await?;
-    let missing = || ControlError::Refused(format!("{}: no stats in the answer", socket.display()));
+    let missing =
+        || ControlError::Refused(format!("{}: the reply has no fault statistics", socket.display()));
     reply.and_then(|reply| reply.stats).ok_or_else(missing)
 }
 
 async fn converse(socket: &Path, commands: &[FaultCommand]) -> Result<Option<FaultReply>, ControlError> {
     let failed = |error: std::io::Error| {
-        ControlError::Silent(format!("cannot command the process at {}: {error}", socket.display()))
+        ControlError::Silent(format!("cannot send a fault command to {}: {error}", socket.display()))
     };
     let talk = async {
         let stream = UnixStream::connect(socket).await.map_err(failed)?;
@@ -88,17 +89,18 @@ async fn converse(socket: &Path, commands: &[FaultCommand]) -> Result<Option<Fau
             line.push(b'\n');
             write.write_all(&line).await.map_err(failed)?;
             let line = lines.next_line().await.map_err(failed)?;
-            let line = line.ok_or_else(|| failed(std::io::Error::other("it hung up")))?;
+            let line =
+                line.ok_or_else(|| failed(std::io::Error::other("the process closed the connection")))?;
             let reply: FaultReply = serde_json::from_str(&line).map_err(|error| failed(error.into()))?;
             if !reply.ok {
-                let why = reply.error.unwrap_or_else(|| "it does not say why".into());
+                let why = reply.error.unwrap_or_else(|| "rejected without a reason".into());
                 return Err(ControlError::Refused(format!("{command:?}: {why}")));
             }
             last = Some(reply);
         }
         Ok(last)
     };
-    let late = || failed(std::io::Error::other(format!("no answer within {} s", WAIT.as_secs())));
+    let late = || failed(std::io::Error::other(format!("timed out after {} s", WAIT.as_secs())));
     timeout(WAIT, talk).await.unwrap_or_else(|_| Err(late()))
 }
 

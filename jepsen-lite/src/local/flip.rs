@@ -1,6 +1,6 @@
-//! Bits that flip in the files of a node that does not run.
+//! Flips bits in the data files of a stopped node.
 
-#![allow(clippy::disallowed_methods, reason = "damages files of what is tested, and is part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::fs::OpenOptions;
 use std::io;
@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use oteld_env::Random;
 
-/// Flips `bits` bits, each anywhere in the segments and logs among `files`; says how many it flipped.
+/// Flips `bits` random bits in the segment and WAL files among `files`. Returns the number flipped.
 ///
 /// # Errors
-/// When a file cannot be read or written.
+/// Fails if a file cannot be read or written.
 pub(super) fn flip(random: &Random, files: &[PathBuf], bits: u32) -> io::Result<u64> {
     let mut sizes = Vec::new();
     for path in files.iter().filter(|path| holds_rows(path)) {

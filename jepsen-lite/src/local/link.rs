@@ -1,4 +1,4 @@
-//! One directed link: what is done to the bytes that a node sends to another, and what it did to them.
+//! Fault rules and traffic counters for one directed link between nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,14 +6,14 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::watch;
 
-/// A rule for the bytes of a link. The default lets all pass.
+/// The faults applied to a link's traffic. The default forwards everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// Bytes are lost. A connection that lost some is reset when the cut is over: a stream has no holes.
+    /// Drop all bytes. Affected connections are reset afterwards, because a TCP stream cannot have gaps.
     pub cut: bool,
-    /// Nothing passes, and everything does once this is over.
+    /// Buffer all bytes and deliver them when the rule is lifted.
     pub hold: bool,
-    /// Connections are reset, each when it is as old as [`super::proxy::RESET_AFTER`].
+    /// Reset each connection shortly after it opens (`RESET_AFTER`).
     pub reset: bool,
     /// Connections are reset at once.
     pub refuse: bool,
@@ -22,7 +22,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Both at once.
+    /// Combines two rules, taking the more severe value of each setting.
     fn and(self, other: Rule) -> Rule {
         let slower = [self.bytes_per_second, other.bytes_per_second].into_iter().flatten().min();
         Rule {
@@ -36,14 +36,14 @@ impl Rule {
     }
 }
 
-/// Counts of a link, or of several together.
+/// Traffic counters of one or more links.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Bytes that passed.
+    /// Bytes forwarded.
     pub passed: u64,
-    /// Bytes that were lost, and connections that got no answer, because of a cut.
+    /// Bytes and connection attempts dropped by a partition.
     pub held_back: u64,
-    /// Bytes that passed late because of a delay or a throttle, or that a hold stopped.
+    /// Bytes that were delayed, throttled or buffered.
     pub delayed: u64,
     /// Connections that were reset or refused.
     pub reset: u64,
@@ -75,10 +75,10 @@ impl Counts {
     }
 }
 
-/// The state of a link, between whoever sets rules and the proxy's thread.
+/// A link's rules and counters, shared between the nemesis and the proxy thread.
 #[derive(Debug, Default)]
 pub(super) struct LinkState {
-    /// By fault: several may have a rule at the same time.
+    /// Active rules by fault id. Faults may overlap.
     imposed: Mutex<BTreeMap<u32, Rule>>,
     rule: watch::Sender<Rule>,
     passed: AtomicU64,
@@ -88,7 +88,7 @@ pub(super) struct LinkState {
 }
 
 impl LinkState {
-    /// Sets a fault's rule, or takes it away.
+    /// Sets a fault's rule, or removes it if `rule` is `None`.
     pub(super) fn impose(&self, fault: u32, rule: Option<Rule>) {
         let mut imposed = self.imposed.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = match rule {

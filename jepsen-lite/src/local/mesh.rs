@@ -1,6 +1,6 @@
 //! A proxy for every directed link between the processes of a cluster, on a thread of its own.
 
-#![allow(clippy::disallowed_methods, reason = "a proxy is between processes, and part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ use crate::nemesis::fault::Link;
 /// All links between the nodes. Dropping it ends every connection.
 pub struct Mesh {
     links: BTreeMap<Link, Arc<LinkState>>,
-    /// By link: the address that the first dials instead of the second's.
+    /// For each link, the proxy address that the source node dials instead of the destination.
     proxies: BTreeMap<Link, SocketAddr>,
     nodes: BTreeMap<String, SocketAddr>,
     stop: Option<oneshot::Sender<()>>,
@@ -26,10 +26,10 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// Starts the proxies on free ports of `ip`, for nodes that listen on these addresses.
+    /// Starts a proxy on a free port of `ip` for each ordered pair of `nodes`.
     ///
     /// # Errors
-    /// When a port or the thread cannot be had.
+    /// Fails if a port cannot be bound or the thread cannot start.
     pub fn start(ip: IpAddr, nodes: BTreeMap<String, SocketAddr>) -> io::Result<Mesh> {
         let pairs = nodes.keys().flat_map(|from| nodes.keys().map(move |to| (from.clone(), to.clone())));
         let pairs: Vec<Link> = pairs.filter(|(from, to)| from != to).collect();
@@ -46,7 +46,7 @@ impl Mesh {
         let (stop, stopped) = oneshot::channel();
         let (begin, begun) = mpsc::channel();
         let thread = std::thread::Builder::new().name("proxies".into()).spawn(move || {
-            // A runtime can be dropped on this thread, and not on one that drives another.
+            // Create the runtime on this thread, because it cannot be dropped inside another runtime.
             let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(begin.send(Err(error))),
@@ -58,7 +58,7 @@ impl Mesh {
                     Ok(())
                 });
                 if begin.send(started).is_ok() {
-                    // Either way the mesh is gone.
+                    // Completes when the mesh is dropped.
                     let _ = stopped.await;
                 }
             });
@@ -67,13 +67,13 @@ impl Mesh {
         Ok(Mesh { links, proxies: addresses, nodes, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Addresses of proxies for the connections of `from`, by the address of the node that they are for.
+    /// Maps each peer's real address to the proxy address that node `from` must dial.
     pub fn detours(&self, from: &str) -> BTreeMap<String, String> {
         let of_node = self.proxies.iter().filter(|((source, _), _)| source == from);
         of_node.map(|((_, to), proxy)| (self.nodes[to].to_string(), proxy.to_string())).collect()
     }
 
-    /// Sets the rule that a fault has for these links, beside those of other faults.
+    /// Applies a fault's rule to `links`, in addition to the rules of other faults.
     pub fn impose(&self, fault: u32, links: &[Link], rule: Rule) {
         for state in links.iter().filter_map(|link| self.links.get(link)) {
             state.impose(fault, Some(rule));
@@ -113,7 +113,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// `a` dials `b`; whoever plays `b` takes connections of the listener.
+    /// Test fixture in which node `a` dials node `b` through a proxy. `listener` acts as `b`.
     struct Pair {
         mesh: Mesh,
         listener: TcpListener,
@@ -140,7 +140,7 @@ mod tests {
             self.mesh.counts(&[link(from, to)])
         }
 
-        /// Waits until a link counted something.
+        /// Waits until the link's counters satisfy `is`.
         async fn counted(&self, from: &str, to: &str, is: impl Fn(Counts) -> bool) {
             within(async {
                 while !is(self.counts(from, to)) {

@@ -14,11 +14,11 @@ mod process_control;
 use self::cluster::Cluster;
 use crate::driver::{self, Progress, Settings, Work, Worked};
 
-/// Must run on a `LocalSet`, on a thread that lives as long as the processes. `clients` returns what it could not do,
-/// once it has read everything after the change to healing.
+/// Runs a test on local processes. `clients` runs the workload and returns its liveness failures. Must run on
+/// a `LocalSet`, on a thread that outlives the processes.
 ///
 /// # Errors
-/// When the cluster does not start, or the history cannot be written.
+/// Fails if the cluster does not start or the history cannot be written.
 pub async fn run(
     options: &cluster::Options,
     settings: Settings,

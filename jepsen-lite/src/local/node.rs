@@ -1,9 +1,6 @@
-//! A place in the cluster: what its process is started with, and the process where there is one.
+//! A node of a local cluster: its launch settings and its current process, if any.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads and removes files of what is tested, and is part of no node"
-)]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -15,21 +12,21 @@ use rustix::process::Signal;
 use super::process::{Launch, Process, resident_bytes};
 use crate::driver::Addresses;
 
-/// Lines of a log that an error shows.
+/// Number of log lines included in a startup error.
 const TAIL_LINES: usize = 20;
 
 #[derive(Debug)]
 pub struct Node {
     pub name: String,
     pub addresses: Addresses,
-    /// Socket for commands.
+    /// Path of the Unix socket for fault commands.
     pub control: PathBuf,
     pub data: PathBuf,
-    /// Whether it has a store.
+    /// Whether the node has the storage role.
     pub is_storage: bool,
     pub(super) launch: Launch,
     process: Option<Process>,
-    /// How many times it was started.
+    /// Number of times the node has been started.
     pub boot: u32,
     paused: bool,
 }
@@ -47,8 +44,10 @@ impl Node {
         Node { name, addresses, control, data, is_storage, launch, process: None, boot: 0, paused: false }
     }
 
+    /// Starts the node's process unless it already has one.
+    ///
     /// # Errors
-    /// When there is no process to be had.
+    /// Fails if the process cannot be spawned.
     pub fn start(&mut self) -> Result<(), String> {
         if self.process.is_some() {
             return Ok(());
@@ -67,68 +66,69 @@ impl Node {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// Whether it has a process that is not stopped.
+    /// Whether the node has a process that is not paused.
     pub fn runs(&self) -> bool {
         self.process.is_some() && !self.paused
     }
 
-    /// SIGKILL without waiting: several nodes can be hit at the same moment. [`Node::reap`] has to follow.
+    /// Sends SIGKILL without waiting, so that several nodes can be killed at once. Call [`Node::reap`]
+    /// afterwards.
     pub fn strike(&self) {
         if let Some(process) = &self.process {
-            // Fails only where it has ended already.
+            // Fails only if the process has already exited.
             let _ = process.signal(Signal::KILL);
         }
     }
 
-    /// SIGKILL, and waits until it is gone; says whether it ran until then.
+    /// Sends SIGKILL and waits for the exit. Returns whether the process was still alive.
     pub fn kill(&mut self) -> bool {
         self.paused = false;
         self.process.take().is_some_and(Process::kill)
     }
 
-    /// Waits for the end of a process that was struck.
+    /// Waits for a killed process to exit.
     pub fn reap(&mut self) {
         self.kill();
     }
 
-    /// SIGSTOP.
+    /// Pauses the process with SIGSTOP.
     ///
     /// # Errors
-    /// When it could not be sent.
+    /// Fails if the signal cannot be sent.
     pub fn pause(&mut self) -> Result<(), String> {
         self.signal(Signal::STOP)?;
         self.paused = true;
         Ok(())
     }
 
-    /// Whether the kernel says that it is stopped.
+    /// Whether the kernel reports the process as stopped.
     pub fn is_stopped(&self) -> bool {
         self.process.as_ref().and_then(Process::state) == Some('T')
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     ///
     /// # Errors
-    /// When it could not be sent.
+    /// Fails if the signal cannot be sent.
     pub fn go_on(&mut self) -> Result<(), String> {
         self.paused = false;
         self.signal(Signal::CONT)
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM to the process.
     ///
     /// # Errors
-    /// When it could not be sent.
+    /// Fails if the signal cannot be sent.
     pub fn terminate(&mut self) -> Result<(), String> {
         self.signal(Signal::TERM)
     }
 
     fn signal(&self, signal: Signal) -> Result<(), String> {
-        let Some(process) = &self.process else { return Err(format!("{} does not run", self.name)) };
+        let Some(process) = &self.process else { return Err(format!("node {} is not running", self.name)) };
         process.signal(signal).map_err(|error| format!("cannot signal {}: {error}", self.name))
     }
 
-    /// The status of a process that ended since it was asked last; there is none afterwards.
+    /// Reaps the process and returns its status if it has exited. Each exit is reported once.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.process.as_mut()?.ended().ok().flatten()?;
         self.process = None;
@@ -146,17 +146,17 @@ impl Node {
         read_from(&self.launch.log, process.log_start()).unwrap_or_default()
     }
 
-    /// The last lines that it printed, running or not.
+    /// Returns the last lines of the node's log.
     pub fn tail(&self) -> String {
         let text = read_from(&self.launch.log, 0).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    /// Files of the store that it uses: the one with the highest number, for earlier ones were set aside.
+    /// Lists the files of the active store, which has the highest number. Earlier stores are quarantined.
     ///
     /// # Errors
-    /// When a directory cannot be read.
+    /// Fails if a directory cannot be read.
     pub fn files_in_use(&self) -> io::Result<Vec<PathBuf>> {
         let number = |store: &PathBuf| -> u64 {
             let name = store.file_name().unwrap_or_default().to_string_lossy();
@@ -170,11 +170,11 @@ impl Node {
         Ok(files)
     }
 
-    /// Removes the store, as a new disk would; says how many bytes it held. What its meta member knows stays: that is
-    /// another disk.
+    /// Deletes the node's stores to simulate disk replacement, and returns their size in bytes. Raft state is
+    /// kept, as if on a separate disk.
     ///
     /// # Errors
-    /// When something cannot be removed.
+    /// Fails if a file cannot be removed.
     pub fn wipe(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for store in self.stores()? {
@@ -188,7 +188,7 @@ impl Node {
         Ok(bytes)
     }
 
-    /// `store`, `store-2`, ...
+    /// Lists the store directories: `store`, `store-2` and so on.
     fn stores(&self) -> io::Result<Vec<PathBuf>> {
         let mut stores = Vec::new();
         for entry in std::fs::read_dir(&self.data)? {

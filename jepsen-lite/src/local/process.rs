@@ -1,7 +1,6 @@
-//! One process of a cluster: its log, its signals, and its end, which comes with the end of the process that started
-//! it.
+//! A node's child process: logging, signals, and termination when the parent exits.
 
-#![allow(clippy::disallowed_methods, reason = "starts what is tested, and is part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -20,28 +19,30 @@ pub const GUARD: &str = "guard";
 pub struct Launch {
     pub program: PathBuf,
     pub arguments: Vec<String>,
-    /// Where its output goes, after what is there.
+    /// File to which stdout and stderr are appended.
     pub log: PathBuf,
-    /// Whether this binary has the command [`GUARD`].
+    /// Whether to start the program through this binary's [`GUARD`] subcommand.
     pub guarded: bool,
 }
 
-/// A running process, or one that ended and was not asked yet. Killed when it is dropped.
+/// A child process, killed on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// Where in the log this run begins.
+    /// Byte offset in the log file at which this process's output starts.
     log_start: u64,
 }
 
 impl Process {
+    /// Spawns the process.
+    ///
     /// # Errors
-    /// When the log or the program cannot be opened.
+    /// Fails if the log cannot be opened or the program cannot start.
     pub fn start(launch: &Launch) -> io::Result<Process> {
         let output = OpenOptions::new().create(true).append(true).open(&launch.log)?;
         let log_start = output.metadata()?.len();
         let mut command = if launch.guarded {
-            // This very binary, even where its file was replaced meanwhile.
+            // Refers to the running binary even if its file has been replaced.
             let mut command = Command::new("/proc/self/exe");
             command.arg(GUARD).arg(std::process::id().to_string()).arg("--").arg(&launch.program);
             command
@@ -50,7 +51,8 @@ impl Process {
         };
         command.args(&launch.arguments).stdin(Stdio::null());
         command.stdout(output.try_clone()?).stderr(output);
-        // An interrupt from the terminal is for the tool, which ends the run in order.
+        // A separate process group keeps Ctrl-C from reaching the child, so that the run can shut down
+        // cleanly.
         command.process_group(0);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("OTELD_"))
         {
@@ -67,25 +69,27 @@ impl Process {
         self.log_start
     }
 
+    /// Sends `signal` to the process.
+    ///
     /// # Errors
-    /// When the process is gone.
+    /// Fails if the process no longer exists.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(rustix::process::kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// `None` while it runs.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
         self.child.try_wait()
     }
 
-    /// SIGKILL, and waits until it is gone; says whether it ran until then.
+    /// Sends SIGKILL and waits for the exit. Returns whether the process was still alive.
     pub fn kill(mut self) -> bool {
         let ran = matches!(self.ended(), Ok(None));
         drop(self);
         ran
     }
 
-    /// What the kernel says it does: `R`, `S`, `D`, `T`, ...
+    /// Returns the process state from `/proc`, such as `R`, `S`, `D` or `T`.
     pub fn state(&self) -> Option<char> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).ok()?;
         stat.rsplit_once(") ")?.1.chars().next()
@@ -100,21 +104,21 @@ impl Drop for Process {
     }
 }
 
-/// Becomes `program`, which the kernel kills when the thread that started this process ends, whatever ends it: a tool
-/// that is killed leaves no cluster behind. Returns only where that fails.
+/// Executes `program` with SIGKILL as its parent-death signal, so that killing the harness leaves no nodes
+/// behind. The signal fires when the spawning thread exits. Returns only on failure.
 pub fn guard(parent: u32, program: &Path, arguments: &[OsString]) -> io::Error {
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
         return error.into();
     }
-    // It may have ended before it could be watched.
+    // The parent may have exited before the signal was set.
     let now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get());
     if now != i32::try_from(parent).ok() {
-        return io::Error::other(format!("process {parent}, which started this one, is gone"));
+        return io::Error::other(format!("parent process {parent} has exited"));
     }
     Command::new(program).args(arguments).exec()
 }
 
-/// Bytes that a process has resident; 0 where it is gone.
+/// Returns the resident memory of a process in bytes, or 0 if it has exited.
 pub fn resident_bytes(pid: u32) -> u64 {
     let statm = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap_or_default();
     let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
@@ -138,7 +142,7 @@ mod tests {
             if let Some(answer) = ask() {
                 return answer;
             }
-            assert!(begun.elapsed().as_secs() < 20, "it happens in time");
+            assert!(begun.elapsed().as_secs() < 20, "timed out waiting for the condition");
             std::thread::yield_now();
         }
     }

@@ -1,5 +1,5 @@
-//! Reaches processes: signals, rules of their proxies, files of their stores, and commands to the disk and the clock
-//! that they were started with.
+//! Injects faults into local processes using signals, proxy rules, changes to store files, and disk and clock
+//! commands.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,19 +23,19 @@ use crate::driver::nemesis::{Active, InForce, NodeControl};
 use crate::history::evidence;
 use crate::nemesis::fault::{DiskHow, Fault, Link, LinkHow};
 
-/// How long a power loss waits for something unsynced before it strikes all the same.
+/// How long to wait for unsynced data before injecting a power loss anyway.
 const UNSYNCED_WAIT: Duration = Duration::from_secs(1);
 
-/// Longest wait for a node's answer on the cluster: it may wait for others itself.
+/// Timeout for admin API requests, during which the node may itself wait for peers.
 const ADMIN_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) struct ProcessControl {
     cluster: Rc<RefCell<Cluster>>,
     scene: Scene,
     random: Random,
-    /// Nodes whose process does not know yet which faults are in force.
+    /// Nodes that have not yet been sent their current set of faults.
     unsettled: BTreeSet<String>,
-    /// Nodes that were drained, and are to hold shards again.
+    /// Drained nodes that are waiting to be reactivated.
     drained: BTreeSet<String>,
 }
 
@@ -43,15 +43,15 @@ pub(crate) struct ProcessControl {
 #[derive(Default)]
 pub(crate) struct Mark {
     links: Counts,
-    /// Boot of the node, and how often its disk had struck when the fault began or the process started.
+    /// The node's boot number and disk fault count when the fault began or the process restarted.
     struck: (u32, u64),
-    /// A fault that strikes once has been commanded.
+    /// Whether a one-shot fault has already been sent to the node.
     is_spent: bool,
-    /// Shards that the node held, and was to keep.
+    /// Number of shards assigned to the node before it was drained.
     shards: u32,
 }
 
-/// The command that a node's process has to be given for as long as the fault is in force.
+/// Returns the command that enables `fault` inside a node's process, if it needs one.
 fn command(fault: &Fault) -> Option<FaultCommand> {
     match fault {
         Fault::Clock { offset_ms, drift_ppm, .. } => {
@@ -69,7 +69,7 @@ impl ProcessControl {
         ProcessControl { cluster, scene, random, unsettled: BTreeSet::new(), drained: BTreeSet::new() }
     }
 
-    /// SIGKILL to all that run; says how many.
+    /// Kills `nodes` with SIGKILL and returns how many were running.
     fn kill(&self, nodes: &[String]) -> u64 {
         let mut cluster = self.cluster.borrow_mut();
         let mut running = Vec::new();
@@ -82,7 +82,7 @@ impl ProcessControl {
                 running.push(name);
             }
         }
-        // All at the same moment, and only then is waited for their ends.
+        // Signal all processes first so that they die simultaneously.
         running.iter().for_each(|name| cluster.nodes[*name].strike());
         for name in nodes {
             if let Some(node) = cluster.nodes.get_mut(name) {
@@ -98,15 +98,15 @@ impl ProcessControl {
         cluster.mesh.impose(active.timed.id, links, rule);
     }
 
-    /// Makes syncs slow and waits until one holds something back that a power loss would lose; says how many bytes that
-    /// is.
+    /// Slows down fsync and waits until a node has unsynced data. Returns the unsynced bytes, or 0 on
+    /// timeout.
     async fn in_a_sync(&self, nodes: &[String]) -> u64 {
         for name in nodes {
             let Ok(socket) = self.cluster.borrow_mut().node(name).map(|node| node.control.clone()) else {
                 continue;
             };
             let slow = DiskHow::Slow { ms: 2 * UNSYNCED_WAIT.as_millis() as u64 };
-            // Who does not answer now has no sync to be struck in either.
+            // An unresponsive node has no fsync to interrupt.
             let _ = control::tell(&socket, control::disk(slow).as_slice()).await;
         }
         let deadline = Instant::now() + UNSYNCED_WAIT;
@@ -126,13 +126,13 @@ impl ProcessControl {
         0
     }
 
-    /// Boot of the node, and what its process has felt.
+    /// Returns the node's boot number and fault injection statistics.
     async fn stats(&self, name: &str) -> Result<(u32, FaultStats), String> {
         let (boot, socket) = {
             let mut cluster = self.cluster.borrow_mut();
             let node = cluster.node(name)?;
             if !node.runs() {
-                return Err(format!("{name} does not run"));
+                return Err(format!("node {name} is not running"));
             }
             (node.boot, node.control.clone())
         };
@@ -140,7 +140,7 @@ impl ProcessControl {
         Ok((boot, stats))
     }
 
-    /// Asks the nodes that run one after the other, until one does it.
+    /// Tries a request on each running node until one succeeds.
     async fn ask_any<T>(&self, ask: impl AsyncFn(&str) -> Result<T, String>) -> Result<T, String> {
         let running = |node: &&Node| node.runs() && !node.is_stopped();
         let addresses: Vec<String> = self
@@ -151,7 +151,7 @@ impl ProcessControl {
             .filter(running)
             .map(|node| node.addresses.query.clone())
             .collect();
-        let mut said = "no node runs".to_owned();
+        let mut said = "no node is running".to_owned();
         for address in addresses {
             match ask(&address).await {
                 Ok(answer) => return Ok(answer),
@@ -166,7 +166,7 @@ impl ProcessControl {
         self.ask_any(async |address| post_json(address, &path, &body, ADMIN_WAIT).await).await
     }
 
-    /// Shards that a node holds and is to keep.
+    /// Counts the shards assigned to a node, using the target replica set for moving shards.
     async fn shards_of(&self, name: &str) -> Result<u32, String> {
         let shards: Vec<ShardStatus> =
             self.ask_any(async |address| get_json(address, SHARDS_PATH, ADMIN_WAIT).await).await?;
@@ -176,7 +176,8 @@ impl ProcessControl {
         Ok(shards.iter().filter(keeps).count() as u32)
     }
 
-    /// Tells processes which faults are in force. One that does not answer is told again later.
+    /// Sends the active faults to the processes that need an update. Unresponsive processes are retried on
+    /// the next call.
     async fn settle(&mut self, active: &mut InForce<Mark>) -> Result<(), String> {
         let mut refused = Vec::new();
         for name in std::mem::take(&mut self.unsettled) {
@@ -185,7 +186,7 @@ impl ProcessControl {
                 let cluster = self.cluster.borrow();
                 cluster.nodes.get(&name).filter(|node| node.runs()).map(|node| node.control.clone())
             };
-            // One that does not run is told when it does.
+            // A node that is down is updated after it restarts.
             let Some(socket) = socket else { continue };
             let mut all = vec![FaultCommand::Heal];
             for active in active.values_mut().filter(of_node) {
@@ -288,7 +289,9 @@ impl NodeControl for ProcessControl {
             Fault::Clock { node, .. } | Fault::CrashAt { node, .. } => {
                 self.unsettled.insert(node.clone());
             }
-            Fault::Store { .. } => return Err("processes have no object store".to_owned()),
+            Fault::Store { .. } => {
+                return Err("the local driver does not support object store faults".to_owned());
+            }
             Fault::Drain { node } => {
                 active.mark.shards = self.shards_of(node).await?;
                 self.change_node(node, NodeChange::Drain).await?;
@@ -299,7 +302,7 @@ impl NodeControl for ProcessControl {
 
     async fn look(&mut self, active: &mut InForce<Mark>) -> Result<(), String> {
         let settled = self.settle(active).await;
-        // Without a leader of the meta group that has to wait.
+        // Reactivation needs a meta group leader, so retry on each poll.
         if let Some(node) = self.drained.first().cloned()
             && self.change_node(&node, NodeChange::Activate).await.is_ok()
         {
@@ -310,7 +313,7 @@ impl NodeControl for ProcessControl {
             match active.timed.fault {
                 Fault::Clock { .. } if stats.clock_offset_ms == 0 => {}
                 Fault::Clock { .. } => drop(active.evidence.insert(evidence::CLOCK_WRONG, 1)),
-                // As of the last look before the point.
+                // Keep the last value sampled before the crash point triggers.
                 Fault::CrashAt { .. } => {
                     active.evidence.insert(evidence::UNSYNCED_BYTES, stats.unsynced_bytes);
                 }
@@ -353,16 +356,16 @@ impl NodeControl for ProcessControl {
                 }
             }
             Fault::CrashAt { .. } if !active.evidence.contains_key(evidence::POINT_HIT) => {
-                // What would have been lost.
+                // The crash point never triggered, so no unsynced data was lost.
                 active.evidence.remove(evidence::UNSYNCED_BYTES);
             }
             Fault::Drain { node } => {
-                // Those that look on may not answer now; it counts as having moved nothing then.
+                // If no node responds, assume that no shards moved.
                 let left = self.shards_of(node).await.unwrap_or(active.mark.shards);
                 active.count(evidence::SHARDS_LEFT, active.mark.shards.saturating_sub(left).into());
                 self.drained.insert(node.clone());
             }
-            // Whoever changed the disk restarts it.
+            // Restart the node, as an operator would after replacing the disk.
             Fault::Disk { node, how } if how.needs_restart() && has_struck => drop(self.kill(from_ref(node))),
             _ => {}
         }

@@ -1,10 +1,10 @@
-//! The connections of a mesh: bytes of each direction pass under the rule of the link that they travel on.
+//! TCP proxy that applies each link's fault rule to the bytes flowing in that direction.
 //!
-//! A connection that A made to B carries what A sends on the link A to B and what B sends on the link B to A. The
-//! kernel accepts a connection before the proxy can say anything: one that is cut off is open and silent, as if its
-//! first packet were lost, and one that is refused is reset at once.
+//! On a connection from A to B, A's bytes use link A to B and B's bytes use link B to A. The kernel accepts
+//! connections before the proxy sees them, so a partitioned connection stays open but silent, and a refused
+//! one is reset immediately.
 
-#![allow(clippy::disallowed_methods, reason = "a proxy is between processes, and part of no node")]
+#![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,29 +22,29 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::link::{LinkState, Rule};
 
-/// How old a connection may become on a link that resets.
+/// Lifetime of a connection on a link with the `reset` rule.
 pub(super) const RESET_AFTER: Duration = Duration::from_millis(300);
 
-/// Bytes that are read at once.
+/// Size of the proxy's read buffer.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Chunks that are on their way: more wait at the sender.
+/// Maximum chunks buffered per direction before the sender sees backpressure.
 const CHUNKS_MAX: usize = 64;
-/// Bytes of a connection that a cut swallows; more wait at the sender, as in a socket whose packets are not
+/// Maximum bytes a partition discards per connection. The sender then blocks, as if its packets were not
 /// acknowledged.
 const SWALLOWED_BYTES_MAX: usize = 256 << 10;
-/// Longest that one connection attempt to a node takes; a paused one accepts in its kernel.
+/// Timeout for connecting to a node. The kernel accepts connections even for a paused node.
 const DIAL_WAIT: Duration = Duration::from_secs(5);
 
-/// The way of the connections that A makes to B.
+/// The target address and both links of the connections from one node to another.
 pub(super) struct Path {
     pub(super) target: SocketAddr,
-    /// From A to B.
+    /// Link from the dialing node to the target.
     pub(super) forth: Arc<LinkState>,
-    /// From B to A.
+    /// Link from the target to the dialing node.
     pub(super) back: Arc<LinkState>,
 }
 
-/// Takes connections for ever.
+/// Accepts and proxies connections until canceled.
 pub(super) async fn serve(listener: TcpListener, path: Path) {
     let mut connections = JoinSet::new();
     loop {
@@ -53,7 +53,7 @@ pub(super) async fn serve(listener: TcpListener, path: Path) {
                 Ok((stream, _)) => {
                     connections.spawn(carry(stream, path.target, path.forth.clone(), path.back.clone()));
                 }
-                // Of the connection, or too many open files: others may come.
+                // Accept errors, such as too many open files, are transient.
                 Err(_) => sleep(Duration::from_millis(10)).await,
             },
             Some(_) = connections.join_next() => {}
@@ -61,7 +61,7 @@ pub(super) async fn serve(listener: TcpListener, path: Path) {
     }
 }
 
-/// A connection ends, and not because its two ends said all that they had to say.
+/// Error for a connection that ended without a clean shutdown.
 struct Broken;
 
 impl From<io::Error> for Broken {
@@ -75,7 +75,7 @@ async fn carry(mut near: TcpStream, target: SocketAddr, forth: Arc<LinkState>, b
         reset(&near);
         return;
     };
-    // Nagle's delay is no fault that anybody asked for.
+    // Nagle's algorithm would add unscheduled delays.
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let begun = Instant::now();
     let (near_read, near_write) = near.split();
@@ -88,7 +88,7 @@ async fn carry(mut near: TcpStream, target: SocketAddr, forth: Arc<LinkState>, b
     }
 }
 
-/// Connects to the target as soon as the rules let it; `None` where the connection has to be reset.
+/// Connects to `target` once the link rules allow it. Returns `None` if the client connection must be reset.
 async fn dial(target: SocketAddr, forth: &LinkState, back: &LinkState) -> Option<TcpStream> {
     let (mut there, mut and_back) = (forth.rules(), back.rules());
     loop {
@@ -118,7 +118,7 @@ async fn dial(target: SocketAddr, forth: &LinkState, back: &LinkState) -> Option
     }
 }
 
-/// The socket's end tells the other side that the connection is broken, and not that all was said.
+/// Makes closing the socket send RST instead of FIN.
 fn reset(stream: &TcpStream) {
     let _ = stream.set_zero_linger();
 }
@@ -126,11 +126,12 @@ fn reset(stream: &TcpStream) {
 struct Chunk {
     bytes: Bytes,
     read: Instant,
-    /// It was counted as late when a hold stopped it: what proves a fault must be there when the fault ends.
+    /// Whether the chunk is already counted as delayed. Buffered chunks are counted early so that the
+    /// evidence exists when the fault ends.
     is_counted: bool,
 }
 
-/// Bytes from one socket to another until the first has no more.
+/// Forwards bytes from one socket to another until EOF.
 async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, link: &LinkState, begun: Instant) -> Result<(), Broken> {
     let (send, receive) = mpsc::channel(CHUNKS_MAX);
     let writer = Writer { to, link, rules: link.rules(), begun, swallowed: 0, held_until: None };
@@ -138,7 +139,7 @@ async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, link: &LinkState, begun: In
     Ok(())
 }
 
-/// Reads until the end. A failure goes the way of the bytes: a cut hides it from the other side too.
+/// Reads chunks until EOF. Errors are queued like data, so a partition also hides them from the peer.
 async fn read(mut from: ReadHalf<'_>, send: mpsc::Sender<Result<Chunk, Broken>>) -> Result<(), Broken> {
     let mut buffer = BytesMut::new();
     loop {
@@ -161,15 +162,15 @@ struct Writer<'a> {
     link: &'a LinkState,
     rules: watch::Receiver<Rule>,
     begun: Instant,
-    /// Bytes that a cut swallowed.
+    /// Bytes discarded by a partition.
     swallowed: usize,
-    /// When the last hold was over.
+    /// When the link last stopped buffering traffic.
     held_until: Option<Instant>,
 }
 
 impl Writer<'_> {
     async fn run(mut self, mut chunks: mpsc::Receiver<Result<Chunk, Broken>>) -> Result<(), Broken> {
-        // At most one: what is taken out of the channel and may not pass yet.
+        // Holds at most one chunk, received from the channel but not yet deliverable.
         let mut next: VecDeque<Chunk> = VecDeque::new();
         let (mut ended, mut failed) = (false, false);
         let mut was_cut = false;
@@ -225,7 +226,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a chunk when it is due; gives it back where the rule changed before.
+    /// Writes a chunk subject to the rule's delay and rate. If the rule changes first, returns the remainder
+    /// to `back`.
     async fn deliver(&mut self, chunk: Chunk, rule: Rule, back: &mut VecDeque<Chunk>) -> Result<(), Broken> {
         let due = chunk.read + Duration::from_millis(rule.delay_ms);
         if Instant::now() < due {

@@ -1,4 +1,4 @@
-//! Faults by kind, as users name them, and one by one, with the nodes that they strike. No driver is known here.
+//! Driver-independent definitions of fault kinds and individual faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// SIGKILL; what the kernel has is kept.
+    /// SIGKILL. Data in the page cache survives.
     Kill,
-    /// Power loss: what was not fsynced is lost.
+    /// Power loss. Data that was not fsynced is lost.
     Power,
     /// SIGSTOP for a while.
     Pause,
@@ -24,13 +24,13 @@ pub enum FaultKind {
     Disk,
     /// A node's wall clock is wrong or jumps.
     Clock,
-    /// A storage node's disk is gone for good.
+    /// A storage node permanently loses its disk.
     Wipe,
     /// The object store fails, is slow, or commits and loses the reply.
     Store,
     /// The meta group loses its majority.
     Meta,
-    /// The shards of a storage node move to others, and back.
+    /// A storage node is drained and later reactivated.
     Drain,
 }
 
@@ -78,28 +78,27 @@ impl FromStr for FaultKind {
     fn from_str(text: &str) -> Result<Self, String> {
         FaultKind::ALL.into_iter().find(|kind| kind.name() == text).ok_or_else(|| {
             let names: Vec<&str> = FaultKind::ALL.iter().map(|kind| kind.name()).collect();
-            format!("`{text}` is no kind of fault; there are {}", names.join(", "))
+            format!("unknown fault kind `{text}`; expected one of {}", names.join(", "))
         })
     }
 }
 
-/// A directed link: what the first sends to the second.
+/// A directed network link, as `(source, destination)` node names.
 pub type Link = (String, String);
 
-/// One fault, with the nodes or links that it strikes. Drivers know how to carry it out.
+/// A fault and the nodes or links it affects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
 pub enum Fault {
-    /// The processes end as by SIGKILL, and start again at the end of the fault.
+    /// Kills the processes with SIGKILL and restarts them when the fault ends.
     Kill {
         nodes: Vec<String>,
     },
-    /// The same, and what was not synced is lost. All nodes at the same moment.
+    /// Kills the nodes simultaneously, discards unsynced data, and restarts them when the fault ends.
     Power {
         nodes: Vec<String>,
     },
-    /// A power loss at a named point of the code, the `nth` time that it is reached; the process starts again at the
-    /// end of the fault.
+    /// Cuts power the `nth` time a crash point is reached. The node restarts when the fault ends.
     CrashAt {
         node: String,
         point: String,
@@ -120,27 +119,27 @@ pub enum Fault {
         node: String,
         how: DiskHow,
     },
-    /// Wrong by so much from the beginning, and by `drift_ppm` microseconds more each second; right at the end.
+    /// Skews a clock by `offset_ms`, plus `drift_ppm` microseconds per second, until the fault ends.
     Clock {
         node: String,
         offset_ms: i64,
         drift_ppm: i64,
     },
-    /// The process ends, its store is removed, and it starts again at the end of the fault.
+    /// Kills the process, deletes its store, and restarts it when the fault ends.
     Wipe {
         node: String,
     },
-    /// A majority of the meta group is killed, or paused, while no storage node and no front is.
+    /// Kills or pauses a majority of the meta group, without affecting storage nodes or fronts.
     Meta {
         nodes: Vec<String>,
         pauses: bool,
     },
-    /// Its shards move to others; at the end it may have its share again.
+    /// Drains a node's shards and reactivates the node when the fault ends.
     Drain {
         node: String,
     },
-    /// One call of the object store in so many fails, half of them after they did what they were to do; 1 is every call,
-    /// which then does nothing.
+    /// Fails one in `fails_one_in` object store calls, half of them after taking effect. With 1, all calls
+    /// fail without effect.
     Store {
         fails_one_in: u64,
     },
@@ -150,7 +149,7 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Shape {
-    /// One node is alone.
+    /// One node is isolated from the rest.
     Single,
     /// Two halves that do not see each other.
     Halves,
@@ -158,43 +157,43 @@ pub enum Shape {
     MajorityRing,
     /// Two halves with one node that sees both.
     Bridge,
-    /// One node, or half of them, is not heard but hears, or the other way around.
+    /// An asymmetric partition: traffic is dropped in one direction only.
     OneWay,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "how", rename_all = "snake_case")]
 pub enum LinkHow {
-    /// Every byte comes so much later.
+    /// Delays all traffic by `ms` milliseconds.
     Delay {
         ms: u64,
     },
     Throttle {
         bytes_per_second: u64,
     },
-    /// Connections are reset, those that stand and then each new one after a while.
+    /// Resets existing connections, and new ones shortly after they open.
     Reset,
-    /// Connections that stand are reset, and new ones refused.
+    /// Resets existing connections and refuses new ones.
     Refuse,
-    /// Nothing passes until the end, and then everything that was sent.
+    /// Buffers all traffic and delivers it when the fault ends.
     Hold,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "how", rename_all = "snake_case")]
 pub enum DiskHow {
-    /// Every such operation fails.
+    /// Fails every disk operation of kind `on` with EIO.
     Eio {
         on: DiskOp,
     },
     /// One sync fails.
     FailedSync,
     NoSpace,
-    /// Every sync takes so much longer.
+    /// Delays every fsync by `ms` milliseconds.
     Slow {
         ms: u64,
     },
-    /// The process ends, bits of its files are flipped, and it starts again at the end of the fault.
+    /// Kills the process, flips bits in its data files, and restarts it when the fault ends.
     FlipBits {
         bits: u32,
     },
@@ -209,7 +208,7 @@ pub enum DiskOp {
 }
 
 impl DiskHow {
-    /// Whether a store that felt it takes no writes until a restart, also when the disk is well again (PROTOCOL, A3).
+    /// Whether an affected store rejects writes until restarted, even after the disk recovers (PROTOCOL, A3).
     pub fn needs_restart(self) -> bool {
         matches!(self, DiskHow::FailedSync | DiskHow::Eio { on: DiskOp::Write | DiskOp::Sync })
     }
@@ -232,7 +231,7 @@ impl Fault {
         }
     }
 
-    /// Every node that it strikes, once each.
+    /// Returns the distinct nodes that the fault affects.
     pub fn nodes(&self) -> Vec<String> {
         match self {
             Fault::Kill { nodes } | Fault::Power { nodes } | Fault::Meta { nodes, .. } => nodes.clone(),
@@ -250,7 +249,7 @@ impl Fault {
         }
     }
 
-    /// Whether its nodes do not run for some or all of its time, so that no other such fault may be in force there.
+    /// Whether the fault kills or pauses its nodes. Two such faults must not overlap on a node.
     pub fn stops_nodes(&self) -> bool {
         match self {
             Fault::Kill { .. }
@@ -268,7 +267,7 @@ impl Fault {
         }
     }
 
-    /// Whether a replica loses for good what it had synced.
+    /// Whether the fault permanently destroys data that a replica had synced.
     pub fn destroys(&self) -> bool {
         matches!(self, Fault::Wipe { .. } | Fault::Disk { how: DiskHow::FlipBits { .. }, .. })
     }
@@ -279,7 +278,7 @@ impl fmt::Display for Fault {
         match self {
             Fault::Kill { nodes } => write!(f, "kill {}", nodes.join(" ")),
             Fault::Power { nodes } => write!(f, "power loss of {}", nodes.join(" ")),
-            Fault::CrashAt { node, point, nth } => write!(f, "power loss of {node} at {point}, time {nth}"),
+            Fault::CrashAt { node, point, nth } => write!(f, "power loss of {node} at {point}, hit {nth}"),
             Fault::Pause { node } => write!(f, "pause {node}"),
             Fault::Partition { shape, cut } => write!(f, "partition, {shape}: {}", in_words(cut)),
             Fault::Link { links, how } => write!(f, "{how}: {}", in_words(links)),
@@ -290,7 +289,7 @@ impl fmt::Display for Fault {
             }
             Fault::Wipe { node } => write!(f, "wipe the store of {node}"),
             Fault::Drain { node } => write!(f, "drain {node}"),
-            Fault::Store { fails_one_in: 1 } => f.write_str("the object store does not answer"),
+            Fault::Store { fails_one_in: 1 } => f.write_str("the object store is unavailable"),
             Fault::Store { fails_one_in } => {
                 write!(f, "one call of the object store in {fails_one_in} fails")
             }
@@ -317,7 +316,7 @@ impl fmt::Display for LinkHow {
         match self {
             LinkHow::Delay { ms } => write!(f, "links delayed by {ms} ms"),
             LinkHow::Throttle { bytes_per_second } => write!(f, "links throttled to {bytes_per_second} B/s"),
-            LinkHow::Reset => f.write_str("connections reset again and again"),
+            LinkHow::Reset => f.write_str("connections reset repeatedly"),
             LinkHow::Refuse => f.write_str("connections refused"),
             LinkHow::Hold => f.write_str("links held, released at the end"),
         }
@@ -333,12 +332,12 @@ impl fmt::Display for DiskHow {
             DiskHow::FailedSync => f.write_str("one sync fails"),
             DiskHow::NoSpace => f.write_str("no space"),
             DiskHow::Slow { ms } => write!(f, "every sync takes {ms} ms more"),
-            DiskHow::FlipBits { bits } => write!(f, "{bits} bits flip while it is stopped"),
+            DiskHow::FlipBits { bits } => write!(f, "{bits} bits flipped while the node is down"),
         }
     }
 }
 
-/// Links as `a b | c d` where both ways are, and `a > b c` where one is.
+/// Formats links as `a b | c d` if bidirectional and `a > b c` if one-way.
 fn in_words(links: &[Link]) -> String {
     let all: BTreeSet<(&str, &str)> = links.iter().map(|(from, to)| (from.as_str(), to.as_str())).collect();
     let ends: BTreeSet<&str> = all.iter().map(|(from, _)| *from).collect();
@@ -355,7 +354,7 @@ fn in_words(links: &[Link]) -> String {
     }
     let mut parts = Vec::new();
     for (peers, sign, mutual) in [(both, "|", true), (one_way, ">", false)] {
-        // Nodes with the same peers stand together.
+        // Group nodes that have the same peers.
         let mut sides: BTreeMap<BTreeSet<&str>, BTreeSet<&str>> = BTreeMap::new();
         for (node, of) in peers {
             sides.entry(of).or_default().insert(node);

@@ -1,4 +1,4 @@
-//! Faults: which kinds there are, and which strike when. Pure; the drivers carry them out.
+//! The nemesis's fault definitions and schedules. Performs no I/O; the drivers inject the faults.
 
 pub mod fault;
 pub mod topology;

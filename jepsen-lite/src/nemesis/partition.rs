@@ -1,25 +1,25 @@
-//! Links that a partition cuts: functions of the nodes, in an order that the caller shuffled.
+//! Computes the links that a partition cuts. Callers randomize partitions by shuffling the nodes.
 
 use std::collections::BTreeSet;
 
 use super::fault::{Link, Shape};
 
-/// The kinds of cuts that a driver can make.
+/// The granularity at which a driver can partition the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cuts {
-    /// Every link in each direction by itself: all shapes.
+    /// Individual directed links can be cut, which allows every partition shape.
     Links,
-    /// All links of a node together: single nodes.
+    /// Only whole nodes can be isolated.
     Nodes,
 }
 
-/// Fewest nodes of which a majority ring can be: of three, each would see all.
+/// Minimum number of nodes for a majority ring. With three, every node would reach all the others.
 pub const RING_NODES_MIN: usize = 4;
 
-/// The directed links that a partition of `nodes` cuts; their order decides who is where.
+/// Returns the directed links that a partition cuts. The order of `nodes` determines each node's side.
 ///
 /// # Panics
-/// When there are fewer than two nodes, or fewer than [`RING_NODES_MIN`] for a ring.
+/// If there are fewer than two nodes, or fewer than [`RING_NODES_MIN`] for a ring.
 pub fn cut(shape: Shape, nodes: &[String]) -> Vec<Link> {
     assert!(nodes.len() >= 2, "a partition needs two nodes");
     let half = nodes.len() / 2;
@@ -37,7 +37,8 @@ pub fn cut(shape: Shape, nodes: &[String]) -> Vec<Link> {
     }
 }
 
-/// Whether a cut keeps a node from half of the others or more, of a cluster of `nodes`, in one direction at least.
+/// Whether `cut` separates `node` from at least half of its peers in either direction. `nodes` is the cluster
+/// size.
 pub fn cuts_off(cut: &[Link], node: &str, nodes: usize) -> bool {
     let lost: BTreeSet<&String> = cut
         .iter()
@@ -58,7 +59,7 @@ pub fn both_ways(left: &[String], right: &[String]) -> Vec<Link> {
     links
 }
 
-/// Each node sees its nearest neighbours in the ring, as many to each side as make a majority with itself.
+/// Returns the links to cut so that each node reaches just enough ring neighbors to form a majority.
 fn majority_ring(nodes: &[String]) -> Vec<Link> {
     let count = nodes.len();
     assert!(count >= RING_NODES_MIN, "a majority ring needs {RING_NODES_MIN} nodes");
@@ -86,7 +87,7 @@ mod tests {
         (0..count).map(|i| format!("n{i}")).collect()
     }
 
-    /// For each node, itself and those that it and that hear each other.
+    /// Returns, for each node, the nodes it can reach in both directions, including itself.
     fn seen(nodes: &[String], cut: &[Link]) -> Vec<BTreeSet<String>> {
         let whole = |a: &String, b: &String| {
             !cut.contains(&(a.clone(), b.clone())) && !cut.contains(&(b.clone(), a.clone()))
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_cut_from_itself() {
+    fn no_node_is_cut_from_itself() {
         for shape in [Shape::Single, Shape::Halves, Shape::Bridge, Shape::MajorityRing, Shape::OneWay] {
             assert!(cut(shape, &nodes(6)).iter().all(|(from, to)| from != to), "{shape}");
         }

@@ -1,4 +1,4 @@
-//! One fault of a kind, at random, on nodes that are free for it.
+//! Picks a random fault of a given kind on the available nodes.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +14,17 @@ pub(super) struct Chooser<'a> {
     pub(super) random: &'a Random,
     pub(super) topology: &'a Topology,
     pub(super) cuts: Cuts,
-    /// Nodes that a fault of another kind stops at the moment, or will.
+    /// Nodes that an overlapping fault kills or pauses.
     pub(super) busy: &'a BTreeSet<String>,
-    /// Whether a replica may lose for good what it had synced, in this way or in that.
+    /// Whether wiping a replica's store is allowed.
     pub(super) may_wipe: bool,
     pub(super) may_flip: bool,
-    /// Whether it may be a fault that only strikes where the node happens to do something: a power loss at a point of
-    /// the code, or failing reads.
+    /// Whether to allow faults that may never trigger: crash points and read errors.
     pub(super) may_miss: bool,
 }
 
 impl Chooser<'_> {
-    /// `None` where no node is free for it.
+    /// Picks a fault of `kind`, or `None` if no suitable node is available.
     pub(super) fn fault(&self, kind: FaultKind) -> Option<Fault> {
         match kind {
             FaultKind::Kill => self.kill(),
@@ -65,7 +64,7 @@ impl Chooser<'_> {
         self.free(&self.topology.storage).pop()
     }
 
-    /// Roles in turn are as likely, so that a few meta members are struck as often as many storage nodes.
+    /// Picks a role and then a node, so that roles with few nodes are still hit often.
     fn any_node(&self) -> Option<String> {
         let role = match self.below(6) {
             0..=2 => &self.topology.storage,
@@ -84,7 +83,8 @@ impl Chooser<'_> {
         Some(Fault::Kill { nodes })
     }
 
-    /// Often of most or all storage nodes: an acknowledgement that was not synced shows only there.
+    /// Picks a power loss. It often hits most or all storage nodes, since only that exposes acknowledgements
+    /// sent before fsync.
     fn power(&self) -> Option<Fault> {
         if self.may_miss && self.one_in(4) {
             let point = POINTS[self.below(POINTS.len() as u64) as usize].to_owned();
@@ -108,7 +108,7 @@ impl Chooser<'_> {
         if self.cuts == Cuts::Nodes {
             return self.isolation();
         }
-        // Among the storage nodes alone, all fronts reach all of them, and only repair is cut.
+        // A partition among storage nodes blocks only repair; fronts still reach all of them.
         let group = if self.one_in(3) { self.topology.storage.clone() } else { self.topology.all() };
         let nodes = self.shuffled(group);
         let shape = match self.below(5) {
@@ -123,13 +123,13 @@ impl Chooser<'_> {
         }
         let mut cut = partition::cut(shape, &nodes);
         if shape == Shape::OneWay && self.one_in(2) {
-            // Heard by all, and hears nobody.
+            // Reverse the direction: the node can send but not receive.
             cut = cut.into_iter().map(|(from, to)| (to, from)).collect();
         }
         Some(Fault::Partition { shape, cut })
     }
 
-    /// One node without all others. One that runs, so that it could be heard.
+    /// Isolates one node. The node must be running for the partition to have an observable effect.
     fn isolation(&self) -> Option<Fault> {
         let node = self.any_node()?;
         let mut nodes = self.topology.all();

@@ -1,8 +1,8 @@
-//! Schedules: faults with their times, a function of the seed.
+//! Generates deterministic fault schedules from a seed.
 //!
-//! First each kind once, in a shuffled order, then at random: overlapping, with quiet windows. The envelope within
-//! which every promise must hold: at most one replica at a time loses for good what it had synced, and no other does
-//! before the cluster could heal.
+//! Each kind occurs once in shuffled order, followed by random overlapping faults and quiet periods.
+//! Schedules stay within the failure model of the guarantees: at most one replica permanently loses synced
+//! data until the cluster has had time to heal.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,19 +16,19 @@ use super::partition::Cuts;
 use super::pick::Chooser;
 use super::topology::Topology;
 
-/// How long after a replica lost everything no other may: many times what it takes to copy a test's data.
+/// Minimum time between faults that destroy data. Far longer than re-replicating a test's data takes.
 pub const HEAL_MS: u64 = 180_000;
 
-/// How long the first loss of the meta majority lasts, where there is time: what the data path does without a leader is
-/// judged when the rest of an election is over, and without the aftermath of other faults.
+/// Duration of the first meta quorum loss, if the run is long enough. Gives the P10 checker an interval free
+/// of elections and other faults.
 const FIRST_LEADERLESS_MS: u64 = 9_000;
 
-/// A fault with its time.
+/// A scheduled fault with its start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timed {
-    /// From 0, and kept when others are left out.
+    /// Zero-based fault id, which stays the same when the schedule is filtered.
     pub id: u32,
-    /// Since the run began, in milliseconds.
+    /// Start time in milliseconds since the run began.
     pub at_ms: u64,
     pub lasts_ms: u64,
     pub fault: Fault,
@@ -51,14 +51,14 @@ impl fmt::Display for Timed {
     }
 }
 
-/// The next thing that a driver does.
+/// The start or end of a scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
     Begin(&'a Timed),
     End(&'a Timed),
 }
 
-/// All beginnings and ends in order of time; at the same time ends stand first, then the order is that of ids.
+/// Returns all fault starts and ends sorted by time. Ties put ends first, then sort by id.
 pub fn steps(schedule: &[Timed]) -> Vec<(u64, Step<'_>)> {
     let begins = schedule.iter().map(|timed| (timed.at_ms, Step::Begin(timed)));
     let ends = schedule.iter().map(|timed| (timed.end_ms(), Step::End(timed)));
@@ -70,12 +70,12 @@ pub fn steps(schedule: &[Timed]) -> Vec<(u64, Step<'_>)> {
     steps
 }
 
-/// Faults of a schedule, by number: `3,7`, or `none`.
+/// Selects faults from a schedule by id, written as `3,7` or `none`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Only(pub Vec<u32>);
 
 impl Only {
-    /// These of a schedule, unchanged.
+    /// Returns the selected faults of `schedule`.
     pub fn of(&self, schedule: &[Timed]) -> Vec<Timed> {
         schedule.iter().filter(|timed| self.0.contains(&timed.id)).cloned().collect()
     }
@@ -95,41 +95,41 @@ impl FromStr for Only {
         if text == "none" {
             return Ok(Only(Vec::new()));
         }
-        let id = |id: &str| id.parse().map_err(|_| format!("`{id}` is not the number of a fault"));
+        let id = |id: &str| id.parse().map_err(|_| format!("invalid fault id `{id}`: expected a number"));
         text.split(',').map(id).collect::<Result<_, _>>().map(Only)
     }
 }
 
-/// Checks that a kind of fault can strike such a cluster at all.
+/// Checks that a fault kind is applicable to the given cluster.
 ///
 /// # Errors
-/// Why not, in words for whoever asked for it.
+/// Explains why the fault kind is not applicable.
 pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -> Result<(), String> {
     match kind {
         FaultKind::Store => {
-            Err("only scenarios of the simulation have an object store: `jepsen-lite scenarios` lists them"
+            Err("object store faults exist only in simulated scenarios; see `jepsen-lite scenarios --list`"
                 .into())
         }
         FaultKind::Wipe if replication_factor < 3 => Err(format!(
-            "with {replication_factor} replicas one is no minority: what it loses may be lost for good"
+            "wiping a store needs at least 3 replicas; with {replication_factor}, data could be lost permanently"
         )),
         FaultKind::Meta if !topology.has_dedicated_meta() => {
             Err("the meta members are storage nodes or fronts, \
-             so that the group cannot lose its majority while the data path is whole"
+             so the group cannot lose its quorum without affecting the data path"
                 .into())
         }
         FaultKind::Drain if topology.storage.len() <= replication_factor as usize => {
-            Err("no other storage node could take the replicas of one that is drained".into())
+            Err("draining needs more storage nodes than the replication factor".into())
         }
         FaultKind::Partition | FaultKind::Link if topology.all().len() < 2 => {
-            Err("one node alone has no links".into())
+            Err("network faults need at least two nodes".into())
         }
         _ => Ok(()),
     }
 }
 
-/// Faults of these kinds on a cluster, all between `from_ms` and `to_ms`, in the order in which they begin. Kinds that
-/// are not [`possible`] are left out.
+/// Generates faults of `kinds` between `from_ms` and `to_ms`, sorted by start time. Kinds that are not
+/// [`possible`] are skipped.
 pub fn schedule(
     seed: u64,
     topology: &Topology,
@@ -164,19 +164,19 @@ struct Plan<'a> {
     random: Random,
     topology: &'a Topology,
     cuts: Cuts,
-    /// Whether one replica is a minority of its set.
+    /// Whether the replication factor tolerates losing one replica.
     may_lose_one: bool,
-    /// A wipe was asked for and there was none: flipped bits, a loss too, do not take its place.
+    /// Whether a requested wipe is still unscheduled. Bit flips also destroy data, so they must wait for it.
     wipe_is_due: bool,
     to_ms: u64,
-    /// About how long a fault lasts.
+    /// Typical duration of a fault, in milliseconds.
     pace_ms: u64,
     faults: Vec<Timed>,
 }
 
 impl Plan<'_> {
-    /// Every kind in a slot of its own, as far as the time allows, the loss of the meta majority before all others;
-    /// returns when the last slot ends.
+    /// Schedules each kind once in its own time slot, starting with the meta quorum loss. Returns the end
+    /// time of the last slot.
     fn each_once(&mut self, kinds: &[FaultKind], from_ms: u64) -> u64 {
         let mut kinds = kinds.to_vec();
         for i in (1..kinds.len()).rev() {
@@ -194,7 +194,7 @@ impl Plan<'_> {
         let slot_ms = (span_ms / kinds.len().max(1) as u64).min(2 * self.pace_ms);
         for kind in kinds {
             let end_ms = at_ms + slot_ms;
-            // The nodes of the fault before are often free a little later.
+            // Nodes stopped by the previous fault are often available slightly later.
             while at_ms < end_ms {
                 let left_ms = end_ms - at_ms;
                 let lasts_ms = self.random.in_range(left_ms / 2..left_ms.max(1) + 1).max(1);
@@ -208,7 +208,7 @@ impl Plan<'_> {
         at_ms
     }
 
-    /// Bursts of faults that overlap, with quiet windows between them, until the time is up.
+    /// Fills the remaining time with bursts of overlapping faults separated by quiet periods.
     fn at_random(&mut self, kinds: &[FaultKind], from_ms: u64) {
         let pace_ms = self.pace_ms;
         let mut at_ms = from_ms;
@@ -224,7 +224,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Adds a fault of the kind where one is possible then. The first of its kind may not miss.
+    /// Tries to schedule a fault of `kind` and returns whether it did. `may_miss` allows faults that may
+    /// never trigger.
     fn add(&mut self, kind: FaultKind, at_ms: u64, lasts_ms: u64, may_miss: bool) -> bool {
         let end_ms = at_ms + lasts_ms;
         if end_ms >= self.to_ms {
@@ -234,7 +235,7 @@ impl Plan<'_> {
             .filter(|timed| timed.fault.stops_nodes() && timed.overlaps(at_ms, end_ms))
             .flat_map(|timed| timed.fault.nodes())
             .collect();
-        // Faults are added in the order in which they begin, so that those before are all there is.
+        // Faults are added in start order, so only earlier ones need checking.
         let heals = |timed: &Timed| timed.fault.destroys() && at_ms < timed.end_ms() + HEAL_MS;
         let may_destroy = self.may_lose_one && !self.faults.iter().any(heals);
         let chooser = Chooser {

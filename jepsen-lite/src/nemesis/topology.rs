@@ -1,4 +1,4 @@
-//! The nodes of a cluster, as far as a schedule of faults needs them.
+//! The node names and roles that a fault schedule needs.
 
 /// Names of nodes by role. A node may be in `storage` and `meta`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,7 +9,8 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// `storage-1..`, `meta-1..` and `front-1..`; without dedicated meta nodes the storage nodes are the members.
+    /// Creates nodes named `storage-N`, `meta-N` and `front-N`. If `meta` is 0, the storage nodes form the
+    /// meta group.
     pub fn new(storage: u32, meta: u32, fronts: u32) -> Self {
         let names = |role: &str, count: u32| (1..=count).map(|number| format!("{role}-{number}")).collect();
         let storage: Vec<String> = names("storage", storage);
@@ -25,7 +26,7 @@ impl Topology {
         all
     }
 
-    /// Whether the meta group can lose its majority without a storage node or a front that stops.
+    /// Whether the meta group runs on its own nodes, separate from storage nodes and fronts.
     pub fn has_dedicated_meta(&self) -> bool {
         let elsewhere = |name: &String| self.storage.contains(name) || self.fronts.contains(name);
         !self.meta.is_empty() && !self.meta.iter().any(elsewhere)

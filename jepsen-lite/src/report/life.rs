@@ -1,4 +1,4 @@
-//! The story of one item: the write that carried it, the reads that did and did not show it, and what happened near.
+//! The timeline of one item: its write, the reads that returned or missed it, and nearby events.
 
 use super::markup::text;
 use super::timetable::{Row, Timetable, table};
@@ -7,28 +7,28 @@ use crate::checker::due::asked;
 use crate::checker::words::{front, seconds};
 use crate::history::event::{Outcome, Read, Start, Way, Write};
 
-/// Writes of one item; a correct client makes one.
+/// Maximum number of writes kept per item. Normally there is one.
 const WRITES_MAX: usize = 8;
-/// Groups of reads with the same answer.
+/// Maximum number of read groups kept per item.
 const READS_MAX: usize = 300;
-/// Rows of each kind that a story lists.
+/// Maximum rows of each kind in an item's timeline.
 const LISTED_MAX: usize = 60;
-/// How near is near.
+/// Events within this time of an item's write or first incorrect read appear in its timeline.
 const NEAR_US: u64 = 10_000_000;
 
-/// Reads one after the other that showed the item, or would have had to if they were complete, and answered the same.
+/// A group of consecutive reads with the same result for one item.
 #[derive(Clone, Debug)]
 struct Reads {
-    /// How often the item was there.
+    /// Number of copies of the item that each read returned.
     times: u32,
     partial: bool,
     way: Way,
     count: u64,
-    /// Of the first of them.
+    /// Invocation time of the group's first read.
     invoked_us: u64,
     session: u32,
     front: u32,
-    /// When the last of them was answered.
+    /// Completion time of the group's last read.
     completed_us: u64,
 }
 
@@ -79,7 +79,7 @@ impl Life {
         let had_to_show = || {
             self.is_due(read.invoked_us) && read.scope.writers.contains(&writer) && is_within(&asked(read))
         };
-        // Others say nothing of it.
+        // Skip reads that are irrelevant to this item.
         if read.signal != signal || !(seen || had_to_show()) {
             return;
         }
@@ -109,14 +109,14 @@ impl Life {
         self.writes.iter().filter(acknowledged).map(|write| write.completed_us).min()
     }
 
-    /// Whether a complete read that begins at that time has to show it.
+    /// Whether a complete read invoked at `at_us` must return the item.
     fn is_due(&self, at_us: u64) -> bool {
         let shown = |reads: &Reads| reads.times > 0 && reads.completed_us < at_us;
         self.acknowledged_us().is_some_and(|us| us < at_us) || self.reads.iter().any(shown)
     }
 
-    /// The stretches in which a cause may lie: the writes, and the time between the last read that was right and the
-    /// first that was wrong.
+    /// Returns the intervals likely to contain the cause: around the writes, and between the last correct and
+    /// the first incorrect read.
     fn stretches(&self) -> Vec<(u64, u64)> {
         let mut stretches: Vec<(u64, u64)> =
             self.writes.iter().map(|write| (write.invoked_us, write.completed_us)).collect();
@@ -129,7 +129,7 @@ impl Life {
         stretches.iter().map(|(from, to)| (from.saturating_sub(NEAR_US), to + NEAR_US)).collect()
     }
 
-    /// The story as HTML, with what the time table has of the item and near it.
+    /// Renders the item's timeline as HTML, including related and nearby events.
     pub(super) fn render(&self, item: ItemRef, timetable: &Timetable, start: &Start) -> String {
         let row = |from_us, to_us, kind, what| Row { from_us, to_us, kind, what, item: Some(item) };
         let write = |write: &Write| row(write.invoked_us, write.completed_us, "write", written(write, start));
@@ -140,7 +140,8 @@ impl Life {
             Some(other) => other == item,
             None => stretches.iter().any(|(from, to)| row.from_us <= *to && row.to_us >= *from),
         };
-        let unsent = if self.writes.is_empty() { "<p>No write of the history carries it.</p>" } else { "" };
+        let unsent =
+            if self.writes.is_empty() { "<p>No write in the history contains this item.</p>" } else { "" };
         format!("{unsent}{}", table(own.iter().chain(timetable.rows().filter(is_near)).collect(), LISTED_MAX))
     }
 }
@@ -153,7 +154,9 @@ fn written(write: &Write, start: &Start) -> String {
     };
     let retries = match write.attempts {
         0 | 1 => String::new(),
-        attempts => format!(" after {attempts} attempts, {} of them without a clear answer", write.ambiguous),
+        attempts => {
+            format!(" after {attempts} attempts, {} of them with an unknown outcome", write.ambiguous)
+        }
     };
     let why = write.why.as_ref().map(|why| format!(": {}", text(why)));
     format!(

@@ -1,11 +1,11 @@
-//! Text into HTML: nothing of a history is markup.
+//! HTML escaping for text from a history.
 
 use std::fmt::Write as _;
 
-/// Most characters of one text of a history; what is longer is cut, and says so.
+/// Maximum characters per string. Longer strings are truncated with a note.
 const TEXT_CHARS_MAX: usize = 2000;
 
-/// Text that is safe between tags.
+/// Escapes and truncates `raw` for use as HTML element content.
 pub(super) fn text(raw: &str) -> String {
     let mut out = String::with_capacity(raw.len().min(TEXT_CHARS_MAX));
     for (place, c) in raw.chars().enumerate() {
@@ -18,7 +18,7 @@ pub(super) fn text(raw: &str) -> String {
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
             '\n' => out.push(c),
-            // Controls, and characters that turn the direction of the text after them.
+            // Replace control characters and bidirectional overrides.
             c if c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') => {
                 out.push('\u{fffd}');
             }

@@ -1,6 +1,6 @@
-//! The report of a run: one HTML file that tells the verdict, the story of items that were lost or otherwise wrong, and
-//! in a table what happened when. It is made from the history alone, and reads without a script and without a network.
-#![allow(clippy::disallowed_methods, reason = "writes a file for people; no fault may strike it")]
+//! Generates a self-contained HTML report from a history: the verdict, timelines of the items involved in
+//! violations, and a table of events. The page needs no scripts or network access.
+#![allow(clippy::disallowed_methods, reason = "the report must bypass fault injection")]
 
 mod markup;
 mod timetable;
@@ -19,14 +19,14 @@ use crate::history::event::{Event, Start};
 use crate::history::file;
 use crate::verdict::{Judge, Verdict};
 
-/// Items whose story is told.
+/// Maximum number of items that get their own timeline.
 const STORIES_MAX: usize = 12;
 
-/// Everything that is kept of a history while it streams by: bounded, however long the run was.
+/// Report data collected while streaming a history. Its size is bounded regardless of run length.
 struct Story {
     start: Start,
     timetable: Timetable,
-    /// The first items that violations name.
+    /// Timelines of the first items involved in violations.
     lives: BTreeMap<ItemRef, Life>,
 }
 
@@ -51,19 +51,19 @@ impl Story {
     }
 }
 
-/// The report as HTML. Events may stream by.
+/// Renders the HTML report in a single pass over `events`.
 pub fn render(events: impl IntoIterator<Item = impl Borrow<Event>>, verdict: &Verdict) -> String {
     let mut story = Story::new(verdict);
     events.into_iter().for_each(|event| story.event(event.borrow()));
     page::render(verdict, story)
 }
 
-/// Makes the report of the history in `dir` and puts it at `out`. The history is read twice, first for the verdict:
-/// which items have a story is known only after that.
+/// Writes the report for the history in `dir` to `out`. Reads the history twice, because the verdict
+/// determines which items to trace.
 ///
 /// # Errors
-/// When there is no history or it is damaged, or `out` cannot be written. One that was cut off has a report, that
-/// says so.
+/// Fails if the history is missing or corrupt, or `out` cannot be written. Truncation is only noted in the
+/// report.
 pub fn write(dir: &Path, out: &Path) -> Result<(), String> {
     let mut judge = Judge::new(&Start::default());
     each(dir, |event| {
@@ -79,7 +79,7 @@ pub fn write(dir: &Path, out: &Path) -> Result<(), String> {
     std::fs::write(out, page).map_err(|error| format!("cannot write the report {}: {error}", out.display()))
 }
 
-/// The events of a history up to where it ends or was cut off.
+/// Calls `take` for each event of the history in `dir`, tolerating truncation.
 fn each(dir: &Path, mut take: impl FnMut(&Event)) -> Result<(), String> {
     for event in file::read(dir).map_err(|error| error.to_string())? {
         match event {

@@ -1,4 +1,4 @@
-//! The page: verdict, stories and time table, with the style inside.
+//! Assembles the HTML page: verdict, item timelines and event table, with inline CSS.
 
 use super::Story;
 use super::markup::text;
@@ -7,8 +7,7 @@ use crate::verdict::Verdict;
 
 const STYLE: &str = include_str!("page.css");
 
-/// Forbids the page all that it does not need: should markup of a history ever get through, it still runs nothing and
-/// reaches nobody.
+/// Content Security Policy that blocks scripts and network access, in case escaping ever fails.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 pub(super) fn render(verdict: &Verdict, story: Story) -> String {
@@ -18,7 +17,7 @@ pub(super) fn render(verdict: &Verdict, story: Story) -> String {
     for (place, (item, life)) in lives.iter().enumerate() {
         let ItemRef { signal, writer, sequence } = item;
         stories.push_str(&format!(
-            "<h2 id=\"story-{place}\">The story of {} item {sequence} of writer {writer}</h2>\n{}\n",
+            "<h2 id=\"story-{place}\">Timeline of {} item {sequence} of writer {writer}</h2>\n{}\n",
             signal.name(),
             life.render(*item, &timetable, &start)
         ));
@@ -27,8 +26,8 @@ pub(super) fn render(verdict: &Verdict, story: Story) -> String {
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
          <title>jepsen-lite: seed {}</title>\n<style>{STYLE}</style></head>\n<body>\
-         <h1 class=\"{result}\">{result}</h1>\n<pre>{}</pre>\n<p>Tested: {}. Run it again:</p>\n<pre>{}</pre>\n\
-         {stories}<h2>What happened when</h2>\n{}\n</body></html>\n",
+         <h1 class=\"{result}\">{result}</h1>\n<pre>{}</pre>\n<p>Tested: {}. Reproduce with:</p>\n<pre>{}</pre>\n\
+         {stories}<h2>Event timeline</h2>\n{}\n</body></html>\n",
         start.seed,
         text(&verdict.to_string()),
         text(&start.tested),

@@ -1,5 +1,5 @@
-//! The time table of a run: faults with their evidence, deaths, changes of the shard map and of the meta group's
-//! leader, work of the stores, and violations.
+//! The report's event table: faults and their evidence, crashes, shard map and leader changes, store
+//! activity, and violations.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use crate::checker::words::seconds;
 use crate::checker::{ItemRef, Violation};
 use crate::history::event::{Event, FaultEnded, Sample, ShardSample};
 
-/// Rows of one kind that are kept, the oldest.
+/// Maximum rows stored per kind. Later rows are dropped.
 const KEPT_MAX: usize = 50_000;
-/// Rows of one kind that the table of the whole run lists: a report stays small enough to send.
+/// Maximum rows per kind in the run's event table, to keep the report small enough to share.
 const LISTED_MAX: usize = 2_000;
 
-/// Parts of the names of counters whose growth can have to do with a lost item. Others grow with every sample.
+/// Substrings of the counter names relevant to data loss. Other counters grow with every sample.
 const COUNTERS: [&str; 10] =
     ["flush", "compact", "merge", "install", "replay", "read_back", "move", "left", "repair", "seal"];
 
-/// Something that happened.
+/// One row of the event table.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) from_us: u64,
-    /// `u64::MAX` where it did not end.
+    /// End time, or `u64::MAX` if the event never ended.
     pub(super) to_us: u64,
     pub(super) kind: &'static str,
-    /// HTML.
+    /// Description of the event, as HTML.
     pub(super) what: String,
-    /// Where it is about one item alone.
+    /// The item the event concerns, if it is specific to one.
     pub(super) item: Option<ItemRef>,
 }
 
@@ -40,10 +40,9 @@ struct LeaderTerm {
 #[derive(Default)]
 pub(super) struct Timetable {
     rows: BTreeMap<&'static str, Vec<Row>>,
-    /// By number, the place of a fault among the rows of its kind.
+    /// Row index of each active fault, by fault id.
     faults: BTreeMap<u32, usize>,
-    /// By shard, the highest epoch that any node has told of. Nodes learn of a change at different times, and one that
-    /// was cut off tells of old epochs for long.
+    /// Highest epoch reported for each shard. Used to ignore stale samples from lagging or partitioned nodes.
     epochs: BTreeMap<u32, u64>,
     leader: LeaderTerm,
     /// By node: boot and counters of its last sample.
@@ -59,11 +58,11 @@ impl Timetable {
             }
             Event::FaultEnded(ended) => self.fault_ended(ended),
             Event::Died(died) => {
-                let what = format!("{} ended by no fault: {}", text(&died.node), text(&died.how));
+                let what = format!("{} exited unexpectedly: {}", text(&died.node), text(&died.how));
                 self.add(died.at_us, "death", what);
             }
             Event::Healing(moment) => {
-                self.add(moment.at_us, "run", "faults are over, and everything has to heal".to_owned());
+                self.add(moment.at_us, "run", "all faults ended; recovery begins".to_owned());
             }
             Event::Sample(sample) => {
                 self.shards(sample);
@@ -74,7 +73,7 @@ impl Timetable {
         }
     }
 
-    /// Says at which place among the rows of its kind the new row is, or would be.
+    /// Adds a row and returns its index among rows of its kind, or `KEPT_MAX` if it was dropped.
     fn add(&mut self, at_us: u64, kind: &'static str, what: String) -> usize {
         let rows = self.rows.entry(kind).or_default();
         if rows.len() < KEPT_MAX {
@@ -91,16 +90,13 @@ impl Timetable {
         let Some(row) = place.and_then(|place| faults?.get_mut(place)) else { return };
         let evidence: Vec<String> =
             ended.evidence.iter().map(|(name, count)| format!("{} {count}", text(name))).collect();
-        let evidence = if evidence.is_empty() {
-            "nothing proves that it struck".to_owned()
-        } else {
-            evidence.join(", ")
-        };
+        let evidence =
+            if evidence.is_empty() { "no evidence of any effect".to_owned() } else { evidence.join(", ") };
         row.to_us = ended.at_us;
         row.what.push_str(&format!("; until {}: {evidence}", seconds(ended.at_us)));
     }
 
-    /// A row for all shards that have the same new epoch and replicas.
+    /// Adds one row per group of shards with the same new epoch and replica set.
     fn shards(&mut self, sample: &Sample) {
         let mut changed: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (shard, is) in &sample.shards {
@@ -114,17 +110,17 @@ impl Timetable {
         }
     }
 
-    /// Within a term a leader can only become known; the next term begins without one.
+    /// Adds a row when a new Raft term starts or its leader becomes known.
     fn leader(&mut self, sample: &Sample) {
         let is = LeaderTerm { term: sample.term, has_leader: sample.leader.is_some() };
         if is > self.leader {
-            let who = sample.leader.as_deref().map_or("nobody".to_owned(), text);
+            let who = sample.leader.as_deref().map_or("no node".to_owned(), text);
             self.add(sample.at_us, "leader", format!("{who} leads the meta group in term {}", is.term));
             self.leader = is;
         }
     }
 
-    /// Counters that grew between two samples of a boot.
+    /// Adds a row for the counters that increased since the node's previous sample in the same boot.
     fn node(&mut self, sample: &Sample) {
         let before = self.counters.insert(sample.node.clone(), (sample.boot, sample.counters.clone()));
         let Some((_, before)) = before.filter(|(boot, _)| *boot == sample.boot) else { return };
@@ -140,7 +136,7 @@ impl Timetable {
         }
     }
 
-    /// Adds violations, with links to the stories of `items`.
+    /// Adds violations, with links to the timelines of `items`.
     pub(super) fn violations<'a>(
         &mut self,
         violations: &[Violation],
@@ -149,7 +145,7 @@ impl Timetable {
         let rows = self.rows.entry("violation").or_default();
         for violation in violations {
             let story = items.clone().position(|item| Some(*item) == violation.item);
-            let link = story.map(|story| format!(" <a href=\"#story-{story}\">its story</a>"));
+            let link = story.map(|story| format!(" <a href=\"#story-{story}\">item timeline</a>"));
             let what = text(&violation.what);
             rows.push(Row {
                 from_us: violation.at_us,
@@ -165,13 +161,14 @@ impl Timetable {
         self.rows.values().flatten()
     }
 
-    /// All of the run, but for the work of the stores.
+    /// Renders all events except store activity as an HTML table.
     pub(super) fn render(&self) -> String {
         table(self.rows().filter(|row| row.kind != "store").collect(), LISTED_MAX)
     }
 }
 
-/// `epoch 4 on storage-1 storage-2`, and where a move is on its way `→ storage-1 storage-3`.
+/// Formats a replica set as `epoch 4 on storage-1 storage-2`, followed by `→ storage-1 storage-3` during a
+/// move.
 fn replicas(is: &ShardSample) -> String {
     let names = |names: &Vec<String>| {
         let mut names = names.clone();
@@ -182,11 +179,11 @@ fn replicas(is: &ShardSample) -> String {
     format!("epoch {} on {}{}", is.epoch, names(&is.set), new.unwrap_or_default())
 }
 
-/// Rows in the order of time, the first `most` of each kind.
+/// Renders rows as an HTML table in time order, limited to the first `most` of each kind.
 pub(super) fn table(mut rows: Vec<&Row>, most: usize) -> String {
     rows.sort_by_key(|row| row.from_us);
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut out = String::from("<table><tr><th>time</th><th>of</th><th>what</th></tr>\n");
+    let mut out = String::from("<table><tr><th>time</th><th>kind</th><th>event</th></tr>\n");
     for Row { from_us, to_us, kind, what, .. } in rows {
         let count = counts.entry(kind).or_default();
         *count += 1;

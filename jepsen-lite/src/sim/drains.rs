@@ -1,5 +1,5 @@
-//! Drains nodes of a simulated cluster, as `otelctl node drain` and `otelctl node activate` do: the leader then moves their
-//! shards away, and gives them a share again.
+//! Drains and reactivates simulated nodes, like `otelctl node drain` and `otelctl node activate`. The leader
+//! then moves the shards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use oteld_env::Net;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How long a member may take to answer.
+/// Timeout for a request to a meta group member.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Between two looks at what the metadata says.
+/// Interval between metadata polls.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Has the metadata agree with `drained`, by name, until it is dropped.
+/// Reconciles node states in the metadata with the names in `drained`, until canceled.
 pub(super) async fn follow(net: Net, members: Vec<String>, drained: watch::Receiver<BTreeSet<String>>) {
     let client = MetaClient::new(net);
     loop {

@@ -1,8 +1,8 @@
-//! A look into the stores, which are all in this process: what is promised about them must hold at every moment, and not
-//! only when the one fault strikes that turns it into a loss.
+//! White-box checks of the simulated stores. They catch violated invariants even if no fault turns the
+//! violation into data loss.
 //!
-//! - What was just acknowledged is durable on a majority of its shard's replicas (PROTOCOL, F1).
-//! - A store has all that its cursors say it holds of its peers' logs (PROTOCOL, T1).
+//! - An acknowledged request is durable on a majority of its shard's replicas (PROTOCOL, F1).
+//! - A store has all data that its cursors into its peers' WALs cover (PROTOCOL, T1).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,22 +23,22 @@ use crate::history::event::{Breach, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 
-/// Between two looks at the cursors.
+/// Interval between checks of the replication cursors.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Entries of a log that are looked at in one go.
+/// Maximum number of WAL entries fetched at a time.
 const ENTRIES_MAX: usize = 4096;
 
-/// Looks into the stores of a simulation. Cheap to clone.
+/// Checks invariants directly on a simulation's stores. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Inside(Rc<Parts>);
 
 struct Parts {
     machines: BTreeMap<String, Rc<Machine>>,
     recorder: Recorder,
-    /// By store, peer and shard, where in the peer's log everything before was found to be held.
+    /// The prefix of the peer's WAL already verified, by store, peer and shard.
     checked: RefCell<BTreeMap<(ReplicaId, ReplicaId, Shard), LogPrefix>>,
-    /// By store and shard, the tombstone that was seen last, and the store's position then.
+    /// The last observed tombstone and the WAL position at that time, by store and shard.
     dropped: RefCell<BTreeMap<(ReplicaId, Shard), (DroppedBefore, LogPrefix)>>,
 }
 
@@ -52,13 +52,13 @@ impl Inside {
         }))
     }
 
-    /// Looks for an acknowledged request in the background. Must run on a `LocalSet`.
+    /// Checks in the background that an acknowledged request is on a quorum. Must run on a `LocalSet`.
     pub(super) fn acknowledged(&self, acknowledged: Acknowledged) {
         let this = self.clone();
         tokio::task::spawn_local(async move { this.is_on_majorities(acknowledged).await });
     }
 
-    /// Looks at the cursors of all stores for as long as somebody waits for it.
+    /// Periodically verifies the replication cursors of all stores, until canceled.
     pub(super) async fn follow_cursors(self) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -80,7 +80,7 @@ impl Inside {
         stores.map(|store| (store.replica(), store)).collect()
     }
 
-    /// The newest entry of each shard that any node knows.
+    /// Returns the newest configuration of each shard known to any node.
     fn entries(&self) -> BTreeMap<Shard, ShardConfig> {
         let mut newest: BTreeMap<Shard, ShardConfig> = BTreeMap::new();
         for node in self.0.machines.values().filter_map(|machine| machine.node.borrow().clone()) {
@@ -108,7 +108,7 @@ impl Inside {
         };
         let digest = xxh3_64(&body);
         let (stores, entries) = (self.stores(), self.entries());
-        // Rows below a floor are acknowledged and not kept.
+        // Rows below the retention floor are acknowledged but not stored.
         if stores.values().any(|store| store.floor(&tenant, signal) > START_UNIX_NANO) {
             return;
         }
@@ -125,17 +125,17 @@ impl Inside {
         let now = self.entries();
         for (shard, held) in holders {
             let entry = &entries[&shard];
-            // While a shard moves, or where it did meanwhile, other rules say who has what.
+            // Different quorum rules apply if the shard is moving or moved during the check.
             if entry.is_joint() || now.get(&shard) != Some(entry) {
                 continue;
             }
-            // A store that does not serve now may have it all the same.
+            // A store that is down may still have the request.
             let lacks =
                 |member: &&Member| stores.contains_key(&member.replica) && !held.contains(&member.replica);
             let lacking = entry.old.iter().filter(lacks).count();
             if (entry.old.len() - lacking) * 2 <= entry.old.len() {
                 self.tell("F1", format!(
-                    "a request of {} was acknowledged, and {lacking} of the {} replicas of shard {shard} lack it",
+                    "a {} request was acknowledged, but {lacking} of the {} replicas of shard {shard} lack it",
                     signal.name(),
                     entry.old.len()
                 ));
@@ -143,9 +143,9 @@ impl Inside {
         }
     }
 
-    /// The tombstone of a shard in a store, and a place in its log after the drop. A store that left a shard and came back
-    /// still lists what it had before; nobody gets that from it, and those who hold its log need not have it: the set of
-    /// then made sure of it (PROTOCOL, M3 and M5).
+    /// Returns a shard's tombstone in `store` and a WAL position after the drop. A store that rejoined the
+    /// shard still lists older entries, but does not serve them, and its peers need not have them: the
+    /// replica set at that time secured them (PROTOCOL, M3 and M5).
     fn last_drop(&self, store: &Store, shard: Shard) -> (DroppedBefore, LogPrefix) {
         let now = store.dropped_before(&[shard].into());
         let mut dropped = self.0.dropped.borrow_mut();
@@ -157,7 +157,7 @@ impl Inside {
         known.clone()
     }
 
-    /// Compares what `store` says that it holds of the log of `peer` with what it has.
+    /// Checks that `store` has all data covered by its cursors into the WAL of `peer`.
     async fn holds_what_it_says(&self, store: &Store, peer: &Store) {
         let entries = self.entries();
         let member_since = |entry: &ShardConfig| {
@@ -176,7 +176,7 @@ impl Inside {
                 continue;
             }
             let Some(lacking) = lacking(store, peer, shard, from, &held).await else { continue };
-            // It may have left the shard, and come back, since its cursor was read.
+            // A store may have left and rejoined the shard since the cursor was read.
             if peer.dropped_before(&[shard].into()) != dropped
                 || !store.cursor(peer.replica(), shard, since).covers(&held)
                 || self.entries().get(&shard) != entries.get(&shard)
@@ -185,7 +185,7 @@ impl Inside {
             }
             if lacking > 0 && store.floor(&Tenant::default(), Signal::Logs) == 0 {
                 self.tell("T1", format!(
-                    "a store says that it holds shard {shard} of another one's log up to {held}, and lacks {lacking} parts"
+                    "a store's cursor for shard {shard} covers a peer's WAL up to {held}, but {lacking} parts are missing"
                 ));
             }
             self.0.checked.borrow_mut().insert(key, held);
@@ -193,8 +193,8 @@ impl Inside {
     }
 }
 
-/// The number of parts of a shard between two places of a peer's log that `store` does not have; `None` where that
-/// cannot be told.
+/// Counts the parts of `shard` between two positions of the peer's WAL that `store` lacks. `None` if
+/// undeterminable.
 async fn lacking(
     store: &Store,
     peer: &Store,

@@ -1,7 +1,7 @@
-//! Simulation: the real code of a whole cluster, in one thread under one seed.
+//! Deterministic simulation: runs a whole cluster's production code on one thread from one seed.
 //!
-//! The seed decides the cluster's shape, what clients do, which faults strike when, and every order. Then everything is
-//! mended, the cluster must serve within a bound, and all that was written is read back and checked.
+//! The seed determines the topology, workload, faults and scheduling. After healing, the cluster must recover
+//! within a deadline, and all written data is read back and checked.
 
 pub mod trace;
 mod drains;
@@ -40,16 +40,16 @@ use crate::simulations::SeedOptions;
 use crate::timeline::Timeline;
 use crate::workload::item::Run;
 
-/// The cluster must take writes by then, with no fault before.
+/// Timeout for the cluster to become ready. Faults start only afterwards.
 const FORMED_MS: u64 = 30_000;
 
-/// How long the faults go on.
+/// Duration of the fault injection phase.
 const FAULTS_MS: u64 = 30_000;
 
-/// Between two looks at what nodes know.
+/// Interval between node samples.
 const SAMPLE_MS: u64 = 1_000;
 
-/// Event time of the first items: shortly before a window ends, so that every run writes two.
+/// Timestamp of the first items. Just before a window boundary, so that every run writes to two windows.
 const START_UNIX_NANO: u64 = SIMULATION_EPOCH_NANOS + 2 * 3600 * 1_000_000_000 - 20 * 1_000_000;
 
 /// Options of a simulation.
@@ -57,13 +57,13 @@ const START_UNIX_NANO: u64 = SIMULATION_EPOCH_NANOS + 2 * 3600 * 1_000_000_000 -
 pub struct SimOptions {
     pub seed: u64,
     pub kinds: Vec<FaultKind>,
-    /// Instead of faults of the seed's choice.
+    /// Scenario to run instead of a random fault schedule.
     pub scenario: Option<&'static Scenario>,
-    /// The faults to keep, by number; all where it is `None`.
+    /// Ids of the faults to inject, or `None` for all.
     pub only: Option<Only>,
     /// The planted bug that is switched on.
     pub mutant: Option<String>,
-    /// Where to write the history; nowhere where it is `None`.
+    /// Directory for the history, or `None` to not save it.
     pub dir: Option<PathBuf>,
 }
 
@@ -72,16 +72,16 @@ pub struct SeedReport {
     pub seed: u64,
     pub schedule: Vec<Timed>,
     pub outcome: Outcome,
-    /// How often each thing happened, by the names of [`crate::history::evidence`].
+    /// Coverage counters, keyed by the names in [`crate::history::evidence`].
     pub coverage: BTreeMap<String, u64>,
-    /// Lines and hash of the trace.
+    /// Line count and hash of the trace.
     pub trace: (u64, u64),
 }
 
-/// State that the clients of a run and the machines' driver share.
+/// State shared between the clients and the simulation loop.
 struct Shared {
     is_formed: bool,
-    /// What the clients could not do; `None` while they are at it.
+    /// The clients' liveness failures, or `None` while they are running.
     failures: Option<Vec<String>>,
 }
 
@@ -90,13 +90,14 @@ struct Shared {
 /// # Errors
 /// When the simulation itself fails.
 pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, String> {
-    // Where nothing can be read any more, the clients' last reads take several times `RECOVERED` until they give up.
+    // If the data is unreadable, the final reads take several recovery timeouts to give up.
     let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERED * 12;
     let shape = match options.scenario {
         Some(scenario) => (scenario.shape)(),
         None => Shape::of_seed(options.seed),
     };
-    // One process runs one seed. A third of them have the bounds of a real cluster.
+    // Bounds are process-wide, which is safe with one seed per process. A third of the seeds use production
+    // bounds.
     if shape.may_shrink_bounds && !options.seed.is_multiple_of(3) {
         oteld_env::bounds::shrink(options.seed);
     }
@@ -142,7 +143,7 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
     Ok(SeedReport { seed: options.seed, schedule: faults, outcome, coverage, trace: trace.digest() })
 }
 
-/// The faults of a seed or scenario, all of them or those that are to be kept.
+/// Builds the fault schedule for the seed or scenario, filtered by `options.only`.
 fn faults_of(options: &SimOptions, shape: &Shape, from_ms: u64) -> Vec<Timed> {
     let (seed, topology) = (options.seed, &shape.topology);
     let all = match options.scenario {
@@ -164,7 +165,7 @@ fn add_all(sums: &mut BTreeMap<String, u64>, more: &BTreeMap<String, u64>) {
     }
 }
 
-/// One tick; now and then every node is asked what it knows.
+/// Advances the simulation by one tick and periodically samples all nodes.
 fn step(world: &mut World, recorder: &Recorder) -> Result<(), String> {
     world.sim.step().map_err(|error| format!("the simulation failed: {error}"))?;
     if now_ms(world).is_multiple_of(SAMPLE_MS) {
@@ -197,7 +198,7 @@ fn recorder(options: &SimOptions, shape: &Shape) -> Result<Recorder, String> {
         tested: format!("oteld {}", env!("CARGO_PKG_VERSION")),
         nodes: nodes.into_iter().map(|(role, names)| (role.to_owned(), names.clone())).collect(),
         replication_factor: shape.replication_factor,
-        // Whether each kind struck is told over all seeds together.
+        // Fault coverage is checked across all seeds, not per seed.
         faults: Vec::new(),
         mutant: options.mutant.clone(),
         recover_us_max: RECOVERED.as_micros() as u64,

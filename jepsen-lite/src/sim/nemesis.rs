@@ -1,7 +1,7 @@
-//! Carries out faults on simulated machines, and says what proves that they struck.
+//! Injects faults into simulated machines and collects evidence of their effect.
 //!
-//! What a simulation cannot do: stop a process while its clock goes on (`pause`), delay or throttle a link by so much
-//! (links that are to be slow are held and released at the end), or let a clock drift (it jumps).
+//! The simulator cannot pause a process. Slow links are buffered until the fault ends instead of being
+//! delayed or throttled, and clocks jump instead of drifting.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use crate::history::evidence;
 use crate::nemesis::fault::{DiskHow, DiskOp, Fault, FaultKind, LinkHow};
 use crate::nemesis::schedule::Timed;
 
-/// The kinds of fault that a simulation can do.
+/// The fault kinds that the simulator supports.
 pub const KINDS: [FaultKind; 9] = [
     FaultKind::Kill,
     FaultKind::Power,
@@ -31,15 +31,15 @@ pub const KINDS: [FaultKind; 9] = [
     FaultKind::Drain,
 ];
 
-/// Changes of a disk within which a power loss strikes.
+/// A power loss triggers within this many disk mutations.
 const CHANGES_BEFORE_POWER_LOSS: u64 = 12;
 
-/// Operations of a disk that fail after each other, while an I/O fault lasts.
+/// Number of consecutive disk operations that an I/O fault fails.
 const DISK_FAILURES: u64 = 400;
 
 type Evidence = BTreeMap<String, u64>;
 
-/// Faults in force.
+/// Injects faults into the simulation and tracks the active ones.
 pub(super) struct Nemesis {
     trace: Trace,
     in_force: BTreeMap<u32, InForce>,
@@ -47,10 +47,11 @@ pub(super) struct Nemesis {
 
 struct InForce {
     evidence: Evidence,
-    /// Nodes that lose power with the first of them that is in the middle of a write, or then at the latest.
+    /// Nodes with a pending power loss, and its deadline in milliseconds. All lose power when the first does
+    /// so mid-write.
     powerless_soon: Option<(Vec<String>, u64)>,
     before: Observed,
-    /// What was counted before, of what the fault changes.
+    /// Value of the fault's evidence counter when the fault began.
     counted_before: u64,
 }
 
@@ -104,7 +105,7 @@ impl Nemesis {
             }
             Fault::Store { fails_one_in: 1 } => world.objects.set_away(true),
             Fault::Store { fails_one_in } => world.objects.fail_one_in(*fails_one_in),
-            Fault::Pause { .. } => unreachable!("a simulation has no pauses, and KINDS says so"),
+            Fault::Pause { .. } => unreachable!("the simulator does not support pause faults"),
             Fault::Drain { node } => {
                 world.drained.send_modify(|drained| {
                     drained.insert(node.clone());
@@ -129,7 +130,7 @@ impl Nemesis {
         evidence
     }
 
-    /// Ends processes, and does `then` to their machines.
+    /// Kills the processes of `nodes` and applies `then` to each machine.
     fn end(
         &self,
         world: &mut World,
@@ -148,8 +149,8 @@ impl Nemesis {
         }
     }
 
-    /// What a simulated process writes it syncs in the same instant: power that goes between two of them finds nothing
-    /// unsynced. So it goes in the middle of one.
+    /// Arms a power loss that triggers in the middle of a write. Simulated processes write and sync in the
+    /// same instant, so no unsynced data exists between ticks.
     fn wait_for_a_write(&self, world: &World, nodes: &[String]) {
         for machine in nodes.iter().map(|name| &world.machines[name]) {
             let after = machine.random.in_range(0..CHANGES_BEFORE_POWER_LOSS);
@@ -157,12 +158,12 @@ impl Nemesis {
         }
     }
 
-    /// The others of a power loss whose first machine is dark, or all of them when none wrote anything for long.
+    /// Completes each pending power loss once one of its machines has lost power or its deadline has passed.
     fn finish_power_losses(&mut self, world: &mut World) {
         let now_ms = world.sim.elapsed().as_millis() as u64;
         let ids: Vec<u32> = self.in_force.keys().copied().collect();
         for id in ids {
-            let in_force = self.in_force.get_mut(&id).expect("nobody else ends faults");
+            let in_force = self.in_force.get_mut(&id).expect("the fault is still active");
             let Some((nodes, until_ms)) = in_force.powerless_soon.take() else { continue };
             let is_dark = nodes.iter().any(|name| world.machines[name].disk.is_powerless());
             if !is_dark && now_ms < until_ms {
@@ -171,19 +172,19 @@ impl Nemesis {
             }
             let mut evidence = Evidence::new();
             self.end(world, &nodes, &mut evidence, lose_unsynced);
-            let in_force = self.in_force.get_mut(&id).expect("nobody else ends faults");
+            let in_force = self.in_force.get_mut(&id).expect("the fault is still active");
             evidence.iter().for_each(|(what, count)| add(&mut in_force.evidence, what, *count));
         }
     }
 
-    /// A machine whose power is gone: its process ends too.
+    /// Kills the process of every machine whose disk has lost power.
     pub(super) fn notice_power_loss(&mut self, world: &mut World, schedule: &[Timed]) {
         self.finish_power_losses(world);
         let dark = world.machines.values().filter(|machine| machine.disk.is_powerless());
         let dark: Vec<String> = dark.map(|machine| machine.name.clone()).collect();
         for name in dark {
             let mut evidence = Evidence::new();
-            self.trace.add(&format!("the power of {name} is gone"));
+            self.trace.add(&format!("{name} lost power"));
             self.end(world, std::slice::from_ref(&name), &mut evidence, lose_unsynced);
             add(&mut evidence, evidence::POINT_HIT, 1);
             let armed = schedule.iter().find(|timed| {
@@ -227,7 +228,7 @@ impl Nemesis {
                 machine.work.slow_by(Duration::ZERO);
                 machine.disk.set_capacity_bytes(DISK_BYTES);
                 add(&mut evidence, evidence::DISK_STRUCK, struck);
-                // Whoever changed the disk does that.
+                // Restart the node, as an operator would after replacing the disk.
                 if how.needs_restart() && struck > 0 && machine.is_running.get() {
                     world.end_process(node);
                     machine.disk.kill();
@@ -235,7 +236,7 @@ impl Nemesis {
                 start_again(world, node);
             }
             Fault::Meta { nodes, pauses } => {
-                // A majority that does not run, or that nobody hears, has no leader.
+                // With a majority down or isolated, the group has no leader.
                 let links = if *pauses { links_of(world, nodes) } else { Vec::new() };
                 if *pauses {
                     held(&links, evidence::LEADERLESS, world);
@@ -286,7 +287,7 @@ fn start_again(world: &mut World, node: &str) {
     }
 }
 
-/// SIGKILL: what the kernel has stays. Nothing of a process is in the simulated Raft log.
+/// Simulates SIGKILL: the page cache survives. The simulated Raft log has no process-local state.
 fn lose_nothing(machine: &Machine, _: &mut Evidence) {
     machine.disk.kill();
 }
@@ -313,7 +314,7 @@ fn wipe(machine: &Machine, evidence: &mut Evidence) {
     add(evidence, evidence::WIPED, u64::from(removed > 0));
 }
 
-/// The store's directory with the highest number: earlier ones were set aside.
+/// Returns the store directory with the highest number. Earlier stores are quarantined.
 fn current_store(machine: &Machine) -> PathBuf {
     let data = Path::new(DATA_DIR);
     let numbered = (2..10).rev().map(|number| data.join(format!("store-{number}")));
@@ -350,7 +351,7 @@ fn hurt_disk(machine: &Machine, how: DiskHow) {
         DiskHow::FailedSync => disk.inject(On::Sync, 0, DiskFault::Io),
         DiskHow::Slow { ms } => machine.work.slow_by(Duration::from_millis(ms)),
         DiskHow::NoSpace => disk.set_capacity_bytes(0),
-        DiskHow::FlipBits { .. } => unreachable!("bits flip on machines that are off"),
+        DiskHow::FlipBits { .. } => unreachable!("bit flips are injected while the machine is down"),
     }
 }
 

@@ -9,24 +9,24 @@ use crate::checker::Violation;
 use crate::history::evidence::CAME_BACK;
 use crate::verdict::Judgement;
 
-/// One seed's end.
+/// The result of one simulation seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SeedLine {
     pub seed: u64,
     pub result: Judgement,
     pub violations: Vec<Violation>,
-    /// Broken liveness, and what stopped the simulation itself.
+    /// Liveness failures and errors of the simulation itself.
     pub failures: Vec<String>,
-    /// Questions that the checkers could not decide.
+    /// Descriptions of the checks that were inconclusive.
     #[serde(default)]
     pub undecided: Vec<String>,
-    /// How often each thing happened, by the names of [`crate::history::evidence`].
+    /// Coverage counters, keyed by the names in [`crate::history::evidence`].
     pub coverage: BTreeMap<String, u64>,
-    /// The faults of the schedule: number and words.
+    /// Id and description of each scheduled fault.
     pub faults: Vec<(u32, String)>,
-    /// Lines of the trace, and a hash over all of them.
+    /// Line count and hash of the trace.
     pub trace: (u64, String),
-    /// How often the planted bug was really met.
+    /// Number of times the planted bug was triggered.
     #[serde(default)]
     pub mutant_struck: u64,
 }
@@ -37,12 +37,12 @@ impl SeedLine {
         let has_failed = !verdict.violations.is_empty() || !verdict.summary.failures.is_empty();
         let mut coverage = report.coverage.clone();
         coverage.insert(CAME_BACK.to_owned(), verdict.summary.came_back);
-        // By the names of kinds, how many faults are proven to have struck, and what else a run has to show.
+        // Add the confirmed faults per kind and the other coverage lines.
         let lines = verdict.coverage.iter();
         coverage.extend(lines.map(|line| (line.name.replace(' ', "_"), line.count)));
         SeedLine {
             seed: report.seed,
-            // One seed alone need not strike with everything: that is told over all of them.
+            // Coverage is checked across all seeds, so a single seed is never unknown.
             result: if has_failed { Judgement::Invalid } else { Judgement::Valid },
             violations: verdict.violations.clone(),
             failures: verdict.summary.failures.clone(),
@@ -72,12 +72,12 @@ impl SeedLine {
         serde_json::to_string(self).expect("plain data has a JSON form")
     }
 
-    /// Whether no promise was broken.
+    /// Whether the seed had no violations or failures.
     pub fn holds(&self) -> bool {
         self.result == Judgement::Valid
     }
 
-    /// In words, the first few lines of what was broken.
+    /// Describes the liveness failures and violations, one per line.
     pub fn broken_in_words(&self) -> Vec<String> {
         let violations = self.violations.iter().map(|one| format!("{}: {}", one.promise, one.what));
         self.failures.iter().map(|failure| format!("liveness: {failure}")).chain(violations).collect()

@@ -1,7 +1,7 @@
-//! The trace of a simulation: every event of oteld, turmoil and the clients in order, as lines and as a hash. Two
-//! runs of a seed must have the same.
+//! The simulation trace: all log events of oteld, turmoil and the clients, as lines and as a hash. Two runs
+//! of a seed must produce the same trace.
 //!
-//! It also sees what proves that faults struck: messages that the network dropped, who leads, what restarts read back.
+//! Also extracts fault evidence from the events: dropped messages, leader changes and WAL replays.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -28,14 +28,14 @@ struct Inner {
     seen: Observed,
 }
 
-/// Counts of what the trace saw so far.
+/// Fault evidence extracted from the trace so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observed {
-    /// Messages that a cut dropped or held, by sender and receiver.
+    /// Number of messages dropped or buffered by network faults, by sender and receiver.
     pub(super) held_back: BTreeMap<(IpAddr, IpAddr), u64>,
     /// Term and name of the latest leader of the meta group.
     pub(super) leader: Option<(u64, String)>,
-    /// Rows that starts read back from the WAL.
+    /// Number of rows replayed from the WAL at startup.
     pub(super) replayed_rows: u64,
     pub(super) moves_finished: u64,
 }
@@ -54,7 +54,7 @@ impl Trace {
         inner.hash.update(b"\n");
         inner.count += 1;
         if let Some(output) = &mut inner.output {
-            // A reader that went away must not change what the simulation does.
+            // A closed output must not affect the simulation.
             let _ = writeln!(output, "{line}");
         }
     }
@@ -73,7 +73,7 @@ impl Trace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The network's own events are too many to be lines; some of them are proof.
+    /// Counts dropped and buffered messages. Network events are too numerous to add to the trace.
     fn watch_network(&self, event: &Event<'_>) {
         let mut held_back = IsHeldBack(false);
         event.record(&mut held_back);
@@ -101,8 +101,8 @@ impl Trace {
     }
 }
 
-/// Selects what the trace looks at. Libraries have spans and events for every byte that they see: nothing else may be
-/// built.
+/// Whether the trace needs this call site. All others are disabled, because libraries emit very many spans
+/// and events.
 fn is_part(metadata: &Metadata<'_>) -> bool {
     let (target, level) = (metadata.target(), *metadata.level());
     let is_ours = ["oteld", "jepsen", "turmoil"].iter().any(|prefix| target.starts_with(prefix));
@@ -147,7 +147,7 @@ impl Visit for Fields<'_> {
     }
 }
 
-/// Whether an event of the network is of a message that a cut dropped or held.
+/// Visitor that detects network events for dropped or buffered messages.
 struct IsHeldBack(bool);
 
 impl Visit for IsHeldBack {
@@ -178,7 +178,7 @@ impl Visit for Message {
     }
 }
 
-/// The fields of a node's log line that are proof of something.
+/// The fields of a node's log event that serve as coverage evidence.
 #[derive(Default)]
 struct Said {
     leader: Option<String>,
@@ -204,7 +204,7 @@ impl Visit for Said {
 
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         if field.name() == "message" {
-            self.is_end_of_move = format!("{value:?}") == "a move is finished";
+            self.is_end_of_move = format!("{value:?}") == "shard move finished";
         }
     }
 }

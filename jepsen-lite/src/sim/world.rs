@@ -29,19 +29,19 @@ use crate::nemesis::topology::Topology;
 
 pub(super) const DATA_DIR: &str = "/data";
 
-/// Bytes of each simulated disk.
+/// Capacity of each simulated disk.
 pub(super) const DISK_BYTES: u64 = 1 << 30;
 
-/// After the last fault ended, everything must be readable again within this.
+/// Time allowed after the last fault for all data to become readable.
 pub(super) const RECOVERED: Duration = Duration::from_secs(60);
 
-/// Largest request of a simulated front.
+/// Maximum request size on a simulated front.
 const REQUEST_BYTES_MAX: u64 = 256 << 10;
 
-/// What requests in flight of a simulated front may hold: less than a burst of the clients.
+/// Memory budget for in-flight requests on a simulated front. Smaller than an overload burst.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
 
-/// A machine's parts that outlive its process.
+/// The state of a simulated machine that survives a process restart.
 pub(super) struct Machine {
     pub(super) name: String,
     pub(super) disk: SimDisk,
@@ -49,7 +49,7 @@ pub(super) struct Machine {
     pub(super) random: Random,
     pub(super) clock: Clock,
     pub(super) objects: SimObjects,
-    /// Where its blocking work waits: how a simulated machine is slow.
+    /// Queue of blocking work. Delaying it simulates a slow machine.
     pub(super) work: WorkQueue,
     pub(super) boots: Cell<u64>,
     pub(super) is_running: Cell<bool>,
@@ -57,7 +57,7 @@ pub(super) struct Machine {
     pub(super) node: RefCell<Option<Rc<Node>>>,
 }
 
-/// The shape of a seed's cluster, and what its clients do.
+/// The cluster and workload configuration of a simulation.
 #[derive(Clone, Debug)]
 pub(super) struct Shape {
     pub(super) topology: Topology,
@@ -66,13 +66,13 @@ pub(super) struct Shape {
     pub(super) memtable_bytes_max: u64,
     pub(super) wal_keep_bytes: u64,
     pub(super) ingest_timeout_ms: u64,
-    /// True where segments move into an object store as soon as they can.
+    /// Whether segments are tiered to the object store as early as possible.
     pub(super) tiers: bool,
     /// How long all signals are kept.
     pub(super) retention: &'static str,
-    /// The longest that blocking work waits on a machine that nothing slows.
+    /// Maximum queueing delay for blocking work when no fault is active.
     pub(super) work_wait_max: Duration,
-    /// True where most seeds make pages, batches and queues smaller than in a real cluster.
+    /// Whether seeds may use smaller pages, batches and queues than production.
     pub(super) may_shrink_bounds: bool,
     pub(super) plan: Plan,
 }
@@ -94,16 +94,15 @@ impl Shape {
         }
     }
 
-    /// The shortest retention. A simulation starts with a window, so that the one that has just ended has rows to keep;
-    /// none is so long, and no majority of its clocks so wrong, that the floor moves on.
+    /// Sets the minimum retention of one hour. Simulations start on a window boundary, so the previous window
+    /// is retained. Neither run length nor clock skew is enough to advance the retention floor.
     pub(super) fn kept_for_an_hour(self) -> Self {
         let floor_unix_nano = SIMULATION_EPOCH_NANOS - Window::NANOS;
         Shape { retention: "1h", plan: Plan { floor_unix_nano, ..self.plan }, ..self }
     }
 
-    /// Clients give up before the nodes that they do not reach come back, and read so often that something is read at
-    /// every moment: what was shown once is not written again before it is missed. Bounds are those of a real cluster,
-    /// since a store that pulls from others in small pages answers too late.
+    /// Makes clients read constantly and stop retrying before failed nodes return, so that a retry cannot
+    /// mask a lost item. Uses production bounds, because catching up in small pages would be too slow.
     pub(super) fn impatient(self) -> Self {
         let plan = Plan {
             readers: 12,
@@ -116,7 +115,7 @@ impl Shape {
         Shape { plan, may_shrink_bounds: false, ..self }
     }
 
-    /// Small or large, with meta nodes of their own or without: what the seed says.
+    /// Derives a random cluster configuration from `seed`.
     pub(super) fn of_seed(seed: u64) -> Self {
         let random = Random::from_seed(seed ^ 0x5ade);
         let pick = |choices: &[u64]| choices[random.in_range(0..choices.len() as u64) as usize];
@@ -158,23 +157,23 @@ fn plan() -> Plan {
     }
 }
 
-/// The cluster in its simulation.
+/// A simulated cluster and its network.
 pub(super) struct World {
     pub(super) sim: turmoil::Sim<'static>,
     pub(super) machines: BTreeMap<String, Rc<Machine>>,
     /// The object store of all machines.
     pub(super) objects: SimObjects,
-    /// Nodes that are to hold no shards, by name.
+    /// Names of the nodes that should be drained.
     pub(super) drained: watch::Sender<BTreeSet<String>>,
-    /// How many cuts, and how many holds, each link is under.
+    /// Number of active partitions on each link.
     cuts: BTreeMap<Link, u32>,
     holds: BTreeMap<Link, u32>,
-    /// Counters of processes that ended.
+    /// Accumulated metrics of processes that have exited.
     counted: BTreeMap<&'static str, u64>,
 }
 
 impl World {
-    /// All machines, not yet started: they start with the simulation.
+    /// Creates all machines. They start on the first simulation step.
     pub(super) fn new(seed: u64, shape: &Shape, duration: Duration) -> Self {
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
@@ -210,7 +209,7 @@ impl World {
         }
     }
 
-    /// The process ends. What it measured is kept.
+    /// Kills a node's process after saving its metrics.
     pub(super) fn end_process(&mut self, name: &str) {
         let machine = self.machines[name].clone();
         self.count(&machine);
@@ -228,7 +227,7 @@ impl World {
         self.sim.lookup(name)
     }
 
-    /// Cuts and holds may overlap: a link is whole again when all of them ended.
+    /// Cuts a link. Faults may overlap; the link recovers when all of them have ended.
     pub(super) fn cut(&mut self, link: &Link) {
         *self.cuts.entry(link.clone()).or_default() += 1;
         self.set_link(link);
@@ -249,7 +248,8 @@ impl World {
         self.set_link(link);
     }
 
-    /// The simulated network holds both directions of a link or none, and cuts each by itself.
+    /// Applies a link's active faults to turmoil, which holds both directions together but cuts each
+    /// separately.
     fn set_link(&self, link: &Link) {
         let (a, b) = (link.0.as_str(), link.1.as_str());
         let back = (link.1.clone(), link.0.clone());
@@ -269,7 +269,8 @@ impl World {
         }
     }
 
-    /// Shards that a node has and is to keep, by the newest that anybody knows.
+    /// Counts the shards assigned to a node in the newest known shard map, using the target replica set for
+    /// moving shards.
     pub(super) fn shards_on(&self, name: &str) -> u64 {
         let mut newest: BTreeMap<u32, ShardSample> = BTreeMap::new();
         for sample in self.samples() {
@@ -315,7 +316,7 @@ impl World {
         running.map(sample).collect()
     }
 
-    /// Counters of all processes, those that ended and those that run.
+    /// Returns metric totals across running and exited processes.
     pub(super) fn counters(&mut self) -> BTreeMap<&'static str, u64> {
         for machine in self.machines.values().cloned().collect::<Vec<_>>() {
             self.count(&machine);
@@ -391,7 +392,7 @@ fn add_machine(
     machine
 }
 
-/// One life of a node; returns when only a restart helps its store, which `oteld run` does too.
+/// Runs a node for one boot. Like `oteld run`, returns when the store requires a restart.
 async fn run_node(seed: u64, machine: &Machine, config: &Config) -> turmoil::Result {
     let boot = machine.boots.get() + 1;
     machine.boots.set(boot);
@@ -403,8 +404,8 @@ async fn run_node(seed: u64, machine: &Machine, config: &Config) -> turmoil::Res
     let node = match Node::start_on(env, config.clone(), storage).await {
         Ok(node) => node,
         Err(error) => {
-            // A supervisor starts it again; so does whoever repairs the disk.
-            tracing::error!(target: "jepsen", %error, node = name, "the node does not start");
+            // Retry, as a supervisor or an operator would.
+            tracing::error!(target: "jepsen", %error, node = name, "the node failed to start");
             tokio::time::sleep(Duration::from_secs(1)).await;
             return Ok(());
         }
@@ -417,7 +418,7 @@ async fn run_node(seed: u64, machine: &Machine, config: &Config) -> turmoil::Res
     }
     let reason = node.needs_restart().await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    tracing::info!(target: "jepsen", node = name, reason, "starts again");
+    tracing::info!(target: "jepsen", node = name, reason, "restarting the node");
     machine.node.take();
     if let Some(node) = Rc::into_inner(node) {
         node.stop().await;
@@ -463,7 +464,7 @@ fn config(name: &str, shape: &Shape) -> Config {
             memtable_bytes_max: shape.memtable_bytes_max,
             min_free_bytes: 1 << 20,
             wal_retention_bytes: shape.wal_keep_bytes,
-            // A few segments: others are read anew.
+            // Room for only a few segments, to exercise eviction and reloading.
             segment_cache_bytes_max: 64 << 10,
             full_compaction_after: if shape.tiers { Duration::ZERO } else { Duration::from_hours(1) },
             ..StorageConfig::default()

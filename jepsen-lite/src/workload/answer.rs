@@ -1,4 +1,4 @@
-//! Reads items out of answers: which are shown, how often, and what is none.
+//! Parses query responses into returned items, duplicates and unexpected entries.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::item::{Item, Line, Run, SeriesSlot, Signal, TRACE_STRIDE, hex, tenant_of};
 use crate::history::event::{Read, Scope, Way};
 
-/// Strange things that are kept in words.
+/// Maximum number of unexpected entries recorded per read.
 const STRANGE_MAX: usize = 5;
 
-/// An answer of another shape than the API promises.
+/// Error for a response that does not match the API's schema.
 #[derive(Debug)]
 pub struct Misshapen(pub String);
 
-/// Collects what an answer shows of a scope.
+/// Collects the items that a response contains.
 struct Seen {
     run: Run,
     way: Way,
@@ -27,17 +27,17 @@ struct Seen {
     echoes: BTreeMap<u32, BTreeMap<u64, u32>>,
     strange: Vec<String>,
     strange_count: u32,
-    /// A sum, so that the order of an answer does not matter.
+    /// Sum of the item hashes, so that response order does not matter.
     digest: u64,
 }
 
-/// Reads the answer of a search into `read`, which says what was asked.
+/// Parses a search response into `read`, whose signal and scope must already be set.
 ///
 /// # Errors
-/// When the answer has another shape.
+/// Fails if the response is malformed.
 pub fn of_search(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen> {
-    let answer: Value =
-        serde_json::from_slice(body).map_err(|error| Misshapen(format!("no JSON: {error}")))?;
+    let answer: Value = serde_json::from_slice(body)
+        .map_err(|error| Misshapen(format!("the response is not valid JSON: {error}")))?;
     read.partial = is_partial(&answer);
     let mut seen = Seen::new(run, read);
     let collected = match read.signal {
@@ -45,15 +45,15 @@ pub fn of_search(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen
         Signal::Logs => seen.lines(&answer),
         Signal::Traces => seen.traces(&answer),
     };
-    collected.ok_or_else(|| Misshapen(format!("another shape: {:.300}", answer.to_string())))?;
+    collected.ok_or_else(|| Misshapen(format!("malformed search response: {:.300}", answer.to_string())))?;
     seen.finish(read);
     Ok(())
 }
 
-/// Reads Tempo's trace in protobuf.
+/// Parses a Tempo protobuf trace into `read`.
 ///
 /// # Errors
-/// When it is none.
+/// Fails if the body cannot be decoded.
 pub fn of_trace(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen> {
     // The same fields as `tempopb.Trace`.
     let trace = ExportTraceServiceRequest::decode(body).map_err(|error| Misshapen(error.to_string()))?;
@@ -72,7 +72,7 @@ pub fn of_trace(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen>
     Ok(())
 }
 
-/// True when a span came back as it was sent. No status and the default one are the same.
+/// Whether a returned span equals the sent one. A missing status equals the default status.
 fn is_same(mut sent: Span, span: &Span) -> bool {
     sent.status.get_or_insert_default();
     let mut span = span.clone();
@@ -80,40 +80,42 @@ fn is_same(mut sent: Span, span: &Span) -> bool {
     sent == span
 }
 
-/// The number that a count answers; 0 where there is nothing to count.
+/// Parses a count response into the total (0 for an empty result) and whether it is partial.
 ///
 /// # Errors
-/// When the answer has another shape.
+/// Fails if the response is malformed.
 pub fn of_count(body: &[u8]) -> Result<(u64, bool), Misshapen> {
-    let answer: Value =
-        serde_json::from_slice(body).map_err(|error| Misshapen(format!("no JSON: {error}")))?;
+    let answer: Value = serde_json::from_slice(body)
+        .map_err(|error| Misshapen(format!("the response is not valid JSON: {error}")))?;
     let total = || match answer["data"]["result"].as_array()?.as_slice() {
         [] => Some(0),
         [one] => one["value"][1].as_str()?.parse::<f64>().ok().map(|total| total as u64),
         _ => None,
     };
-    let total = total().ok_or_else(|| Misshapen(format!("no count: {:.300}", answer.to_string())))?;
+    let total =
+        total().ok_or_else(|| Misshapen(format!("malformed count response: {:.300}", answer.to_string())))?;
     Ok((total, is_partial(&answer)))
 }
 
-/// The time in nanoseconds and the text of each log record, and whether the answer is partial.
+/// Parses a LogQL response into `(Unix nanoseconds, line)` pairs and whether it is partial.
 ///
 /// # Errors
-/// When the answer has another shape.
+/// Fails if the response is malformed.
 pub fn of_lines(body: &[u8]) -> Result<(Vec<(u64, String)>, bool), Misshapen> {
-    let answer: Value =
-        serde_json::from_slice(body).map_err(|error| Misshapen(format!("no JSON: {error}")))?;
+    let answer: Value = serde_json::from_slice(body)
+        .map_err(|error| Misshapen(format!("the response is not valid JSON: {error}")))?;
     let line = |entry: &Value| Some((entry[0].as_str()?.parse().ok()?, entry[1].as_str()?.to_owned()));
     let lines = || {
         let streams = answer["data"]["result"].as_array()?;
         let entries: Option<Vec<_>> = streams.iter().map(|stream| stream["values"].as_array()).collect();
         entries?.into_iter().flatten().map(line).collect::<Option<Vec<_>>>()
     };
-    let lines = lines().ok_or_else(|| Misshapen(format!("no log records: {:.300}", answer.to_string())))?;
+    let lines = lines()
+        .ok_or_else(|| Misshapen(format!("malformed log query response: {:.300}", answer.to_string())))?;
     Ok((lines, is_partial(&answer)))
 }
 
-/// Each API says it in its own way.
+/// Whether a Prometheus, Loki or Jaeger response is marked partial.
 fn is_partial(answer: &Value) -> bool {
     let has = |value: &Value| value.as_array().is_some_and(|items| !items.is_empty());
     has(&answer["warnings"]) || has(&answer["data"]["warnings"]) || has(&answer["errors"])
@@ -143,7 +145,7 @@ impl Seen {
         }
     }
 
-    /// The tenant that was asked for: a scope has writers of one.
+    /// Returns the queried tenant. All writers of a read belong to one tenant.
     fn tenant(&self) -> u32 {
         tenant_of(self.scope.writers.start).0
     }
@@ -157,7 +159,8 @@ impl Seen {
                 let value = sample[1].as_str()?.parse().ok()?;
                 let item = self.item_of_sample(instance, sample[0].as_f64()?, before, value);
                 before = value;
-                // It was sent, and is not the item: what the answer lacks is told.
+                // The smaller value was sent, so it is not a phantom. The item is reported as missing
+                // instead.
                 if item.is_none() && self.is_lesser(instance, sample[0].as_f64()?, value) {
                     continue;
                 }
@@ -170,7 +173,7 @@ impl Seen {
 
     fn item_of_sample(&self, instance: &str, seconds: f64, before: f64, value: f64) -> Option<Item> {
         let item = self.item_at(instance, seconds)?;
-        // The increment, so that a wrong one is told once.
+        // Compare increments, so that one wrong value is reported only once.
         (self.run.sample(item, before) == value).then_some(item)
     }
 
@@ -180,7 +183,7 @@ impl Seen {
         self.run.item_at(writer, slot, time_ms * 1_000_000)
     }
 
-    /// Whether this is the lesser value that a gauge's key was given too.
+    /// Whether `value` is the smaller, conflicting value that the workload also sends for this gauge point.
     fn is_lesser(&self, instance: &str, seconds: f64, value: f64) -> bool {
         self.item_at(instance, seconds).is_some_and(|item| {
             SeriesSlot::of(item.slot()) == SeriesSlot::Gauge && self.run.lesser_value(item) as f64 == value
@@ -211,7 +214,7 @@ impl Seen {
         Some(())
     }
 
-    /// A line that is what it says, in the stream and at the time where it belongs.
+    /// Parses a log line. Returns `None` unless its checksum, tenant, stream and timestamp are all correct.
     fn line(&self, instance: &str, time_unix_nano: u64, line: &str) -> Option<Line> {
         let found = self.run.of_body(line)?;
         let (writer, sequence) = match found {
@@ -230,7 +233,7 @@ impl Seen {
             for span in trace["spans"].as_array()? {
                 let (trace_id, span_id) = (span["traceID"].as_str()?, span["spanID"].as_str()?);
                 let item = self.run.of_span(self.tenant(), trace_id, span_id);
-                // Numbers of processes are of the answer, not of the span.
+                // Jaeger process ids vary between responses, so hash the process itself.
                 let process = &trace["processes"][span["processID"].as_str()?];
                 let mut span_alone = span.clone();
                 span_alone.as_object_mut()?.remove("processID");
@@ -249,7 +252,7 @@ impl Seen {
             }
             return;
         };
-        // A trace is shown whole, also where only one of its spans was asked for.
+        // Searches return whole traces, including spans outside the requested range.
         if self.is_asked_for(item) {
             self.items.entry(item.writer).or_default().push(item.sequence);
             self.digest = self.digest.wrapping_add(xxh3_64(digest));
@@ -297,7 +300,7 @@ mod tests {
 
     const RUN: Run = Run { seed: 7, start_unix_nano: 1_767_225_600_000_000_000 };
 
-    /// What a search shows of the first item of a writer's first gauge, when it has this value.
+    /// Parses a response in which a writer's first gauge point has `value`.
     fn shown(value: i64) -> Read {
         let series = json!({
             "metric": { "__name__": "jepsen_items", "instance": RUN.instance(3, 0) },

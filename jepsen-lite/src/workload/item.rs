@@ -1,28 +1,28 @@
-//! Items: everything about one is computable from (run, writer, sequence), so that any item that is read
-//! verifies itself.
+//! Workload items. An item's content is derived from `(run, writer, sequence)`, so any item read back can be
+//! verified.
 
 pub use oteld_ids::Signal;
 
 /// `service.name` of everything that the workload writes.
 pub const SERVICE: &str = "jepsen";
 
-/// Series and streams of a writer. Items take turns: item `n` is in slot `n % SLOTS`.
+/// Number of series or streams (slots) per writer. Item `n` goes to slot `n % SLOTS`.
 pub const SLOTS: u64 = 8;
 
-/// Nanoseconds between two items of a slot: PromQL knows no less than a millisecond.
+/// Nanoseconds between consecutive items of a series. PromQL has millisecond resolution.
 pub const STEP_NANOS: u64 = 1_000_000;
 
-/// Sequences between two spans of a trace, so that the spans of a trace are in several requests.
+/// Distance in sequence numbers between the spans of a trace, which spreads them over several requests.
 pub const TRACE_STRIDE: u64 = 64;
 
-/// Spans of a trace.
+/// Number of spans per trace.
 pub const TRACE_SPANS: u64 = 4;
 
-/// Writers of a tenant. The tenants' series, streams and traces are named alike, and only what is in them differs: so
-/// whatever one tenant sees of another is wrong.
+/// Number of writers per tenant. Tenants use the same series, stream and trace ids with different content, so
+/// leaks between tenants are detected.
 pub const TENANT_WRITERS: u32 = 2;
 
-/// The tenant of a writer: its number, and its name, which is empty for the default one.
+/// Returns the number and name of a writer's tenant. The default tenant's name is empty.
 pub fn tenant_of(writer: u32) -> (u32, String) {
     match writer / TENANT_WRITERS {
         0 => (0, String::new()),
@@ -30,7 +30,7 @@ pub fn tenant_of(writer: u32) -> (u32, String) {
     }
 }
 
-/// Path of OTLP/HTTP.
+/// Returns the OTLP/HTTP path for `signal`.
 pub fn otlp_path(signal: Signal) -> &'static str {
     match signal {
         Signal::Metrics => "/v1/metrics",
@@ -42,16 +42,16 @@ pub fn otlp_path(signal: Signal) -> &'static str {
 /// The kind of metric in a writer's series slot. A duplicate that is added up shows as a wrong sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeriesSlot {
-    /// A gauge whose value is the item's.
+    /// A gauge with a value derived from the item.
     Gauge,
     /// A delta sum of 1.
     Sum,
-    /// A delta histogram with one value, the item's.
+    /// A delta histogram with one observation derived from the item.
     Histogram,
 }
 
 impl SeriesSlot {
-    /// The slot's number, below [`SLOTS`], to what it holds.
+    /// Returns the metric kind of `slot`, which must be less than [`SLOTS`].
     pub fn of(slot: u64) -> SeriesSlot {
         match slot {
             0..=3 => SeriesSlot::Gauge,
@@ -61,7 +61,8 @@ impl SeriesSlot {
     }
 }
 
-/// One item: writers own disjoint series, streams and traces, and count what they send, each signal by itself.
+/// Identifies a data point, log record or span. Writers own disjoint series, streams and traces, and number
+/// their items per signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
     pub writer: u32,
@@ -73,7 +74,7 @@ impl Item {
         self.sequence % SLOTS
     }
 
-    /// The number of the item's trace among those of its writer.
+    /// Returns the per-writer number of the trace that contains this item.
     pub fn trace(self) -> u64 {
         let block = self.sequence / (TRACE_STRIDE * TRACE_SPANS);
         block * TRACE_STRIDE + self.sequence % TRACE_STRIDE
@@ -92,7 +93,7 @@ pub struct Run {
     pub start_unix_nano: u64,
 }
 
-/// Keeps the numbers of items, traces and echoes apart.
+/// Hash domain that separates items, traces and duplicate log records.
 #[derive(Clone, Copy)]
 enum Of {
     Item = 0,
@@ -101,17 +102,17 @@ enum Of {
 }
 
 impl Run {
-    /// When an item happened; the same for its whole life.
+    /// Returns the timestamp of the item with this sequence number, in Unix nanoseconds.
     pub fn time_unix_nano(self, sequence: u64) -> u64 {
         self.start_unix_nano + sequence / SLOTS * STEP_NANOS
     }
 
-    /// `service.instance.id`: one resource for each slot of a writer; each tenant has them all.
+    /// Returns the `service.instance.id` of a writer's slot. All tenants use the same ids.
     pub fn instance(self, writer: u32, slot: u64) -> String {
         format!("writer-{}-{slot}", writer % TENANT_WRITERS)
     }
 
-    /// Writer and slot of an instance that a tenant sees.
+    /// Parses a tenant's `service.instance.id` into writer and slot.
     pub fn of_instance(self, tenant: u32, instance: &str) -> Option<(u32, u64)> {
         let (number, slot) = instance.strip_prefix("writer-")?.split_once('-')?;
         let (number, slot): (u32, u64) = (number.parse().ok()?, slot.parse().ok()?);
@@ -120,7 +121,7 @@ impl Run {
             .then_some((writer, slot))
     }
 
-    /// The item of a slot at a time.
+    /// Returns the item with the given writer, slot and timestamp, if one can exist.
     pub fn item_at(self, writer: u32, slot: u64, time_unix_nano: u64) -> Option<Item> {
         let since = time_unix_nano.checked_sub(self.start_unix_nano)?;
         let item = Item { writer, sequence: since / STEP_NANOS * SLOTS + slot };
@@ -132,13 +133,13 @@ impl Run {
         ((self.mix(Of::Item, item.writer, item.sequence) >> 16) & 0xffff_ffff) as i64
     }
 
-    /// Another value that is sent for the key of a gauge: less, but for the values 0.
+    /// Returns a conflicting value for a gauge point: half the item's value.
     pub fn lesser_value(self, item: Item) -> i64 {
         self.value(item) / 2
     }
 
-    /// The sample that PromQL shows for an item whose series showed `before`: the value of its gauge; delta sums, and
-    /// the sums of delta histograms, added up from the start of what the query reads. All are whole numbers below 2^53.
+    /// Returns the expected PromQL sample for `item`, given the series' previous sample `before`. Delta sums
+    /// and histogram sums accumulate from the start of the query range. All values are integers below 2^53.
     pub fn sample(self, item: Item, before: f64) -> f64 {
         match SeriesSlot::of(item.slot()) {
             SeriesSlot::Gauge => self.value(item) as f64,
@@ -154,13 +155,13 @@ impl Run {
         format!("run={} writer={writer} sequence={sequence} check={check:016x}", self.seed)
     }
 
-    /// The body of a record that two requests carry.
+    /// Returns the body of an echo, a log record sent identically in several requests.
     pub fn echo_body(self, writer: u32, echo: u64) -> String {
         let check = self.mix(Of::Echo, writer, echo);
         format!("run={} writer={writer} echo={echo} check={check:016x}", self.seed)
     }
 
-    /// The item or echo of a body, when it is one that this run could have written.
+    /// Parses a log body. Returns `None` if this run could not have written it.
     pub fn of_body(self, body: &str) -> Option<Line> {
         let field = |name: &str| body.split(' ').find_map(|word| word.strip_prefix(name));
         let writer = field("writer=")?.parse().ok()?;
@@ -172,24 +173,25 @@ impl Run {
         (self.body(item) == body).then_some(Line::Item(item))
     }
 
-    /// The trace and span id of the item's span; the ids spell the item out, and a check.
+    /// Returns the item's trace id and span id, which encode its identity and a checksum.
     pub fn span_ids(self, item: Item) -> ([u8; 16], [u8; 8]) {
         let span = self.mix(Of::Item, item.writer, item.sequence) | 1;
         (self.trace_id(item.writer, item.trace()), span.to_be_bytes())
     }
 
-    /// The id of a writer's trace, by its number. Each tenant has it.
+    /// Returns the id of a writer's trace number `trace`. All tenants use the same ids.
     pub fn trace_id(self, writer: u32, trace: u64) -> [u8; 16] {
         let mut id = [0; 16];
         let writer = writer % TENANT_WRITERS;
-        // The low bit, so that no id is the zero that OTLP takes for "none".
+        // Set the low bit, because an all-zero id is invalid in OTLP.
         id[..8].copy_from_slice(&(self.mix(Of::Trace, writer, trace) | 1).to_be_bytes());
         id[8..12].copy_from_slice(&writer.to_be_bytes());
         id[12..].copy_from_slice(&(trace as u32).to_be_bytes());
         id
     }
 
-    /// The item of a span's ids in hexadecimal, when it is one that this run could have written for the tenant.
+    /// Finds the item with these hexadecimal ids. Returns `None` if this run could not have written it for
+    /// `tenant`.
     pub fn of_span(self, tenant: u32, trace_id: &str, span_id: &str) -> Option<Item> {
         let number = |range| u32::from_str_radix(trace_id.get(range)?, 16).ok();
         let (number, trace): (u32, u32) = (number(16..24)?, number(24..32)?);
@@ -201,10 +203,10 @@ impl Run {
         })
     }
 
-    /// SplitMix64 over the identity: 64 bits that nothing else of the run has by chance.
+    /// Hashes the seed, domain, writer and number with SplitMix64.
     fn mix(self, of: Of, writer: u32, number: u64) -> u64 {
         let identity = self.seed ^ (u64::from(writer) << 32) ^ ((of as u64) << 24);
-        // SplitMix64's own increment first: it maps nothing that occurs to zero, which OTLP takes for "no id".
+        // Add SplitMix64's increment first, so that no input in use maps to zero, an invalid OTLP id.
         let mut z = identity.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(number + 1));
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

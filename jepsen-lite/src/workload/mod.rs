@@ -1,4 +1,4 @@
-//! The workload: items that verify themselves, requests of them, and answers read back.
+//! The workload: self-verifying items, the requests that write and query them, and response parsing.
 
 pub mod item;
 pub mod request;

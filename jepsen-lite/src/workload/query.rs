@@ -5,15 +5,15 @@ use std::ops::Range;
 use super::item::{Item, Run, SERVICE, SLOTS, STEP_NANOS, Signal, TENANT_WRITERS, hex};
 use crate::history::event::{CountOf, Scope};
 
-/// More than any answer of the workload has.
+/// Query result limit, higher than any result of the workload.
 const LIMIT: u64 = 10_000_000;
 
-/// What the metrics of all slots are called in PromQL.
+/// Regex that matches the PromQL names of the workload's metrics.
 const METRIC_NAMES: &str = "jepsen_items|jepsen_ones|jepsen_sizes_sum";
 
 impl Run {
-    /// Path and query of a search for all items in `scope`, whose bounds are whole steps. Jaeger is asked for all
-    /// writers, whichever the scope has.
+    /// Returns the path and query that list the items in `scope`, whose bounds must be multiples of `SLOTS`.
+    /// Jaeger searches ignore the scope's writers.
     pub fn search(self, signal: Signal, scope: &Scope) -> String {
         match signal {
             Signal::Metrics => {
@@ -42,13 +42,13 @@ impl Run {
         }
     }
 
-    /// Path and query that count in the cluster.
+    /// Returns the path and query that count the items in `scope` on the server.
     pub fn count(self, of: CountOf, scope: &Scope) -> String {
         let sums = |metric: &str| {
             let selector =
                 format!("{metric}{{{}}}", writers("instance", &scope.writers).trim_start_matches(','));
             let (range, time) = self.range(scope);
-            // Increments count from the start of what a query reads: the last value is the number of them.
+            // Deltas accumulate from the start of the query range, so the last value is the count.
             let query = format!("sum(last_over_time({selector}{range}))");
             format!("/api/v1/query?query={}&time={time}", escape(&query))
         };
@@ -65,8 +65,7 @@ impl Run {
         }
     }
 
-    /// Path and query that count the log records with such a text that are no items and have the time at which the run
-    /// starts.
+    /// Returns the path and query that count the probe log records containing `text` at the run's start time.
     pub fn count_noise(self, text: &str) -> String {
         let query = format!("sum(count_over_time({{service_name=\"unknown_service\"}} |= `{text}` [1s]))");
         // In nanoseconds, with a range that is open on the left.
@@ -82,7 +81,7 @@ impl Run {
         )
     }
 
-    /// Path of Tempo's trace by id.
+    /// Returns the path of a Tempo trace lookup by id.
     pub fn trace_by_id(self, writer: u32, trace: u64) -> String {
         format!("/tempo/api/traces/{}", hex(&self.trace_id(writer, trace)))
     }
@@ -106,7 +105,7 @@ impl Run {
 
     /// Event times of a scope, in nanoseconds since the Unix epoch.
     fn window(self, scope: &Scope) -> Range<u64> {
-        assert!(scope.from < scope.to, "an empty scope cannot be asked for: {scope:?}");
+        assert!(scope.from < scope.to, "cannot query an empty scope: {scope:?}");
         assert!(scope.from.is_multiple_of(SLOTS) && scope.to.is_multiple_of(SLOTS), "{scope:?}");
         self.time_unix_nano(scope.from)..self.time_unix_nano(scope.to)
     }
@@ -119,13 +118,13 @@ pub fn trace_scope(writer: u32, trace: u64) -> Scope {
     Scope { writers: writer..writer + 1, from, to: from + (TRACE_SPANS - 1) * TRACE_STRIDE + 1 }
 }
 
-/// A matcher for the writers of a scope, all of one tenant, with a comma in front.
+/// Returns a label matcher, with a leading comma, for a range of writers of one tenant.
 fn writers(label: &str, range: &Range<u32>) -> String {
     let names: Vec<String> = range.clone().map(|writer| (writer % TENANT_WRITERS).to_string()).collect();
     format!(",{label}=~\"writer-({})-.*\"", names.join("|"))
 }
 
-/// Percent-encodes what is not unreserved (RFC 3986, section 2.3).
+/// Percent-encodes all but the unreserved characters (RFC 3986, section 2.3).
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len() * 2);
     for byte in text.bytes() {

@@ -19,27 +19,27 @@ use serde::Serialize;
 
 use super::item::{Item, Run, SERVICE, SeriesSlot, Signal, TRACE_STRIDE};
 
-/// The content of one request: the items `sequences` of a writer, and perhaps a record that another one carries too.
+/// The content of one write request: a range of a writer's items and, optionally, a duplicate log record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     pub signal: Signal,
     pub writer: u32,
     pub sequences: Range<u64>,
-    /// Logs only.
+    /// Number of a log record that another request also contains. Only set for logs.
     pub echo: Option<u64>,
 }
 
-/// A request as it is sent.
+/// An encoded request body and its content type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
     pub content_type: &'static str,
     pub bytes: Vec<u8>,
 }
 
-/// The content type of what goes over gRPC.
+/// Content type of gRPC requests.
 pub const GRPC: &str = "application/grpc";
 
-/// One block in so many is sent as JSON, one over gRPC, and the others as protobuf over HTTP.
+/// Out of this many requests, one uses JSON, one gRPC, and the rest protobuf over HTTP.
 const PROTOCOL_ONE_IN: u64 = 5;
 
 impl Block {
@@ -58,16 +58,16 @@ impl Block {
         self.sequences.end - self.sequences.start
     }
 
-    /// The key that names the request, which some requests of log records have: so they stay the same request when they
-    /// are sent again after a success.
+    /// Returns the idempotency key, which some log requests have so that they are deduplicated when resent
+    /// after a success.
     pub fn idempotency_key(&self) -> Option<String> {
         let is_named =
             self.signal == Signal::Logs && self.count() > 0 && self.sequences.start.is_multiple_of(3);
         is_named.then(|| format!("{}-{}", self.writer, self.sequences.start))
     }
 
-    /// A request that carries nothing but a log record of its own, and is sent several times, each time as another
-    /// request with the same bytes. `None` where this one has no record whose number is free.
+    /// Derives a request with a single log record, to be sent as several distinct but identical requests.
+    /// `None` unless this is a log request with at least two items.
     pub fn to_be_said_again(&self) -> Option<Block> {
         let first = self.sequences.start;
         (self.signal == Signal::Logs && self.count() > 1).then(|| Block {
@@ -88,7 +88,7 @@ impl Block {
 }
 
 impl Run {
-    /// The request, always the same bytes for the same block.
+    /// Encodes `block` deterministically as an OTLP request.
     pub fn request(self, block: &Block) -> Body {
         match block.signal {
             Signal::Metrics => {
@@ -113,8 +113,8 @@ impl Run {
         }
     }
 
-    /// A request that gives the gauges of a block their lesser values, which may never be seen beside the greater ones:
-    /// the item is the key, and the greatest value stays (PROTOCOL, failure 14). `None` where the block has no gauge.
+    /// Builds a request with smaller values for the block's gauge points. Reads must never return them,
+    /// because the greatest value wins (PROTOCOL, failure 14). `None` if the block has no gauges.
     pub fn lesser_request(self, block: &Block) -> Option<Body> {
         let is_gauge =
             |slot: &u64| block.signal == Signal::Metrics && SeriesSlot::of(*slot) == SeriesSlot::Gauge;
@@ -222,7 +222,7 @@ impl Run {
         }
     }
 
-    /// The labels that a log record of the item has beside those of its stream.
+    /// Returns the labels of the item's log record, excluding stream labels.
     pub fn log_labels(self, item: Item) -> [(&'static str, String); 3] {
         [("severity_number", severity(item).to_string()), ("part", part(item)), ("flags", "1".to_owned())]
     }
@@ -248,7 +248,8 @@ impl Run {
         }
     }
 
-    /// Fields that one span in eight has: answers that list spans would be several times as long with them in all.
+    /// Returns the optional fields that one span in eight has. Setting them on all spans would bloat
+    /// responses.
     fn rare_fields(self, item: Item, start_unix_nano: u64) -> Span {
         if !item.sequence.is_multiple_of(8) {
             return Span::default();
@@ -285,7 +286,7 @@ fn severity(item: Item) -> i32 {
     1 + 3 * item.slot() as i32
 }
 
-/// A text that some items have in common, so that dictionaries have something to do.
+/// Returns a low-cardinality attribute value, to exercise dictionary encoding.
 fn part(item: Item) -> String {
     format!("part {}", item.sequence / 64 % 16)
 }

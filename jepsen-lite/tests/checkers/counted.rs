@@ -15,7 +15,8 @@ fn an_item_that_is_there_twice_is_found() {
     assert_eq!(history.broken(), [P3], "{}", history.verdict());
 }
 
-/// A number that two acknowledged writes carry, in quiet times.
+/// Finds a log record sent in two acknowledged writes. Returns its writer, number and last acknowledgement
+/// time.
 fn echo(history: &mut History) -> (u32, u64, u64) {
     let mut carried = std::collections::BTreeMap::new();
     for write in history.writes().filter(|write| write.outcome == Outcome::Acknowledged) {
@@ -29,7 +30,8 @@ fn echo(history: &mut History) -> (u32, u64, u64) {
     (writer, echo, last_us)
 }
 
-/// Changes how often an echo is shown; whether any read showed it.
+/// Changes the number of copies of a log record in reads after `from_us`. Returns the number of reads
+/// changed.
 fn show_echo(history: &mut History, number: (u32, u64), from_us: u64, change: impl Fn(u32) -> u32) -> u32 {
     let mut changed = 0;
     for read in history.reads().filter(|read| read.signal == Signal::Logs && read.invoked_us > from_us) {
@@ -102,7 +104,7 @@ fn a_partial_count_may_be_low_and_not_high() {
     assert_eq!(history.broken(), [P3]);
 }
 
-/// The second read of two that show the same of the same scope.
+/// Finds a read with the same query and result as an earlier one.
 fn read_again(history: &mut History, way: Way) -> Option<&mut Read> {
     let mut kept = std::collections::BTreeMap::new();
     history.reads().filter(|read| read.way == way && !read.partial && !read.seen.is_empty()).find(|read| {

@@ -1,4 +1,4 @@
-//! Items that are lost, hidden, late, altered or forged.
+//! Tests the detection of lost, temporarily missing, late, altered and phantom items.
 
 use jepsen_lite::checker::Promise::*;
 use jepsen_lite::history::event::{Event, Outcome, Read, Scope, Way, Write};
@@ -8,7 +8,7 @@ use crate::model::*;
 
 const SEEDS: std::ops::Range<u64> = 0..8;
 
-/// An acknowledged item of the quiet time before the first fault; when its write ended.
+/// Returns the writer, sequence number and acknowledgement time of an item written before the first fault.
 fn acknowledged(history: &mut History, signal: Signal) -> (u32, u64, u64) {
     let found = history.writes().find(|write| {
         write.signal == signal && write.outcome == Outcome::Acknowledged && write.completed_us > S
@@ -60,7 +60,7 @@ fn a_lost_range_is_one_violation() {
 }
 
 #[test]
-fn what_was_shown_while_its_write_was_under_way_must_stay_visible() {
+fn an_item_read_during_its_write_must_stay_visible() {
     for seed in SEEDS {
         let mut history = clean(seed);
         let (writer, sequence, at_us) = acknowledged(&mut history, Signal::Logs);
@@ -108,7 +108,7 @@ fn an_item_that_one_read_lacks_was_hidden() {
 fn an_item_that_shows_late_is_not_visible_and_nothing_else() {
     for seed in SEEDS {
         let mut history = clean(seed);
-        // In the quiet end, so that no fault can have kept anything out of reach.
+        // Pick a write after the last fault, when all replicas are reachable.
         let found = history.writes().find(|write| {
             write.signal == Signal::Metrics
                 && write.outcome == Outcome::Acknowledged
@@ -139,7 +139,7 @@ fn a_partial_answer_that_says_that_it_is_complete_is_found() {
         let said = verdict.violations.iter().filter(|found| found.promise == P5);
         swallowed += said.filter(|found| found.what.contains("under ")).count();
     }
-    assert!(swallowed > 8, "the faults in force are named");
+    assert!(swallowed > 8, "the active faults are named");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn answers_that_stay_partial_after_healing_are_found() {
 #[test]
 fn a_session_does_not_see_less_at_the_same_moment() {
     let mut history = clean(2);
-    // Of a write that is not acknowledged, so that nothing but the session's own read makes it due.
+    // The write is unacknowledged, so only the session's own read requires its items to be visible.
     let scope = Scope { writers: 0..1, from: 100_096, to: 100_352 };
     let (from, to) = (100_100, 100_110);
     let write =
@@ -169,7 +169,7 @@ fn a_session_does_not_see_less_at_the_same_moment() {
     let verdict = history.verdict();
     assert_eq!(history.broken(), [P4], "{verdict}");
     assert!(verdict.violations[0].what.contains("shown to session 4"), "{verdict}");
-    // To another session, reads at the same moment have no order.
+    // Reads of different sessions with tied timestamps are concurrent.
     history.reads().filter(|read| read.completed_us == second.completed_us).for_each(|read| read.session = 5);
     assert_eq!(history.broken(), []);
 }
@@ -192,7 +192,7 @@ fn altered_bytes_are_no_item() {
 }
 
 #[test]
-fn what_nobody_sent_is_a_phantom() {
+fn an_unsent_item_is_a_phantom() {
     for (writer, from) in [(0, 1_000_192), (77, 0)] {
         let mut history = clean(4);
         let scope = Scope { writers: writer..writer + 1, from, to: from + CELL };
@@ -202,7 +202,7 @@ fn what_nobody_sent_is_a_phantom() {
         history.sort();
         let verdict = history.verdict();
         assert_eq!(history.broken(), [P2], "{verdict}");
-        assert!(verdict.violations[0].what.contains("which nobody sent"), "{verdict}");
+        assert!(verdict.violations[0].what.contains("which no client sent"), "{verdict}");
     }
 }
 
@@ -221,7 +221,7 @@ fn what_was_not_asked_for_and_what_is_sent_only_later_are_phantoms() {
     let verdict = history.verdict();
     assert_eq!(history.broken(), [P2, P4, P5], "later reads lack what was shown: {verdict}");
     let said: Vec<&str> = verdict.violations.iter().map(|found| found.what.as_str()).collect();
-    assert!(said.iter().any(|what| what.contains("not asked for")), "{verdict}");
+    assert!(said.iter().any(|what| what.contains("do not match the query")), "{verdict}");
     assert!(said.iter().any(|what| what.contains("sent only later")), "{verdict}");
 }
 

@@ -1,4 +1,4 @@
-//! Checkers against histories of a model that keeps every promise, and against the same broken on purpose.
+//! Tests the checkers on histories from a correct model, with and without injected violations.
 #![allow(clippy::unwrap_used, reason = "a test that fails says where")]
 
 mod model;

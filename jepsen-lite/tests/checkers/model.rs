@@ -1,4 +1,4 @@
-//! A cluster that keeps every promise, as a model: it makes the history of a run under faults from a seed.
+//! Model of a correct cluster. Generates the history of a run under faults from a seed.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ pub(crate) const S: u64 = 1_000_000;
 pub(crate) const WRITERS: u32 = 3;
 pub(crate) const CELL: u64 = 256;
 
-/// Work until here; the meta group is without majority in the middle, and no fault is in force after that.
+/// Time at which the workload stops and healing begins. The last fault is the quorum loss at `META_US`.
 pub(crate) const HEALING_US: u64 = 60 * S;
 pub(crate) const META_US: (u64, u64) = (31 * S, 43 * S);
-/// A shard is seen moving here, with no fault near.
+/// Interval during which a shard moves, well after the last fault.
 pub(crate) const MOVE_US: (u64, u64) = (50 * S, 58 * S);
 
 pub(crate) struct Random(u64);
@@ -43,7 +43,7 @@ impl Random {
     }
 }
 
-/// A write, and since when its items are there: never, where it had no effect.
+/// A write and the time at which its items became visible, if they ever did.
 struct Effect {
     write: Write,
     from_us: Option<u64>,
@@ -55,7 +55,7 @@ pub(crate) struct History {
     pub events: Vec<Event>,
 }
 
-/// The history of a run that kept every promise.
+/// Generates a history with no violations.
 pub(crate) fn clean(seed: u64) -> History {
     let mut random = Random::new(seed);
     let effects = effects(&mut random);
@@ -151,7 +151,7 @@ fn effects(random: &mut Random) -> Vec<Effect> {
     effects
 }
 
-/// Each kind once, one after the other; the loss of the meta majority by itself.
+/// Returns one fault of each kind in sequence. The meta quorum loss is well separated from the rest.
 fn faults() -> Vec<(FaultBegan, FaultEnded)> {
     let kinds = FaultKind::ALL.into_iter().filter(|kind| *kind != FaultKind::Store);
     let timed = kinds.enumerate().map(|(place, kind)| {
@@ -168,7 +168,7 @@ fn faults() -> Vec<(FaultBegan, FaultEnded)> {
     timed.collect()
 }
 
-/// A read of something; partial now and then while a fault other than the loss of the meta majority is in force.
+/// Generates a random read. It may be partial during any fault except a meta quorum loss.
 fn read(
     random: &mut Random,
     session: u32,
@@ -213,7 +213,7 @@ fn read(
     Event::Read(read)
 }
 
-/// Fills in what a read sees at a moment. A partial one misses two slots of eight.
+/// Fills `read` with the items visible at `at_us`. A partial read misses a quarter of them.
 fn show(read: &mut Read, at_us: u64, effects: &[Effect]) {
     let mut items: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
     let mut echoes: BTreeMap<u32, BTreeMap<u64, u32>> = BTreeMap::new();
@@ -246,7 +246,7 @@ fn show(read: &mut Read, at_us: u64, effects: &[Effect]) {
     normalise(read);
 }
 
-/// Joins ranges that touch, and computes the digest anew.
+/// Merges adjacent ranges and recomputes the read's digest.
 pub(crate) fn normalise(read: &mut Read) {
     let mut digest: u64 = 1;
     for (writer, ranges) in &mut read.seen {
@@ -369,7 +369,7 @@ impl History {
         judge.finish()
     }
 
-    /// Which promises are broken, each once.
+    /// Returns the distinct guarantees that the history violates.
     pub(crate) fn broken(&self) -> Vec<Promise> {
         let mut promises: Vec<Promise> =
             self.verdict().violations.iter().map(|found| found.promise).collect();
@@ -413,7 +413,7 @@ impl History {
     }
 }
 
-/// Takes an item out of what a read shows; whether it was there.
+/// Removes an item from a read's result. Returns whether it was present.
 pub(crate) fn hide(read: &mut Read, writer: u32, sequence: u64) -> bool {
     let Some(ranges) = read.seen.get_mut(&writer) else { return false };
     let Some(place) = ranges.iter().position(|(from, to)| (*from..*to).contains(&sequence)) else {

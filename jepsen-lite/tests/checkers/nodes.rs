@@ -1,4 +1,5 @@
-//! What nodes say and do: epochs, terms, refusals, deaths, memory, moves and the loss of the meta majority.
+//! Tests the checkers of node behavior: epochs, terms, rejections, crashes, memory, moves and meta quorum
+//! loss.
 
 use jepsen_lite::checker::Promise::*;
 use jepsen_lite::history::event::{Died, Event, Outcome};
@@ -22,7 +23,7 @@ fn epochs_and_terms_that_fall_are_found() {
     assert!(verdict.violations[0].what.contains("meta-3 was in term 3 of the meta group"), "{verdict}");
 }
 
-/// Cut off from the others, a member stands for election in term after term, which they never hear of.
+/// A partitioned member keeps starting elections, so its term runs ahead of the other members.
 #[test]
 fn members_may_be_in_different_terms() {
     let mut history = clean(1);
@@ -59,14 +60,14 @@ fn two_sets_of_an_epoch_and_two_leaders_of_a_term_are_found() {
 fn bad_input_that_is_accepted_unexplained_or_breaks_something_is_found() {
     let wrong = [(Some(200), true), (Some(404), true), (Some(400), false), (Some(500), true), (None, false)];
     for (status, explained) in wrong {
-        // In a quiet second.
+        // No fault is active at this time.
         let mut history = clean(1);
         let probe =
             history.probes().find(|probe| probe.expect == [400] && probe.invoked_us > 52 * S).unwrap();
         (probe.status, probe.explained) = (status, explained);
         assert_eq!(history.broken(), [P8], "{}", history.verdict());
     }
-    // Where a fault is in force, a server may fail; it may still not accept.
+    // During a fault the server may fail, but must still not accept invalid input.
     for (status, broken) in [(Some(503), vec![]), (None, vec![]), (Some(200), vec![P8])] {
         let mut history = clean(1);
         let probe = history.probes().find(|probe| probe.expect == [400] && probe.invoked_us > 8 * S).unwrap();
@@ -114,7 +115,7 @@ fn a_process_that_dies_by_itself_is_found_and_one_that_was_killed_is_not() {
     // Kill is the first fault, from 5 s on, and strikes storage-1.
     assert_eq!(died(5 * S + S / 2, "storage-1"), []);
     assert_eq!(died(5 * S + S / 2, "storage-2"), [P8]);
-    // A process that dies when it starts again after a power loss was not ended by it.
+    // A crash on restart is not explained by the preceding fault.
     assert_eq!(died(7 * S - S / 4, "storage-1"), [P8]);
 }
 
@@ -152,7 +153,7 @@ fn ingest_that_stops_while_a_shard_moves_is_found() {
     let verdict = stopped(51 * S).verdict();
     assert_eq!(stopped(51 * S).broken(), [P7], "{verdict}");
     assert!(verdict.violations[0].what.contains("no logs were acknowledged"), "{verdict}");
-    assert_eq!(stopped(10 * S).broken(), [], "faults were in force");
+    assert_eq!(stopped(10 * S).broken(), [], "faults were active");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A run that proves too little is unknown and says what is missing; a history that was cut off, or is none, too.
+//! Tests the verdict for insufficient coverage and for truncated or missing histories.
 
 use jepsen_lite::checker::Promise::P1;
 use jepsen_lite::history::event::{Event, Outcome};
@@ -59,7 +59,7 @@ fn what_must_happen_beside_faults_is_missing_by_name() {
     let mut history = clean(1);
     history.writes().for_each(|write| write.ambiguous = 0);
     unknown(&history, "ambiguous retries");
-    // Nobody asked for faults, and so nobody misses them.
+    // Fault coverage is not required if no faults were requested.
     let mut history = clean(1);
     history.start.faults.clear();
     history.writes().for_each(|write| write.ambiguous = 0);
@@ -73,7 +73,7 @@ fn an_acknowledged_item_that_no_last_read_covers_is_unknown_and_not_lost() {
         |event: &Event| matches!(event, Event::Read(read) if read.last && read.signal == Signal::Traces);
     let place = history.events.iter().position(last).unwrap();
     history.events.remove(place);
-    unknown(&history, "last reads do not cover everything");
+    unknown(&history, "final reads do not cover everything");
     assert!(history.verdict().summary.uncovered > 0);
 }
 
@@ -92,7 +92,7 @@ fn what_only_partial_answers_are_left_of_is_lost_once_everything_should_have_hea
     // The model's reads begin 5 s after healing, and its bound is 2 s.
     let verdict = partial().verdict();
     assert!(verdict.violations.iter().any(|violation| violation.promise == P1), "{verdict}");
-    assert!(verdict.to_string().contains("cannot be read any more"), "{verdict}");
+    assert!(verdict.to_string().contains("are no longer readable"), "{verdict}");
     let mut early = partial();
     early.start.recover_us_max = 20 * S;
     assert!(
@@ -151,8 +151,8 @@ fn a_history_that_was_cut_off_is_unknown_and_its_violations_stay() {
     let half = history.events.len() / 2;
     let verdict = judge(write(&history, half).path()).unwrap();
     assert_eq!(verdict.result, Judgement::Invalid, "{verdict}");
-    assert_eq!(verdict.violations.len(), 1, "writes that were under way are no phantoms: {verdict}");
-    // In the middle of the compressed bytes.
+    assert_eq!(verdict.violations.len(), 1, "in-flight writes are not phantoms: {verdict}");
+    // Truncate in the middle of the compressed stream.
     let dir = write(&history, usize::MAX);
     let file = std::fs::OpenOptions::new().write(true).open(dir.path().join(NAME)).unwrap();
     file.set_len(file.metadata().unwrap().len() / 2).unwrap();

@@ -1,5 +1,5 @@
-//! What a history costs. Measured by hand: `cargo test --release -p jepsen-lite --test checkers -- --ignored
-//! --nocapture`.
+//! Measures history size and checking time. Run manually:
+//! `cargo test --release -p jepsen-lite --test checkers -- --ignored --nocapture`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const WRITERS: u64 = 16;
 const ITEMS: u64 = 100;
 const CELL: u64 = 4096;
 
-/// Writes of 100 items at 1,000 a second, three of 1,000 unknown, and ten reads a second.
+/// Writes a history with 1,000 writes (100 items each, 0.3% unknown outcomes) and ten reads per second.
 fn write(dir: &std::path::Path) -> Duration {
     let mut random = Random::new(1);
     let begin = Instant::now();

@@ -1,4 +1,4 @@
-//! The metadata workload against groups of three, and the checker of what it recorded.
+//! Runs the metadata workload against three-member Raft groups and checks the history.
 
 mod real;
 mod simulated;

@@ -1,4 +1,4 @@
-//! Three nodes in this process, on real sockets and disks, of which the leader stops and comes back.
+//! Runs three in-process nodes on real sockets and disks, and restarts the leader.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use tokio::task::LocalSet;
 
 use super::{NODES, SESSIONS, check, count, is_applied, name_of};
 
-/// Compare-and-sets that are applied in each part of the test.
+/// Number of successful compare-and-sets to wait for in each test phase.
 const APPLIED_PER_PART: usize = 60;
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -70,7 +70,7 @@ impl World {
         self.nodes[index].take().expect("it runs").stop().await;
     }
 
-    /// The member that answers reads.
+    /// Returns the index of the leader, the only member that serves reads.
     async fn leader(&self) -> usize {
         let client = MetaClient::new(Env::real().net);
         loop {
@@ -85,7 +85,7 @@ impl World {
     }
 }
 
-/// Where all sessions record.
+/// Collects the history of all sessions.
 #[derive(Clone)]
 struct Sink {
     history: Rc<RefCell<Vec<Event>>>,

@@ -1,5 +1,5 @@
-//! Simulated nodes: one after the other is cut off from the others but not from the clients, as a leader that does not
-//! know that it is none any more, or loses power.
+//! Runs simulated nodes that in turn lose power or are partitioned from their peers. Clients can still reach
+//! a partitioned node, which exercises stale leaders.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -20,9 +20,9 @@ use super::{NODES, SESSIONS, check, count, is_applied, name_of};
 const PORT: u16 = 7070;
 const CLIENTS: &str = "clients";
 const DISK_BYTES: u64 = 1 << 28;
-/// Simulated time in which sessions work.
+/// Duration of the workload in simulated time.
 const WORK: Duration = Duration::from_secs(60);
-/// From one fault to the next one, and how long each lasts.
+/// Interval between faults.
 const FAULT_EVERY: Duration = Duration::from_secs(9);
 const FAULT_LASTS: Duration = Duration::from_secs(5);
 
@@ -57,7 +57,7 @@ fn config(node: usize) -> Config {
     }
 }
 
-/// A machine's parts that outlive its process.
+/// The state of a simulated machine that survives a process restart.
 #[derive(Clone)]
 struct Machine {
     random: Random,
@@ -83,7 +83,7 @@ fn add_machine(sim: &mut turmoil::Sim<'static>, seed: u64, node: usize) -> Machi
     machine
 }
 
-/// What begins and ends as time passes; every other fault is a power loss.
+/// Starts or ends fault `number`. Faults alternate between partition and power loss.
 fn strike(sim: &mut turmoil::Sim<'static>, machines: &[Machine], number: usize, begins: bool) {
     let node = number % NODES;
     let name = name_of(node);

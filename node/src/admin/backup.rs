@@ -1,5 +1,5 @@
-//! Backups: which stores have all shards, snapshots of them, and the files of their segments. Who asks for a backup writes
-//! the files where they are to be; rows come back through a front (`node/src/write/restore.rs`).
+//! Server side of backups: selects source stores, takes snapshots and streams segment files. The client
+//! writes the files to the target. Restores go through a front (`node/src/write/restore.rs`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,10 +23,10 @@ use super::topology::{Refused, name_of};
 use super::verdict::{Gathered, layouts, retention};
 use crate::peers::envelope::{carry, envelope};
 
-/// Longest time that a store may take to have all rows of its shards in segments.
+/// Timeout for a store to catch up, flush and return a snapshot.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(300);
 
-/// The feature level at which stores have complete snapshots.
+/// Minimum cluster feature level that supports backup snapshots.
 const SINCE_LEVEL: u32 = 5;
 
 impl Gatherer {
@@ -37,7 +37,7 @@ impl Gatherer {
         let cluster = cluster.ok_or_else(|| Refused::Conflict("the cluster has no shards yet".to_owned()))?;
         if state.feature_level < SINCE_LEVEL {
             return Err(Refused::Conflict(
-                "some nodes run an older version: update all of them first".into(),
+                "cannot back up: some nodes run a version without backup support; upgrade them first".into(),
             ));
         }
         let stores = sources(&gathered, prefer)?;
@@ -50,7 +50,7 @@ impl Gatherer {
             cluster_id: cluster.to_string(),
             unix_nano: self.env.clock.now_unix_nanos(),
             split_version: state.settings.split_version,
-            // Tools that know of one layout only must not take all shards for one.
+            // Report 0 so that older clients do not mistake several layouts for one.
             shard_count: if state.later_layouts.is_empty() { state.shards.len() as u32 } else { 0 },
             layouts: layouts(state),
             retention: retention(state),
@@ -79,15 +79,15 @@ impl Gatherer {
         };
         let unavailable = |why: &str| Refused::NoAnswer(format!("{}: {why}", asked.node));
         let taken =
-            timeout(SNAPSHOT_WAIT, taken).await.map_err(|_| unavailable("it did not answer in time"))?;
+            timeout(SNAPSHOT_WAIT, taken).await.map_err(|_| unavailable("timed out taking a snapshot"))?;
         let taken = taken.map_err(|status| unavailable(status.message()))?;
         let (id, segments) = taken.map_err(|refusal: Refusal| unavailable(&refusal.message))?;
         Ok(StoreSnapshot { id, replica: replica.to_string(), segments })
     }
 
-    /// The file of a segment, as it comes. A failure on the way ends the body before its end.
+    /// Streams a segment file from a node's snapshot. A failure in mid-stream aborts the body.
     pub(super) async fn segment_file(&self, node: &str, id: &str, segment: u64) -> Result<Body, Refused> {
-        let unknown = || Refused::Unknown("there is no such snapshot any more: take another one".to_owned());
+        let unknown = || Refused::Unknown("unknown snapshot id; take a new snapshot".to_owned());
         let (backup, snapshot) = id.split_once('-').ok_or_else(unknown)?;
         let bytes = |text: &str| hex::decode(text).map(Bytes::from).map_err(|_| unknown());
         let (backup, snapshot) = (bytes(backup)?, bytes(snapshot)?);
@@ -100,14 +100,15 @@ impl Gatherer {
             Ok(reply) => reply.refusal.map_or(Ok(reply.data), |refusal| Err(refusal.message)),
             Err(status) => Err(status.message().to_owned()),
         }));
-        // What is wrong from the start gets an answer that says so.
+        // Wait for the first chunk, so that an immediate failure gets a proper error response.
         match pieces.next().await {
             Some(Err(message)) => Err(Refused::NoAnswer(format!("{node}: {message}"))),
             first => Ok(Body::from_stream(stream::iter(first).chain(pieces))),
         }
     }
 
-    /// A client of a node's store, and the envelope of a message to it about these shards, or about any that it has.
+    /// Returns an RPC client, the replica id and a request envelope for the store on node `name`. The
+    /// envelope covers `shards`, or one of the store's shards if `shards` is empty.
     fn store(
         &self,
         name: &str,
@@ -117,14 +118,16 @@ impl Gatherer {
         let node = state.nodes.values().find(|node| node.name == name);
         let store = node.and_then(|node| Some((node, node.replica?)));
         let (node, replica): (&Node, _) =
-            store.ok_or_else(|| Refused::Unknown(format!("there is no storage node {name}")))?;
+            store.ok_or_else(|| Refused::Unknown(format!("storage node {name} not found")))?;
         let held = state.shards.iter().filter(|shard| shard.entry.has(replica));
         let about: Vec<_> = match shards.is_empty() {
             true => held.take(1).collect(),
             false => held.filter(|shard| shards.contains(&shard.shard)).collect(),
         };
         if about.is_empty() || about.len() < shards.len() {
-            return Err(Refused::Conflict(format!("{name} does not have all of these shards any more")));
+            return Err(Refused::Conflict(format!(
+                "{name} no longer holds all requested shards; retry when shard moves have finished"
+            )));
         }
         let about = about.into_iter().map(|shard| carry(shard.shard, &shard.entry)).collect();
         let envelope = envelope(state.cluster.unwrap_or_default(), None, replica, about);
@@ -132,7 +135,7 @@ impl Gatherer {
     }
 }
 
-/// The file of a segment; `None` where it has no row of the shards.
+/// Builds the backup metadata of a segment; `None` if the segment has no rows of `shards`.
 fn file_of(segment: &SnapshotSegment, shards: &BTreeSet<Shard>) -> Option<SegmentFile> {
     let is_taken = |shard: &u32| shards.contains(&Shard(*shard)) && !segment.dropped.contains(shard);
     let taken: Vec<u32> = segment.shards.iter().copied().filter(is_taken).collect();
@@ -149,7 +152,7 @@ fn file_of(segment: &SnapshotSegment, shards: &BTreeSet<Shard>) -> Option<Segmen
     })
 }
 
-/// Few stores that answer and have all shards together: again and again the one that has most of what is left.
+/// Selects reachable stores that cover all shards, by greedy set cover. `prefer` breaks ties.
 fn sources(gathered: &Gathered, prefer: &BTreeSet<String>) -> Result<Vec<(Member, Vec<Shard>)>, Refused> {
     let state: &ClusterState = &gathered.state;
     let answers = |member: &Member| {
@@ -160,7 +163,10 @@ fn sources(gathered: &Gathered, prefer: &BTreeSet<String>) -> Result<Vec<(Member
     for shard in &state.shards {
         let members: Vec<Member> = shard.entry.old.iter().copied().filter(answers).collect();
         if members.is_empty() {
-            return Err(Refused::NoAnswer(format!("no replica of shard {} answers", shard.shard)));
+            return Err(Refused::NoAnswer(format!(
+                "cannot back up shard {}: no replica is reachable",
+                shard.shard
+            )));
         }
         left.insert(shard.shard, members);
     }

@@ -1,4 +1,4 @@
-//! Compares the replicas of shards: each reads all of its rows and answers with their number and hash.
+//! Compares shard replicas: each replica scans its rows and returns their count and hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,22 +13,23 @@ use tokio::time::timeout;
 use super::gather::Gatherer;
 use crate::peers::envelope::{carry, envelope};
 
-/// Longest time that a replica may take to read its shards.
+/// Timeout for a replica to scan and hash its shards.
 const ANSWER_WAIT: Duration = Duration::from_secs(600);
 
-/// Rows and their hash, by shard.
+/// Row count and hash, by shard number.
 type Digests = BTreeMap<u32, (u64, String)>;
 
-/// Shards of one store, and the address of its node.
+/// A store to request digests from: its node and the shards to hash.
 #[derive(Default)]
 struct Asked<'a> {
+    name: &'a str,
     address: &'a str,
     entries: Vec<(Shard, &'a ShardConfig)>,
 }
 
 impl Gatherer {
-    /// Compares the rows with event times before `before_unix_nano` on all replicas of `shards` (`None`: of all
-    /// shards). While a shard moves, the replicas that it moves from are asked.
+    /// Compares the rows with event times before `before_unix_nano` on all replicas of `shards` (`None`: all
+    /// shards). For a moving shard, the old replica set is compared.
     pub async fn compare(
         &self,
         shards: Option<&BTreeSet<u32>>,
@@ -45,21 +46,22 @@ impl Gatherer {
         for (shard, entry) in &chosen {
             for member in &entry.old {
                 let asked = stores.entry(member.replica).or_default();
+                asked.name = node(member).map(|node| node.name.as_str()).unwrap_or_default();
                 asked.address = node(member).map(|node| node.address.as_str()).unwrap_or_default();
                 asked.entries.push((*shard, *entry));
             }
         }
         let mut answers: BTreeMap<ReplicaId, Result<Digests, String>> = BTreeMap::new();
         let mut failed = None;
-        // One after the other, up to the first that does not answer: a store that meets a damaged page is given up, and
-        // no second one may be before the first is replaced.
+        // Go one store at a time and stop at the first failure: a store that finds a corrupt page is
+        // quarantined, and a second store must not be lost before the first is replaced.
         for (replica, asked) in &stores {
             let answer = match &failed {
                 None => self.digests(cluster, *replica, asked, before_unix_nano).await,
-                Some(name) => Err(format!("not asked, since {name} did not answer")),
+                Some(name) => Err(format!("skipped because the comparison failed on {name}")),
             };
             if answer.is_err() && failed.is_none() {
-                failed = Some(asked.address.to_owned());
+                failed = Some(asked.name.to_owned());
             }
             answers.insert(*replica, answer);
         }
@@ -96,11 +98,11 @@ impl Gatherer {
         let envelope = Some(envelope(cluster, None, replica, shards));
         let mut client = self.peers.client(asked.address);
         let answer = timeout(ANSWER_WAIT, client.digests(DigestsRequest { envelope, before_unix_nano }));
-        let reply = answer.await.map_err(|_| "it did not answer in time".to_owned())?;
+        let reply = answer.await.map_err(|_| "timed out computing shard digests".to_owned())?;
         let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
         if let Some(refusal) = reply.refusal {
             return Err(match refusal.message.is_empty() {
-                true => format!("it refused: {:?}", refusal.reason()),
+                true => format!("digest request rejected: {:?}", refusal.reason()),
                 false => refusal.message,
             });
         }

@@ -1,4 +1,4 @@
-//! Gathers the status of every node, for one answer of the admin API.
+//! Collects the status of every node to serve an admin API request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::peers::connections::Peers;
 use crate::peers::failure_detector::Unreachable;
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 
-/// Longest wait for a node's status.
+/// Timeout for fetching one node's status.
 const ANSWER_WAIT: Duration = Duration::from_millis(1500);
 
 /// Gathers the status of the cluster. Cheap to clone.
@@ -33,7 +33,8 @@ pub struct Gatherer {
 }
 
 impl Gatherer {
-    /// `unreachable`: nodes that do not answer, founders of a cluster that has not formed among them.
+    /// Creates a gatherer. `unreachable` tracks unresponsive nodes, including initial meta members before
+    /// bootstrap.
     pub fn new(
         env: &Env,
         own_name: &str,
@@ -45,7 +46,7 @@ impl Gatherer {
         Gatherer { env: env.clone(), own_name: own_name.into(), meta, peers, own, unreachable }
     }
 
-    /// Asks all nodes at once; one that does not answer in time counts as unreachable.
+    /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.
     pub async fn gather(&self) -> Gathered {
         let state = self.meta.state();
         let expected = state.nodes.iter().filter(|(_, node)| node.state != NodeState::Removed);
@@ -60,7 +61,7 @@ impl Gatherer {
             let node = state.nodes.iter().find(|(_, node)| node.name == name);
             node.is_some_and(|(id, _)| !own.contains_key(id))
         };
-        // The leader still calls a member that is gone a follower, and followers a leader that is gone their leader.
+        // Raft keeps reporting the last known role of an unreachable member, so override it.
         for member in meta.members.iter_mut().filter(|member| is_gone(&member.node)) {
             member.role = MetaRole::Unreachable;
         }
@@ -75,14 +76,14 @@ impl Gatherer {
             return Some((id, env.tasks.blocking(move || own.read()).await));
         }
         let own = timeout(ANSWER_WAIT, self.peers.status(&node.address)).await.ok()??;
-        // Another node at the address of one that is gone must not speak for it.
+        // Ignore the response if a different node has taken over the address.
         (own.name == node.name).then_some((id, own))
     }
 }
 
 fn meta_status(state: &ClusterState, status: Option<&Status>) -> MetaStatus {
     let Some(status) = status else {
-        // Without an answer, the metadata still has who the members should be.
+        // No member responded; list the expected members from the metadata.
         let members = state.nodes.values().filter(|node| node.roles.meta).map(|node| MetaMember {
             node: node.name.clone(),
             address: node.address.clone(),

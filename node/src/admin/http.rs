@@ -23,11 +23,10 @@ use super::gather::Gatherer;
 use super::topology::{self, Refused};
 use super::verdict;
 
-/// Age from which on rows are compared, unless a request says otherwise: younger ones may be on their way to some
-/// replicas.
+/// Default minimum age of the rows in a replica comparison. Newer rows may still be replicating.
 const UNDER_WAY: Duration = Duration::from_secs(60);
 
-/// Routes for the status of the cluster, its nodes and its shards, for comparing replicas, and for what operators change.
+/// Returns the admin API routes: status, replica comparison, topology changes, settings and backups.
 pub fn router(gatherer: Gatherer) -> Router {
     Router::new()
         .route(CLUSTER_STATUS_PATH, get(cluster_status))
@@ -199,7 +198,7 @@ async fn compare(
 ) -> Answered<Vec<ShardComparison>> {
     let shards = compared.shards.map(|shards| shards.split(',').map(str::parse).collect());
     let shards: Option<BTreeSet<u32>> = shards.transpose().map_err(|error| {
-        let error = format!("`shards` takes numbers with commas between: {error}");
+        let error = format!("`shards` must be a comma-separated list of numbers: {error}");
         (StatusCode::BAD_REQUEST, Json(ErrorBody { error }))
     })?;
     let before = compared

@@ -1,4 +1,4 @@
-//! The admin API, which `otelctl` asks. Its types are those of the client crate.
+//! The admin API used by `otelctl`. The client crate defines its request and response types.
 
 pub mod http;
 pub mod gather;

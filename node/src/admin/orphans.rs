@@ -1,4 +1,4 @@
-//! Objects of replicas that are gone for good, which nobody else deletes.
+//! Finds and deletes objects that removed or lost replicas left in the object store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use super::topology::Refused;
 use super::verdict;
 use crate::peers::envelope::{envelope, replica_bytes, replica_of};
 
-/// Longest wait for a node, which looks through all objects, and removes some.
+/// Timeout for a node to list the object store or delete a batch of objects.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
-/// Orphans, each with the node that found it: not all need to have the same object store.
+/// Orphaned objects by replica, with the node that found them, since nodes may use different object stores.
 type Found = BTreeMap<ReplicaId, (NodeId, ReplicaObjects)>;
 
 impl Gatherer {
@@ -27,11 +27,12 @@ impl Gatherer {
         Ok(self.find_orphans().await?.values().map(|(_, objects)| status(objects)).collect())
     }
 
-    /// Removes some of them, and says what is left.
+    /// Deletes one batch of orphaned objects and returns the remaining orphans. Fails unless the cluster is
+    /// healthy.
     pub(super) async fn remove_orphans(&self) -> Result<Vec<OrphanedObjects>, Refused> {
         if verdict::cluster_status(&self.gather().await).verdict != Verdict::Healthy {
             return Err(Refused::Conflict(
-                "the cluster is not healthy, and what a lost replica left may be needed yet: see `otelctl cluster status`"
+                "cannot delete orphaned objects while the cluster is not healthy: they may still be needed; see `otelctl cluster status`"
                     .to_owned(),
             ));
         }
@@ -76,8 +77,8 @@ impl Gatherer {
         if let Some(error) = silent.filter(|_| all_failed) {
             return Err(Refused::NoAnswer(error));
         }
-        // After the look: who had objects by then was in the metadata before, and still is unless it is gone. What this node
-        // knew counts too, should the metadata have come back older.
+        // Read the metadata after listing: a replica registers before it writes objects, so every live owner
+        // is in this read. Also check the earlier local copy, in case a recovery rolled the metadata back.
         let newest = self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
         let (known, knew) = (newest.replicas(), state.replicas());
         found.retain(|replica, _| !known.contains(replica) && !knew.contains(replica));
@@ -95,7 +96,7 @@ impl Gatherer {
         let remove: Vec<Bytes> = remove.iter().map(|replica| replica_bytes(*replica)).collect();
         let mut client = self.peers.client(&node.address);
         let reply = timeout(ANSWER_WAIT, client.objects(ObjectsRequest { envelope, remove })).await;
-        let reply = reply.map_err(|_| format!("{} does not answer", node.name))?;
+        let reply = reply.map_err(|_| format!("{}: timed out listing or deleting objects", node.name))?;
         let reply = reply.map_err(|status| format!("{}: {}", node.name, status.message()))?.into_inner();
         match reply.refusal {
             Some(refusal) => Err(format!("{}: {}", node.name, refusal.message)),

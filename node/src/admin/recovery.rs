@@ -1,4 +1,5 @@
-//! Goes on when the meta group has lost its majority for good: from what all nodes know, one of them begins a new group.
+//! Recovers from the permanent loss of the meta group's majority: merges the nodes' metadata copies and
+//! forces a new Raft group on one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,24 +16,25 @@ use super::gather::Gatherer;
 use super::topology::{Refused, find, name_of};
 use crate::peers::envelope::replica_of;
 
-/// Longest wait for what a node knows.
+/// Timeout for fetching a node's copy of the metadata.
 const COPY_WAIT: Duration = Duration::from_secs(10);
 
-/// What a node knows of the metadata.
+/// One node's copy of the cluster metadata.
 struct Copy {
     state: ClusterState,
-    /// Its store, whose shard entries are in the state.
+    /// Id of the node's store, whose shard configurations are included in `state`.
     replica: Option<ReplicaId>,
 }
 
 type Copies = BTreeMap<NodeId, Copy>;
 
 impl Gatherer {
-    /// Has a node begin a new meta group alone; says what it would do where that is not confirmed.
+    /// Forces a new single-member meta group. An unconfirmed request only returns the plan.
     pub(super) async fn recover_meta(&self, asked: RecoverMeta) -> Result<Changed, Refused> {
         if self.meta.state().cluster.is_none() {
             return Err(Refused::Conflict(
-                "this node knows of no cluster: ask one that was in it".to_owned(),
+                "this node has no cluster metadata; send the request to an existing node of the cluster"
+                    .to_owned(),
             ));
         }
         if self.meta.read().await.is_ok() {
@@ -43,13 +45,17 @@ impl Gatherer {
         let copies = self.copies().await;
         let known: Vec<ClusterState> = copies.values().map(|copy| copy.state.clone()).collect();
         let unix_seconds = self.env.clock.now_unix_nanos() / 1_000_000_000;
-        let mut begun = ClusterState::recovered(&known, unix_seconds)
-            .ok_or_else(|| Refused::NoAnswer("no node says what it knows of the cluster".to_owned()))?;
+        let mut begun = ClusterState::recovered(&known, unix_seconds).ok_or_else(|| {
+            Refused::NoAnswer("cannot recover: no node returned its cluster metadata".to_owned())
+        })?;
         let (name, address) = begins(&begun, asked.node.as_deref(), &copies)?;
         let lost = asked.lost.iter().map(|name| Ok(find(&begun, name)?.0));
         let lost = lost.collect::<Result<BTreeSet<NodeId>, Refused>>()?;
         if let Some(id) = lost.iter().find(|id| copies.contains_key(id)) {
-            return Err(Refused::Conflict(format!("{} answers: it is not lost", name_of(&begun, *id))));
+            return Err(Refused::Conflict(format!(
+                "cannot declare {} lost: it is reachable",
+                name_of(&begun, *id)
+            )));
         }
         let names =
             |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name_of(&begun, *id)).collect::<Vec<_>>().join(", ");
@@ -57,21 +63,22 @@ impl Gatherer {
         if !needed.is_empty() {
             let names = names(&needed);
             return Err(Refused::Conflict(format!(
-                "{names} may know of newer sets of replicas than the nodes that answer: start them first, or say of each that \
-                 its data never comes back (`--lost NODE`)"
+                "cannot recover the meta group: {names} may have newer shard configurations but supplied none (stopped, \
+                 unreachable, or running with an empty data directory). Start each node with its original data, or pass \
+                 `--lost NODE` for each node whose data is permanently lost"
             )));
         }
         let is_silent = |(id, node): &(&NodeId, &Node)| is_there(node) && !copies.contains_key(id);
         let silent: BTreeSet<NodeId> = begun.nodes.iter().filter(is_silent).map(|(id, _)| *id).collect();
         let silent = if silent.is_empty() {
-            "all answer".to_owned()
+            "all nodes returned their metadata".to_owned()
         } else {
-            format!("no answer from {}", names(&silent))
+            format!("no metadata from {}", names(&silent))
         };
         if !asked.is_confirmed {
             let message = format!(
-                "the meta group has no majority ({silent}). Nothing is changed yet: if its members can be started again, do \
-                 that instead. With --yes {name} begins a new group alone, from what {} nodes know",
+                "the meta group has no majority ({silent}). Nothing was changed. If possible, restart its members \
+                 instead. With --yes, {name} starts a new single-member group from the metadata of {} nodes",
                 copies.len()
             );
             return Ok(Changed { message });
@@ -82,13 +89,13 @@ impl Gatherer {
         self.meta.recover_at(&address, &begun).await.map_err(Refused::Conflict)?;
         Ok(Changed {
             message: format!(
-                "{name} leads a new meta group, alone so far ({silent}). Members that come back join it, and so do new nodes \
-                 with the role meta; `otelctl node remove` forgets those that do not"
+                "{name} leads a new meta group as its only member ({silent}). Returning members and new meta nodes \
+                 join automatically; remove lost members with `otelctl node remove`"
             ),
         })
     }
 
-    /// What each node that answers knows of the metadata. Some may know of nodes that this one does not.
+    /// Fetches the metadata copy of every reachable node, including nodes discovered through those copies.
     async fn copies(&self) -> Copies {
         let mut state = (*self.meta.state()).clone();
         let (mut copies, mut asked) = (Copies::new(), BTreeSet::new());
@@ -114,7 +121,7 @@ impl Gatherer {
         let reply = timeout(COPY_WAIT, client.metadata(MetadataRequest {})).await.ok()?.ok()?.into_inner();
         let copy =
             Copy { state: ClusterState::decode(&reply.state).ok()?, replica: replica_of(&reply.replica) };
-        // Another node may be at the address of one that is gone.
+        // Ignore the response if a different node has taken over the address.
         (reply.name == node.name).then_some((id, copy))
     }
 }
@@ -123,9 +130,11 @@ fn is_there(node: &Node) -> bool {
     node.state != NodeState::Removed
 }
 
-/// Nodes whose stores may know what no node that answers does (PROTOCOL, G1 and G3): all that are silent, where no majority of
-/// a shard has answered, and those that a shard which moves may have left. Such a store has deleted the shard, and would count
-/// as having it when it comes back.
+/// Returns the nodes that may have newer shard configurations than those in `copies` (PROTOCOL, G1 and G3).
+///
+/// If a shard has no responding majority, that is every unresponsive storage node. Unresponsive old replicas
+/// of moving shards are always included: such a store may have deleted the shard, yet would count as a
+/// replica on its return.
 fn may_know_more(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeId> {
     let has_answered =
         |member: &Member| copies.get(&member.node).is_some_and(|copy| copy.replica == Some(member.replica));
@@ -141,10 +150,10 @@ fn may_know_more(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeId> {
     more
 }
 
-/// Name and address of the node that is to begin the group.
+/// Returns the name and address of the node that will start the new meta group.
 fn begins(state: &ClusterState, asked: Option<&str>, copies: &Copies) -> Result<(String, String), Refused> {
     let named = match asked {
-        // One that was never in the cluster is known by its address only.
+        // A node that never joined can only be identified by its address.
         Some(address) if address.contains(':') => return Ok((address.to_owned(), address.to_owned())),
         Some(name) => Some(find(state, name)?.1),
         None => state
@@ -155,7 +164,7 @@ fn begins(state: &ClusterState, asked: Option<&str>, copies: &Copies) -> Result<
     };
     let node = named.ok_or_else(|| {
         Refused::Conflict(
-            "no node with the role meta answers: start a new one, and name it by the address of its node port \
+            "no meta node is reachable; start a new one and pass its inter-node address \
              (`otelctl cluster recover HOST:7070`)"
                 .to_owned(),
         )

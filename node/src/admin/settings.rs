@@ -1,4 +1,4 @@
-//! What a running cluster keeps: how many shards, how many replicas of each, and data for how long.
+//! Changes the settings of a running cluster: shard count, replication factor and retention.
 
 use std::time::Duration;
 
@@ -12,19 +12,20 @@ use oteld_ids::{Signal, Window};
 use super::gather::Gatherer;
 use super::topology::Refused;
 
-/// The most replicas that somebody may ask for.
+/// Maximum replication factor.
 const REPLICAS_MAX: u32 = 7;
 
-/// The feature level at which every node knows of more than one layout of shards.
+/// Minimum cluster feature level that supports changing the shard count.
 const LAYOUTS: u32 = 6;
 
-/// Difference between the clocks of fronts, and the time in which all hear of a change.
+/// Safety margin before a new shard layout starts, covering clock skew between fronts and metadata
+/// propagation.
 const NOTICE: Duration = Duration::from_secs(600);
 
-/// The cluster's time follows the clocks within a day.
+/// How far the local clock may be ahead of the agreed cluster time, which normally lags by at most a day.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3 * 86_400);
 
-/// The feature level at which every node takes retention of single tenants.
+/// Minimum cluster feature level that supports per-tenant retention.
 const RETENTION_OF_TENANTS: u32 = 5;
 
 impl Gatherer {
@@ -32,8 +33,8 @@ impl Gatherer {
         let command = replicas_command(&self.meta.state(), change.replicas)?;
         self.commit(command).await?;
         let message = match change.replicas {
-            1 => "each shard is to have a single replica: what a disk held is lost with it".to_owned(),
-            replicas => format!("each shard is to have {replicas} replicas"),
+            1 => "replication factor set to 1: losing a disk will lose its data".to_owned(),
+            replicas => format!("replication factor set to {replicas}"),
         };
         Ok(Changed { message })
     }
@@ -41,13 +42,13 @@ impl Gatherer {
     pub(super) async fn change_shard_count(&self, change: ChangeShardCount) -> Result<Changed, Refused> {
         let gathered = self.gather().await;
         if let Some(shard) = gathered.without_quorum().first() {
-            // The new shards would not open, and nobody could write.
+            // The new shards could not open, which would block writes.
             return Err(Refused::Conflict(format!(
-                "shard {shard} has no majority of replicas that answer: all shards need one for this"
+                "cannot change the shard count: shard {shard} has no majority of reachable replicas"
             )));
         }
         let now = self.env.clock.now_unix_nanos();
-        // The farthest that any front takes.
+        // Use the largest future timestamp offset that any front accepts.
         let future_max = gathered.own.values().map(|own| Duration::from_millis(own.future_max_ms)).max();
         let future_max = future_max.unwrap_or_default();
         let (command, message) = shard_count_command(&gathered.state, change.shards, now, future_max)?;
@@ -64,19 +65,22 @@ impl Gatherer {
 
 fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, Refused> {
     if !(1..=REPLICAS_MAX).contains(&replicas) {
-        return Err(Refused::Invalid(format!("a shard has 1 to {REPLICAS_MAX} replicas, not {replicas}")));
+        return Err(Refused::Invalid(format!(
+            "the replication factor must be 1 to {REPLICAS_MAX}, not {replicas}"
+        )));
     }
     let nodes = state.placeable().len();
     if nodes < replicas as usize {
         return Err(Refused::Conflict(format!(
-            "{replicas} replicas need as many storage nodes, and {nodes} can hold shards: let others join first"
+            "replication factor {replicas} requires {replicas} storage nodes, but only {nodes} can hold shards; add nodes first"
         )));
     }
     let expect = state.options.get(REPLICATION_FACTOR).cloned();
     Ok(Command::SetSetting { name: REPLICATION_FACTOR.to_owned(), expect, to: Some(replicas.to_string()) })
 }
 
-/// The command, and what happens then. The change holds from the first window of which nobody can have written a row yet.
+/// Builds the command that changes the shard count, and a message for the operator. The change applies from
+/// the first window that cannot contain rows yet.
 fn shard_count_command(
     state: &ClusterState,
     shards: u32,
@@ -87,55 +91,57 @@ fn shard_count_command(
     let last = last.ok_or_else(|| Refused::Conflict("the cluster has no shards yet".to_owned()))?;
     if state.feature_level < LAYOUTS {
         return Err(Refused::Conflict(
-            "some nodes run a version whose number of shards never changes: upgrade them first".to_owned(),
+            "cannot change the shard count: some nodes run a version that does not support it; upgrade them first".to_owned(),
         ));
     }
     if shards == last.shards {
-        return Err(Refused::Invalid(format!("new data is spread over {shards} shards already")));
+        return Err(Refused::Invalid(format!("the shard count is already {shards}")));
     }
     let more_max = SHARDS_MAX - state.shards.len();
     if shards == 0 || shards as usize > more_max {
         return Err(Refused::Invalid(format!(
-            "there can be 1 to {more_max} more: those of older data count too"
+            "the shard count must be 1 to {more_max}: existing shards count towards the limit of {SHARDS_MAX}"
         )));
     }
     let moving = state.shards.iter().filter(|shard| shard.moving.is_some()).count();
     if moving > 0 {
         return Err(Refused::Conflict(format!(
-            "{moving} shards are being moved: wait until they are where they belong, or let `otelctl shards rebalance \
-             --pause` stop it"
+            "cannot change the shard count while {moving} shards are moving; wait for the moves to finish \
+             (`otelctl shards rebalance --pause` prevents further rebalancing)"
         )));
     }
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     if state.time_unix_nano > 0 && now_unix_nano.saturating_sub(state.time_unix_nano) > nanos(CLOCK_AHEAD_MAX)
     {
         return Err(Refused::Conflict(
-            "this node's clock is days ahead of the time that the cluster agreed on, and the change would begin as much \
-             later: set its clock right, or ask another node"
+            "cannot change the shard count: this node's clock is days ahead of the cluster time, which would delay \
+             the change; correct the clock or use another node"
                 .to_owned(),
         ));
     }
-    // The cluster's time counts where this node's clock is behind.
+    // Use the cluster time if the local clock is behind.
     let now = now_unix_nano.max(state.time_unix_nano);
     let written = Window::of(now.saturating_add(nanos(future_max)).saturating_add(nanos(NOTICE)));
     let from = Window(written.max(last.from).0 + 1);
     let expect = state.shards.len() as u32;
     let sets = place_new(state, expect..expect + shards, state.replication_factor());
-    let message =
-        format!("{shards} shards take over from the {} there are, which keep their data", last.shards);
+    let message = format!(
+        "future data will use {shards} new shards; the current {} shards keep their data",
+        last.shards
+    );
     Ok((Command::ChangeShardCount { from, expect, sets }, message))
 }
 
-/// The command, and what happens then.
+/// Validates a retention change and returns its metadata command and a message for the operator.
 fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(Command, String), Refused> {
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == change.signal);
     let signal = signal.ok_or_else(|| {
         let names = Signal::ALL.map(Signal::name).join(", ");
-        Refused::Invalid(format!("there are {names}, and no `{}`", change.signal))
+        Refused::Invalid(format!("unknown signal `{}`; expected one of {names}", change.signal))
     })?;
     let own = change.keep.as_deref().map(parse_retention).transpose();
     let own = own.map_err(|error| Refused::Invalid(error.to_string()))?;
-    let kept = change.keep.as_deref().unwrap_or("as long as those of everyone");
+    let kept = change.keep.as_deref().unwrap_or("the cluster default");
     let of_everyone = state.retention_seconds(signal);
     let of_tenant =
         |tenant: &String| state.limits(tenant).retention_seconds.get(&signal).copied().unwrap_or(of_everyone);
@@ -143,7 +149,7 @@ fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(
     let then = own.unwrap_or(of_everyone);
     if then != 0 && (now == 0 || then < now) && !change.may_delete {
         return Err(Refused::Conflict(format!(
-            "{} are kept {} now: what is older than {} would be deleted for good. --yes says that it may be",
+            "shortening the retention of {} from {} to {} permanently deletes older data; pass --yes to confirm",
             signal.name(),
             retention_text(now),
             retention_text(then)
@@ -153,14 +159,19 @@ fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(
         let name = retention_setting(signal).to_owned();
         let to = change.keep.clone();
         if to.is_none() {
-            return Err(Refused::Invalid("only a tenant can have the retention of everyone".to_owned()));
+            return Err(Refused::Invalid(
+                "`everyone` removes a tenant's retention override and requires --tenant".to_owned(),
+            ));
         }
         let expect = state.options.get(&name).cloned();
-        return Ok((Command::SetSetting { name, expect, to }, format!("{} are kept: {kept}", signal.name())));
+        return Ok((
+            Command::SetSetting { name, expect, to },
+            format!("retention of {} set to {kept}", signal.name()),
+        ));
     };
     if state.feature_level < RETENTION_OF_TENANTS {
         return Err(Refused::Conflict(
-            "some nodes run a version that knows no retention of single tenants: upgrade them first"
+            "cannot set per-tenant retention: some nodes run a version that does not support it; upgrade them first"
                 .to_owned(),
         ));
     }
@@ -170,7 +181,7 @@ fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(
         Some(seconds) => limits.retention_seconds.insert(signal, seconds),
         None => limits.retention_seconds.remove(&signal),
     };
-    let message = format!("{} of tenant {tenant} are kept: {kept}", signal.name());
+    let message = format!("retention of {} for tenant {tenant} set to {kept}", signal.name());
     Ok((Command::SetLimits { tenant: tenant.clone(), expect, limits }, message))
 }
 
@@ -183,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_nodes_can_hold_is_taken() {
+    fn the_replication_factor_is_limited_by_the_node_count() {
         let mut state = ClusterState::default();
         for id in 1..=3_u64 {
             let node = Node {
@@ -204,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn another_number_of_shards_holds_from_a_time_that_nobody_has_written_to() {
+    fn a_new_shard_count_starts_at_the_first_unwritten_window() {
         let (day, now) = (Duration::from_secs(86_400), 1000 * Window::NANOS);
         let mut state = ClusterState::default();
         let change = |state: &ClusterState, shards| shard_count_command(state, shards, now, day);

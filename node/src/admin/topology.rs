@@ -1,5 +1,5 @@
-//! What operators change: nodes that leave, shards that move. The decisions are pure; the leader of the meta group carries
-//! out what follows from them, whoever asked and whether or not they still wait.
+//! Topology changes requested by operators: draining and removing nodes, and moving shards. Validation is
+//! pure. The meta leader carries out a committed change, even if the client disconnects.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +20,10 @@ use thiserror::Error;
 use super::gather::Gatherer;
 use super::verdict::Gathered;
 
-/// Tries to accept the loss of a shard whose entry changes meanwhile.
+/// Maximum attempts to accept a shard's loss when its configuration changes concurrently.
 const ACCEPT_TRIES: u32 = 5;
 
-/// The reason why nothing was changed.
+/// Error of an admin request; the variant determines the HTTP status.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum Refused {
     #[error("{0}")]
@@ -32,7 +32,7 @@ pub enum Refused {
     Unknown(String),
     #[error("{0}")]
     Conflict(String),
-    #[error("the metadata cannot be changed now: {0}")]
+    #[error("the meta group is unavailable: {0}")]
     Unavailable(String),
     #[error("{0}")]
     NoAnswer(String),
@@ -45,7 +45,7 @@ impl From<ProposeError> for Refused {
                 Refused::Unknown(rejected.to_string())
             }
             ProposeError::Rejected(rejected) => {
-                Refused::Conflict(format!("{rejected}; it changed meanwhile: ask again"))
+                Refused::Conflict(format!("{rejected}; the metadata changed concurrently, retry the request"))
             }
             error => Refused::Unavailable(error.to_string()),
         }
@@ -53,7 +53,8 @@ impl From<ProposeError> for Refused {
 }
 
 impl Gatherer {
-    /// Commits a command. Afterwards this node knows of it: who asked may ask here how far it is.
+    /// Commits a metadata command and waits until this node sees it, so that the client can poll progress
+    /// here.
     pub(super) async fn commit(&self, command: Command) -> Result<(), Refused> {
         self.meta.propose(command).await?;
         self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
@@ -73,15 +74,15 @@ impl Gatherer {
         let id = MoveId(self.env.random.next_u128());
         let command = shard_move(&self.meta.state(), shard, from, to, id)?;
         self.commit(command).await?;
-        Ok(Changed { message: format!("shard {shard} moves from {from} to {to}") })
+        Ok(Changed { message: format!("moving shard {shard} from {from} to {to}") })
     }
 
-    /// Goes on without what these shards have lost. All of them have to be lost still.
+    /// Accepts data loss on `shards`. Fails if any of them is no longer lost.
     pub(super) async fn accept_loss(&self, shards: &[u32]) -> Result<Changed, Refused> {
         let gathered = self.gather().await;
         let state = self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
         let lost = lost_shards(&state);
-        // A store that was given up may be back, and nobody has noticed yet.
+        // A store that was declared dead may have returned before the leader noticed.
         let is_there = |member: &&Member| {
             gathered
                 .own
@@ -90,11 +91,13 @@ impl Gatherer {
         };
         if let Some(member) = lost.iter().flat_map(|lost| &lost.lost).find(is_there) {
             let name = name_of(&state, member.node);
-            return Err(Refused::Conflict(format!("{name} answers, and has its store: it is not lost")));
+            return Err(Refused::Conflict(format!(
+                "cannot accept the loss: {name} is reachable and its store is not lost"
+            )));
         }
         if let Some(shard) = shards.iter().find(|shard| !lost.iter().any(|lost| lost.shard.0 == **shard)) {
             return Err(Refused::Conflict(format!(
-                "shard {shard} has lost no majority of its replicas: list the losses again"
+                "shard {shard} has not lost a majority of its replicas; list the losses again"
             )));
         }
         let accepted = lost.iter().filter(|lost| shards.contains(&lost.shard.0));
@@ -103,12 +106,14 @@ impl Gatherer {
         }
         let count = shards.len();
         Ok(Changed {
-            message: format!("{count} shards go on with what is left; other nodes get their replicas"),
+            message: format!(
+                "accepted the loss on {count} shards; their surviving data will be re-replicated"
+            ),
         })
     }
 
-    /// Accepts the loss of one shard. Its entry may have changed since it was read, even by this command, when its answer was
-    /// lost: then it counts as long as just as much is lost.
+    /// Accepts the loss of one shard. Retries on a conflict as long as the lost and surviving replicas are
+    /// unchanged. The conflict may come from this very command, if its response was lost.
     async fn accept_loss_of(&self, mut lost: loss::LostShard) -> Result<(), Refused> {
         let mut tries = 0;
         loop {
@@ -135,26 +140,26 @@ impl Gatherer {
         };
         self.commit(to.set(&state)).await?;
         let message = match change {
-            RebalanceChange::Start => "shards are moved to their places".to_owned(),
-            RebalanceChange::Pause => "no more moves begin; those that have begun end".to_owned(),
+            RebalanceChange::Start => "rebalancing started".to_owned(),
+            RebalanceChange::Pause => "rebalancing paused; running moves will finish".to_owned(),
             RebalanceChange::Cancel => {
                 let moves = voluntary_moves(&self.meta.state());
                 let count = moves.len();
                 for (shard, expect, id) in moves {
                     match self.meta.propose(Command::CancelMove { shard, expect, id }).await {
-                        // It ended meanwhile.
+                        // A rejection means that the move has already ended.
                         Ok(_) | Err(ProposeError::Rejected(_)) => {}
                         Err(error) => return Err(error.into()),
                     }
                 }
-                format!("rebalancing is cancelled, and {count} moves that had begun are taken back")
+                format!("rebalancing cancelled; rolling back {count} running moves")
             }
         };
         Ok(Changed { message })
     }
 }
 
-/// Shards that have lost a majority of their replicas for good.
+/// Returns the shards that permanently lost a majority of their replicas.
 pub(super) fn losses(gathered: &Gathered) -> Vec<LostShard> {
     let state = &gathered.state;
     let show = |lost: loss::LostShard| LostShard {
@@ -178,11 +183,11 @@ pub(super) fn find<'a>(state: &'a ClusterState, name: &str) -> Result<(NodeId, &
     state.node_by_name(name).ok_or_else(|| {
         let names = state.nodes.values().filter(|node| node.state != NodeState::Removed);
         let names: Vec<&str> = names.map(|node| node.name.as_str()).collect();
-        Refused::Unknown(format!("there is no node {name}: there are {}", names.join(", ")))
+        Refused::Unknown(format!("node {name} not found; known nodes: {}", names.join(", ")))
     })
 }
 
-/// The command that a change comes to, if any is left, and what happens then.
+/// Validates a node change. Returns its metadata command (`None` for a no-op) and a message for the operator.
 fn node_change(
     gathered: &Gathered,
     name: &str,
@@ -192,11 +197,12 @@ fn node_change(
     let (id, node) = find(state, name)?;
     let shards = state.shards_of(id).count();
     let answers = gathered.own.contains_key(&id);
-    let refuse = |reason: String| Err(Refused::Conflict(format!("{name} cannot go: {reason}")));
+    let refuse =
+        |reason: String| Err(Refused::Conflict(format!("cannot take {name} out of service: {reason}")));
     let (to, message) = match change {
-        NodeChange::Activate => (NodeState::Active, format!("{name} may hold shards")),
+        NodeChange::Activate => (NodeState::Active, format!("{name} is active and can hold shards")),
         NodeChange::Drain if node.state == NodeState::Down => {
-            return refuse("it was given up already, and its shards are being replaced".to_owned());
+            return refuse("it was already declared dead, and its replicas are being replaced".to_owned());
         }
         NodeChange::Drain => {
             if node.state != NodeState::Draining
@@ -204,25 +210,24 @@ fn node_change(
             {
                 return refuse(reason);
             }
-            (NodeState::Draining, format!("the {shards} shards of {name} move to other nodes"))
+            (NodeState::Draining, format!("draining {name}: moving {shards} shards to other nodes"))
         }
         NodeChange::Lost if answers => {
-            return refuse("it is there: drain it, or switch it off first".to_owned());
+            return refuse("it is still running; drain it or shut it down first".to_owned());
         }
-        NodeChange::Lost => (
-            NodeState::Down,
-            format!("{name} is given up; `otelctl cluster status` says whether shards are lost with it"),
-        ),
+        NodeChange::Lost => {
+            (NodeState::Down, format!("declared {name} dead; check `otelctl cluster status` for lost shards"))
+        }
         NodeChange::Remove if shards == 0 => {
             let left = gathered.meta.members.iter().filter(|member| member.node != name).count();
             let of_meta = match node.roles.meta {
                 true => format!("; the meta group has {left} members left, and needs a majority of them"),
                 false => String::new(),
             };
-            (NodeState::Removed, format!("{name} is removed and can be switched off{of_meta}"))
+            (NodeState::Removed, format!("{name} is removed and can be shut down{of_meta}"))
         }
         NodeChange::Remove if answers => {
-            return refuse(format!("it is there and holds {shards} shards: drain it first"));
+            return refuse(format!("it is still running and holds {shards} shards; drain it first"));
         }
         NodeChange::Remove => {
             let reason = match node.state {
@@ -232,8 +237,9 @@ fn node_change(
             if let Some(reason) = reason {
                 return refuse(reason);
             }
-            let message =
-                format!("{name} does not answer: its {shards} shards are copied from their other replicas");
+            let message = format!(
+                "{name} is unreachable; re-replicating its {shards} shards from their other replicas"
+            );
             (NodeState::Down, message)
         }
     };
@@ -251,23 +257,23 @@ fn shard_move(
     let ((from_id, _), (to_id, to_node)) = (find(state, from)?, find(state, to)?);
     let entry = state.shard(shard).ok_or_else(|| {
         Refused::Unknown(format!(
-            "there is no shard {shard}: they are numbered 0 to {}",
+            "shard {shard} not found; shards are numbered 0 to {}",
             state.shards.len().saturating_sub(1)
         ))
     })?;
     let holds = |node: NodeId| entry.entry.old.iter().any(|member| member.node == node);
     let refuse = |reason: String| Err(Refused::Conflict(reason));
     if entry.moving.is_some() {
-        return refuse(format!("shard {shard} is being moved already: wait until that has ended"));
+        return refuse(format!("shard {shard} is already moving; wait for that move to finish"));
     }
     if !holds(from_id) || holds(to_id) {
         let names = names(state, &entry.entry.old).join(", ");
         return refuse(format!(
-            "shard {shard} is on {names}: --from has to be one of these, and --to another one"
+            "shard {shard} is on {names}: --from must be one of these nodes, and --to must not"
         ));
     }
     let Some(replica) = to_node.replica.filter(|_| to_node.state == NodeState::Active) else {
-        return refuse(format!("{to} takes no shards: it has no store, or is drained or given up"));
+        return refuse(format!("cannot move a shard to {to}: it is not an active storage node"));
     };
     let replace = |member: &Member| match member.node == from_id {
         true => (to_id, replica),
@@ -285,7 +291,7 @@ pub(super) fn name_of(state: &ClusterState, node: NodeId) -> String {
     state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone())
 }
 
-/// The state of the rebalancing, with the moves that have begun and the next ones.
+/// Returns the rebalancing state with the running and planned moves.
 pub(super) fn rebalance_status(gathered: &Gathered) -> RebalanceStatus {
     let state = &gathered.state;
     let bytes = |shard: &ShardEntry, to: &[NodeId]| {
@@ -321,7 +327,8 @@ pub(super) fn rebalance_status(gathered: &Gathered) -> RebalanceStatus {
     }
 }
 
-/// How long the moves take when stores copy as fast as the last time. They copy at the same time, each from one other.
+/// Estimates the duration of `moves` from the last measured copy rates, assuming that target nodes copy in
+/// parallel.
 fn copy_seconds(gathered: &Gathered, moves: &[PlannedMove]) -> Option<u64> {
     let speeds: Vec<u64> = gathered.own.values().filter_map(|own| own.copy_bytes_per_second).collect();
     let usual = speeds.iter().sum::<u64>().checked_div(speeds.len() as u64)?;

@@ -1,5 +1,5 @@
-//! The status of the cluster, its nodes and its shards, with one verdict, out of what the nodes answered. Pure, so that
-//! every case is a line in a table.
+//! Derives cluster, node and shard health from the nodes' status reports. The functions are pure, for
+//! table-driven tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,29 +15,29 @@ use oteld_ids::{NodeId, ReplicaId, Shard, Signal};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
 
-/// The answers that were gathered for one request of the admin API.
+/// Cluster metadata and node status reports collected for one admin request.
 #[derive(Clone, Debug, Default)]
 pub struct Gathered {
     pub state: ClusterState,
-    /// Nodes that answered; the others are unreachable.
+    /// Status reported by each node. Nodes without an entry are unreachable.
     pub own: BTreeMap<NodeId, OwnStatus>,
     /// Milliseconds since each node's last heartbeat, by name.
     pub heartbeats: BTreeMap<String, u64>,
     pub meta: MetaStatus,
-    /// The reason why retention waits, if it does.
+    /// Reason why retention enforcement is suspended, if it is.
     pub retention_waits: Option<String>,
-    /// Nodes that do not answer the gathering node.
+    /// Nodes that the local failure detector considers unreachable.
     pub unreachable: Unreachable,
 }
 
 impl Gathered {
-    /// Bytes of the rows of a shard, by the replica that has most; `None` where none answered.
+    /// Returns the shard's size in bytes on its largest replica; `None` if no replica responded.
     pub(super) fn bytes_of(&self, shard: &ShardEntry) -> Option<u64> {
         let replicas = shard.entry.old.iter().filter_map(|member| self.own.get(&member.node));
         replicas.filter_map(|own| own.shard_bytes.get(&shard.shard).copied()).max()
     }
 
-    /// Those of them that a newcomer has to copy.
+    /// Returns the bytes that a new replica of the shard must copy, which excludes shared objects.
     pub(super) fn bytes_to_copy(&self, shard: &ShardEntry) -> Option<u64> {
         let replicas = shard.entry.old.iter().filter_map(|member| self.own.get(&member.node));
         let of = |own: &OwnStatus| {
@@ -47,7 +47,7 @@ impl Gathered {
         replicas.filter_map(of).max()
     }
 
-    /// Shards that lack a quorum of replicas that answer and take writes.
+    /// Returns the shards that lack a quorum of reachable, writable replicas.
     pub(super) fn without_quorum(&self) -> Vec<Shard> {
         let serving: BTreeSet<ReplicaId> = (self.state.nodes.keys())
             .filter(|id| self.own.get(id).is_some_and(|own| own.read_only.is_none()))
@@ -57,14 +57,14 @@ impl Gathered {
         without.map(|shard| shard.shard).collect()
     }
 
-    /// The store that a node has now: what the node says is newer than the metadata here.
+    /// Returns a node's current store id, preferring the node's own report to the possibly stale metadata.
     fn store_of(&self, id: NodeId) -> Option<ReplicaId> {
         let told = self.own.get(&id).and_then(|own| own.replica);
         told.or_else(|| self.state.nodes.get(&id)?.replica)
     }
 }
 
-/// The status of the whole cluster, the verdict first.
+/// Computes the status and overall health of the cluster.
 pub fn cluster_status(gathered: &Gathered) -> ClusterStatus {
     let shards = shard_statuses(gathered);
     let shards_total = shards.len() as u32;
@@ -110,7 +110,7 @@ pub(super) fn layouts(state: &ClusterState) -> Vec<ShardLayout> {
     state.layouts().into_iter().map(show).collect()
 }
 
-/// What the nodes that answered have on disk, by signal and tenant.
+/// Sums the storage usage of all responding nodes by signal and tenant.
 pub fn storage(gathered: &Gathered) -> Vec<StorageStatus> {
     let mut storage: BTreeMap<(Signal, Option<&str>), StorageStatus> = BTreeMap::new();
     for stored in gathered.own.values().flat_map(|own| &own.stored) {
@@ -123,7 +123,7 @@ pub fn storage(gathered: &Gathered) -> Vec<StorageStatus> {
             tiered_bytes: 0,
             oldest_unix_nano: stored.oldest_unix_nano,
         });
-        // Each of its replicas told of what they share.
+        // Every replica reports a shared object, so divide to count it once.
         let tellers = if stored.is_shared { replicas_of_a_shard(&gathered.state) } else { 1 };
         of.rows += stored.rows / tellers;
         of.tiered_bytes += stored.tiered_bytes / tellers;
@@ -133,7 +133,7 @@ pub fn storage(gathered: &Gathered) -> Vec<StorageStatus> {
     storage.into_values().collect()
 }
 
-/// The number of replicas that shards have, on average.
+/// Returns the average number of replicas per shard, rounded and at least 1.
 fn replicas_of_a_shard(state: &ClusterState) -> u64 {
     let members: usize = state.shards.iter().map(|shard| shard.entry.members().len()).sum();
     (members as f64 / state.shards.len().max(1) as f64).round().max(1.0) as u64
@@ -206,7 +206,7 @@ fn node_status(gathered: &Gathered, id: NodeId, node: &state::Node) -> NodeStatu
 fn replica(gathered: &Gathered, member: Member) -> ReplicaStatus {
     let node = gathered.state.nodes.get(&member.node);
     let state = match (node, gathered.own.get(&member.node)) {
-        // The node came back with another store: this replica is gone.
+        // The node restarted with a new store, so this replica no longer exists.
         (Some(_), _) if gathered.store_of(member.node) != Some(member.replica) => ReplicaState::Unreachable,
         (_, None) => ReplicaState::Unreachable,
         (_, Some(own)) if own.read_only.is_some() => ReplicaState::ReadOnly,
@@ -216,13 +216,13 @@ fn replica(gathered: &Gathered, member: Member) -> ReplicaStatus {
     ReplicaStatus { node: node.map_or_else(|| member.node.to_string(), |node| node.name.clone()), state }
 }
 
-/// True when a shard has as many replicas as the cluster wants, and all of them serve.
+/// Returns true if the shard meets the replication factor and all of its replicas are active.
 fn is_whole(shard: &ShardStatus, replicas_wanted: usize) -> bool {
     let mut all = shard.replicas.iter().chain(shard.new.iter().flatten());
     shard.replicas.len() >= replicas_wanted && all.all(|replica| replica.state == ReplicaState::Active)
 }
 
-/// What is wrong with the members of the meta group.
+/// Returns a message for each membership problem of the meta group.
 fn meta_problems(gathered: &Gathered) -> Vec<String> {
     let members = &gathered.meta.members;
     let voters = members.iter().filter(|member| member.role != MetaRole::Learner).count();
@@ -234,12 +234,24 @@ fn meta_problems(gathered: &Gathered) -> Vec<String> {
     let mut problems = Vec::new();
     if !away.is_empty() && 2 * away.len() >= voters {
         problems.push(format!(
-            "the meta group has no majority: topology changes wait until more of {} are started again. If they are lost for \
-             good, see `otelctl cluster recover`",
+            "the meta group has no majority: topology changes are blocked until enough of {} are restarted. If they are \
+             permanently lost, see `otelctl cluster recover`",
             away.join(", ")
         ));
     }
-    problems.extend(away.iter().map(|node| format!("meta member {node} does not answer")));
+    // A member with a wiped disk responds but cannot vote, and its new store cannot be registered without a majority.
+    let has_new_store = |name: &&str| {
+        gathered.state.node_by_name(name).is_some_and(|(id, node)| gathered.store_of(id) != node.replica)
+    };
+    let wiped: Vec<&str> = members.iter().map(|member| &*member.node).filter(has_new_store).collect();
+    if !wiped.is_empty() && 2 * (away.len() + wiped.len()) >= voters {
+        problems.push(format!(
+            "{} restarted with an empty store: if the Raft log was lost too, the meta group has no majority; see \
+             `otelctl cluster recover`",
+            wiped.join(", ")
+        ));
+    }
+    problems.extend(away.iter().map(|node| format!("meta member {node} is unreachable")));
     let answers =
         gathered.state.nodes.iter().filter(|(id, node)| node.roles.meta && gathered.own.contains_key(id));
     let outside = answers.filter(|(_, node)| !members.iter().any(|member| member.node == node.name));
@@ -247,16 +259,16 @@ fn meta_problems(gathered: &Gathered) -> Vec<String> {
     problems
 }
 
-/// The verdict and its reasons, the worst first.
+/// Returns the cluster's overall health and the reasons for it, most severe first.
 fn judge(gathered: &Gathered, under_replicated: u32) -> (Verdict, Vec<String>) {
     let state = &gathered.state;
     let (mut fatal, mut bad) = (Vec::new(), Vec::new());
     if state.cluster.is_none() {
         let unreachable = match gathered.unreachable.is_empty() {
             true => String::new(),
-            false => format!("; no answer from {}", failure_detector::names(&gathered.unreachable)),
+            false => format!("; no response from {}", failure_detector::names(&gathered.unreachable)),
         };
-        fatal.push(format!("no cluster yet: the meta group has not formed, or does not answer{unreachable}"));
+        fatal.push(format!("no cluster yet: the meta group has not formed, or is unreachable{unreachable}"));
     } else if state.shards.is_empty() {
         let storage = state.nodes.values().filter(|node| node.roles.storage).count();
         fatal.push(format!(
@@ -270,16 +282,15 @@ fn judge(gathered: &Gathered, under_replicated: u32) -> (Verdict, Vec<String>) {
     }
     if let Some((_, next)) = state.next_to_open() {
         bad.push(format!(
-            "{} new shards wait until a majority of the replicas of every other shard answers: before, nobody can write \
-             what is to go there",
+            "{} new shards cannot accept writes until every existing shard has a majority of reachable replicas",
             next.shards
         ));
     }
     let gone = without_majority(state).len();
     if gone > 0 {
         fatal.push(format!(
-            "{gone} of {} shards have lost a majority of their stores for good: bring a lost store's directory back, \
-             or accept the loss of what only they held (`otelctl shards accept-loss`)",
+            "{gone} of {} shards have permanently lost a majority of their replicas: restore a lost data directory, \
+             or accept the data loss (`otelctl shards accept-loss`)",
             state.shards.len()
         ));
     }
@@ -289,9 +300,9 @@ fn judge(gathered: &Gathered, under_replicated: u32) -> (Verdict, Vec<String>) {
     for (id, node) in &state.nodes {
         let expected = !matches!(node.state, state::NodeState::Removed | state::NodeState::Down);
         match gathered.own.get(id) {
-            None if expected => bad.push(format!("{} at {} does not answer", node.name, node.address)),
+            None if expected => bad.push(format!("{} at {} is unreachable", node.name, node.address)),
             Some(OwnStatus { lost: Some(reason), .. }) => {
-                bad.push(format!("the store of {} serves nobody: {reason}", node.name));
+                bad.push(format!("the store of {} is out of service: {reason}", node.name));
             }
             Some(OwnStatus { read_only: Some(reason), .. }) => {
                 bad.push(format!("{} refuses writes: {reason}", node.name));
@@ -303,8 +314,8 @@ fn judge(gathered: &Gathered, under_replicated: u32) -> (Verdict, Vec<String>) {
         }
     }
     if gathered.meta.leader.is_none() && state.cluster.is_some() {
-        let goes_on = if fatal.is_empty() { ", ingest and queries go on" } else { "" };
-        bad.push(format!("the meta group has no leader: topology changes wait{goes_on}"));
+        let goes_on = if fatal.is_empty() { "; ingest and queries continue" } else { "" };
+        bad.push(format!("the meta group has no leader: topology changes are blocked{goes_on}"));
     }
     bad.extend(gathered.retention_waits.clone());
     bad.extend(meta_problems(gathered));
@@ -335,7 +346,7 @@ mod tests {
 
     use super::*;
 
-    /// A cluster whose storage nodes all answer, with two shards on the first `placed` of them.
+    /// Builds a cluster of `nodes` reachable storage nodes, with two shards on the first `placed` nodes.
     fn cluster(nodes: u64, placed: u64, replication_factor: u32) -> Gathered {
         let mut gathered = Gathered::default();
         let expected_storage_nodes = replication_factor;
@@ -376,7 +387,8 @@ mod tests {
         gathered
     }
 
-    /// Three storage nodes, of which some answer, two shards on all of them, and no leader.
+    /// Builds a leaderless cluster of three storage nodes and two shards, in which `answering` nodes are
+    /// reachable.
     fn gathered(answering: u64) -> Gathered {
         let mut gathered = cluster(3, 3, 3);
         gathered.own.retain(|id, _| id.0 <= answering);
@@ -399,11 +411,11 @@ mod tests {
     }
 
     #[test]
-    fn that_ingest_goes_on_is_said_only_where_it_does() {
+    fn ingest_is_reported_to_continue_only_with_a_quorum() {
         let goes_on = |answering| {
             let status = cluster_status(&gathered(answering));
             let leaderless = status.reasons.iter().find(|reason| reason.contains("no leader")).unwrap();
-            (status.verdict, leaderless.contains("go on"))
+            (status.verdict, leaderless.contains("queries continue"))
         };
         assert_eq!(goes_on(3), (Verdict::Degraded, true));
         assert_eq!(goes_on(2), (Verdict::Degraded, true));
@@ -415,7 +427,7 @@ mod tests {
         let unreachable = Unreachable::from([("storage-3".into(), "host:7070".into())]);
         let status = cluster_status(&Gathered { unreachable, ..Gathered::default() });
         assert_eq!(status.verdict, Verdict::Unavailable);
-        let reason = "no cluster yet: the meta group has not formed, or does not answer; no answer from storage-3 at \
+        let reason = "no cluster yet: the meta group has not formed, or is unreachable; no response from storage-3 at \
                       host:7070";
         assert_eq!(status.reasons, [reason]);
     }
@@ -444,6 +456,24 @@ mod tests {
         gathered.own.insert(NodeId(2), own);
         let status = cluster_status(&gathered);
         assert_eq!(status.verdict, Verdict::Degraded);
-        assert!(status.reasons.contains(&"the store of n2 serves nobody: a page".to_owned()));
+        assert!(status.reasons.contains(&"the store of n2 is out of service: a page".to_owned()));
+    }
+
+    #[test]
+    fn a_wiped_majority_of_meta_members_points_to_recovery() {
+        let mut gathered = cluster(3, 3, 3);
+        let member = |id: u64| oteld_client::admin::MetaMember {
+            node: format!("n{id}"),
+            address: format!("n{id}:7070"),
+            last_log_index: None,
+            role: MetaRole::Follower,
+        };
+        gathered.meta.members = (1..=3).map(member).collect();
+        let wiped = |store| OwnStatus { replica: Some(ReplicaId(store)), ..OwnStatus::default() };
+        gathered.own.insert(NodeId(3), wiped(33));
+        assert!(meta_problems(&gathered).is_empty());
+        gathered.own.insert(NodeId(2), wiped(22));
+        let problems = meta_problems(&gathered).concat();
+        assert!(problems.starts_with("n2, n3 ") && problems.contains("cluster recover"), "{problems}");
     }
 }

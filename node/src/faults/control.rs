@@ -1,4 +1,4 @@
-//! The Unix socket through which a fault test gives orders: a JSON line each, answered by a line each.
+//! Unix control socket for fault injection. Each command and each reply is one line of JSON.
 
 use std::path::Path;
 
@@ -10,12 +10,13 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::Faults;
 
-/// Longest command, in bytes: detours of some hundred links.
+/// Maximum command length in bytes; enough to redirect several hundred network links.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("cannot take fault commands on {}: {error}", path.display());
-    // A process that was killed leaves its socket.
+    let failed =
+        |error: std::io::Error| format!("cannot listen for fault commands on {}: {error}", path.display());
+    // Remove a stale socket file left by a killed process.
     let real = RealDisk::new();
     if real.exists(path).map_err(failed)? {
         real.remove_file(path).map_err(failed)?;
@@ -30,7 +31,7 @@ pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), String> {
                     Tasks::threads().spawn(async move { converse(&faults, stream).await });
                 }
                 Err(error) => {
-                    tracing::error!(%error, "cannot take fault commands any more");
+                    tracing::error!(%error, "accept failed on the fault control socket; closing it");
                     return;
                 }
             }
@@ -39,7 +40,7 @@ pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Answers the commands of one client until it goes.
+/// Serves one client's fault commands until it disconnects.
 async fn converse(faults: &Faults, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
@@ -51,9 +52,9 @@ async fn converse(faults: &Faults, stream: UnixStream) {
         }
         let reply = match serde_json::from_slice(&line) {
             Ok(command) => faults.obey(command),
-            Err(error) => FaultReply::error(format!("not a command: {error}")),
+            Err(error) => FaultReply::error(format!("invalid fault command: {error}")),
         };
-        let mut reply = serde_json::to_vec(&reply).expect("a reply has nothing that JSON lacks");
+        let mut reply = serde_json::to_vec(&reply).expect("a reply is serializable");
         reply.push(b'\n');
         if write.write_all(&reply).await.is_err() {
             return;
@@ -62,7 +63,7 @@ async fn converse(faults: &Faults, stream: UnixStream) {
 }
 
 impl Faults {
-    /// Carries out a command of a fault test.
+    /// Executes a fault injection command.
     pub fn obey(&self, command: FaultCommand) -> FaultReply {
         match command {
             FaultCommand::Stats => return FaultReply::stats(self.stats()),
@@ -74,10 +75,12 @@ impl Faults {
             FaultCommand::Dial { map } => self.detours.set(map),
             FaultCommand::CrashAt { point, nth } => match POINTS.iter().find(|name| **name == point) {
                 Some(point) if nth > 0 => self.disk.crash_at(point, nth),
-                Some(_) => return FaultReply::error("nth counts from 1".to_owned()),
+                Some(_) => return FaultReply::error("`nth` must be at least 1".to_owned()),
                 None => {
                     let known = POINTS.join(", ");
-                    return FaultReply::error(format!("there is no point `{point}`; there are {known}"));
+                    return FaultReply::error(format!(
+                        "unknown crash point `{point}`; expected one of {known}"
+                    ));
                 }
             },
             FaultCommand::Heal => {

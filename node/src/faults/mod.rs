@@ -1,5 +1,5 @@
-//! `oteld run --faults FILE`: a process whose clock, disk and network a fault test can disturb, by the same means as
-//! those of simulated nodes. [`oteld_env::faults`] has the format of FILE and the commands of the control socket.
+//! `oteld run --faults FILE`: injects clock, disk and network faults into a real process, with the same
+//! mechanisms as the simulator. [`oteld_env::faults`] defines the file format and the control commands.
 
 mod control;
 
@@ -11,7 +11,7 @@ use oteld_env::faults::FaultsFile;
 use oteld_env::net::Detours;
 use oteld_env::{Clock, Env, FaultyDisk, Net, RealDisk};
 
-/// The clock, disk and network of this process, with their faults. Cheap to clone.
+/// Fault-injecting clock, disk and network of this process. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Faults {
     file: Arc<FaultsFile>,
@@ -21,16 +21,16 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Reads the file that `--faults` names.
+    /// Loads the fault configuration passed with `--faults`.
     ///
     /// # Errors
-    /// The text says what is wrong with the file, and where.
+    /// Fails if the file cannot be read or parsed.
     pub fn from_file(path: &Path) -> Result<Faults, String> {
         let bytes = RealDisk::new().read(path);
-        let bytes =
-            bytes.map_err(|error| format!("cannot read the faults of {}: {error}", path.display()))?;
+        let bytes = bytes
+            .map_err(|error| format!("cannot read the fault configuration {}: {error}", path.display()))?;
         let file = serde_json::from_slice(&bytes)
-            .map_err(|error| format!("{} does not say which faults there are: {error}", path.display()))?;
+            .map_err(|error| format!("invalid fault configuration {}: {error}", path.display()))?;
         Ok(Faults::new(file))
     }
 
@@ -43,7 +43,7 @@ impl Faults {
         }
     }
 
-    /// The machine, seen through the faults.
+    /// Returns an environment whose clock, disk and network inject the faults.
     pub fn env(&self) -> Env {
         Env {
             clock: self.clock.clone(),
@@ -53,14 +53,14 @@ impl Faults {
         }
     }
 
-    /// Says in the log that faults are on, and takes commands until the process ends.
+    /// Logs that fault injection is enabled and starts serving the control socket, if one is configured.
     ///
     /// # Errors
-    /// When the socket cannot be made.
+    /// Fails if the socket cannot be bound.
     pub async fn listen(&self) -> Result<(), String> {
         tracing::warn!(
             power_loss = self.file.power_loss,
-            "faults are on (--faults): a test may hurt this process, and it must not hold data that matters"
+            "fault injection is enabled (--faults): this process may lose data; use it for tests only"
         );
         match &self.file.control {
             Some(path) => control::listen(self, path).await,
@@ -120,12 +120,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_test_gives_orders_through_the_socket_and_hears_what_came_of_them() {
+    async fn the_control_socket_executes_commands_and_replies() {
         let dir = tempfile::tempdir().unwrap();
         let control = dir.path().join("control.sock");
         let text = format!(r#"{{"control":{control:?},"power_loss":true}}"#);
         let faults = file(&text).unwrap();
-        // As a process that was killed leaves it.
+        // Simulate a stale socket file left by a killed process.
         RealDisk::new().open(&control, true).unwrap();
         faults.listen().await.unwrap();
         let env = faults.env();

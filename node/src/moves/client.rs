@@ -1,6 +1,6 @@
-//! Client for the two questions that a move asks a store, one message each for all shards that move: `fence` makes the
-//! store learn the joint entries and answers where its log ends, `caught_up` asks of which shards it holds what was
-//! fenced (PROTOCOL, M2 and M3).
+//! Client for the two RPCs of a shard move, each batched over all moving shards. `fence` installs the joint
+//! configurations on a store and returns the end of its WAL; `caught_up` returns the shards that the store
+//! has replicated up to the fence (PROTOCOL, M2 and M3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,19 +16,18 @@ use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, needed, shard_epochs};
 use crate::peers::positions::{Positions, fenced_to_wire, from_wire};
 
-/// Longest wait for a store's answer.
+/// Timeout for an RPC to a storage node.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 
-/// Entries of shards that move.
+/// Configurations of the shards being moved.
 pub type Entries = BTreeMap<Shard, ShardConfig>;
 
-/// A member as the store that it is. Members differ from shard to shard by the epoch at which they came; the store is the
-/// same, and is asked once.
+/// Clears a member's per-shard join epoch, so that requests for different shards can be grouped by store.
 pub fn store(member: &Member) -> Member {
     Member { since_epoch: Default::default(), ..*member }
 }
 
-/// Asks stores on behalf of moves.
+/// Sends the RPCs of shard moves to storage nodes.
 #[derive(Clone)]
 pub struct MoveClient {
     pub view: ClusterView,
@@ -36,8 +35,8 @@ pub struct MoveClient {
 }
 
 impl MoveClient {
-    /// Makes `member` learn the entries (PROTOCOL, M2). Gives the shards of which it is complete, and the end of its
-    /// log at that moment.
+    /// Installs shard configurations on `member` (PROTOCOL, M2). Returns the shards for which it is in the
+    /// old replica set and the end of its WAL, or `None` on failure.
     pub async fn fence(&self, member: Member, entries: Entries) -> Option<(BTreeSet<Shard>, LogPrefix)> {
         let mut carried = BTreeSet::new();
         loop {
@@ -52,7 +51,8 @@ impl MoveClient {
         }
     }
 
-    /// The shards of which `member` holds what was fenced (PROTOCOL, M3).
+    /// Returns the shards that `member` has replicated up to the fence positions; empty on failure
+    /// (PROTOCOL, M3).
     pub async fn caught_up(
         &self,
         member: Member,
@@ -93,7 +93,7 @@ impl MoveClient {
         envelope(cluster, None, member.replica, shard_epochs(entries, carried))
     }
 
-    /// The shards whose entries go along with the next attempt; `None` where another one would not help.
+    /// Returns the shards whose configuration to include in the retry; `None` if a retry would not help.
     fn carry_next(
         &self,
         member: Member,
@@ -102,7 +102,7 @@ impl MoveClient {
     ) -> Option<BTreeSet<Shard>> {
         let needed = needed(refusal);
         if needed.is_subset(carried) {
-            debug!(replica = %member.replica, reason = refusal.message, "a store does not answer for a move");
+            debug!(replica = %member.replica, reason = refusal.message, "replica rejected a move request");
             return None;
         }
         Some(carried | &needed)

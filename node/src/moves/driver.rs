@@ -1,9 +1,9 @@
-//! Carries moves on: starts those that replace stores which should not hold shards any more and those that rebalance
-//! shards, and takes every move under way one step further.
+//! Drives shard moves: starts moves that replace replicas or rebalance shards, and advances every move in
+//! progress.
 //!
-//! It runs on the leader of the meta group, since each step is a command there, and reads what to do from the
-//! committed state alone. So a new leader goes on where the old one stopped, and a step that was taken twice, also by
-//! two nodes that both think that they lead, is taken once: every command names its move and the epoch it expects.
+//! The driver runs on the meta group leader, because each step is a Raft command, and acts only on committed
+//! state. A new leader therefore resumes where the old one stopped. Every command carries its move id and
+//! expected epoch, so a step applies once even if two nodes that both believe they lead propose it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,18 +26,18 @@ use crate::moves::layouts::open_next;
 use crate::moves::steps::{Answers, PendingSteps, asks, next_command};
 use crate::peers::positions::Positions;
 
-/// Moves under way at once, in the whole cluster. Many shards of one store are copied together at about the cost of
-/// one, and a store copies from one peer at a time.
+/// Maximum concurrent shard moves in the cluster. Copying many shards from one store costs about as much as
+/// copying one, and a store copies from one peer at a time.
 pub const MOVES_MAX: usize = 64;
 
-/// Pauses between two looks, while moves are under way and while nothing moves.
+/// Polling intervals of the driver, while moves are in progress and while idle.
 const STEP_PAUSE: Duration = Duration::from_millis(200);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Longest wait for what a node holds.
+/// Timeout for fetching a node's shard sizes.
 const WEIGH_WAIT: Duration = Duration::from_secs(2);
 
-/// The feature level at which an entry of the log may have several commands.
+/// Minimum cluster feature level that allows several commands in one Raft log entry.
 const SINCE_LEVEL: u32 = 6;
 
 /// Drives all moves of the cluster.
@@ -47,7 +47,7 @@ pub struct Driver {
     pub client: MoveClient,
 }
 
-/// Shards to ask one store about, with their entries.
+/// The fence and catch-up requests to send to one store, by shard.
 #[derive(Default)]
 struct Questions {
     fence: Entries,
@@ -56,7 +56,7 @@ struct Questions {
 }
 
 impl Driver {
-    /// Runs until it is dropped; idle while this node does not lead.
+    /// Runs until dropped. Does nothing while this node is not the leader.
     pub async fn run(self) {
         let mut stuck = 0;
         let mut weights = None;
@@ -70,10 +70,10 @@ impl Driver {
         }
     }
 
-    /// Starts the moves that are due and takes a step of each; true while there are any.
+    /// Starts any needed moves and advances each move by one step. Returns whether any is in progress.
     async fn round(&self, stuck: &mut usize, weights: &mut Option<Weights>) -> bool {
         let state = self.meta.state();
-        // Weighed once for a whole rebalance: with others in the middle it could go round in circles.
+        // Measure shard sizes once per rebalance: changing weights midway could make it oscillate.
         match Rebalance::of(&state) {
             Rebalance::Running if weights.is_some() => {}
             Rebalance::Running => *weights = Some(self.weigh(&state).await),
@@ -87,16 +87,19 @@ impl Driver {
             say_stuck(&lost);
         }
         let hopeless = hopeless_moves(&state).into_iter().map(|(shard, expect, id)| {
-            info!(%shard, "a move is cancelled: a store that it leads to is gone");
+            info!(%shard, "cancelling a shard move: a target replica is gone");
             Command::CancelMove { shard, expect, id }
         });
         self.propose_all(&state, hopeless.collect()).await;
         if let Some(command) = open_next(&state, &self.client).await {
-            info!("a majority of all stores knows of the new shards: they take rows");
+            info!("opening the new shards for writes: a quorum of each old shard knows the new layout");
             self.propose(command).await;
         }
         if let Some(command) = next_rebalance(&state, weights) {
-            info!(is = ?Rebalance::of(&state), "shards are rebalanced, or are in their places again");
+            match Rebalance::of(&state) {
+                Rebalance::Running => info!("rebalancing finished"),
+                _ => info!("starting to rebalance: a storage node holds no shards"),
+            }
             self.propose(command).await;
         }
         let mut moves = next_moves(&state, MOVES_MAX, weights);
@@ -104,10 +107,10 @@ impl Driver {
         if is_rebalance {
             moves = next_rebalance_moves(&state, weights);
         }
-        // Somebody may have cancelled it since.
+        // An operator may have cancelled the rebalance in the meantime.
         if !is_rebalance || Rebalance::of(&self.meta.state()) == Rebalance::Running {
             let start = |PlannedMove { shard, expect, new }| {
-                info!(%shard, ?new, "a move starts");
+                info!(%shard, ?new, "starting a shard move");
                 Command::StartMove { shard, expect, id: MoveId(self.env.random.next_u128()), new }
             };
             self.propose_all(&state, moves.into_iter().map(start).collect()).await;
@@ -122,7 +125,7 @@ impl Driver {
         !moving.is_empty()
     }
 
-    /// Bytes of all shards, as far as their stores answer.
+    /// Collects shard sizes from the storage nodes that respond, using the largest replica of each shard.
     async fn weigh(&self, state: &ClusterState) -> Weights {
         let stores =
             state.nodes.values().filter(|node| node.roles.storage && node.state == NodeState::Active);
@@ -140,7 +143,7 @@ impl Driver {
         Weights::of_bytes(bytes)
     }
 
-    /// Asks every store once, about all of its shards.
+    /// Sends each store its batched move requests, and groups the responses by shard.
     async fn ask_all(&self, state: &ClusterState) -> BTreeMap<Shard, Answers> {
         let questions = questions(state);
         let asked = questions.into_iter().map(|(member, Questions { fence, holds, fenced })| async move {
@@ -169,8 +172,8 @@ impl Driver {
         answers
     }
 
-    /// Proposes commands in one entry of the log, so that all who follow the metadata hear of one change, and a lost disk
-    /// costs a few.
+    /// Proposes the commands as one Raft entry if the cluster supports it. Watchers then see a single change,
+    /// and replacing a lost disk takes only a few entries.
     async fn propose_all(&self, state: &ClusterState, mut commands: Vec<Command>) {
         if state.feature_level >= SINCE_LEVEL && commands.len() > 1 {
             commands = vec![Command::Each { commands }];
@@ -184,18 +187,18 @@ impl Driver {
         match self.meta.propose(command.clone()).await {
             Ok(applied) => {
                 say_finished(&command, &applied);
-                debug!(?command, ?applied, "a step of a move");
+                debug!(?command, ?applied, "applied a shard move step");
             }
-            // Somebody else took it, or the state went on: the next round looks again.
+            // The step was already applied or the state changed; the next round re-evaluates it.
             Err(ProposeError::Rejected(rejected)) => {
-                debug!(?command, %rejected, "a step of a move was refused")
+                debug!(?command, %rejected, "shard move step was rejected")
             }
-            Err(error) => debug!(?command, %error, "a step of a move is to be repeated"),
+            Err(error) => debug!(?command, %error, "shard move step failed; retrying"),
         }
     }
 }
 
-/// The questions to each store that exists, about all shards that move.
+/// Groups the pending requests of all moving shards by store, skipping stores that no longer exist.
 fn questions(state: &ClusterState) -> BTreeMap<Member, Questions> {
     let exists = |member: &Member| {
         state.nodes.get(&member.node).is_some_and(|node| node.replica == Some(member.replica))
@@ -218,7 +221,7 @@ fn questions(state: &ClusterState) -> BTreeMap<Member, Questions> {
 fn say_finished(command: &Command, applied: &Applied) {
     match (command, applied) {
         (Command::FinishMove { shard, .. }, Applied::Epoch(epoch)) => {
-            info!(%shard, %epoch, "a move is finished");
+            info!(%shard, %epoch, "shard move finished");
         }
         (Command::Each { commands }, Applied::Each(effects)) => {
             let each = commands.iter().zip(effects);
@@ -232,13 +235,13 @@ fn say_finished(command: &Command, applied: &Applied) {
 
 fn say_stuck(lost: &[Shard]) {
     if lost.is_empty() {
-        info!("every shard has a majority of its stores again");
+        info!("every shard has a majority of its replicas again");
         return;
     }
     error!(
         shards = lost.len(),
         first = %lost[0],
-        "shards have lost a majority of their stores for good, and are not moved: bring a lost store's directory \
-         back, or accept the loss of what only they held (`otelctl shards accept-loss`)"
+        "shards permanently lost a majority of their replicas and cannot be moved: restore a lost store's \
+         directory, or accept possible data loss (`otelctl shards accept-loss`)"
     );
 }

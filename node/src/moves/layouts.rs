@@ -1,4 +1,5 @@
-//! Opens the shards of a new layout once nobody can miss them (PROTOCOL, LAYOUTS).
+//! Opens the shards of a new layout for writes once every quorum of the old shards knows about them
+//! (PROTOCOL, LAYOUTS).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +11,8 @@ use oteld_ids::{ReplicaId, Shard};
 
 use crate::moves::client::{Entries, MoveClient, store};
 
-/// Tells the stores of the layout before the next one where they end. Gives the command that opens the next one, if a
-/// majority of each shard's stores knows; `None` where nothing is to be opened, or some do not answer yet.
+/// Sends the end time of the previous layout's shards to their replicas. Returns the command that opens the
+/// next layout once a majority of each shard has confirmed; otherwise, or if no layout is pending, `None`.
 pub(super) async fn open_next(state: &ClusterState, client: &MoveClient) -> Option<Command> {
     let (last, next) = state.next_to_open()?;
     let mut stores: BTreeMap<Member, Entries> = BTreeMap::new();

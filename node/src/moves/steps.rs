@@ -1,4 +1,4 @@
-//! The steps of a move: whom to ask, and which command its answers allow. Pure.
+//! Pure decision logic of a shard move: which replicas to contact, and which command their responses allow.
 
 use std::collections::BTreeSet;
 
@@ -9,26 +9,27 @@ use oteld_ids::ReplicaId;
 
 use crate::peers::positions::Positions;
 
-/// The members to ask about a shard that moves.
+/// The replicas to contact next for a moving shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingSteps {
-    /// Members that are to learn the joint entry and reply their positions (PROTOCOL, M2).
+    /// Old replicas that must still adopt the joint configuration and report their WAL position
+    /// (PROTOCOL, M2).
     pub fence: BTreeSet<Member>,
-    /// Members that are to say whether they hold what was fenced (PROTOCOL, M3).
+    /// Replicas of the new set to ask whether they have caught up to the fence (PROTOCOL, M3).
     pub holds: BTreeSet<Member>,
-    /// The fenced positions that those members should hold.
+    /// The old replicas' WAL positions at the fence, which the new replicas must catch up to.
     pub positions: Positions,
 }
 
-/// The answers of the members about a shard.
+/// The replicas' responses for one moving shard: fence positions, and which replicas have caught up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answers {
     pub fenced: Positions,
     pub holds: BTreeSet<ReplicaId>,
 }
 
-/// The members to ask next; none where nothing moves. Old members that were not fenced yet are asked also when a
-/// majority was: should one of that majority be lost for good, another one can take its place.
+/// Returns the replicas to contact next; empty if the shard is not moving. Old replicas are fenced even after
+/// a majority has been, so that one can substitute if a member of that majority is permanently lost.
 pub fn asks(shard: &ShardEntry) -> PendingSteps {
     let (Some(moving), Some(new)) = (&shard.moving, &shard.entry.new) else { return PendingSteps::default() };
     let positions = positions(moving);
@@ -38,7 +39,7 @@ pub fn asks(shard: &ShardEntry) -> PendingSteps {
     PendingSteps { fence: unfenced.copied().collect(), holds, positions }
 }
 
-/// The command that carries the move a step further, where the answers allow one.
+/// Returns the command that advances the move, if the replicas' responses allow one.
 pub fn next_command(shard: &ShardEntry, answers: &Answers) -> Option<Command> {
     let moving = shard.moving.as_ref()?;
     let (shard_id, expect, id) = (shard.shard, shard.entry.epoch, moving.id);
@@ -137,10 +138,10 @@ mod tests {
             (OLD, NEW, Some(&[1, 2]), &[], &[4], Step::None),
             (OLD, NEW, Some(&[1, 2]), &[], &[2, 4], Step::Finish),
             (OLD, NEW, Some(&[1, 2]), &[3], &[1, 2, 4], Step::Finish),
-            // From 5 to 3, nobody new: a majority of the kept ones must hold all the same.
+            // From 5 to 3 without new replicas: a majority of the remaining ones must still catch up.
             (&[1, 2, 3, 4, 5], &[1, 2, 3], Some(&[1, 2, 3]), &[], &[1], Step::None),
             (&[1, 2, 3, 4, 5], &[1, 2, 3], Some(&[1, 2, 3]), &[], &[1, 2], Step::Finish),
-            // Both newcomers, also where one of them makes a majority.
+            // Both new replicas must catch up, even if one would complete a majority.
             (&[1], &[1, 5, 6], Some(&[1]), &[], &[1, 5], Step::None),
             (&[1], &[1, 5, 6], Some(&[1]), &[], &[5, 6], Step::Finish),
         ] {

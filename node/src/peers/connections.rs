@@ -1,4 +1,4 @@
-//! Connections to other nodes, by address. They reconnect by themselves.
+//! A pool of gRPC channels to other nodes, by address. Channels reconnect automatically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,34 +13,33 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::peers::own_status::OwnStatus;
 
-/// Largest message between nodes, in bytes. Decoded, a request of the default limit takes at most half of it, and its
-/// batch less than that.
+/// Maximum size of a message between nodes, in bytes. With default limits, a decoded request is at most half
+/// this size, and its encoded batch is smaller still.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
-/// Largest batch between nodes, in bytes: the rest of its message is small.
+/// Maximum size of a batch sent between nodes, in bytes. Leaves room for the rest of the message.
 pub const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (16 << 20);
 
 /// Longest wait for a node to accept a connection.
 const CONNECT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A connection that says nothing for this long is asked for a sign of life: longer than the pause of those who ask or
-/// pull again and again, so that most connections of an idle cluster need none. Somebody waits for each leaf of a query,
-/// and its connection is there only where there are queries.
+/// Idle time before an HTTP/2 keepalive ping. Longer than the probe and long-poll intervals, so an idle
+/// cluster sends few pings. Query connections use a shorter time, because a user is waiting on them.
 const PING_AFTER: Duration = Duration::from_secs(6);
 const QUERIES_PING_AFTER: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(4);
 
-/// The connection that a call takes. A connection has room for some 200 calls, and for so many bytes that were not read:
-/// what may be slow or come in crowds must not hold up what others wait for.
+/// Traffic class of an RPC. Each class has its own connection: a connection limits concurrent calls (about
+/// 200) and unread bytes, so slow or bursty traffic would block latency-sensitive calls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// The stream of appends, which a node stops reading when it is behind.
+    /// The append stream, which an overloaded node stops reading.
     Appends,
-    /// What replicas pull from each other.
+    /// WAL tailing and snapshot transfers between replicas.
     Replication,
-    /// The leaves of queries.
+    /// Query requests from fronts to storage nodes.
     Queries,
-    /// Short calls: checks, status, steps of moves.
+    /// Short RPCs: position checks, status requests and shard move steps.
     Calls,
 }
 
@@ -61,12 +60,12 @@ impl Peers {
         self.client_on(address, Purpose::Calls)
     }
 
-    /// A client for pulling from the node at `address`.
+    /// Returns a client for replication traffic from the node at `address`.
     pub fn replication_client(&self, address: &str) -> NodeClient<Channel> {
         self.client_on(address, Purpose::Replication)
     }
 
-    /// A client for the leaves of queries at `address`.
+    /// Returns a client for query requests to the node at `address`.
     pub fn query_client(&self, address: &str) -> NodeClient<Channel> {
         self.client_on(address, Purpose::Queries)
     }
@@ -76,7 +75,8 @@ impl Peers {
         self.client_on(address, Purpose::Appends)
     }
 
-    /// What the node at `address` says of itself; `None` where it says nothing that is understood here.
+    /// Fetches the status of the node at `address`. Returns `None` if the call fails or the reply cannot be
+    /// decoded.
     pub async fn status(&self, address: &str) -> Option<OwnStatus> {
         let reply = self.client(address).status(StatusRequest::default()).await.ok()?.into_inner();
         rmp_serde::from_slice(&reply.packed).ok()
@@ -99,7 +99,7 @@ fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
         let dialer = dialer.clone();
         async move { dialer.dial().await.map(TokioIo::new) }
     });
-    // The connector dials `address`; the URI is only what HTTP/2 wants to see.
+    // The connector dials `address`; the URI is a placeholder that HTTP/2 requires.
     Endpoint::from_static("http://oteld-node")
         .http2_keep_alive_interval(ping_after)
         .keep_alive_timeout(PING_WAIT)
@@ -121,7 +121,7 @@ mod tests {
 
     #[tokio::test]
     async fn calls_to_a_host_that_is_silent_do_not_wait_for_each_other() {
-        // Its queue is full and nobody accepts: the kernel drops what else comes.
+        // Fill the accept backlog, so that the kernel drops further connection attempts.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let silent = socket.listen(1).unwrap();
@@ -139,6 +139,6 @@ mod tests {
         let errors = join_all((0..5).map(call)).await;
         assert!(begun.elapsed() < CONNECT_WAIT_MAX * 2, "{:?}", begun.elapsed());
         let texts = errors.iter().map(|error| format!("{error:?}"));
-        texts.for_each(|text| assert!(text.contains("did not answer for 2 s"), "{text}"));
+        texts.for_each(|text| assert!(text.contains("timed out after 2 s"), "{text}"));
     }
 }

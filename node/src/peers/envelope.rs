@@ -1,4 +1,4 @@
-//! The envelope of messages between nodes: who speaks to whom, and at which epochs (PROTOCOL, E).
+//! The envelope of messages between nodes: sender, recipient and shard epochs (PROTOCOL, E).
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use oteld_ids::{ClusterId, ReplicaId, Shard};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{Envelope, Refusal, ShardEpoch};
 
-/// The envelope of a message; a front has no replica id.
+/// Builds a message envelope. `from` is `None` if the sender is not a replica, such as a front.
 pub fn envelope(
     cluster: ClusterId,
     from: Option<ReplicaId>,
@@ -23,7 +23,8 @@ pub fn envelope(
     }
 }
 
-/// The shards of a message: their epochs, and the whole entries of those that its receiver asked for.
+/// Builds an envelope's shard list: every shard's epoch, plus the full configuration for the shards in
+/// `carried`.
 pub fn shard_epochs<'a>(
     entries: impl IntoIterator<Item = (&'a Shard, &'a ShardConfig)>,
     carried: &BTreeSet<Shard>,
@@ -35,7 +36,7 @@ pub fn shard_epochs<'a>(
     entries.into_iter().map(shard_epoch).collect()
 }
 
-/// Shards whose entries the refusing replica wants with the next message.
+/// Returns the shards whose configuration the refusing replica needs in the next request.
 pub fn needed(refusal: &Refusal) -> BTreeSet<Shard> {
     match refusal.reason() {
         Reason::NeedEntry => refusal.shards.iter().map(|shard| Shard(shard.shard)).collect(),
@@ -43,27 +44,27 @@ pub fn needed(refusal: &Refusal) -> BTreeSet<Shard> {
     }
 }
 
-/// A shard with its whole entry, for a receiver that may lack it.
+/// Encodes a shard's epoch and full configuration, for a recipient that may lack the configuration.
 pub fn carry(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
     ShardEpoch { shard: shard.0, epoch: entry.epoch.0, entry: Bytes::from(entry.encode()) }
 }
 
-/// A shard with its epoch only, for a receiver that should have the entry.
+/// Encodes only a shard's epoch, for a recipient that should already have the configuration.
 pub fn mention(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
     ShardEpoch { shard: shard.0, epoch: entry.epoch.0, entry: Bytes::new() }
 }
 
-/// A refusal without shards.
+/// Builds a refusal with an empty shard list.
 pub fn refuse(reason: Reason, message: String) -> Refusal {
     Refusal { reason: reason.into(), message, shards: Vec::new() }
 }
 
-/// The replica that a message names; `None` where a front speaks.
+/// Parses a replica id from a message. Returns `None` unless it has 16 bytes; fronts send an empty id.
 pub fn replica_of(bytes: &Bytes) -> Option<ReplicaId> {
     Some(ReplicaId(u128::from_be_bytes(bytes[..].try_into().ok()?)))
 }
 
-/// The bytes that name a replica in messages.
+/// Encodes a replica id as 16 big-endian bytes.
 pub fn replica_bytes(replica: ReplicaId) -> Bytes {
     Bytes::copy_from_slice(&replica.0.to_be_bytes())
 }

@@ -1,5 +1,5 @@
-//! The failure detector: asks other nodes again and again whether they answer, logs when that changes, and shows the
-//! unreachable ones to whoever waits for nodes or stops being ready without them.
+//! The failure detector: probes other nodes periodically, logs changes in reachability, and publishes the
+//! unreachable nodes for startup and readiness checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,21 +16,23 @@ use tracing::{info, warn};
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 
-/// Pause between two questions to a node; a longer one while all nodes answer, since each asks each.
+/// Interval between probes. The longer interval applies while all nodes respond, because probing is
+/// all-to-all.
 const PAUSE: Duration = Duration::from_secs(1);
 const QUIET_PAUSE: Duration = Duration::from_secs(3);
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 
-/// Unanswered questions after which a node that answered before is unreachable: a connection that broke is no event.
+/// Consecutive failed probes after which a previously reachable node is unreachable. Tolerates one broken
+/// connection.
 const UNREACHABLE_AFTER: u32 = 2;
-/// Unanswered questions after which the log names a node that never answered: nodes that start together find each other
-/// before.
+/// Failed probes before warning about a node that has never responded. Allows time for nodes that start
+/// together.
 const SAY_AFTER: u32 = 15;
 
-/// Unreachable nodes: addresses by name.
+/// Maps the name of each unreachable node to its address.
 pub type Unreachable = BTreeMap<String, String>;
 
-/// Asks the storage nodes and meta members of a cluster whether they answer.
+/// Probes the cluster's storage nodes and meta members for reachability.
 pub struct FailureDetector {
     own_name: String,
     founders: Vec<Founder>,
@@ -39,16 +41,16 @@ pub struct FailureDetector {
     unreachable: watch::Sender<Unreachable>,
 }
 
-/// The last answers of one node.
+/// Recent probe results for one node.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Known {
     has_answered: bool,
     failures: u32,
-    /// The time since which the log says that it does not answer.
+    /// When the node was logged as unreachable; `None` if it has not been, or has recovered.
     said: Option<Instant>,
 }
 
-/// A change of one node that the log should tell.
+/// A change in a node's reachability that should be logged.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Notice {
     Nothing,
@@ -78,7 +80,8 @@ impl Known {
 }
 
 impl FailureDetector {
-    /// `founders` are asked until the metadata names the nodes.
+    /// Creates a detector. It probes the initial members in `founders` until the cluster metadata is
+    /// available.
     pub fn new(own_name: &str, founders: Vec<Founder>, view: ClusterView, peers: Peers) -> Self {
         FailureDetector {
             own_name: own_name.into(),
@@ -89,12 +92,12 @@ impl FailureDetector {
         }
     }
 
-    /// The unreachable nodes, and every change of them. A node that was not asked yet is not among them.
+    /// Subscribes to the set of unreachable nodes. Nodes that were not probed yet are not included.
     pub fn unreachable(&self) -> watch::Receiver<Unreachable> {
         self.unreachable.subscribe()
     }
 
-    /// Asks until it is cancelled.
+    /// Probes the nodes until cancelled.
     pub async fn run(self) {
         let mut known: BTreeMap<String, Known> = BTreeMap::new();
         loop {
@@ -104,9 +107,9 @@ impl FailureDetector {
             for ((name, address), answers) in nodes.iter().zip(answers) {
                 match known.entry(name.clone()).or_default().take(answers, Instant::now()) {
                     Notice::Nothing => {}
-                    Notice::Unreachable => warn!(peer = name, address, "a node does not answer"),
+                    Notice::Unreachable => warn!(peer = name, address, "node is unreachable"),
                     Notice::Again { after } => {
-                        info!(peer = name, address, seconds = after.as_secs(), "a node answers again");
+                        info!(peer = name, address, seconds = after.as_secs(), "node is reachable again");
                     }
                 }
             }
@@ -137,19 +140,19 @@ impl FailureDetector {
     async fn answers(&self, name: &str, address: &str) -> bool {
         let mut client = self.peers.client(address);
         let reply = timeout(ANSWER_WAIT, client.status(StatusRequest { name_only: true })).await;
-        // Another node at the address of one that is gone must not speak for it.
+        // Check the name, because a different node may have taken over the address.
         matches!(reply, Ok(Ok(reply)) if reply.get_ref().name == name)
     }
 }
 
-/// The names and addresses of nodes, for a message.
+/// Formats the nodes as a comma-separated list of `name at address`.
 pub fn names(unreachable: &Unreachable) -> String {
     let names: Vec<String> =
         unreachable.iter().map(|(name, address)| format!("{name} at {address}")).collect();
     names.join(", ")
 }
 
-/// Fails when a front can do nothing for its clients, since no shard has a majority of replicas that answer.
+/// Readiness check for a front: fails if no shard has a reachable majority of replicas.
 pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Result<(), String> {
     let answers = state.nodes.values().filter(|node| !unreachable.contains_key(&node.name));
     let replicas: BTreeSet<ReplicaId> = answers.filter_map(|node| node.replica).collect();
@@ -157,7 +160,7 @@ pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Result<(), 
     {
         return Ok(());
     }
-    Err(format!("no shard has a majority of replicas that answer this node: {} do not", names(unreachable)))
+    Err(format!("no shard has a majority of reachable replicas; unreachable: {}", names(unreachable)))
 }
 
 #[cfg(test)]
@@ -165,19 +168,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_a_node_is_said_once() {
+    fn each_reachability_change_is_logged_once() {
         let now = Instant::now();
         let mut known = Known::default();
         for n in 1..=2 * SAY_AFTER {
             let expected = if n == SAY_AFTER { Notice::Unreachable } else { Notice::Nothing };
             assert_eq!(known.take(false, now), expected, "{n}");
-            assert!(known.is_unreachable(), "a node that never answered is missed from the first");
+            assert!(known.is_unreachable(), "a node that never responded is unreachable immediately");
         }
         let later = now + Duration::from_secs(7);
         assert_eq!(known.take(true, later), Notice::Again { after: Duration::from_secs(7) });
         assert_eq!(known.take(true, later), Notice::Nothing);
         assert_eq!(known.take(false, later), Notice::Nothing);
-        assert!(!known.is_unreachable(), "one question may get lost");
+        assert!(!known.is_unreachable(), "one failed probe is tolerated");
         assert_eq!(known.take(false, later), Notice::Unreachable);
         assert!(known.is_unreachable());
         assert_eq!(known.take(false, later), Notice::Nothing);

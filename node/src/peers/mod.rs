@@ -1,5 +1,5 @@
-//! Calls between nodes, whatever their roles: connections, envelopes, log positions, the failure detector, and the
-//! status that a node reports of itself.
+//! Communication between nodes of any role: connections, envelopes, WAL positions, failure detection and node
+//! status.
 
 pub mod connections;
 pub mod envelope;
@@ -9,5 +9,6 @@ pub mod own_status;
 
 use std::time::Duration;
 
-/// How long a leaf waits for other replicas until it has all that was acknowledged; then the front asks another leaf.
+/// Read barrier timeout: how long a replica may spend syncing with its peers before the front queries another
+/// replica.
 pub const COMPLETE_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! The status that a node reports of itself, for the admin API.
+//! A node's self-reported status, for the admin API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,32 +7,32 @@ use oteld_ids::{ReplicaId, Shard};
 use oteld_store::scan::stored::Stored;
 use serde::{Deserialize, Serialize};
 
-/// A node's own status. Fields are only ever added.
+/// A node's self-reported status. For compatibility between versions, fields may only be added.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OwnStatus {
     pub name: String,
-    /// The store that it has open. A fresh one may not have reached the metadata of the asking node.
+    /// Replica id of the node's open store. A new id may not be in the requester's metadata yet.
     pub replica: Option<ReplicaId>,
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
-    /// Bytes of the rows of each shard, roughly.
+    /// Approximate data size of each shard, in bytes.
     pub shard_bytes: BTreeMap<Shard, u64>,
-    /// Those of them that are in objects that replicas share: nobody copies them.
+    /// The portion of `shard_bytes` stored in objects shared between replicas, which a move does not copy.
     pub shared_bytes: BTreeMap<Shard, u64>,
-    /// What is in its segments, by signal and tenant.
+    /// Statistics of the data in the node's segments, by signal and tenant.
     pub stored: Vec<Stored>,
-    /// Items a second that it accepted as a front, over the last seconds.
+    /// Items accepted per second by this front, averaged over the last few seconds.
     pub ingest_items_per_second: Option<f64>,
-    /// The reason why the store takes no writes.
+    /// Why the store is read-only; `None` if it accepts writes.
     pub read_only: Option<String>,
-    /// The reason why the store serves nobody any more, once it has lost synced data.
+    /// Describes the loss of synced data that took the store out of service, if any.
     pub lost: Option<String>,
-    /// Bounds that were reached and faults that were passed over, each with what to do.
+    /// Operator warnings about limits reached and faults tolerated, each with a remedy.
     pub problems: Vec<String>,
-    /// `ingest.future_max_ms`.
+    /// The node's `ingest.clock_skew_max` setting, in milliseconds.
     pub future_max_ms: u64,
-    /// How fast it copied from others the last time.
+    /// Throughput of the node's last segment transfer from a peer.
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.
     pub catching_up: bool,

@@ -1,4 +1,4 @@
-//! Positions in logs, as messages carry them.
+//! Conversions between WAL positions and their protobuf messages.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use oteld_proto::node::{FencedShard, LogPosition as WirePosition, ReplicaPositio
 
 use crate::peers::envelope::{replica_bytes, replica_of};
 
-/// Fenced stores of a shard, each with the end of its log at the fence.
+/// Maps each replica of a moving shard to the end of its WAL at the time it was fenced.
 pub type Positions = BTreeMap<ReplicaId, LogPrefix>;
 
-/// Reads the position of a part from a message.
+/// Converts a WAL position from its protobuf message.
 pub fn position_from_wire(position: WirePosition) -> LogPosition {
     LogPosition { boot: position.boot, sequence: position.sequence }
 }
@@ -23,7 +23,7 @@ pub fn from_wire(prefix: WirePosition) -> LogPrefix {
     LogPrefix { boot: prefix.boot, nonce: prefix.nonce, sequence: prefix.sequence }
 }
 
-/// Fenced positions of a shard as messages carry them.
+/// Converts a shard's fence positions to their protobuf message.
 pub fn fenced_to_wire(shard: Shard, positions: &Positions) -> FencedShard {
     let position = |(replica, at): (&ReplicaId, &LogPrefix)| ReplicaPosition {
         replica: replica_bytes(*replica),
@@ -32,7 +32,8 @@ pub fn fenced_to_wire(shard: Shard, positions: &Positions) -> FencedShard {
     FencedShard { shard: shard.0, positions: positions.iter().map(position).collect() }
 }
 
-/// Reads the fenced positions of a shard. One that does not parse is left out, and the majority has to be of others.
+/// Converts a shard's fence positions from protobuf. Malformed ones are skipped and do not count towards the
+/// majority.
 pub fn fenced_from_wire(fenced: &FencedShard) -> Positions {
     let position = |at: &ReplicaPosition| Some((replica_of(&at.replica)?, from_wire(at.position?)));
     fenced.positions.iter().filter_map(position).collect()

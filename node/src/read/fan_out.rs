@@ -1,5 +1,5 @@
-//! The fan-out of a query: one leaf per storage node, with its list of shards, until every shard has answered or
-//! cannot.
+//! Query fan-out: sends one leaf request per storage node, and retries failed shards on other replicas until
+//! every shard has responded or has no replica left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,14 +27,14 @@ use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, needed, shard_epochs};
 use crate::read::leaf_client::{Answer, LeafClient, LeafOptions};
 
-/// Longest time that another replica may take until it is complete, once one could not in [`COMPLETE_WAIT_MAX`]: one
-/// that has all needs less, and one that is behind as well would make the query wait as long again.
+/// Read barrier timeout for retries after one replica failed to catch up in time. Short, because an
+/// up-to-date replica needs less, and another lagging replica would double the query's delay.
 const ANOTHER_WAIT: Duration = Duration::from_secs(2);
 
-/// Longest wait for the metadata to say which shards take over from those that end.
+/// Timeout for receiving the metadata of a new shard layout that a query has discovered.
 const NEWS_WAIT: Duration = Duration::from_millis(500);
 
-/// Time for which a node that failed is asked last.
+/// How long a node is deprioritized after a failed leaf request.
 const SUSPECT: Duration = Duration::from_secs(5);
 
 /// Sends the leaf requests of a query to storage nodes.
@@ -47,28 +47,47 @@ pub struct FanOut {
     suspects: Mutex<BTreeMap<NodeId, (Suspicion, Instant)>>,
 }
 
-/// The reason why a node is asked after others.
+/// Reason why a node is deprioritized for queries, least severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Suspicion {
     Refuses,
     CannotBeReached,
 }
 
-/// The shards that each store is asked about.
+/// The shards to query on each replica.
 type Leaves = BTreeMap<Member, Vec<(Shard, ShardConfig)>>;
 
-/// Shards that still need an answer, and what was tried for them.
+/// Retry state of a query: the outstanding shards and the replicas already tried.
 #[derive(Default)]
 struct Pending {
     shards: BTreeSet<Shard>,
     tried: BTreeMap<Shard, BTreeSet<ReplicaId>>,
-    /// Shards whose entries some store asked for.
+    /// Shards whose full configuration must be attached to requests, because a replica lacked it.
     carried: BTreeSet<Shard>,
-    /// Stores that hold a shard and cannot answer completely: asked for what they have when nobody can.
+    /// For each shard, a replica that can return a partial result if no replica returns a complete one.
     incomplete: BTreeMap<Shard, Member>,
-    failures: BTreeSet<String>,
-    /// Longest time that the next leaves may take until they are complete.
+    failures: Failures,
+    /// Read barrier timeout for the next leaf requests.
     complete_wait: Duration,
+}
+
+/// Errors of a query's leaf requests: each distinct message, with the names of the nodes that failed with it.
+#[derive(Default)]
+struct Failures(BTreeMap<String, BTreeSet<String>>);
+
+impl Failures {
+    fn add(&mut self, node: &str, message: &str) {
+        self.0.entry(message.to_owned()).or_default().insert(node.to_owned());
+    }
+
+    /// Formats each message once, as in `s1, s2: message; s3: other message`.
+    fn summary(&self) -> String {
+        let parts = self.0.iter().map(|(message, nodes)| {
+            let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+            format!("{}: {message}", nodes.join(", "))
+        });
+        parts.collect::<Vec<_>>().join("; ")
+    }
 }
 
 impl FanOut {
@@ -77,21 +96,22 @@ impl FanOut {
         FanOut { stages, view, connections, limits, memory, suspects: Mutex::default() }
     }
 
-    /// Memory of the answers that this front puts together.
+    /// Returns the memory pool for query results on this front.
     pub fn memory(&self) -> &Arc<QueryMemory> {
         &self.memory
     }
 
-    /// Gives every pending shard a store that was not tried, those not in doubt first. Shards without one are returned.
+    /// Assigns each pending shard to an untried replica, preferring nodes without recent failures. Also
+    /// returns the shards that have no replica left.
     fn assign(&self, pending: &Pending) -> (Leaves, Vec<Shard>) {
         let now = Instant::now();
         let mut suspects = self.suspects.lock();
         suspects.retain(|_, (_, until)| *until > now);
         let mut leaves = Leaves::new();
-        let mut hopeless = Vec::new();
+        let mut exhausted = Vec::new();
         for shard in &pending.shards {
             let Some(entry) = self.view.entry(*shard) else {
-                hopeless.push(*shard);
+                exhausted.push(*shard);
                 continue;
             };
             let tried = pending.tried.get(shard);
@@ -99,17 +119,17 @@ impl FanOut {
             let doubt = |member: &&Member| suspects.get(&member.node).map(|(doubt, _)| *doubt);
             match candidates.min_by_key(doubt).copied() {
                 Some(member) => leaves.entry(member).or_default().push((*shard, entry)),
-                None => hopeless.push(*shard),
+                None => exhausted.push(*shard),
             }
         }
-        (leaves, hopeless)
+        (leaves, exhausted)
     }
 
-    /// The shards that have the traces which a request asks for; `None` for a request about anything else.
+    /// Returns the shards that may hold the traces of a lookup by id; `None` for other requests.
     fn shards_of_traces(&self, tenant: &Tenant, request: &LeafRequest) -> Option<BTreeSet<Shard>> {
         let LeafRequest::Trace(traceql::LeafRequest::Traces(request)) = request else { return None };
         let splits = self.view.splits()?;
-        // Their times are not known.
+        // The traces' timestamps are unknown, so check every layout.
         let shards = |id| splits.all().map(move |split| split.shard_of_trace(tenant, id));
         Some(request.trace_ids.iter().flat_map(shards).collect())
     }
@@ -124,7 +144,7 @@ impl FanOut {
         budget: &ScanBudget,
     ) -> Result<LeafPart, LeafError> {
         let address =
-            self.view.address(member.node).ok_or_else(|| LeafError::text("has no known address"))?;
+            self.view.address(member.node).ok_or_else(|| LeafError::text("node address is unknown"))?;
         let shards = shard_epochs(shards.iter().map(|(shard, entry)| (shard, entry)), carried);
         let cluster = self.view.cluster_id().unwrap_or_default();
         let envelope = envelope(cluster, None, member.replica, shards);
@@ -137,9 +157,9 @@ impl FanOut {
             if let Some(refusal) = chunk.refusal {
                 return Err(LeafError::Refused(refusal));
             }
-            // As it came, and as it is read.
+            // Account for both the serialized and the deserialized copy.
             budget.hold(2 * chunk.reply.len()).map_err(|error| LeafError::Query(error.into()))?;
-            // Chunks of a reply follow those of the one before.
+            // Chunks of different replies are never interleaved.
             if packed.len() <= chunk.part as usize && !chunk.reply.is_empty() {
                 packed.push(BytesMut::new());
             }
@@ -151,11 +171,11 @@ impl FanOut {
         }
         let unpack = |packed: BytesMut| {
             rmp_serde::from_slice(&packed)
-                .map_err(|error| LeafError::text(format!("sent a reply that does not parse: {error}")))
+                .map_err(|error| LeafError::text(format!("cannot deserialize the query response: {error}")))
         };
         part.replies = packed.into_iter().map(unpack).collect::<Result<_, _>>()?;
         if part.replies.is_empty() {
-            return Err(LeafError::text("sent no reply"));
+            return Err(LeafError::text("empty query response"));
         }
         Ok(part)
     }
@@ -164,7 +184,7 @@ impl FanOut {
         self.suspects.lock().insert(member.node, (doubt, Instant::now() + SUSPECT));
     }
 
-    /// Asks all leaves at once; answers come in the order of their arrival.
+    /// Sends all leaf requests concurrently and yields the results as they arrive.
     fn ask_leaves<'a>(
         &'a self,
         leaves: Leaves,
@@ -183,10 +203,11 @@ impl FanOut {
         leaves.into_iter().map(ask).collect()
     }
 
-    /// Asks for shards that no replica could make complete, takes what one of them has, and says so (PROTOCOL, R4).
+    /// Fetches partial results for shards that no replica could serve completely, and adds a warning to the
+    /// response (PROTOCOL, R4).
     async fn ask_for_parts(
         &self,
-        hopeless: &[Shard],
+        exhausted: &[Shard],
         total: usize,
         request: &WireRequest,
         pending: &mut Pending,
@@ -195,14 +216,14 @@ impl FanOut {
     ) -> Result<(), QueryError> {
         let mut leaves = Leaves::new();
         let mut missing = Vec::new();
-        for shard in hopeless {
+        for shard in exhausted {
             match (pending.incomplete.get(shard), self.view.entry(*shard)) {
                 (Some(member), Some(entry)) => leaves.entry(*member).or_default().push((*shard, entry)),
                 _ => missing.push(*shard),
             }
         }
         let request = WireRequest { eventual: true, may_lack: true, ..request.clone() };
-        let carried = hopeless.iter().copied().collect();
+        let carried = exhausted.iter().copied().collect();
         let budget = answer.budget.clone();
         let mut asked = self.ask_leaves(leaves, &request, &carried, time.deadline, &budget);
         let mut partial = 0;
@@ -218,9 +239,9 @@ impl FanOut {
                 }
             }
         }
-        let failures = pending.failures.iter().map(String::as_str).collect::<Vec<_>>().join("; ");
+        let failures = pending.failures.summary();
         if answer.replies.is_empty() {
-            let reason = format!("no storage node could be asked: {failures}");
+            let reason = format!("no storage node could serve the query: {failures}");
             return Err(QueryError::new(QueryErrorKind::Unavailable, reason));
         }
         if partial > 0 {
@@ -236,7 +257,7 @@ impl FanOut {
         Ok(())
     }
 
-    /// Learns from a failed leaf; an error of the query itself ends the query.
+    /// Updates the retry state after a failed leaf request. Returns an error if the query itself is at fault.
     fn learn(
         &self,
         member: Member,
@@ -254,7 +275,7 @@ impl FanOut {
                 }
                 Reason::Stale => {
                     self.view.learn_from(&refusal);
-                    pending.failures.insert(format!("{name}: {}", refusal.message));
+                    pending.failures.add(&name, &refusal.message);
                     return Ok(());
                 }
                 Reason::NeedEntry if !needed(&refusal).is_subset(&pending.carried) => {
@@ -264,7 +285,7 @@ impl FanOut {
                 Reason::Incomplete if !refusal.shards.is_empty() => {
                     self.doubt(member, Suspicion::Refuses);
                     pending.complete_wait = ANOTHER_WAIT;
-                    pending.failures.insert(format!("{name}: {}", refusal.message));
+                    pending.failures.add(&name, &refusal.message);
                     for shard in refusal.shards.iter().map(|shard| Shard(shard.shard)) {
                         pending.incomplete.entry(shard).or_insert(member);
                         pending.tried.entry(shard).or_default().insert(member.replica);
@@ -273,9 +294,10 @@ impl FanOut {
                 }
                 reason => {
                     self.doubt(member, Suspicion::Refuses);
-                    pending.failures.insert(format!("{name}: {}", refusal.message));
+                    pending.failures.add(&name, &refusal.message);
                     if reason == Reason::Internal {
-                        // Such as one whose object store is away.
+                        // The replica may still return a partial result, for example during an object store
+                        // outage.
                         for (shard, _) in shards {
                             pending.incomplete.entry(*shard).or_insert(member);
                         }
@@ -284,7 +306,7 @@ impl FanOut {
             },
             LeafError::Failed(text) => {
                 self.doubt(member, Suspicion::CannotBeReached);
-                pending.failures.insert(format!("{name} {text}"));
+                pending.failures.add(&name, &text);
             }
         }
         for (shard, _) in shards {
@@ -303,8 +325,9 @@ impl LeafClient for FanOut {
         options: LeafOptions,
     ) -> Result<Answer, QueryError> {
         let _timer = self.stages.time(Stage::FanOut);
-        let internal =
-            |error| QueryError::new(QueryErrorKind::Internal, format!("packing a request: {error}"));
+        let internal = |error| {
+            QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the leaf request: {error}"))
+        };
         let shards = || match self.shards_of_traces(tenant, &request) {
             Some(shards) => shards,
             None => self.view.shards(),
@@ -331,12 +354,12 @@ impl LeafClient for FanOut {
             Pending { shards: known.clone(), complete_wait: COMPLETE_WAIT_MAX, ..Pending::default() };
         let budget = Arc::new(ScanBudget::sharing(u64::MAX, u64::MAX, self.memory.clone()));
         let mut answer = Answer { budget: budget.clone(), ..Answer::default() };
-        let mut hopeless = Vec::new();
+        let mut exhausted = Vec::new();
         while !pending.shards.is_empty() {
             let (leaves, without) = self.assign(&pending);
             for shard in without {
                 pending.shards.remove(&shard);
-                hopeless.push(shard);
+                exhausted.push(shard);
             }
             let carried = pending.carried.clone();
             let complete_ms_max = pending.complete_wait.as_millis() as u64;
@@ -357,18 +380,18 @@ impl LeafClient for FanOut {
                 }
             }
             if pending.shards.is_empty() {
-                // An answer may have taught it that others take over from some shards (PROTOCOL, LAYOUTS).
+                // A response may have revealed a new shard layout (PROTOCOL, LAYOUTS).
                 self.view.until_complete(NEWS_WAIT).await;
                 pending.shards = shards().difference(&known).copied().collect();
                 known.extend(&pending.shards);
             }
         }
-        if !hopeless.is_empty() {
-            self.ask_for_parts(&hopeless, known.len(), &wire, &mut pending, &mut answer, time).await?;
+        if !exhausted.is_empty() {
+            self.ask_for_parts(&exhausted, known.len(), &wire, &mut pending, &mut answer, time).await?;
         }
         if self.view.lacks_shards() {
             answer.incomplete.push(
-                "the newest rows may be missing: this front has not heard yet which shards have them"
+                "the newest rows may be missing: this front has not received the new shard layout yet"
                     .to_owned(),
             );
         }
@@ -376,7 +399,7 @@ impl LeafClient for FanOut {
     }
 }
 
-/// The time limit of a query.
+/// A query's timeout and the resulting deadline.
 #[derive(Clone, Copy)]
 struct TimeLimit {
     timeout_ms: u64,
@@ -384,15 +407,15 @@ struct TimeLimit {
 }
 
 impl TimeLimit {
-    /// Awaits `next`; fails when the time is over before.
+    /// Awaits `next`, failing with a timeout error at the deadline.
     async fn wait<T>(self, next: impl Future<Output = T>) -> Result<T, QueryError> {
-        let reason = || format!("the query reached its time limit of {} ms", self.timeout_ms);
+        let reason = || format!("query timed out after {} ms", self.timeout_ms);
         let over = |_| QueryError::new(QueryErrorKind::Timeout, reason());
         timeout_at(self.deadline, next).await.map_err(over)
     }
 }
 
-/// A leaf that was asked, and its answer.
+/// Outcome of a leaf request: the replica, its assigned shards and the result.
 type Asked = (Member, Vec<(Shard, ShardConfig)>, Result<LeafPart, LeafError>);
 
 #[derive(Default)]
@@ -411,7 +434,7 @@ impl LeafPart {
 }
 
 enum LeafError {
-    /// Ends the query.
+    /// An error that fails the whole query instead of being retried on another replica.
     Query(QueryError),
     Failed(String),
     Refused(Refusal),
@@ -425,6 +448,22 @@ impl LeafError {
 
 impl From<tonic::Status> for LeafError {
     fn from(status: tonic::Status) -> Self {
-        LeafError::Failed(format!("cannot be reached ({})", status.message()))
+        LeafError::Failed(format!("node is unreachable ({})", status.message()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_shared_by_several_replicas_is_reported_once() {
+        let mut failures = Failures::default();
+        for (node, message) in
+            [("s2", "no bucket"), ("s3", "timeout"), ("s1", "no bucket"), ("s2", "no bucket")]
+        {
+            failures.add(node, message);
+        }
+        assert_eq!(failures.summary(), "s1, s2: no bucket; s3: timeout");
     }
 }

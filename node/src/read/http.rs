@@ -1,4 +1,4 @@
-//! The query APIs of a front, each under its own prefix, and the bound on how many queries run at once.
+//! Combines the routes of all query APIs and limits query concurrency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,29 +16,33 @@ use super::{jaeger, loki, prometheus, tempo};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::with_context;
 
-/// Longest wait for a query's turn: then its sender learns why, before it gives up by itself.
+/// Maximum time a query waits for a concurrency permit. Shorter than typical client timeouts, so that the
+/// client sees the error.
 const TURN_MAX: Duration = Duration::from_secs(20);
 
 /// Routes of all query APIs.
 pub fn router(state: ReadState) -> Router {
-    let places = Arc::new(Semaphore::new(state.limits.queries_max));
+    let permits = Arc::new(Semaphore::new(state.limits.queries_max));
     let apis = Router::new()
         .merge(prometheus::router())
         .merge(loki::router())
         .merge(jaeger::router())
         .merge(tempo::router())
         .with_state(state);
-    with_context(apis).layer(from_fn_with_state(places, in_turn))
+    with_context(apis).layer(from_fn_with_state(permits, in_turn))
 }
 
-/// Lets so many queries run as there are places: each holds what storage nodes answered until its own answer is made.
-async fn in_turn(State(places): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
-    match timeout(TURN_MAX, places.acquire()).await {
-        Ok(_place) => next.run(request).await,
+/// Middleware that limits concurrent queries, because each buffers its leaf responses in memory.
+async fn in_turn(State(permits): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
+    match timeout(TURN_MAX, permits.acquire()).await {
+        Ok(_permit) => next.run(request).await,
         Err(_) => {
-            let message = "too many queries are under way on this front, and it was not this one's turn in time: try \
-                           again later, or raise `query.queries_max`";
-            // What each of the APIs has in its errors.
+            let message = format!(
+                "query timed out after {} s in the queue: too many concurrent queries; retry later, or \
+                           raise `query.concurrency_max`",
+                TURN_MAX.as_secs()
+            );
+            // Include the error fields of the Prometheus, Loki and Jaeger APIs.
             let body = json!({
                 "status": "error",
                 "errorType": "unavailable",
@@ -60,10 +64,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_query_waits_for_its_turn_and_is_told_when_that_does_not_come() {
-        let places = Arc::new(Semaphore::new(1));
+    async fn a_queued_query_runs_or_times_out() {
+        let permits = Arc::new(Semaphore::new(1));
         let slow = get(async || tokio::time::sleep(Duration::from_secs(15)).await);
-        let router = Router::new().route("/", slow).layer(from_fn_with_state(places, in_turn));
+        let router = Router::new().route("/", slow).layer(from_fn_with_state(permits, in_turn));
         let ask = || async {
             let request = Request::builder().uri("/").body(Body::empty()).unwrap();
             router.clone().oneshot(request).await.unwrap().status().as_u16()

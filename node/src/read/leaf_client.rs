@@ -1,5 +1,5 @@
-//! The trait by which query APIs ask the cluster: one leaf request to every node that holds shards, all replies
-//! together.
+//! Interface between the query APIs and the cluster: sends a leaf request (the storage-side part of a query)
+//! to the storage nodes and collects their replies.
 
 use std::sync::Arc;
 
@@ -9,31 +9,31 @@ use oteld_query::{LeafReply, LeafRequest, Limits, QueryError};
 use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
 
-/// The replies of all leaves.
+/// The replies of all storage nodes to one query, with warnings and scan statistics.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
     pub replies: Vec<LeafReply>,
-    /// Reasons why the result may miss rows, one sentence each; empty when it is complete (P5). Every API must pass it
-    /// on in its own way and never cache such a result.
+    /// Reasons why the result may be partial; empty if it is complete (guarantee P5). Every API must report
+    /// them to the client and never cache a partial result.
     pub incomplete: Vec<String>,
-    /// Rows decoded and stored bytes read by all leaves.
+    /// Total number of rows scanned by the storage nodes.
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
-    /// Accounts for the replies, and for what is made of them, until it is dropped.
+    /// Memory reservation for the replies and the results derived from them; released on drop.
     pub budget: Arc<ScanBudget>,
 }
 
-/// Options of a leaf request.
+/// Consistency and timeout options of a query sent to storage nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeafOptions {
-    /// Skips the read barrier: faster, and may miss what was acknowledged just now.
+    /// Skips the read barrier. Faster, but may miss recently acknowledged writes.
     pub eventual: bool,
-    /// Time limit of the request, where that is shorter than the limit of the configuration.
+    /// Request timeout, capped by the configured query timeout.
     pub timeout_ms: Option<u64>,
 }
 
-/// Carries a leaf request to all shards. The real one is the cluster; tests ask a row set.
-/// Dropping the future cancels the work everywhere.
+/// Runs the storage-side part of a query on all shards. Production fans out to the cluster; tests use
+/// in-memory rows. Dropping the future cancels the work on all nodes.
 #[async_trait]
 pub trait LeafClient: Send + Sync {
     async fn ask(
@@ -44,7 +44,7 @@ pub trait LeafClient: Send + Sync {
     ) -> Result<Answer, QueryError>;
 }
 
-/// The parts that every query handler needs.
+/// State shared by all query handlers.
 #[derive(Clone)]
 pub struct ReadState {
     pub env: Env,

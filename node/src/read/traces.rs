@@ -1,4 +1,4 @@
-//! Questions to the cluster about traces, for the APIs of Jaeger and Tempo.
+//! Trace queries shared by the Jaeger and Tempo APIs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,10 +16,10 @@ use oteld_store::model::{SpanRow, Tenant};
 use crate::read::leaf_client::{LeafOptions, ReadState};
 use crate::tenancy::TenantError;
 
-/// The range of all times, in nanoseconds since the Unix epoch.
+/// The unbounded time range, in Unix nanoseconds.
 pub(super) const EVER: Range<u64> = 0..u64::MAX;
 
-/// A request that gets no answer. Each API writes it in its own way.
+/// HTTP status and message of a failed trace request. Jaeger and Tempo render it differently.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub(super) status: StatusCode,
@@ -39,8 +39,8 @@ impl From<TenantError> for Failure {
 }
 
 impl Failure {
-    /// The failure for a trace that was not found. Where the answer is incomplete it is not known whether it exists:
-    /// "not found" would be a lie, and may be cached.
+    /// Returns the error for a missing trace: 404, or 503 if the result was partial, because the trace may
+    /// exist and a 404 could be cached.
     pub(super) fn of_missing_trace(incomplete: &[String]) -> Self {
         match incomplete {
             [] => Failure { status: StatusCode::NOT_FOUND, message: NOT_FOUND.to_owned() },
@@ -51,19 +51,19 @@ impl Failure {
 
 pub(super) const NOT_FOUND: &str = "trace not found";
 
-/// A merged answer, and what may be missing from it.
+/// A result merged from all storage nodes, with any partial-result warnings.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Found<T> {
     pub(super) value: T,
-    /// Reasons why something may be missing, one sentence each; empty when the answer is complete.
+    /// Reasons why the result may be partial; empty if it is complete.
     pub(super) incomplete: Vec<String>,
     pub(super) bytes_scanned: u64,
 }
 
-/// Traces by id, each with its spans by (start, span id, kind).
+/// Spans by trace id, sorted by start time, span id and kind.
 pub(super) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
 
-/// Searches all leaves.
+/// Runs a trace search on all shards and merges the results.
 pub(super) async fn search(
     state: &ReadState,
     tenant: &Tenant,
@@ -77,7 +77,7 @@ pub(super) async fn search(
     .await
 }
 
-/// Reads whole traces; those that nobody has are absent.
+/// Fetches whole traces by id. Unknown ids are omitted from the result.
 pub(super) async fn by_id(
     state: &ReadState,
     tenant: &Tenant,
@@ -94,7 +94,7 @@ pub(super) async fn by_id(
     .await
 }
 
-/// Collects names, at most `limit`.
+/// Fetches up to `limit` service names, operations, attribute names or attribute values.
 pub(super) async fn names(
     state: &ReadState,
     tenant: &Tenant,
@@ -124,7 +124,7 @@ pub(super) async fn dependencies(
     .await
 }
 
-/// Counts spans over time.
+/// Runs a TraceQL metrics query on all shards and merges the results.
 pub(super) async fn metrics(
     state: &ReadState,
     tenant: &Tenant,
@@ -149,7 +149,10 @@ async fn ask<T: Send + 'static>(
         .into_iter()
         .map(|reply| match reply {
             AnyReply::Trace(reply) => Ok(reply),
-            _ => Err(QueryError::new(QueryErrorKind::Internal, "a leaf answered in another language")),
+            _ => Err(QueryError::new(
+                QueryErrorKind::Internal,
+                "a storage node returned the wrong reply type for a trace request",
+            )),
         })
         .collect::<Result<_, _>>()?;
     let _merging = state.env.stages.time(Stage::Merge);
@@ -175,25 +178,25 @@ fn status_of(error: &QueryError) -> StatusCode {
     }
 }
 
-/// A trace id of up to 32 hexadecimal digits; shorter ones have leading zeros cut off.
+/// Parses a trace id of up to 32 hexadecimal digits, padding shorter ids with leading zeros.
 pub(super) fn trace_id(text: &str) -> Result<[u8; 16], QueryError> {
     let bad = |why: &str| QueryError::bad(format!("invalid trace id {text:?}: {why}"));
     if text.is_empty() || text.len() > 32 {
-        return Err(bad("it has 1 to 32 hexadecimal digits"));
+        return Err(bad("expected 1 to 32 hexadecimal digits"));
     }
-    // Digits only: the number parser would take a sign.
+    // Check explicitly, because `from_str_radix` accepts a sign.
     if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(bad("it can only contain hexadecimal digits"));
     }
     u128::from_str_radix(text, 16).map(u128::to_be_bytes).map_err(|error| bad(&error.to_string()))
 }
 
-/// The parameters of a query string. An empty value counts as absent, as it does in both APIs.
+/// Query string parameters. Empty values count as absent, as in Jaeger and Tempo.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Params(pub(super) Vec<(String, String)>);
 
 impl Params {
-    /// Reads a query string.
+    /// Parses a URL query string.
     pub(super) fn parse(query: RawQuery) -> Result<Self, QueryError> {
         let text = query.0.unwrap_or_default();
         let uri = format!("/?{text}")
@@ -203,7 +206,7 @@ impl Params {
         Ok(Params(pairs))
     }
 
-    /// The first value of `name`.
+    /// Returns the first non-empty value of parameter `name`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.all(name).next()
     }
@@ -212,7 +215,7 @@ impl Params {
         self.0.iter().filter(move |(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value)
     }
 
-    /// The first value of `name`, as `read` reads it; an error names the parameter.
+    /// Parses the first value of parameter `name` with `read`, adding the parameter's name to any error.
     pub(super) fn read<T, E: std::fmt::Display>(
         &self,
         name: &str,

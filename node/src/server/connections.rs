@@ -1,9 +1,9 @@
-//! The connections of one listening socket: so many at most, and none that is silent for ever.
+//! Connection limit and idle timeout for one listening socket.
 //!
-//! Each takes a file descriptor and some memory, and its client may never say anything. Where all places are taken, a
-//! new connection gets that of one without a request under way, and of those that were silent for a while where there are
-//! any: first of those that never sent a request, then of the one that was silent for longest. So neither a storm of
-//! connections nor clients that went away keep others out.
+//! Every connection costs a file descriptor and memory, even if its client never sends anything. At the
+//! limit, a new connection evicts one that has no request in flight. Recently active connections are evicted
+//! last. Otherwise, those that never sent a request go first, then the one idle for longest. So neither a
+//! connection flood nor dead clients can lock out other clients.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,26 +26,26 @@ use tracing::warn;
 
 use crate::write::repeats::ClientConnection;
 
-/// Silence after which a connection without a request under way is closed. Longer than clients keep one that they do
-/// not use, so that it is theirs to close.
+/// Idle timeout for connections without a request in flight. Longer than typical client timeouts, so that the
+/// client closes first.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
-/// Silence up to which a connection may have something on its way: it keeps its place before others.
+/// Connections active within this period are evicted last, because a request may be about to arrive.
 const FRESH: Duration = Duration::from_secs(1);
 
-/// Interval at which it is said again that there are too many connections.
+/// Minimum interval between warnings about the connection limit.
 const REMIND: Duration = Duration::from_secs(60);
 
-/// Connections of one socket where the process may have any number of files open.
+/// Default connection limit per socket, unless the file descriptor limit requires a lower one.
 const DEFAULT_MAX: u64 = 8192;
 
-/// File descriptors that are not for accepted connections: files, and connections to other nodes.
+/// File descriptors reserved for files and outgoing connections.
 const OTHER_FILES: u64 = 96;
 
-/// Sockets that a process listens on, roughly: `oteld dev` has three for its front and one for each node.
+/// Approximate number of listening sockets per process: `oteld dev` has three for its front and one per node.
 const SOCKETS: u64 = 8;
 
-/// The connections of one listening socket.
+/// Tracks and limits the open connections of one listening socket.
 pub struct Connections {
     /// The socket's purpose, for messages and metrics.
     pub what: &'static str,
@@ -53,22 +53,22 @@ pub struct Connections {
     begun: Instant,
     next: AtomicU64,
     open: Mutex<BTreeMap<u64, Arc<State>>>,
-    /// Connections that were closed so that others had their places, or refused.
+    /// Number of connections evicted or rejected because of the connection limit.
     closed: AtomicU64,
     said: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Milliseconds from the start of the socket to the last byte.
+    /// Time of the last read or write, in milliseconds since the listener started.
     last_byte_ms: AtomicU64,
-    /// True once a request came.
+    /// True once the connection has received a request.
     is_used: AtomicBool,
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     needed: CancellationToken,
 }
 
-/// The most connections of a socket by default: a share of the files that the process may have open.
+/// Returns the default connection limit per socket, derived from the file descriptor limit.
 pub fn connections_max() -> usize {
     let share = |files: u64| (files.saturating_sub(OTHER_FILES) / SOCKETS).clamp(16, DEFAULT_MAX);
     open_files_max().map_or(DEFAULT_MAX, share) as usize
@@ -87,22 +87,23 @@ impl Connections {
         })
     }
 
-    /// Number of connections.
+    /// Returns the number of open connections.
     pub fn open(&self) -> u64 {
         self.open.lock().len() as u64
     }
 
-    /// Connections that were closed or refused for lack of places.
+    /// Returns the number of connections evicted or rejected because of the connection limit.
     pub fn closed(&self) -> u64 {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// True when a connection was closed or refused for lack of places lately.
+    /// Returns true if the connection limit was reached recently.
     pub(super) fn is_full(&self) -> bool {
         self.said.lock().is_some_and(|said| said.elapsed() < REMIND * 2)
     }
 
-    /// A place for a new connection; `None` where requests are under way on all others.
+    /// Returns a permit for a new connection, evicting an idle one at the limit; `None` if all have requests
+    /// in flight.
     pub(super) fn admit(self: &Arc<Self>) -> Option<Place> {
         let state = Arc::new(State::default());
         state.last_byte_ms.store(self.now_ms(), Ordering::Relaxed);
@@ -110,7 +111,7 @@ impl Connections {
         let mut open = self.open.lock();
         if open.len() >= self.max {
             self.closed.fetch_add(1, Ordering::Relaxed);
-            let idle = open.iter().filter(|(_, state)| state.under_way.load(Ordering::Relaxed) == 0);
+            let idle = open.iter().filter(|(_, state)| state.in_flight.load(Ordering::Relaxed) == 0);
             let now_ms = self.now_ms();
             let least_used = idle.min_by_key(|(_, state)| {
                 let last_byte_ms = state.last_byte_ms.load(Ordering::Relaxed);
@@ -131,12 +132,12 @@ impl Connections {
             return;
         }
         *said = Some(Instant::now());
-        let done = if has_room { "the idlest is closed for each new one" } else { "new ones are refused" };
+        let done = if has_room { "closing idle connections" } else { "rejecting new connections" };
         warn!(
             socket = self.what,
             max = self.max,
-            "all connections of this socket are taken: {done}. `listen.connections_max` allows more, within the files \
-             that the process may have open (ulimit -n)"
+            "connection limit reached: {done}; raise `listen.connections_max` and, if necessary, the file \
+             descriptor limit (ulimit -n)"
         );
     }
 
@@ -145,7 +146,7 @@ impl Connections {
     }
 }
 
-/// The place of one connection; free for others when it is dropped.
+/// Counts one connection against the socket's limit until dropped.
 pub(super) struct Place {
     connections: Arc<Connections>,
     number: u64,
@@ -159,50 +160,51 @@ impl Drop for Place {
 }
 
 impl Place {
-    /// Notes a request, which is under way until what this returns is dropped.
+    /// Marks a request as in flight until the returned guard is dropped.
     pub(super) fn request(&self) -> UnderWay {
         self.state.is_used.store(true, Ordering::Relaxed);
-        self.state.under_way.fetch_add(1, Ordering::Relaxed);
+        self.state.in_flight.fetch_add(1, Ordering::Relaxed);
         UnderWay(self.state.clone())
     }
 
-    /// Waits until the place is another connection's.
+    /// Waits until this connection is evicted in favour of a new one.
     pub(super) async fn needed(&self) {
         self.state.needed.cancelled().await;
     }
 
-    /// True when nothing is under way and nothing came or went for long.
+    /// Returns true if no request is in flight and the idle timeout has passed.
     pub(super) fn is_idle(&self) -> bool {
         let silent_ms =
             self.connections.now_ms().saturating_sub(self.state.last_byte_ms.load(Ordering::Relaxed));
-        self.state.under_way.load(Ordering::Relaxed) == 0 && u128::from(silent_ms) >= IDLE_MAX.as_millis()
+        self.state.in_flight.load(Ordering::Relaxed) == 0 && u128::from(silent_ms) >= IDLE_MAX.as_millis()
     }
 
-    /// The connection, whose bytes are noted, and for `client` whether it breaks.
+    /// Wraps `conn` to record its activity and report I/O errors to `client`.
     pub(super) fn watch(self: &Arc<Self>, conn: Conn, client: Arc<ClientConnection>) -> Watched {
         Watched { conn, place: self.clone(), client }
     }
 }
 
-/// A request under way.
+/// Guard that counts a request as in flight on its connection.
 pub(super) struct UnderWay(Arc<State>);
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl UnderWay {
-    /// The body of the answer, which ends the request with it.
+    /// Attaches this guard to the response body, so that the request stays in flight until the body is
+    /// dropped.
     pub(super) fn until_sent(self, body: Body) -> Body {
-        Body::new(Answer { body, _under_way: self })
+        Body::new(Answer { body, _in_flight: self })
     }
 }
 
 struct Answer {
     body: Body,
-    _under_way: UnderWay,
+    _in_flight: UnderWay,
 }
 
 impl HttpBody for Answer {
@@ -225,8 +227,8 @@ impl HttpBody for Answer {
     }
 }
 
-/// A connection that notes when bytes come and go, and when it breaks: between two requests hyper takes that for an end
-/// in order.
+/// Connection wrapper that records activity and I/O errors. Needed because hyper treats an error between two
+/// requests as a clean close.
 pub(super) struct Watched {
     conn: Conn,
     place: Arc<Place>,
@@ -290,7 +292,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_connection_takes_the_place_of_the_idlest_and_of_none_at_work() {
+    async fn a_new_connection_evicts_the_idlest_but_never_a_busy_one() {
         let connections = Connections::new("tests", 3);
         let [at_work, used, silent] = [(); 3].map(|()| connections.admit().unwrap());
         let request = at_work.request();

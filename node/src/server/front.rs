@@ -1,4 +1,4 @@
-//! The front's parts: receivers with their budget, the replicator, and the query APIs.
+//! Assembles the front role: receivers, admission control, the replicator and the query APIs.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,7 +20,7 @@ use crate::write::repeats::{KnownFronts, Repeats};
 use crate::write::replicate::Replicator;
 use crate::write::restore::{self, Restore};
 
-/// The parts of a node with the front role.
+/// The ingest, query and restore components of a node with the front role.
 pub(super) struct Front {
     pub receive: ReceiveState,
     read: ReadState,
@@ -29,7 +29,7 @@ pub(super) struct Front {
 }
 
 impl Front {
-    /// `local`: the store of this very node, once it is part of the cluster.
+    /// Builds the front. `local` is set to this node's own storage once it has joined the cluster.
     pub(super) fn new(
         env: &Env,
         config: &Config,
@@ -43,7 +43,7 @@ impl Front {
         let admission = Admission::new(AdmitOptions {
             message_bytes_max: config.ingest.request_bytes_max,
             memory_bytes_max: config.ingest.memory_bytes_max,
-            // The rest is for the replicas.
+            // Leave the other half of the timeout for replication.
             room_wait_max: timeout / 2,
         });
         let ingest = Arc::new(replicator);
@@ -67,23 +67,23 @@ impl Front {
         Front { receive, read, query_memory, restore }
     }
 
-    /// Answers other fronts about log requests with the same bytes.
+    /// Returns the handler for other fronts' retry detection requests about identical log exports.
     pub(super) fn answer_claims(&self) -> AnswerClaim {
         let repeats = self.receive.repeats.clone();
         Arc::new(move |request| repeats.answer(request))
     }
 
-    /// Routes of OTLP/gRPC.
+    /// Returns the OTLP/gRPC routes.
     pub(super) fn grpc(&self) -> Router {
         grpc_routes(self.receive.clone())
     }
 
-    /// Routes of OTLP/HTTP.
+    /// Returns the OTLP/HTTP routes.
     pub(super) fn http(&self) -> Router {
         http_router(self.receive.clone())
     }
 
-    /// Routes of all query APIs, each request in a span, of Prometheus remote write, and of restoring.
+    /// Returns the routes for the query APIs (with tracing), Prometheus remote write and restore.
     pub(super) fn queries(&self) -> Router {
         let queries = http::router(self.read.clone()).layer(axum::middleware::from_fn(traced));
         queries.merge(remote_write_router(self.receive.clone())).merge(restore::router(self.restore.clone()))

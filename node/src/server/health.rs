@@ -12,10 +12,11 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
-/// Readiness of a node: `Ok` when it does all that its roles promise, else the reason why not.
+/// Readiness of a node: `Ok` if it is ready to serve, otherwise the reason why not.
 pub type Readiness = Result<(), String>;
 
-/// `/healthz` answers as long as the process runs; `/readyz` says 503 and why until the node is ready.
+/// Returns the probe routes. `/healthz` always succeeds; `/readyz` returns 503 and a reason while the node is
+/// not ready.
 pub fn router(readiness: watch::Receiver<Readiness>) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -30,7 +31,7 @@ async fn ready(State(readiness): State<watch::Receiver<Readiness>>) -> (StatusCo
     }
 }
 
-/// The gRPC health service (grpc.health.v1), which follows the readiness.
+/// Returns the gRPC health service (`grpc.health.v1`), which reports the node's readiness.
 pub fn grpc(env: &Env, mut readiness: watch::Receiver<Readiness>) -> Routes {
     let (reporter, service) = tonic_health::server::health_reporter();
     env.tasks.spawn(async move {
@@ -48,10 +49,10 @@ pub fn grpc(env: &Env, mut readiness: watch::Receiver<Readiness>) -> Routes {
     Routes::new(service)
 }
 
-/// Asks `/readyz` of the node at `endpoint` (`host:port`).
+/// Requests `/readyz` from the node at `endpoint` (`host:port`).
 ///
 /// # Errors
-/// The answer of a node that is not ready, or the reason why it could not be asked.
+/// Returns the reason if the node is not ready or cannot be reached.
 pub async fn ask(env: &Env, endpoint: &str) -> Result<(), String> {
     let exchange = async {
         let mut connection = env.net.connect(endpoint).await?;
@@ -62,11 +63,11 @@ pub async fn ask(env: &Env, endpoint: &str) -> Result<(), String> {
         Ok::<_, std::io::Error>(answer)
     };
     let answer = tokio::time::timeout(Duration::from_secs(3), exchange).await;
-    let answer = answer.map_err(|_| format!("{endpoint} did not answer within 3 s"))?;
-    let answer = answer.map_err(|error| format!("cannot ask {endpoint}: {error}"))?;
+    let answer = answer.map_err(|_| format!("{endpoint} did not respond within 3 s"))?;
+    let answer = answer.map_err(|error| format!("cannot reach {endpoint}: {error}"))?;
     if answer.starts_with("HTTP/1.1 200") {
         return Ok(());
     }
-    let body = answer.split("\r\n\r\n").nth(1).unwrap_or("an empty answer").trim();
+    let body = answer.split("\r\n\r\n").nth(1).unwrap_or("empty response").trim();
     Err(format!("{endpoint}: {body}"))
 }

@@ -1,4 +1,4 @@
-//! Serving HTTP/1 and HTTP/2 on the sockets of the environment, for a bounded number of connections.
+//! HTTP/1 and HTTP/2 server with a connection limit, on top of the `Env` network abstraction.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,26 +23,24 @@ use tracing::{debug, warn};
 use super::connections::{Connections, Place};
 use crate::write::repeats::ClientConnection;
 
-/// Pause after a connection could not be accepted, mostly for lack of file descriptors: accepting at once again would
-/// spin.
+/// Backoff after a failed `accept`, usually from file descriptor exhaustion. Prevents a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Interval at which a connection is looked at for having been silent too long.
+/// Interval between checks of a connection's idle timeout.
 const IDLE_CHECK: Duration = Duration::from_secs(30);
 
-/// Silence on a connection of HTTP/2 after which its client is asked whether it is there, and the time that it has for
-/// the answer.
+/// Idle time after which an HTTP/2 keep-alive ping is sent.
 const PING_AFTER: Duration = Duration::from_secs(60);
 const PING_WAIT: Duration = Duration::from_secs(20);
 
-/// Time that a connection has to end once its place is another's.
+/// Time allowed for an evicted connection to shut down gracefully.
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 
-/// Listens on `address` and serves `router` there until `stop`; answers with the address that it listens on. The task
-/// ends when all connections have.
+/// Serves `router` on `address` until `stop` is cancelled. Returns the bound address and a task that ends
+/// once all connections have closed.
 ///
 /// # Errors
-/// When the address cannot be listened on; the caller knows what it is for.
+/// Fails if the address cannot be bound; the caller adds context.
 pub async fn serve(
     env: &Env,
     address: &str,
@@ -74,19 +72,19 @@ pub async fn serve(
     Ok((local, task))
 }
 
-/// Serves a connection until its client or the node ends it, or its place is needed.
+/// Serves a connection until it closes, times out or is evicted, or the node stops.
 async fn serve_connection(conn: Conn, router: Router, place: Place, stop: CancellationToken) {
     let place = Arc::new(place);
     let (begun, client) = (place.clone(), Arc::new(ClientConnection::default()));
     let answered = client.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (mut router, under_way) = (router.clone(), begun.request());
+        let (mut router, guard) = (router.clone(), begun.request());
         let on_connection = client.request(request.version() == Version::HTTP_2);
         request.extensions_mut().insert(on_connection);
         async move {
             let response: Response<Body> = router.call(request).await?;
-            // The request is over when its answer was sent, or given up.
-            Ok::<_, Infallible>(response.map(|body| under_way.until_sent(body)))
+            // The request stays in flight until its response is sent or dropped.
+            Ok::<_, Infallible>(response.map(|body| guard.until_sent(body)))
         }
     });
     let mut builder = Builder::new(TokioExecutor::new());
@@ -103,12 +101,12 @@ async fn serve_connection(conn: Conn, router: Router, place: Place, stop: Cancel
             ended = serving.as_mut() => {
                 if let Err(error) = ended {
                     answered.broke();
-                    debug!(%error, "a connection broke");
+                    debug!(%error, "client connection failed");
                 }
                 answered.ended();
                 return;
             }
-            // It ends at once, unless the last of an answer is still on its way.
+            // An evicted connection closes as soon as any buffered response is written.
             () = place.needed(), if !is_needed => {
                 is_needed = true;
                 serving.as_mut().graceful_shutdown();

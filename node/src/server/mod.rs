@@ -1,4 +1,4 @@
-//! One node: its parts by role, put together, started and stopped in order.
+//! Node lifecycle: assembles the components for the node's roles, and starts and stops them in order.
 
 pub mod connections;
 pub mod listener;
@@ -32,7 +32,7 @@ use self::health::Readiness;
 use self::node_metrics::NodeMetrics;
 use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
-use crate::config::{Config, Role};
+use crate::config::{Config, RetentionConfig, Role};
 use crate::moves::client::MoveClient;
 use crate::moves::driver::Driver;
 use crate::peers::connections::Peers;
@@ -41,10 +41,10 @@ use crate::storage::join;
 use crate::storage::service::{NodeService, StorageParts};
 use crate::telemetry::metrics::MetricSource;
 
-/// Longest wait for connections to finish what is under way when the node stops.
+/// Time allowed for in-flight requests to finish at shutdown.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
-/// Pause between two looks at whether a disk that failed takes writes again; it doubles up to the longest.
+/// Initial backoff between write probes of a failed disk; doubles after each probe.
 const DISK_PAUSE: Duration = Duration::from_secs(1);
 const DISK_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -58,7 +58,7 @@ pub enum StartError {
     Meta(#[from] DirectoryError),
 }
 
-/// Addresses that a node really listens on; `None` where its roles or its configuration leave one out.
+/// Bound addresses of a node's listeners; `None` if the roles or the configuration disable a listener.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Addresses {
     pub node: Option<SocketAddr>,
@@ -81,16 +81,16 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens what the roles need, listens, and takes its place in the cluster in the background:
-    /// [`Node::ready`] waits for that.
+    /// Opens the node's storage, binds its listeners and joins the cluster in the background. Use
+    /// [`Node::ready`] to wait for the join.
     pub async fn start(env: Env, config: Config) -> Result<Node, StartError> {
         Node::start_on(env, config, MetaLog::Sled).await
     }
 
-    /// Starts a node as [`Node::start`] does, with the Raft log on `log`.
+    /// Like [`Node::start`], but with the given Raft log backend.
     pub async fn start_on(env: Env, config: Config, log: MetaLog) -> Result<Node, StartError> {
         let config = Arc::new(config);
-        // Several nodes of one process each count their own.
+        // Give each node its own stage timers, since a process may run several nodes.
         let env = Env { stages: Arc::default(), ..env };
         let store = match config.has(Role::Storage) {
             true => Some(join::open(&env, &config).await?),
@@ -143,7 +143,7 @@ impl Node {
             unreachable.clone(),
         );
         if let Err(error) = node.listen(&env, service, front.as_deref(), gatherer).await {
-            // What listens already would keep the store and its lock.
+            // Listeners that already started would keep the store open and locked.
             node.stop().await;
             return Err(error);
         }
@@ -157,7 +157,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Binds every socket that roles and configuration ask for.
+    /// Binds all listeners enabled by the node's roles and configuration.
     async fn listen(
         &mut self,
         env: &Env,
@@ -178,7 +178,7 @@ impl Node {
             .merge(self.metrics.router())
             .merge(crate::admin::http::router(gatherer));
         if let Some(front) = front {
-            // The health service's routes bring the fallback that tells unknown methods by gRPC's own status.
+            // The health routes include the fallback that returns a gRPC status for unknown methods.
             let grpc = health::grpc(env, self.readiness.clone()).into_axum_router().merge(front.grpc());
             let grpc = grpc.layer(from_fn(not_found::unless_grpc));
             self.addresses.otlp_grpc =
@@ -235,30 +235,30 @@ impl Node {
         self.metrics.source()
     }
 
-    /// The timers of what the node does.
+    /// Returns the latency histograms of the node's write and query stages.
     pub fn stages(&self) -> &Stages {
         &self.stages
     }
 
-    /// The retention of each signal in the node's cluster, in words.
+    /// Returns a human-readable summary of the cluster's retention per signal.
     pub fn retention(&self) -> String {
         retention_text(&self.meta.state())
     }
 
-    /// The cluster's metadata as the node knows it.
+    /// Returns this node's copy of the cluster metadata.
     pub fn cluster(&self) -> Arc<ClusterState> {
         self.meta.state()
     }
 
-    /// The meta group as the member of this process knows it; `None` without one.
+    /// Returns the Raft status of this node's meta member; `None` if the node runs no member.
     pub fn meta_member(&self) -> Option<Status> {
         self.meta.own_status()
     }
 
-    /// Waits until the node does all that its roles promise.
+    /// Waits until the node is ready to serve, or is stopping.
     pub async fn ready(&self) {
         let mut readiness = self.readiness.clone();
-        // An error means that the sender is gone: the node stops, and nobody is served any more.
+        // An error means that the sender was dropped because the node is stopping.
         let _ = readiness.wait_for(Result::is_ok).await;
     }
 
@@ -267,20 +267,21 @@ impl Node {
         self.store.as_ref().is_some_and(|store| store.lost().is_some())
     }
 
-    /// Waits until only a restart of the node helps its store, and says why: a write failed, or synced data was lost.
-    /// The restart reads back what is durable, or sets a store that lost something aside and goes on with an empty one.
+    /// Waits until the store needs a restart because a write failed or synced data was lost, and returns the
+    /// reason. The restart recovers the durable state, or quarantines a store that lost data and starts an
+    /// empty one.
     pub async fn needs_restart(&self) -> String {
         let Some(store) = &self.store else { return std::future::pending().await };
         let reason = store.until_failed().await;
         if store.lost().is_some() {
-            // A start that does not know of the loss would take the store for a whole one.
+            // Persist the loss first, or the restart would treat the store as intact.
             store.until_loss_recorded().await;
             return reason;
         }
-        // No start goes well on a disk that takes no writes, and until then the node can be read from.
+        // A restart would fail while the disk rejects writes; keep serving reads until it recovers.
         let mut pause = DISK_PAUSE;
         while let Err(error) = store.try_disk().await {
-            warn!(%error, "the disk takes no writes: looking again in {} s", pause.as_secs());
+            warn!(%error, "the disk is not writable; retrying in {} s", pause.as_secs());
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(DISK_PAUSE_MAX);
         }
@@ -306,13 +307,13 @@ impl Node {
         );
     }
 
-    /// Takes no new connections, lets those that are open finish for a while, and closes the store.
+    /// Stops accepting connections, gives open ones a grace period, and closes the store.
     pub async fn stop(self) {
         self.stop.cancel();
         self.meta.leave();
         let served = futures_util::future::join_all(self.servers);
         if tokio::time::timeout(STOP_WAIT, served).await.is_err() {
-            warn!("connections were cut off that did not end in {} s", STOP_WAIT.as_secs());
+            warn!("shutting down with connections still open after {} s", STOP_WAIT.as_secs());
         }
         self.meta.close().await;
         if let Some(store) = self.store {
@@ -321,7 +322,8 @@ impl Node {
     }
 }
 
-/// The start of a node once its sockets are open: it joins its cluster, and reports its readiness from then on.
+/// Background task that joins the cluster once the listeners are bound, and then keeps the node's readiness
+/// up to date.
 struct Startup {
     env: Env,
     config: Arc<Config>,
@@ -369,8 +371,8 @@ impl Startup {
             return;
         }
         let my = my_node(&self.config, self.store.as_ref());
-        // Others do not find a node whose address changed before the metadata has the new one.
-        self.say(Err(format!("waiting until the cluster knows this node at {}", my.address)));
+        // If the address changed, peers cannot reach this node until the metadata is updated.
+        self.say(Err(format!("waiting for the cluster to register this node at {}", my.address)));
         if changes.wait_for(|state| knows(state, &my)).await.is_err() {
             return;
         }
@@ -393,13 +395,13 @@ impl Startup {
         }
     }
 
-    /// Waits until there is a cluster, and says who is missing as long as there is none.
+    /// Waits until the cluster is bootstrapped, reporting unreachable nodes in the readiness meanwhile.
     async fn formed(&self) -> Option<ClusterId> {
         let (mut changes, mut unreachable) = (self.view.changes(), self.unreachable.clone());
         loop {
             let missing = failure_detector::names(&unreachable.borrow_and_update());
-            let missing = if missing.is_empty() { missing } else { format!("; no answer from {missing}") };
-            self.say(Err(format!("waiting for the meta group to form, or to answer{missing}")));
+            let missing = if missing.is_empty() { missing } else { format!("; no response from {missing}") };
+            self.say(Err(format!("waiting for the meta group to form or become reachable{missing}")));
             tokio::select! {
                 biased;
                 formed = changes.wait_for(|state| state.cluster.is_some()) => return formed.ok()?.cluster,
@@ -408,9 +410,9 @@ impl Startup {
         }
     }
 
-    /// Keeps the readiness up to date once the node has joined: it is ready while its meta member runs and, where it is
-    /// a front, while some shard has a majority of replicas that answer. So load balancers send to fronts that can take
-    /// a write.
+    /// Keeps the readiness up to date after joining. A node is not ready if its meta member stopped. A front
+    /// also needs a reachable quorum for at least one shard, so that load balancers avoid fronts that cannot
+    /// write.
     async fn follow_reachability(&self) {
         let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
         let mut said = None;
@@ -441,20 +443,19 @@ impl Startup {
         }
     }
 
-    /// Warns where `retention` in the configuration is not what the cluster keeps: it counts only when a cluster is
-    /// founded.
+    /// Warns if the configured `retention` differs from the cluster's, because the key applies only at
+    /// bootstrap.
     fn compare_retention(&self, state: &ClusterState) {
-        let configured = self.config.retention.seconds();
-        let same = |(signal, seconds): (&Signal, &u64)| state.retention_seconds(*signal) == *seconds;
-        if self.config.has(Role::Meta) && !configured.iter().all(same) {
+        if self.config.has(Role::Meta) && is_retention_ignored(&self.config.retention, state) {
             warn!(
-                kept = retention_text(state),
-                "`retention` in the configuration is for founding a cluster, and this one keeps its data as it was told"
+                in_effect = retention_text(state),
+                "ignoring `retention` in the configuration: it applies only to a new cluster; use `otelctl retention set`"
             );
         }
     }
 
-    /// Waits until the shards are placed, and says what it waits for; `None` when the node ends before.
+    /// Waits for the initial shard placement, reporting progress in the readiness. Returns `None` if the node
+    /// stops first.
     async fn placed(&self) -> Option<()> {
         let mut changes = self.view.changes();
         let is_alone = self.config.meta.members.len() <= 1;
@@ -472,7 +473,7 @@ impl Startup {
     }
 
     fn say(&self, readiness: Readiness) {
-        // The readiness before this one is of no interest any more.
+        // The previous value is not needed.
         let _ = self.ready.send_replace(readiness);
     }
 }
@@ -495,13 +496,13 @@ fn my_node(config: &Config, store: Option<&Store>) -> MyNode {
     }
 }
 
-/// The reason why the shards are not placed yet, with advice for a node that forms the meta group by itself; `None`
-/// once they are placed.
+/// Explains why the shards are not placed yet, with advice for single-node setups; `None` once they are
+/// placed.
 fn awaited(state: &ClusterState, is_alone: bool) -> Option<String> {
     let Settings { expected_storage_nodes: expected, replication_factor, .. } = state.settings;
     let joined = state.placeable().len();
     let advice = match is_alone && replication_factor > 1 {
-        true => ". A new cluster of one node that is to stay alone needs meta.replication_factor: 1",
+        true => ". For a single-node cluster, bootstrap with meta.replication_factor: 1",
         false => "",
     };
     state.shards.is_empty().then(|| {
@@ -511,13 +512,13 @@ fn awaited(state: &ClusterState, is_alone: bool) -> Option<String> {
     })
 }
 
-/// True when the metadata has the node with its current address and store.
+/// Returns true if the metadata lists this node with its current address and store.
 fn knows(state: &ClusterState, my: &MyNode) -> bool {
     let same = |node: &state::Node| node.address == my.address && node.replica == my.replica;
     state.nodes.values().any(|node| node.name == my.name && same(node))
 }
 
-/// The retention of each signal, in words.
+/// Formats the retention of each signal for logs and messages.
 pub fn retention_text(state: &ClusterState) -> String {
     let text = |signal: Signal| {
         let seconds = state.retention_seconds(signal);
@@ -526,7 +527,7 @@ pub fn retention_text(state: &ClusterState) -> String {
     Signal::ALL.map(text).join(", ")
 }
 
-/// The members that the meta group is formed of; this node alone where the configuration names none.
+/// Returns the initial members of the meta group: `meta.members`, or only this node if that is empty.
 fn founders(config: &Config) -> Vec<Founder> {
     let mut founders: Vec<Founder> = (config.meta.members.iter())
         .filter_map(|member| member.split_once('='))
@@ -550,4 +551,25 @@ fn meta_options(config: &Config, log: MetaLog) -> MetaOptions {
     };
     let replace_after = config.meta.replace_after;
     MetaOptions { log, replace_after, ..MetaOptions::new(founders(config), settings) }
+}
+
+/// Returns true if `configured` sets a retention that differs from the cluster's. The default, `forever`, counts as unset.
+fn is_retention_ignored(configured: &RetentionConfig, state: &ClusterState) -> bool {
+    let differs =
+        |(signal, seconds): (&Signal, &u64)| *seconds != 0 && state.retention_seconds(*signal) != *seconds;
+    configured.seconds().iter().any(differs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_configured_retention_that_differs_causes_a_warning() {
+        let mut state = ClusterState::default();
+        state.settings.retention_seconds = RetentionConfig::all("7d").seconds();
+        assert!(!is_retention_ignored(&RetentionConfig::default(), &state));
+        assert!(!is_retention_ignored(&RetentionConfig::all("7d"), &state));
+        assert!(is_retention_ignored(&RetentionConfig::all("30d"), &state));
+    }
 }

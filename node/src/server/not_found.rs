@@ -1,5 +1,5 @@
-//! Answers to paths that no route has: an error in the API's own shape for a call that oteld does not have, and a list
-//! of what there is for any other path.
+//! Fallback handlers. Unsupported Prometheus and Loki endpoints get an error in that API's format; other
+//! paths get a list of the available endpoints.
 
 use axum::Json;
 use axum::extract::Request;
@@ -16,24 +16,24 @@ const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n  /loki/api/v1/...         LogQL, for its Loki data source (URL http://HOST:PORT)\
     \n  /tempo/api/...           TraceQL and traces, for its Tempo data source (URL http://HOST:PORT/tempo)\
     \n  /jaeger/api/...          traces, for its Jaeger data source (URL http://HOST:PORT/jaeger)\
-    \n  /api/v1/write            takes Prometheus remote write\
-    \n  /api/v1/admin/...        what otelctl asks\
+    \n  /api/v1/write            Prometheus remote write\
+    \n  /api/v1/admin/...        admin API, used by otelctl\
     \n  /healthz  /readyz  /metrics\
     \n\nThe query APIs and remote write are on nodes with the front role. OTLP goes to ports 4317 (gRPC) and 4318 (HTTP).\n";
 
-const OTLP_PATHS: &str = "This is oteld's OTLP/HTTP port. It takes POST /v1/metrics, /v1/logs and /v1/traces, without \
+const OTLP_PATHS: &str = "This is oteld's OTLP/HTTP port. It accepts POST /v1/metrics, /v1/logs and /v1/traces, without \
     a slash at the end; a client's endpoint setting is http://HOST:PORT, to which it adds these paths itself. Queries \
     go to port 8081, and so does Prometheus remote write, to /api/v1/write.\n";
 
-const GRPC_PORT: &str = "This port of oteld speaks gRPC, and took nothing of this request. OTLP over HTTP goes to port 4318, \
+const GRPC_PORT: &str = "Request rejected: this oteld port accepts only gRPC. OTLP over HTTP goes to port 4318, \
     queries and Prometheus remote write (/api/v1/write) to port 8081.\n";
 
-/// Of a request that is refused so much is read, so that its client comes to see the answer.
+/// Maximum bytes drained from a rejected request's body, so that the client gets to read the response.
 const REFUSED_BYTES_MAX: usize = 64 << 20;
 
 const SEND_OTLP: &str = "send OTLP to port 4317 (gRPC) or 4318 (HTTP)";
 
-/// Calls of Prometheus' API that oteld does not have.
+/// Prometheus API endpoints that oteld does not support.
 const PROMETHEUS: [&str; 12] = [
     "targets",
     "targets/metadata",
@@ -49,10 +49,10 @@ const PROMETHEUS: [&str; 12] = [
     "read",
 ];
 
-/// Calls of Loki's API that oteld does not have.
+/// Loki API endpoints that oteld does not support.
 const LOKI: [&str; 3] = ["status/buildinfo", "delete", "cache/generation_numbers"];
 
-/// Answers paths of the query port that no route has.
+/// Handles unknown paths on the query port.
 pub(super) async fn of_queries(method: Method, uri: Uri) -> Response {
     let path = uri.path();
     match not_built(path) {
@@ -66,20 +66,20 @@ pub(super) async fn of_queries(method: Method, uri: Uri) -> Response {
         }
         // Prometheus logs the first line.
         None if method == Method::POST => {
-            let text = format!("nothing is at {path}: remote write goes to /api/v1/write\n\n{QUERY_PATHS}");
+            let text = format!("no endpoint at {path}: remote write goes to /api/v1/write\n\n{QUERY_PATHS}");
             (StatusCode::NOT_FOUND, text).into_response()
         }
-        None => (StatusCode::NOT_FOUND, format!("nothing is at {path}\n\n{QUERY_PATHS}")).into_response(),
+        None => (StatusCode::NOT_FOUND, format!("no endpoint at {path}\n\n{QUERY_PATHS}")).into_response(),
     }
 }
 
-/// Answers paths of the OTLP/HTTP port that no route has.
+/// Handles unknown paths on the OTLP/HTTP port.
 pub(super) async fn of_otlp(uri: Uri) -> Response {
-    (StatusCode::NOT_FOUND, format!("nothing is at {}\n\n{OTLP_PATHS}", uri.path())).into_response()
+    (StatusCode::NOT_FOUND, format!("no endpoint at {}\n\n{OTLP_PATHS}", uri.path())).into_response()
 }
 
-/// Refuses data that does not come by gRPC: by its rules an unknown call is answered with HTTP's 200, which other clients take
-/// for a success.
+/// Rejects non-gRPC POST requests. gRPC responds to unknown methods with HTTP 200, which other clients would
+/// mistake for success.
 pub(super) async fn unless_grpc(request: Request, next: Next) -> Response {
     let content = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if request.method() != Method::POST
@@ -97,19 +97,21 @@ enum Api {
     Loki(String),
 }
 
-/// The error for a call that exists in its API and not in oteld; `None` for any other path.
+/// Returns the error for a known but unsupported Prometheus or Loki endpoint; `None` for any other path.
 fn not_built(path: &str) -> Option<Api> {
     if let Some(call) = path.strip_prefix("/loki/api/v1/") {
         return match call {
-            "push" => Some(Api::Loki(format!("Loki's push is not there yet: {SEND_OTLP}"))),
+            "push" => Some(Api::Loki(format!("the Loki push API is not supported: {SEND_OTLP}"))),
             call if LOKI.contains(&call) => Some(Api::Loki(format!("{path} is not supported"))),
             _ => None,
         };
     }
     let call = path.strip_prefix("/prometheus/api/v1/").or_else(|| path.strip_prefix("/api/v1/"))?;
     match call {
-        "write" => Some(Api::Prometheus("remote write goes to nodes with the front role".to_owned())),
-        "otlp/v1/metrics" => Some(Api::Prometheus(format!("OTLP is not taken here: {SEND_OTLP}"))),
+        "write" => {
+            Some(Api::Prometheus("remote write is only accepted by nodes with the front role".to_owned()))
+        }
+        "otlp/v1/metrics" => Some(Api::Prometheus(format!("OTLP is not accepted on this port: {SEND_OTLP}"))),
         call if PROMETHEUS.contains(&call) || call.starts_with("admin/tsdb/") => {
             Some(Api::Prometheus(format!("{path} is not supported")))
         }
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_there_is_named_and_the_rest_says_what_is_where() {
+    async fn unknown_and_unsupported_paths_get_helpful_errors() {
         let queries = || Router::new().fallback(of_queries);
         for (path, status, part) in [
             ("/", 404, "/prometheus/api/v1/"),
@@ -147,7 +149,7 @@ mod tests {
             ("/api/v1/write", 501, "nodes with the front role"),
             ("/api/v1/targets", 501, "/api/v1/targets"),
             ("/prometheus/api/v1/status/tsdb", 501, "\"errorType\""),
-            ("/prometheus/api/v1/nonsense", 404, "nothing is at"),
+            ("/prometheus/api/v1/nonsense", 404, "no endpoint at"),
         ] {
             let (found, body) = ask(queries(), path).await;
             assert_eq!(found, status, "{path}: {body}");

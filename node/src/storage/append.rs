@@ -1,4 +1,5 @@
-//! The storage side of a write: check the fence, append, answer for each part (PROTOCOL, A1 to A4 and E).
+//! The storage side of a write: checks the epoch fence, appends, and replies per part
+//! (PROTOCOL, A1 to A4 and E).
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use oteld_store::{AppendError, Appended, Store};
 use crate::peers::envelope::refuse;
 use crate::storage::fence::{Fence, Verdict};
 
-/// Appends batches to the node's store. The same for a call from this process and from the network.
+/// Appends batches to the node's store, for both local and remote callers.
 #[derive(Clone)]
 pub struct Appender {
     stages: Arc<Stages>,
@@ -27,7 +28,7 @@ impl Appender {
         Appender { stages, store, fence }
     }
 
-    /// Answers when every acknowledged part is durable here.
+    /// Appends a batch. Returns once every acknowledged part is durable on this node.
     pub async fn append(&self, request: AppendRequest) -> AppendReply {
         let _timer = self.stages.time(Stage::Append);
         let sequence = request.sequence;
@@ -69,7 +70,7 @@ impl Appender {
         for (index, outcome) in admitted.into_iter().zip(outcomes) {
             replies[index].was_there = outcome == Appended::Duplicate;
             let outcome = match outcome {
-                // What lies below the retention floor does not exist anywhere: there is nothing left to keep.
+                // Rows below the retention floor are discarded everywhere, so they can be acknowledged.
                 Appended::Applied | Appended::Duplicate | Appended::BelowFloor => Outcome::Acknowledged,
                 Appended::Conflict if oteld_env::mutant("conflict-acknowledged") => Outcome::Acknowledged,
                 Appended::Conflict => Outcome::Conflict,

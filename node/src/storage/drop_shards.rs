@@ -1,4 +1,4 @@
-//! Deletes what a store has of shards that it is no replica of any more (PROTOCOL, M5 and M6).
+//! Deletes the local data of shards that this store no longer replicates (PROTOCOL, M5 and M6).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use tracing::{info, warn};
 
 use crate::storage::fence::Fence;
 
-/// Pause before deleting is tried again after an error.
+/// Backoff before retrying a failed deletion.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Time without a change of the fence before shards are deleted, and the longest wait for it. Shards leave one after the
-/// other, and each deletion flushes the store and has its segments written anew.
+/// Debounce interval for shard deletion, and the maximum total delay. Shards move away one after another, and
+/// each deletion flushes the store and rewrites its segments.
 const QUIET: Duration = Duration::from_secs(1);
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Deletes the shards that this store left, whenever the fence changes, until it is cancelled.
+/// Watches the shard configurations and deletes shards that moved off this store. Runs until cancelled.
 pub(super) async fn run(store: Store, fence: Arc<Fence>) {
     let mut changes = fence.changes();
     loop {
@@ -30,7 +30,7 @@ pub(super) async fn run(store: Store, fence: Arc<Fence>) {
             until_quiet(&mut changes).await;
         }
         if let Err(error) = drop_shards(&store, &fence).await {
-            warn!(%error, "cannot delete what is here of shards that this store left; trying again");
+            warn!(%error, "cannot delete the local data of shards that moved away; retrying");
             sleep(RETRY_PAUSE).await;
         } else if changes.changed().await.is_err() {
             return;
@@ -48,18 +48,20 @@ async fn drop_shards(store: &Store, fence: &Fence) -> Result<(), StoreError> {
         return Ok(());
     }
     let ready = store.prepare_drop().await?;
-    // While epochs stand still this store cannot become a replica again, and begin to pull what is deleted here.
+    // Lock the epochs, so that this store cannot rejoin a shard and fetch its rows while they are being
+    // deleted.
     let _epochs = fence.lock_epochs().await;
     let shards = dropped(store, fence);
     if shards.is_empty() {
         return Ok(());
     }
-    info!(?shards, "deleting shards that this store is no replica of any more");
+    info!(?shards, "deleting shards that this store no longer replicates");
     ready.drop_shards(shards).await
 }
 
-/// Shards with rows here whose durable entry is without this store. A joint entry names those who are to leave too,
-/// so that one without it is of epoch e + 2 or later: the others hold all that counts.
+/// Returns the shards that have local rows but whose durable configuration excludes this store. A joint
+/// configuration still lists departing replicas, so exclusion means that the move has finished and the new
+/// replicas hold all acknowledged data.
 fn dropped(store: &Store, fence: &Fence) -> BTreeSet<Shard> {
     let is_leaving = |entry: &ShardConfig| {
         let stays = |new: &Vec<Member>| new.iter().any(|member| member.replica == fence.me());

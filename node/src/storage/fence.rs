@@ -1,4 +1,4 @@
-//! The fence of a storage node: the durable entries of its shards, against which every message is checked
+//! Epoch fencing: a storage node checks every message against its durable shard configurations
 //! (PROTOCOL, E1 to E4).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,31 +18,31 @@ use tokio::sync::{RwLockReadGuard, watch};
 
 use crate::peers::envelope::{carry, refuse, replica_of};
 
-/// The result of checking a message about a shard at some epoch.
+/// Result of checking a message's epoch against the local shard configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
     Ok,
-    /// The message is older than this entry (PROTOCOL, E2).
+    /// The message's epoch is stale. Holds the current shard configuration (PROTOCOL, E2).
     Stale(ShardConfig),
-    /// The message is newer, and its entry did not come with it (PROTOCOL, E3).
+    /// The message has a newer epoch but does not include its shard configuration (PROTOCOL, E3).
     NeedEntry,
-    /// The entry does not name this store (PROTOCOL, E4).
+    /// This store is not a replica of the shard (PROTOCOL, E4).
     NotMember,
 }
 
-/// Reasons why entries were not learnt; none of them was then.
+/// Errors from adopting newer shard configurations.
 #[derive(Debug, Error)]
 pub enum LearnError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
-        "shard {shard} has two sets of replicas at epoch {epoch}, and one cluster never makes them: the metadata of this \
-         node and that of the sender are of different histories"
+        "shard {shard} has conflicting replica sets at epoch {epoch}: the cluster metadata of this \
+         node has diverged from the sender's"
     )]
     Conflict { shard: Shard, epoch: Epoch },
 }
 
-/// The entries of a store, and the gate that keeps an epoch change apart from appends in flight.
+/// A store's durable shard configurations, and the lock that orders epoch changes against in-flight appends.
 pub struct Fence {
     tasks: Tasks,
     cluster: ClusterId,
@@ -53,23 +53,24 @@ pub struct Fence {
 struct Inner {
     store: Store,
     entries: RwLock<BTreeMap<Shard, ShardConfig>>,
-    /// Counts changes of `entries`, for those who follow them.
+    /// Incremented whenever a shard configuration changes, to wake subscribers.
     version: watch::Sender<u64>,
-    /// Entries that are about to be raised. Whoever comes next raises them all: each manifest costs several syncs, and many
-    /// shards move at once.
+    /// Shard configurations waiting to be persisted. The next writer commits them together, because each
+    /// manifest write costs several fsyncs and many shards move at once.
     waiting: Mutex<BTreeMap<Shard, ShardConfig>>,
-    /// Held while entries are made durable.
+    /// Held while shard configurations are being persisted.
     raising: tokio::sync::Mutex<()>,
-    /// Held for reading from the check of an epoch until its rows are published, for writing while entries that are durable
-    /// come into force: after a raise returns, nothing of an older epoch can be published any more, as a move needs it
-    /// (PROTOCOL, M2).
+    /// Appends hold the read lock from the epoch check until their rows are published; new configurations
+    /// take effect under the write lock. So no rows of an older epoch are published after an epoch change,
+    /// which moves rely on (PROTOCOL, M2).
     gate: tokio::sync::RwLock<()>,
 }
 
 impl Fence {
-    /// Reads the entries that the store kept.
+    /// Loads the shard configurations persisted in `store`.
+    ///
     /// # Errors
-    /// When an entry that the store kept does not decode.
+    /// Fails if a stored configuration cannot be decoded.
     pub fn open(
         tasks: Tasks,
         store: Store,
@@ -103,12 +104,12 @@ impl Fence {
         self.inner.entries.read().get(&shard).cloned()
     }
 
-    /// All entries that are durable here, in order.
+    /// Returns all shard configurations persisted on this node.
     pub fn entries(&self) -> BTreeMap<Shard, ShardConfig> {
         self.inner.entries.read().clone()
     }
 
-    /// The shards among `shards` of which `replica` is a member, each with the epoch since which it is.
+    /// Returns the subset of `shards` that `replica` belongs to, each with the epoch at which it joined.
     pub fn memberships(&self, replica: ReplicaId, shards: &BTreeSet<Shard>) -> BTreeMap<Shard, u64> {
         let entries = self.inner.entries.read();
         let own = |shard: &Shard| {
@@ -119,36 +120,43 @@ impl Fence {
         shards.iter().filter_map(own).collect()
     }
 
-    /// A receiver that wakes when an entry became durable.
+    /// Subscribes to changes of the durable shard configurations.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.inner.version.subscribe()
     }
 
-    /// Makes the entries the fence of their shards where they are newer; durable when this returns
+    /// Adopts the shard configurations that are newer than the local ones. They are durable on return
     /// (PROTOCOL, E3).
     pub async fn learn(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), LearnError> {
         if self.inner.newer(entries)?.is_empty() {
             return Ok(());
         }
-        // A task of its own: whoever asked may go away, and an entry must not be durable but not in force.
+        // Spawn a task, so that cancelling the caller cannot leave a configuration durable but not in effect.
         let (inner, entries) = (self.inner.clone(), entries.clone());
         let raise = self.tasks.spawn(async move { inner.raise(&entries).await });
         raise.await.unwrap_or(Err(LearnError::Store(StoreError::Closed)))
     }
 
-    /// Checks whom the message is for, then learns all entries that came along (PROTOCOL, E1 and E3).
+    /// Checks that a message is addressed to this cluster and replica, then adopts the shard configurations
+    /// that it carries (PROTOCOL, E1 and E3).
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// Returns the refusal to send to the caller.
     pub async fn admit(&self, envelope: &Envelope) -> Result<(), Refusal> {
         if let Some(lost) = self.inner.store.lost() {
             return Err(refuse(Reason::Lost, lost));
         }
         if envelope.cluster[..] != self.cluster.0.to_be_bytes() {
-            return Err(refuse(Reason::WrongCluster, format!("this node is of cluster {}", self.cluster)));
+            return Err(refuse(
+                Reason::WrongCluster,
+                format!("this node belongs to cluster {}", self.cluster),
+            ));
         }
         if envelope.to_replica[..] != self.me.0.to_be_bytes() {
-            return Err(refuse(Reason::WrongReplica, format!("the store here is {}", self.me)));
+            return Err(refuse(
+                Reason::WrongReplica,
+                format!("wrong replica id: this is replica {}", self.me),
+            ));
         }
         let mut entries = BTreeMap::new();
         for shard in envelope.shards.iter().filter(|shard| !shard.entry.is_empty()) {
@@ -168,13 +176,13 @@ impl Fence {
         self.inner.gate.read().await
     }
 
-    /// Compares a message about `shard` at `epoch` with the own entry (PROTOCOL, E2 to E4).
+    /// Checks a message's `epoch` against the local configuration of `shard` (PROTOCOL, E2 to E4).
     pub fn check(&self, shard: Shard, epoch: Epoch) -> Verdict {
         self.check_rows(shard, epoch, 0)
     }
 
-    /// [`Fence::check`] of rows up to an event time. Those that belong to other shards by now come from a front that does not
-    /// know it yet (PROTOCOL, LAYOUTS).
+    /// Like [`Fence::check`], but also rejects rows newer than the shard's end time. Such rows come from a
+    /// front that has not yet seen a change of the shard count (PROTOCOL, LAYOUTS).
     pub fn check_rows(&self, shard: Shard, epoch: Epoch, max_time_unix_nano: u64) -> Verdict {
         let entries = self.inner.entries.read();
         let own = entries.get(&shard);
@@ -191,11 +199,11 @@ impl Fence {
         }
     }
 
-    /// Admits a message and demands that every shard in it is as this store knows it; a sender that is a replica
-    /// must be a member too.
+    /// Like [`Fence::admit`], but also requires every shard's epoch to match the local one. This store, and
+    /// the sender if it is a replica, must be members of every shard.
     ///
     /// # Errors
-    /// The refusal to answer with; it carries what the sender lacks.
+    /// Returns the refusal to send to the caller, including any newer configurations.
     pub async fn admit_all(&self, envelope: &Envelope) -> Result<Vec<Shard>, Refusal> {
         self.admit(envelope).await?;
         let sender = replica_of(&envelope.from_replica);
@@ -213,11 +221,11 @@ impl Fence {
             }
         }
         if !stale.is_empty() {
-            let message = "the sender's shard map is older".to_owned();
+            let message = "the sender's shard map is stale".to_owned();
             return Err(Refusal { reason: Reason::Stale.into(), message, shards: stale });
         }
         if !need.is_empty() {
-            let message = "entries are newer than those known here".to_owned();
+            let message = "this replica lacks the shard configurations for the request's epochs".to_owned();
             return Err(Refusal { reason: Reason::NeedEntry.into(), message, shards: need });
         }
         if !strangers.is_empty() {
@@ -231,7 +239,7 @@ impl Inner {
     async fn raise(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), LearnError> {
         self.wait_with(entries);
         let _raising = self.raising.lock().await;
-        // Also where another raise took them along, and failed.
+        // Enqueue again, in case another writer dequeued these configurations and then failed.
         self.wait_with(entries);
         let waiting = std::mem::take(&mut *self.waiting.lock());
         let newer: BTreeMap<Shard, ShardConfig> = {
@@ -245,7 +253,7 @@ impl Inner {
             |entry: &ShardConfig| FenceEntry { epoch: entry.epoch.0, encoded: Bytes::from(entry.encode()) };
         let raised = newer.iter().map(|(shard, entry)| (*shard, fence(entry))).collect();
         if !newer.is_empty() {
-            // Appends of the older epochs go on until this is durable: the fence is told only afterwards.
+            // Appends at the old epochs continue until this is durable; only then does the fence change.
             if !oteld_env::mutant("volatile-fence") {
                 self.store.raise_entries(raised).await?;
             }
@@ -256,7 +264,7 @@ impl Inner {
         self.newer(entries).map(drop)
     }
 
-    /// Adds entries to those that are about to be raised.
+    /// Queues shard configurations to be persisted, keeping the newest per shard.
     fn wait_with(&self, entries: &BTreeMap<Shard, ShardConfig>) {
         let mut waiting = self.waiting.lock();
         for (shard, entry) in entries {
@@ -266,10 +274,10 @@ impl Inner {
         }
     }
 
-    /// The entries that are newer than those known here.
+    /// Returns the shard configurations that are newer than the local ones.
     ///
     /// # Errors
-    /// Where one has other replicas than the own entry of the same epoch.
+    /// Fails if a configuration has the same epoch as the local one but different replicas.
     fn newer(
         &self,
         entries: &BTreeMap<Shard, ShardConfig>,
@@ -281,7 +289,7 @@ impl Inner {
                 Check::Adopt => drop(newer.insert(*shard, entry.clone())),
                 Check::Conflict => {
                     let conflict = LearnError::Conflict { shard: *shard, epoch: entry.epoch };
-                    tracing::error!(%conflict, own = ?own.get(shard), other = ?entry, "an entry is refused");
+                    tracing::error!(%conflict, own = ?own.get(shard), other = ?entry, "rejected a shard configuration that conflicts with the local one at the same epoch");
                     return Err(conflict);
                 }
                 Check::Ok | Check::Stale | Check::NotMember => {}

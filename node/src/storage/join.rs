@@ -34,14 +34,14 @@ pub enum JoinError {
          data directory of its own cluster, or an empty one"
     )]
     OtherCluster { dir: String, own: ClusterId, joined: ClusterId },
-    #[error("an entry of the shard map in the store is damaged: {0}")]
+    #[error("a stored shard configuration is corrupt: {0}")]
     Entry(#[from] oteld_cluster::shard_map::EntryError),
     #[error(transparent)]
     Store(#[from] oteld_store::StoreError),
 }
 
-/// Opens the store of a node; its replica id is born with the directory. A store that lost synced data is set aside
-/// and an empty one opened in its place, which has another id: the leader moves the shards of the lost one to it.
+/// Opens the node's store; a new directory gets a new replica id. A store that lost synced data is
+/// quarantined and replaced by an empty one with a different id, to which the leader then moves its shards.
 pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
     let (data_dir, objects, config) = (&config.node.data_dir, &config.object_store, &config.storage);
     let tiering = open_objects(env, data_dir, objects, config.min_free_bytes).await?;
@@ -56,7 +56,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             let what = what.to_owned();
             move |source| OpenError::Io { what, source }
         };
-        let StoreDirs { current, lost } = dirs.map_err(io("cannot look for the store's directory"))?;
+        let StoreDirs { current, lost } = dirs.map_err(io("cannot locate the store directory"))?;
         let options = StoreOptions {
             dir: current.clone(),
             memtable_bytes_max: config.memtable_bytes_max,
@@ -66,7 +66,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             segment_cache_bytes_max: usize::try_from(config.segment_cache_bytes_max).unwrap_or(usize::MAX),
             settled_after: config.full_compaction_after,
             tiering: tiering.clone(),
-            // Until the metadata says that its peers can read more.
+            // Use the oldest format until the metadata shows that all peers support a newer one.
             table_format: TableFormat::ByPlace,
             may_share: false,
             ..StoreOptions::default()
@@ -80,25 +80,26 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             error!(
                 store = %current.display(),
                 what,
-                "this store lost data and is not replaced, since {LOST_MAX} others were before and are kept: find out \
-                 why, remove what is not needed of the directories with a file LOST, and restart"
+                "this store lost data and is not replaced, because {LOST_MAX} stores are already quarantined: find \
+                 the cause, delete unneeded directories that contain a LOST file, and restart"
             );
-            // The node's other roles go on, and whoever asks for its rows is told why there are none.
+            // The node's other roles keep running, and storage requests fail with the reason.
             return Store::open_lost(env.clone(), options, &what).await;
         }
         error!(
             store = %current.display(),
             what,
-            "this store lost data that was synced: its directory is set aside, and the node goes on with an empty \
-             one, as a new replica that gets its shards from the others"
+            "this store lost data that was synced: quarantining its directory and starting an empty \
+             store as a new replica, which will copy its shards from its peers"
         );
         let disk = env.disk.clone();
         let set_aside = move || set_aside::set_aside(&*disk, &current, &what);
-        env.tasks.blocking(set_aside).await.map_err(io("cannot set the store's directory aside"))?;
+        env.tasks.blocking(set_aside).await.map_err(io("cannot quarantine the store directory"))?;
     }
 }
 
-/// Opens the object store for old segments, with its cache beside the node's stores.
+/// Opens the object store for tiering, with its cache in the data directory. Returns `None` if none is
+/// configured.
 async fn open_objects(
     env: &Env,
     data_dir: &Path,
@@ -119,13 +120,13 @@ async fn open_objects(
     let open = move || stores.open(&url, &cache);
     let opened = env.tasks.blocking(open).await;
     let objects = opened.map_err(|source| OpenError::Io {
-        what: "cannot open what object_store.url names".to_owned(),
+        what: "cannot open the object store at object_store.url".to_owned(),
         source,
     })?;
     Ok(Some(Tiering { objects, after: config.tier_after, takeover_after: config.upload_takeover_after }))
 }
 
-/// Binds the store to its cluster, for good, and starts the tasks of a replica.
+/// Permanently binds the store to `cluster` and starts the replica's background tasks.
 pub async fn join(
     env: &Env,
     store: &Store,
@@ -166,7 +167,8 @@ pub async fn join(
     Ok(StorageParts { store: store.clone(), fence, appender, fetchers, barrier, leaf, snapshots })
 }
 
-/// Deletes what lost stores of the node left in `data_dir`, should this one need the space.
+/// Spawns a task that deletes the data of quarantined stores in `data_dir` if the current store needs the
+/// space.
 pub fn make_room(
     env: &Env,
     store: &Store,
@@ -180,7 +182,8 @@ pub fn make_room(
     env.tasks.spawn(stop.run_until_cancelled_owned(predecessors.run()));
 }
 
-/// Tells the store what every node can read, and which replicas there are, until the metadata's sender is gone.
+/// Keeps the store updated with the formats that all nodes support and the current replicas, until the
+/// metadata channel closes.
 async fn follow_metadata(store: Store, view: ClusterView) {
     let mut changes = view.changes();
     loop {

@@ -1,4 +1,4 @@
-//! The storage side of a query: check the fence, pass the read barrier, answer from the pinned scan.
+//! The storage side of a query: checks the epoch fence, passes the read barrier, and scans a pinned snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,35 +20,36 @@ use tokio::time::{Instant, timeout_at};
 use crate::peers::envelope::refuse;
 use crate::storage::read_barrier::ReadBarrier;
 
-/// Answers leaf requests on a storage node.
+/// Executes a storage node's share of a distributed query.
 #[derive(Clone)]
 pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
-    /// Places of the scans that run.
+    /// Permits that limit the number of concurrent scans.
     scans: Arc<Semaphore>,
-    /// Cores that a scan may use beside its own, while no other does.
+    /// Permits for the extra cores that a query may use to scan in parallel.
     idle_cores: Arc<Semaphore>,
 }
 
-/// Scans for each core: more than can compute, so that a few long ones hold no short one up.
+/// Maximum concurrent scans per core. Oversubscribed, so that a few long scans do not block short ones.
 const SCANS_PER_CORE: usize = 8;
 
-/// Shards that are worth a scan of their own.
+/// Minimum number of shards per task when a scan is parallelized.
 const DIVIDED_SHARDS_MIN: usize = 4;
 
-/// Further tries of a scan that finds more and more objects lost. Those that are known to be cost none.
+/// Maximum retries of a scan that keeps discovering missing objects. Objects already known to be missing cost
+/// no retry.
 const LOST_TRIES: usize = 8;
 
-/// The encoded replies and what they cost.
+/// The serialized results of a leaf query, with scan statistics.
 pub struct LeafAnswer {
-    /// MessagePack of the query crate's `LeafReply`, each from a part of the shards.
+    /// MessagePack-encoded `oteld_query::LeafReply` values, one per subset of the shards.
     pub replies: Vec<Bytes>,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
 }
 
-/// Stops the scan when nobody waits for its answer any more.
+/// Cancels the scan when the request is dropped.
 struct CancelOnDrop(Arc<ScanBudget>);
 
 impl Drop for CancelOnDrop {
@@ -64,9 +65,11 @@ impl Leaf {
         Leaf { env, barrier, scans: Arc::new(scans), idle_cores: Arc::new(idle_cores) }
     }
 
-    /// Answers a leaf request, complete unless the request allows otherwise.
+    /// Executes a leaf request. The result covers all acknowledged writes unless the request allows stale or
+    /// partial results.
+    ///
     /// # Errors
-    /// The refusal to answer with; a query error travels inside one.
+    /// Returns the refusal to send to the caller, which may wrap a query error.
     pub async fn answer(&self, request: LeafRequest) -> Result<LeafAnswer, Refusal> {
         let begun = Instant::now();
         let deadline = begun + Duration::from_millis(request.timeout_ms);
@@ -93,16 +96,13 @@ impl Leaf {
         let budget = Arc::new(ScanBudget::sharing(rows_max, bytes_max, memory));
         let _cancel = CancelOnDrop(budget.clone());
         let timed_out = |_| {
-            refuse_query(&QueryError::new(
-                QueryErrorKind::Timeout,
-                "the query reached its time limit on a storage node",
-            ))
+            refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
         };
-        // More at once would not be done sooner, and each holds what it has found. Nothing is awaited in a place.
+        // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
         let place = timeout_at(deadline, self.scans.clone().acquire_owned()).await.map_err(timed_out)?;
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;
-        // What may take several tries is not divided: each of these has a budget of its own.
+        // Scans that may be retried are not parallelized, because each retry has its own budget.
         let (parts, _cores) = self.divided(shards, request.may_divide && !may_lack && query.is_divisible());
         let shared = Arc::new((pin, tenant, query, limits, place));
         let works = parts.into_iter().map(|shards| {
@@ -122,19 +122,20 @@ impl Leaf {
             });
             async {
                 let reply = work.await.map_err(|error| self.refuse_unanswered(&error))?;
-                let reply =
-                    reply.map_err(|error| refuse(Reason::Internal, format!("packing a reply: {error}")))?;
+                let reply = reply.map_err(|error| {
+                    refuse(Reason::Internal, format!("cannot serialize the query result: {error}"))
+                })?;
                 Ok::<_, Refusal>(Bytes::from(reply))
             }
         });
-        // The first that fails ends the others.
+        // The first failure cancels the other scans.
         let replies = timeout_at(deadline, try_join_all(works)).await.map_err(timed_out)??;
         drop(scanning);
         Ok(LeafAnswer { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes() })
     }
 
-    /// The shards of the scans that answer a request together, and the cores that these take beside the first one's: all that
-    /// are idle, where there are enough shards.
+    /// Partitions `shards` for a parallel scan on the idle cores. Returns the partitions and the extra cores'
+    /// permits.
     fn divided(
         &self,
         shards: Vec<Shard>,
@@ -151,8 +152,8 @@ impl Leaf {
         (parts, cores)
     }
 
-    /// The refusal for a failed scan. Another replica may have what this one lacks: only an error of the query itself
-    /// ends the query.
+    /// Converts a scan error to a refusal. Only errors in the query itself are final; for others the front
+    /// can try another replica.
     fn refuse_unanswered(&self, error: &QueryError) -> Refusal {
         match self.barrier.store.lost() {
             Some(lost) => refuse(Reason::Lost, lost),
@@ -165,8 +166,8 @@ impl Leaf {
     }
 }
 
-/// Answers without what cannot be read in the object store: what it lost, or else all that is there. Recent rows need none of
-/// it.
+/// Runs the query while skipping unreadable tiered data: first only missing objects, then the entire object
+/// store. Recent rows are local and unaffected.
 fn answer_of_what_is_there<T>(
     pin: &Pin,
     budget: &ScanBudget,
@@ -190,11 +191,11 @@ fn answer_of_what_is_there<T>(
 
 fn unpack<'a, T: Deserialize<'a>>(bytes: &'a Bytes, what: &str) -> Result<T, Refusal> {
     rmp_serde::from_slice(bytes)
-        .map_err(|error| refuse(Reason::Malformed, format!("{what} does not parse: {error}")))
+        .map_err(|error| refuse(Reason::Malformed, format!("cannot deserialize {what}: {error}")))
 }
 
-/// A query error as it travels to the front.
+/// Wraps a query error in a refusal, to be sent to the front.
 pub fn refuse_query(error: &QueryError) -> Refusal {
-    let message = serde_json::to_string(error).expect("an error is plain data");
+    let message = serde_json::to_string(error).expect("a query error is serializable");
     refuse(Reason::Query, message)
 }

@@ -1,5 +1,5 @@
-//! The storage role: the service that other nodes call, the fence in front of the store, appends, leaves of queries,
-//! replication, and what keeps the store in its cluster.
+//! The storage role: the internal RPC service, epoch fencing, appends, leaf queries, replication and cluster
+//! membership.
 
 pub mod join;
 mod set_aside;

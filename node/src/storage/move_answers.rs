@@ -1,5 +1,5 @@
-//! Answers to the questions of a move: where this store's log ends once it learnt the joint entries, and of which
-//! shards it holds what was fenced (PROTOCOL, M2 and M3).
+//! RPC handlers for shard moves: fencing the old epoch, and reporting which shards have caught up
+//! (PROTOCOL, M2 and M3).
 
 use oteld_cluster::shard_map::{ShardConfig, majority};
 use oteld_ids::{LogPrefix, ReplicaId, Shard};
@@ -11,8 +11,8 @@ use crate::storage::fence::Fence;
 use crate::storage::replication::fetchers::Fetchers;
 use std::collections::BTreeSet;
 
-/// Answers where this store's log ends (PROTOCOL, M2). The entries are durable here and in force, so that nothing of an
-/// earlier epoch is appended any more, before the position is read.
+/// Adopts a move's joint configurations and returns the end of this store's WAL (PROTOCOL, M2). They are
+/// durable and in effect before the position is read, so no write of an earlier epoch can follow it.
 pub(super) async fn answer_fence(
     store: &Store,
     fence: &Fence,
@@ -28,8 +28,8 @@ pub(super) async fn answer_fence(
     Ok(FenceReply { refusal: None, position, complete })
 }
 
-/// Answers with the shards of which this store holds what was fenced (PROTOCOL, M3). What a cursor covers is durable
-/// here.
+/// Returns the moving shards for which this store durably holds all writes from before the fence
+/// (PROTOCOL, M3).
 pub(super) async fn answer_caught_up(
     store: &Store,
     fence: &Fence,
@@ -50,9 +50,9 @@ pub(super) async fn answer_caught_up(
     Ok(CaughtUpReply { refusal: None, caught_up })
 }
 
-/// True when a store holds all that was acknowledged before the fence: what a majority of the old set had published at
-/// its fence. Any majority will do, and it may differ from store to store: what was acknowledged is at some member of
-/// each. `covers` says whether the store holds a member's log up to a position.
+/// Whether a store has replicated a majority of the old replicas up to their fence positions. Any majority
+/// works, because each contains every acknowledged write. `covers` tells whether the store has replicated a
+/// member's WAL up to a position.
 pub(super) fn holds_fenced(
     entry: &ShardConfig,
     positions: &Positions,
@@ -78,14 +78,14 @@ mod tests {
         ShardConfig { epoch: Epoch(7), old: old.iter().map(member).collect(), new: None, until: None }
     }
 
-    /// Fenced positions of these replicas, each with a number of its own.
+    /// Builds a distinct fence position for each of `replicas`.
     fn fenced(replicas: &[u128]) -> Positions {
         let position = |r: &u128| (ReplicaId(*r), LogPrefix { boot: 1, nonce: 2, sequence: *r as u64 });
         replicas.iter().map(position).collect()
     }
 
     #[test]
-    fn a_store_holds_what_was_fenced_by_any_majority_of_the_old_set() {
+    fn catching_up_with_any_majority_of_the_old_set_is_enough() {
         for (replicas, covered, holds) in [
             (&[1, 2][..], &[1, 2][..], true),
             (&[1, 2], &[1], false),

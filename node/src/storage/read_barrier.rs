@@ -1,5 +1,6 @@
-//! The read barrier that a leaf passes before it answers (PROTOCOL, R1 to R4): whatever was acknowledged before the
-//! query is in the pinned scan, and whatever the scan shows is durable on a quorum.
+//! The read barrier that a leaf passes before scanning (PROTOCOL, R1 to R4). It ensures that the pinned
+//! snapshot contains every write acknowledged before the query, and that every row in it is durable on a
+//! quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,10 +25,11 @@ use crate::peers::positions::{from_wire, to_wire};
 use crate::storage::fence::Fence;
 use crate::storage::replication::fetchers::Fetchers;
 
-/// After so long without a quorum, another round begins, with the replicas that were checked meanwhile.
+/// Hedging delay: without a quorum after this long, another round starts with the replicas that have
+/// responded since.
 const HEDGE: Duration = Duration::from_millis(250);
 
-/// The read barrier of a storage node, with the parts that it needs.
+/// Synchronizes a replica with a read quorum before a query, so that the query sees all acknowledged writes.
 #[derive(Clone)]
 pub struct ReadBarrier {
     pub store: Store,
@@ -37,33 +39,37 @@ pub struct ReadBarrier {
     pub connections: Peers,
 }
 
-/// One pin, and the write-backs that are to make what it shows durable on a quorum (PROTOCOL, R3).
+/// One attempt at the barrier: a pinned snapshot, and the write-backs that make it durable on a quorum
+/// (PROTOCOL, R3).
 struct Round {
     pin: Pin,
-    /// Replicas that had been checked and pulled from when the pin was taken: each was asked for a write-back.
+    /// Replicas that were sent a write-back: all that this store had caught up with when it pinned the
+    /// snapshot.
     asked: BTreeSet<Member>,
-    /// Replicas that hold all that the pin shows: this store, and those whose write-back is done.
+    /// Replicas known to hold every row of the snapshot: this store, and peers that completed the write-back.
     agreed: BTreeSet<ReplicaId>,
     has_failed: bool,
 }
 
-/// An answer of another replica.
+/// Result of a position check or write-back on a peer replica.
 enum Step {
     Checked(Member, Result<(), StepError>),
     WrittenBack(usize, Member, Result<(), StepError>),
 }
 
-/// Steps under way.
+/// In-flight position checks and write-backs.
 type Steps<'a> = FuturesUnordered<BoxFuture<'a, Step>>;
 
 impl ReadBarrier {
-    /// Checks, pulls, pins and writes back. The set S (PROTOCOL, R1) is chosen on the way: every replica that was
-    /// checked and pulled from is asked to make the pinned rows durable, and where that fails or takes long, another
-    /// pin is tried with those that were checked since.
+    /// Returns a snapshot of `shards` that contains all acknowledged writes and is durable on a quorum.
+    ///
+    /// Catches up with the peers, pins a snapshot, then has those peers replicate it (write-back). If that
+    /// fails or is slow, pins again and includes peers that have responded since. The quorum S (PROTOCOL, R1)
+    /// is thus chosen dynamically.
     ///
     /// # Errors
-    /// Refusals that carry newer entries: the front must start again. INCOMPLETE with the shards whose quorum was not
-    /// reached: the front asks other replicas (PROTOCOL, R4).
+    /// A refusal with newer shard configurations, on which the front must restart; or `INCOMPLETE` with the
+    /// shards that lack a quorum, on which the front tries other replicas (PROTOCOL, R4).
     pub async fn complete(&self, shards: &[Shard], deadline: Instant) -> Result<Pin, Refusal> {
         let deadline = deadline.min(Instant::now() + COMPLETE_WAIT_MAX);
         let entries: BTreeMap<Shard, ShardConfig> =
@@ -119,7 +125,7 @@ impl ReadBarrier {
         missing(entries, &replicas).is_empty()
     }
 
-    /// Pins, and asks all replicas that were checked for a write-back of what the pin shows.
+    /// Pins a snapshot and asks every replica in `checked` to replicate up to its position.
     fn start_round<'a>(
         &'a self,
         entries: &'a BTreeMap<Shard, ShardConfig>,
@@ -144,8 +150,8 @@ impl ReadBarrier {
         Ok(())
     }
 
-    /// Refuses when an epoch changed since the query began: rows that came after a fence was raised are not among the
-    /// positions of the move, and must not be shown.
+    /// Fails if an epoch changed since the query began. Rows that arrived after a move's fence are not
+    /// covered by the move and must not be returned.
     fn still_at(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), Refusal> {
         let raised = entries.iter().filter_map(|(shard, entry)| {
             let own = self.fence.entry(*shard).filter(|own| own.epoch != entry.epoch)?;
@@ -155,7 +161,11 @@ impl ReadBarrier {
         if shards.is_empty() {
             return Ok(());
         }
-        Err(Refusal { reason: Reason::Stale.into(), message: "epochs changed meanwhile".into(), shards })
+        Err(Refusal {
+            reason: Reason::Stale.into(),
+            message: "shard epochs changed during the query".into(),
+            shards,
+        })
     }
 
     fn take(
@@ -189,7 +199,7 @@ impl ReadBarrier {
         }
     }
 
-    /// The refusal that names the shards without a quorum, and why they have none.
+    /// Builds the `INCOMPLETE` refusal, listing the shards without a read quorum and the causes.
     fn incomplete(
         &self,
         entries: &BTreeMap<Shard, ShardConfig>,
@@ -224,7 +234,7 @@ impl ReadBarrier {
                 let request = CheckRequest { envelope: Some(self.envelope(member, entries, &carried)) };
                 let reply = self.connections.client(&address).check(request).await?.into_inner();
                 match reply.refusal {
-                    // It lacks entries: they come along with the next.
+                    // The peer lacks shard configurations: include them in the next request.
                     Some(refusal) if !needed(&refusal).is_subset(&carried) => carried = needed(&refusal),
                     Some(refusal) => return Err(StepError::Refused(refusal)),
                     None => break reply,
@@ -241,9 +251,9 @@ impl ReadBarrier {
                 biased;
                 held = self.fetchers.await_caught_up(member.replica, &shared, &position, deadline) => match held {
                     true => Ok(()),
-                    false => Err(StepError::Text("has rows that could not be pulled in time")),
+                    false => Err(StepError::Text("responded, but this replica did not catch up with its WAL position in time")),
                 },
-                // Nothing can be pulled: another replica is asked at once.
+                // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
                 reason = self.store.until_read_only() => Err(StepError::ReadOnly(reason)),
             }
         };
@@ -277,7 +287,7 @@ impl ReadBarrier {
         result.await
     }
 
-    /// The envelope of a message to `member`, with the shards that both are replicas of.
+    /// Builds the envelope for a message to `member`, listing the shards that both replicate.
     fn envelope(
         &self,
         member: Member,
@@ -290,7 +300,7 @@ impl ReadBarrier {
     }
 }
 
-/// The shards of which `replicas` are no quorum.
+/// Returns the shards for which `replicas` do not form a quorum.
 fn missing(entries: &BTreeMap<Shard, ShardConfig>, replicas: &BTreeSet<ReplicaId>) -> Vec<Shard> {
     let short = entries.iter().filter(|(_, entry)| !entry.quorum().is_reached(replicas));
     short.map(|(shard, _)| *shard).collect()
@@ -300,7 +310,7 @@ enum StepError {
     Text(&'static str),
     Rpc(tonic::Status),
     Refused(Refusal),
-    /// The reason why this store takes no writes.
+    /// The local store is read-only, for the given reason.
     ReadOnly(String),
 }
 
@@ -310,7 +320,9 @@ impl StepError {
             StepError::Text(text) => (*text).to_owned(),
             StepError::Rpc(status) => format!("cannot be reached ({})", status.message()),
             StepError::Refused(refusal) => format!("refused ({})", refusal.message),
-            StepError::ReadOnly(reason) => format!("has rows that cannot be kept here ({reason})"),
+            StepError::ReadOnly(reason) => {
+                format!("has rows that this read-only replica cannot store ({reason})")
+            }
         }
     }
 }

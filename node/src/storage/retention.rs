@@ -1,4 +1,4 @@
-//! Brings the retention floors of the metadata into this node's store.
+//! Applies the retention floors in the cluster metadata to this node's store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use oteld_store::{Floors, Store, StoreError};
 use tokio::sync::watch;
 use tracing::warn;
 
-/// Pause before a floor that could not be made durable is tried again.
+/// Backoff after a failure to persist the retention floors.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The floors of a state as the store takes them.
+/// Extracts the default and per-tenant retention floors from the cluster state.
 fn floors_of(state: &ClusterState) -> Floors {
     let mut floors = Floors { version: state.changed_at, ..Floors::default() };
     for signal in Signal::ALL {
@@ -27,24 +27,24 @@ fn floors_of(state: &ClusterState) -> Floors {
     floors
 }
 
-/// Takes the floors that are known now, before anything is served.
+/// Applies the retention floors in `state` to the store. Must be called before serving requests.
 ///
 /// # Errors
-/// Errors of the disk.
+/// Disk I/O errors.
 pub(super) async fn raise(store: &Store, state: &ClusterState) -> Result<(), StoreError> {
     if store.lost().is_some() {
-        // A lost store shows no rows and can write nothing.
+        // A store that lost data serves neither reads nor writes.
         return Ok(());
     }
     store.raise_floors(floors_of(state)).await
 }
 
-/// Takes the floors of every later state, until its sender is gone.
+/// Applies the retention floors on every metadata change, until the channel closes.
 pub(super) async fn follow(store: Store, mut states: watch::Receiver<Arc<ClusterState>>) {
     loop {
         let state = states.borrow_and_update().clone();
         if let Err(error) = raise(&store, &state).await {
-            warn!(%error, "the retention floors are not raised; what they drop is still shown here");
+            warn!(%error, "cannot apply retention; expired data is still visible on this node");
             tokio::time::sleep(RETRY_PAUSE).await;
             states.mark_changed();
         }

@@ -1,4 +1,5 @@
-//! The node service of a storage node: every RPC of proto/node.proto, each a few lines over the part that does it.
+//! The internal gRPC service of `proto/proto/node.proto`. Each handler delegates to the responsible
+//! component.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -42,16 +43,16 @@ use crate::storage::replication::fetcher::page_to_wire;
 use crate::storage::replication::fetchers::Fetchers;
 use crate::storage::replication::snapshots::Snapshots;
 
-/// Appends of one stream that may be under way at once; the next is not read before one is done.
+/// Maximum in-flight appends per stream. At the limit, the server stops reading the stream.
 const APPENDS_IN_FLIGHT_MAX: usize = 256;
 
-/// Objects of replicas that are gone that are removed in one call.
+/// Maximum number of orphaned objects deleted per call.
 const REMOVED_MAX: usize = 1000;
 
-/// Bytes of a leaf's reply in one message.
+/// Maximum bytes of a query result per message.
 const REPLY_CHUNK_BYTES: usize = 1 << 20;
 
-/// The parts of a storage node that answer other nodes, once it is part of a cluster.
+/// The components of a storage node that handle RPCs. Available once the node has joined a cluster.
 pub struct StorageParts {
     pub store: Store,
     pub fence: Arc<Fence>,
@@ -62,7 +63,7 @@ pub struct StorageParts {
     pub snapshots: Snapshots,
 }
 
-/// Answers other nodes; refuses with NOT_READY until the parts are there.
+/// Handles RPCs from other nodes. Storage RPCs fail with `NOT_READY` until the store has joined the cluster.
 #[derive(Clone)]
 pub struct NodeService {
     env: Env,
@@ -73,12 +74,12 @@ pub struct NodeService {
     stop: CancellationToken,
 }
 
-/// A front's answer to another one (PROTOCOL, F4).
+/// Handler for the `Claim` RPC, which fronts use to detect retried log requests (PROTOCOL, F4).
 pub type AnswerClaim = Arc<dyn Fn(&ClaimRequest) -> ClaimReply + Send + Sync>;
 
 impl NodeService {
-    /// `answer_claim` is there where the node is a front. `stop` ends what would hold up connections:
-    /// streams without an end, and waits for news.
+    /// Creates the service. The claim handler is set only on fronts. `stop` ends append streams and long
+    /// polls, which would otherwise block shutdown.
     pub fn new(
         env: Env,
         parts: Arc<OnceLock<StorageParts>>,
@@ -123,8 +124,8 @@ impl NodeService {
         Ok(page_to_wire(&page))
     }
 
-    /// Refuses to tail. A member's cursor beyond the end of the log proves that synced data was lost here
-    /// (PROTOCOL, LOSS).
+    /// Converts a tail error to a refusal. A member's cursor beyond the end of the WAL proves that this store
+    /// lost synced data, so the store is marked as lost (PROTOCOL, LOSS).
     async fn cannot_tail(&self, error: TailError, after: LogPrefix, envelope: &Envelope) -> Refusal {
         let reason = match error {
             TailError::BelowStart { .. } => Reason::BelowStart,
@@ -134,9 +135,10 @@ impl NodeService {
         };
         let sender = replica_of(&envelope.from_replica).filter(|_| !envelope.shards.is_empty());
         if let (TailError::BeyondEnd { end }, Some(sender), Ok(parts)) = (&error, sender, self.parts()) {
-            let what = format!("replica {sender} holds this log up to {after}, and here it ends at {end}");
+            let what =
+                format!("replica {sender} replicated this WAL up to {after}, but it now ends at {end}");
             if let Err(error) = parts.store.lose(&what).await {
-                tracing::error!(%error, "cannot record the loss; it is found again after a restart");
+                tracing::error!(%error, "cannot record the data loss; it will be detected again after a restart");
             }
         }
         refuse(reason, error.to_string())
@@ -149,12 +151,13 @@ impl NodeService {
     ) -> Result<(ReplicaId, BTreeSet<Shard>), Refusal> {
         let (sender, shards) = self.admitted(envelope).await?;
         let sender = sender.filter(|_| !shards.is_empty());
-        let sender =
-            sender.ok_or_else(|| refuse(Reason::NotMember, "only replicas of a shard may ask".into()))?;
+        let sender = sender
+            .ok_or_else(|| refuse(Reason::NotMember, "the sender is not a replica of the shard".into()))?;
         Ok((sender, shards))
     }
 
-    /// Who holds a snapshot: another replica, or a backup.
+    /// Validates a snapshot request. Returns the lease holder (a replica or a backup) and the requested
+    /// shards.
     async fn admitted_holder(
         &self,
         envelope: Option<Envelope>,
@@ -166,7 +169,7 @@ impl NodeService {
         }
     }
 
-    /// The sender and the shards of a message that may be acted upon.
+    /// Validates a message's envelope and returns its sender and shards.
     async fn admitted(
         &self,
         envelope: Option<Envelope>,
@@ -180,21 +183,20 @@ impl NodeService {
         let (sender, shards) = self.admitted(request.envelope.clone()).await?;
         let position = request.position.map(from_wire).unwrap_or_default();
         let sender = sender
-            .ok_or_else(|| refuse(Reason::Malformed, "a write-back without a sending replica".into()))?;
+            .ok_or_else(|| refuse(Reason::Malformed, "the write-back request has no sender id".into()))?;
         let deadline = Instant::now() + COMPLETE_WAIT_MAX;
         let StorageParts { fetchers, store, .. } = self.parts()?;
         let held = tokio::select! {
             biased;
             held = fetchers.await_caught_up(sender, &shards, &position, deadline) => held,
-            // Nothing can be pulled: the sender's query needs another replica.
+            // A read-only store cannot catch up, so the sender's query needs another replica.
             reason = store.until_read_only() => return Err(refuse(Reason::ReadOnly, reason)),
         };
         if !held {
             return Err(refuse(Reason::NotReady, "could not pull the sender's rows in time".into()));
         }
-        // The epochs must still be the same: rows that came only after a fence was raised here are not among the
-        // positions that the move's newcomers must hold, and must not be shown. Any STALE restarts the read
-        // (PROTOCOL, R3).
+        // Recheck the epochs. Rows that arrived after a move's fence need not reach the new replicas, so they
+        // must not be returned. Any `STALE` restarts the read (PROTOCOL, R3).
         self.admitted(request.envelope).await?;
         Ok(())
     }
@@ -222,11 +224,13 @@ impl Node for NodeService {
         let (env, appender, stop) = (self.env.clone(), parts.appender.clone(), self.stop.clone());
         let places = Arc::new(Semaphore::new(APPENDS_IN_FLIGHT_MAX));
         self.env.tasks.spawn(async move {
-            // A front whose stream ends finds out where the node is now; it would go on asking a closed store.
+            // End the stream on shutdown, so that the front reconnects instead of appending to a closed
+            // store.
             while let Some(Ok(Some(request))) = stop.run_until_cancelled(requests.message()).await {
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let (appender, replies) = (appender.clone(), replies.clone());
-                // A task each: the log's group commit takes all that wait, whichever stream they came by.
+                // One task per append, so that the WAL's group commit covers pending appends from all
+                // streams.
                 env.tasks.spawn(async move {
                     let reply = appender.append(request).await;
                     let _ = replies.send(Ok(reply)).await;
@@ -334,7 +338,7 @@ impl Node for NodeService {
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {
         let answer =
-            self.answer_claim.as_ref().ok_or_else(|| Status::unavailable("this node is no front"))?;
+            self.answer_claim.as_ref().ok_or_else(|| Status::unavailable("this node is not a front"))?;
         Ok(Response::new(answer(&request.into_inner())))
     }
 
@@ -444,7 +448,10 @@ impl Node for NodeService {
             let (mut removed, mut left) = (Vec::new(), REMOVED_MAX);
             for replica in remove.iter().filter_map(replica_of) {
                 if known.contains(&replica) {
-                    return Err(refuse(Reason::Conflict, format!("replica {replica} is not gone")));
+                    return Err(refuse(
+                        Reason::Conflict,
+                        format!("cannot delete the objects of replica {replica}: it is still in the cluster"),
+                    ));
                 }
                 let some = store.remove_objects_of(replica, left).await.map_err(failed)?;
                 left -= some.objects as usize;

@@ -1,11 +1,13 @@
-//! The directories of a node's stores. A store that lost synced data (PROTOCOL, LOSS) is left where it is and marked,
-//! and the next directory begins empty, with a replica id of its own.
+//! Quarantine of store directories. A store that lost synced data (PROTOCOL, LOSS) is marked in place, and
+//! the node starts an empty store with a new replica id in the next directory.
 //!
-//! The directories are `store`, `store-2`, `store-3` and so on in the node's data directory. One that was given up has
-//! a file `LOST` that says why; the last directory is in use, or a new one after it where the last has the mark. The
-//! mark is the only step, so a crash before or after it is harmless. What a lost store held may be all that is left of
-//! something, and an operator can bring it back: so it stays, unless its successor needs the space and every shard has
-//! a majority of its stores, which have all that was acknowledged.
+//! The directories are `store`, `store-2`, `store-3` and so on. A quarantined one contains a `LOST` file with
+//! the reason. The node uses the last directory, or creates the next if the last is quarantined. Writing the
+//! marker is the only step, so it is crash-safe.
+//!
+//! A quarantined store may hold the only copy of some data, which an operator can recover. Its data is
+//! deleted only if the new store needs the space and every shard still has a quorum, and hence all
+//! acknowledged writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,37 +24,37 @@ use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 use crate::peers::own_status::OwnStatus;
 
-/// Stores that were given up and are kept; with so many, a further one is not replaced before one is removed.
+/// Maximum number of quarantined stores. At the limit, a failed store is not replaced until one is removed.
 pub(super) const LOST_MAX: usize = 3;
 
-/// Directories are looked for up to this number.
+/// Highest N in a `store-N` directory name.
 const NUMBER_MAX: u32 = 64;
 
-/// Name of the file that marks the directory of a store that was given up.
+/// Name of the file that marks a store directory as quarantined.
 const MARK: &str = "LOST";
 
-/// Interval at which it is looked whether a store needs the space of those before it.
+/// Interval between checks of whether the current store needs the disk space of quarantined stores.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Longest wait for another node's status.
+/// Timeout for a status request to another node.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 
-/// Time for which the other replicas must have been there before anything is deleted.
+/// How long the other replicas must stay healthy before quarantined data is deleted.
 const STEADY: Duration = Duration::from_secs(60);
 
-/// A node's directories of stores.
+/// A node's current and quarantined store directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoreDirs {
-    /// The directory in use, or to be made.
+    /// Directory of the current store. It may not exist yet.
     pub(super) current: PathBuf,
-    /// Directories of stores that were given up.
+    /// Directories of quarantined stores.
     pub(super) lost: Vec<PathBuf>,
 }
 
-/// Finds a node's stores in its data directory. Blocks.
+/// Finds the store directories in `data_dir`. Performs blocking I/O.
 ///
 /// # Errors
-/// Errors of the disk, and one when all numbers are taken.
+/// Fails on a disk error, or if all directory numbers are used.
 pub(super) fn find(disk: &dyn Disk, data_dir: &Path) -> io::Result<StoreDirs> {
     let mut lost = Vec::new();
     let mut next = 1;
@@ -71,19 +73,19 @@ pub(super) fn find(disk: &dyn Disk, data_dir: &Path) -> io::Result<StoreDirs> {
     Ok(StoreDirs { current: path(data_dir, next), lost })
 }
 
-/// Marks a store as given up, durably. Blocks.
+/// Durably marks a store directory as quarantined. Performs blocking I/O.
 ///
 /// # Errors
-/// Errors of the disk.
+/// Disk I/O errors.
 pub(super) fn set_aside(disk: &dyn Disk, dir: &Path, why: &str) -> io::Result<()> {
     let text = format!(
-        "{why}\n\nThe node goes on with a new store, as a new replica. This directory is not used any more: it may be \
+        "{why}\n\nThe node continues with a new store, as a new replica. This directory is no longer used: it may be \
          removed once the cluster is healthy.\n"
     );
     disk.replace(&dir.join(MARK), text.as_bytes())
 }
 
-/// The loss that keeps a store from going on as the replica that it was; `None` for other errors.
+/// Describes the data loss if `error` means that the store must be quarantined; `None` for other errors.
 pub(super) fn loss(error: &OpenError) -> Option<String> {
     match error {
         OpenError::Loss { what } => Some(what.clone()),
@@ -92,7 +94,7 @@ pub(super) fn loss(error: &OpenError) -> Option<String> {
     }
 }
 
-/// Lost stores of a node, and the one that took their place.
+/// Background task that reclaims the disk space of quarantined stores for the current store.
 pub(super) struct Predecessors {
     pub(super) env: Env,
     pub(super) data_dir: PathBuf,
@@ -102,7 +104,7 @@ pub(super) struct Predecessors {
 }
 
 impl Predecessors {
-    /// Deletes what lost stores left once it is in the way and nobody needs it. Ends when nothing is left.
+    /// Deletes quarantined data once its space is needed and deletion is safe. Returns when none is left.
     pub(super) async fn run(self) {
         let mut safe_since: Option<Instant> = None;
         let mut said: Option<String> = None;
@@ -113,7 +115,7 @@ impl Predecessors {
                 Ok(left) if left.is_empty() => return,
                 Ok(left) => left,
                 Err(error) => {
-                    warn!(%error, "cannot tell what lost stores left behind");
+                    warn!(%error, "cannot list the files of quarantined stores");
                     return;
                 }
             };
@@ -126,7 +128,8 @@ impl Predecessors {
                     if said.as_ref() != Some(&why) {
                         warn!(
                             bytes,
-                            why, "the disk is too full for a copy of the shards, and lost stores are kept"
+                            why,
+                            "the disk is too full to rebuild the replica, and quarantined stores cannot be deleted safely"
                         );
                         said = Some(why);
                     }
@@ -136,13 +139,13 @@ impl Predecessors {
                 (true, None) => {
                     warn!(
                         bytes,
-                        "deleting what lost stores left: the store in their place needs the space, and every \
-                        shard has a majority of its stores"
+                        "deleting the data of quarantined stores: the current store needs the space, and every \
+                        shard has a quorum"
                     );
                     let disk = self.env.disk.clone();
                     let delete = move || left.iter().try_for_each(|(file, _)| disk.remove_file(file));
                     if let Err(error) = self.env.tasks.blocking(delete).await {
-                        warn!(%error, "cannot delete what lost stores left");
+                        warn!(%error, "cannot delete the data of quarantined stores");
                     }
                 }
             }
@@ -150,7 +153,8 @@ impl Predecessors {
         }
     }
 
-    /// True when a store as large as those before it does not fit beside them.
+    /// Whether the disk is too full for the current store to grow to `left_bytes`, the size of the
+    /// quarantined data.
     fn is_room_needed(&self, left_bytes: u64) -> bool {
         let status = self.store.status();
         let missing = left_bytes.saturating_sub(status.segment_bytes + status.wal_bytes);
@@ -159,7 +163,8 @@ impl Predecessors {
         free.is_ok_and(|free| free < missing.saturating_add(kept_free))
     }
 
-    /// The reason why the lost stores may have what nobody else has; `None` where all of it is elsewhere.
+    /// Returns why the quarantined stores may hold the only copy of some data; `None` if deleting them is
+    /// safe.
     async fn needed_for(&self) -> Option<String> {
         if let Some(lost) = self.store.lost() {
             return Some(lost);
@@ -170,7 +175,7 @@ impl Predecessors {
         }
         let without = without_majority(&state).len();
         if without > 0 {
-            return Some(format!("{without} shards have lost a majority of their stores"));
+            return Some(format!("{without} shards have lost a majority of their replicas"));
         }
         let is_other = |node: &&Node| node.roles.storage && node.replica != Some(self.store.replica());
         for node in state.nodes.values().filter(is_other).filter(|node| node.state != NodeState::Removed) {
@@ -185,7 +190,7 @@ impl Predecessors {
     }
 }
 
-/// Files of lost stores, but for the marks and what says whose they were, with their lengths. Blocks.
+/// Lists the segment and WAL files of quarantined stores, with their sizes in bytes. Performs blocking I/O.
 fn left_behind(disk: &dyn Disk, data_dir: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     for dir in find(disk, data_dir)?.lost {
@@ -212,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_store_that_was_not_given_up_is_in_use() {
+    fn the_last_store_that_is_not_quarantined_is_in_use() {
         let disk = SimDisk::new(Random::from_seed(1), 1 << 20);
         let data = Path::new("/data");
         disk.create_dir_all(data).unwrap();
@@ -236,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_stores_leave_their_rows_behind_and_the_one_in_use_does_not() {
+    fn only_files_of_quarantined_stores_are_listed() {
         let disk = SimDisk::new(Random::from_seed(1), 1 << 20);
         let data = Path::new("/data");
         for (dir, file) in

@@ -1,5 +1,5 @@
-//! Logs once when the node's own telemetry cannot be delivered, and once when it can again. The exporters' own messages
-//! are off: they come with every attempt.
+//! Logs once when exporting the node's own telemetry starts failing, and once when it recovers. The
+//! exporters' built-in messages are disabled because they repeat on every attempt.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use opentelemetry_sdk::metrics::data::ResourceMetrics;
 use opentelemetry_sdk::metrics::exporter::PushMetricExporter;
 use parking_lot::Mutex;
 
-/// Failed exports in a row before they are logged: a node that starts sends before a front is there.
+/// Consecutive export failures before a warning is logged. One failure is normal at startup, before any front
+/// is up.
 const FAILURES_MIN: u32 = 2;
 
-/// Wraps the exporter of metrics, which go out at every interval, and watches how each export ends.
+/// Metric exporter wrapper that logs the start and end of export outages.
 pub(super) struct Watched<E> {
     exporter: E,
     endpoint: String,
@@ -32,9 +33,9 @@ impl<E: PushMetricExporter> PushMetricExporter for Watched<E> {
         let endpoint = &self.endpoint;
         match (news, &outcome) {
             (true, Err(error)) => {
-                tracing::warn!(endpoint, %error, "this node's own telemetry cannot be delivered; it is tried again");
+                tracing::warn!(endpoint, %error, "cannot export this node's telemetry; retrying");
             }
-            (true, Ok(())) => tracing::warn!(endpoint, "this node's own telemetry is delivered again"),
+            (true, Ok(())) => tracing::warn!(endpoint, "export of this node's telemetry has recovered"),
             (false, _) => {}
         }
         outcome
@@ -53,12 +54,12 @@ impl<E: PushMetricExporter> PushMetricExporter for Watched<E> {
     }
 }
 
-/// Failed exports in a row.
+/// Number of consecutive failed exports.
 #[derive(Debug, Default)]
 struct Failures(u32);
 
 impl Failures {
-    /// Counts an export; true when the log should tell of it: an outage has begun, or is over.
+    /// Records an export's outcome. Returns true if an outage just started or ended and should be logged.
     fn add(&mut self, is_delivered: bool) -> bool {
         let was_said = self.0 >= FAILURES_MIN;
         self.0 = if is_delivered { 0 } else { self.0.saturating_add(1) };
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_is_said_when_it_begins_and_when_it_ends() {
+    fn an_outage_is_logged_when_it_begins_and_when_it_ends() {
         let mut failures = Failures::default();
         let outcomes = [true, false, true, false, false, false, false, true, true, false];
         let said: Vec<bool> = outcomes.into_iter().map(|delivered| failures.add(delivered)).collect();

@@ -1,4 +1,4 @@
-//! The node's own telemetry: logs to standard error and, where an endpoint is configured, metrics, logs and traces over
+//! The node's own telemetry: logs to standard error and, if an endpoint is configured, metrics, logs and traces over
 //! OTLP. `oteld dev` sends them into its own cluster.
 
 pub mod metrics;
@@ -30,12 +30,11 @@ use self::metrics::{Kind, Metric};
 use crate::config::TelemetryConfig;
 use crate::telemetry::metrics::MetricSource;
 
-/// Log filter that is used unless `OTELD_LOG` is set: openraft logs an error whenever a member that starts or is down
-/// does not answer a vote or a heartbeat, several times a second. oteld itself says that a member stopped, or that a
-/// node does not answer.
+/// Log filter applied unless `OTELD_LOG` is set. Silences openraft, which logs several errors per second for
+/// an unreachable member; oteld reports such failures itself.
 const QUIET: &str = "openraft=off";
 
-/// Keeps the exporters alive; stop it last.
+/// Handle that keeps the OTLP exporters running. Stop it last at shutdown.
 pub struct Telemetry {
     exporters: Option<Exporters>,
 }
@@ -46,11 +45,11 @@ struct Exporters {
     tracers: SdkTracerProvider,
 }
 
-/// Starts logging to standard error at `OTELD_LOG` (else `default_level`), and the exporters where an endpoint is
-/// configured. Must run inside the runtime.
+/// Starts logging to standard error, filtered by `OTELD_LOG` or else `default_level`. Also starts the OTLP
+/// exporters if an endpoint is configured. Must be called inside the Tokio runtime.
 ///
 /// # Errors
-/// The text says what is wrong with `OTELD_LOG` or the endpoint.
+/// Fails if `OTELD_LOG` or the endpoint is invalid.
 pub fn start(config: &TelemetryConfig, service: &str, default_level: &str) -> Result<Telemetry, String> {
     let wanted = std::env::var("OTELD_LOG").unwrap_or_else(|_| format!("{default_level},{QUIET}"));
     let filter = EnvFilter::try_new(&wanted).map_err(|error| format!("OTELD_LOG={wanted}: {error}"))?;
@@ -64,11 +63,11 @@ pub fn start(config: &TelemetryConfig, service: &str, default_level: &str) -> Re
     }
     let exporters = Exporters::start(config, service)
         .map_err(|error| format!("telemetry.endpoint {}: {error}", config.endpoint))?;
-    // Only oteld's own events: what the transport under the exporters logs would feed itself.
+    // Export only oteld's events: exporting the transport's logs would create a feedback loop.
     let own = || Targets::new().with_target("oteld", tracing::Level::INFO);
     let logs = OpenTelemetryTracingBridge::new(&exporters.loggers).with_filter(own());
     let spans = tracing_opentelemetry::layer()
-        // Where the code is and which thread ran it tells an operator nothing.
+        // Source locations and thread ids are of no use to operators.
         .with_location(false)
         .with_threads(false)
         .with_target(false)
@@ -80,7 +79,7 @@ pub fn start(config: &TelemetryConfig, service: &str, default_level: &str) -> Re
 }
 
 impl Telemetry {
-    /// Exports a node's metrics, and the durations of its stages, from now on.
+    /// Registers a node's metrics and stage latency histograms for OTLP export.
     pub fn observe(&self, node: &str, source: &MetricSource, timers: &Stages) {
         let Some(exporters) = &self.exporters else { return };
         let meter = exporters.meters.meter("oteld");
@@ -94,10 +93,10 @@ impl Telemetry {
         }
     }
 
-    /// Sends what is left and ends the exporters.
+    /// Flushes and shuts down the exporters.
     pub fn stop(self) {
         if let Some(Exporters { meters, loggers, tracers }) = self.exporters {
-            // The cluster may be gone already: what cannot be sent is lost, as for any telemetry of a last moment.
+            // Best effort: the receiving cluster may already be down.
             let wait = Duration::from_secs(1);
             let _ = tracers.shutdown_with_timeout(wait);
             let _ = loggers.shutdown_with_timeout(wait);
@@ -106,10 +105,10 @@ impl Telemetry {
     }
 }
 
-/// Registers an instrument whose callback picks its values out of the node's metrics.
+/// Registers an observable instrument that reads the values of `metric` from `source`.
 fn register(meter: &Meter, metric: &Metric, node: Arc<str>, source: MetricSource) {
     let name = metric.name;
-    // Each callback reads all metrics anew: within one collection the values are close enough.
+    // Each callback reads all metrics again; the skew within one collection is negligible.
     let source = Arc::new(Mutex::new(source));
     let observe = move |observe: &dyn Fn(f64, &[KeyValue])| {
         let metrics = source.lock().unwrap_or_else(PoisonError::into_inner).read();
@@ -167,7 +166,7 @@ impl Exporters {
                 .build(),
             tracers: SdkTracerProvider::builder()
                 .with_batch_exporter(spans)
-                // Queries only, one span each: what the exporters send in makes no spans of its own.
+                // Sample everything: only queries create spans, so ingesting the exports cannot cause a loop.
                 .with_sampler(Sampler::AlwaysOn)
                 .with_resource(resource)
                 .build(),

@@ -1,4 +1,4 @@
-//! A span for every query: what was asked, by which route, and how it ended.
+//! Creates a tracing span for each query, with its HTTP method, route and status.
 
 use axum::extract::{MatchedPath, Request};
 use axum::middleware::Next;

@@ -1,6 +1,7 @@
-//! Admission: a fixed memory budget for the requests in flight, in bytes. What does not fit is refused whole, with a
-//! retry delay. As some clients never try again, requests wait for room a little before that: at the beginning of their
-//! body, and when it is whole.
+//! Admission control: a fixed memory budget, in bytes, for write requests in flight.
+//!
+//! A request that does not fit is rejected as a whole, with a retry delay. Some clients never retry, so a
+//! request first waits briefly for memory: when its body starts to arrive, and again before it is decoded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -10,36 +11,39 @@ use thiserror::Error;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 
-/// Retry delay that a front gives its senders when it is busy. Exporters give up 10 s after they began: with 2 s the last
-/// of their tries is latest, with 0 or 10 s there is none.
+/// Retry delay that an overloaded front returns to clients. Exporters stop retrying after 10 s. A delay of 2
+/// s puts their last retry as late as possible; with 0 or 10 s they do not retry at all.
 pub const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// Memory is taken from the budget in steps of this many bytes, so that small charges stay off the shared counter.
+/// Minimum size of a memory reservation, in bytes, so that small charges do not touch the shared counter.
 const STEP: usize = 16 << 10;
 
-/// Most bytes of decoded rows that a byte of a request may become. Telemetry from SDKs stays below 6; messages made of
-/// empty elements reach 50.
+/// Maximum ratio of a request's decoded size to its encoded size. Telemetry from SDKs stays below 6; messages
+/// made of empty elements reach 50.
 const EXPANSION_MAX: usize = 8;
 
-/// Bytes of decoded rows for which a request waits, by those of its body; and how often a compressed body has its own
-/// length at least, as a rule. What needs more takes it while it is decoded, if there is any.
+/// Typical ratio of decoded to encoded size, and typical compression ratio. They estimate the memory to
+/// reserve before decoding; a request that needs more reserves it during decoding.
 const EXPANSION_USUAL: usize = 6;
 const COMPRESSION_USUAL: usize = 8;
 
-/// Bytes that a body may hold while it waits for room. Larger ones are refused at once, or they would wait for each other.
+/// A request may wait for memory only while it holds fewer bytes than this. Larger requests are rejected
+/// immediately, because they could deadlock waiting for each other's memory.
 const HELD_WAITING_MAX: usize = 64 << 10;
 
-/// The part of the budget that bodies leave free, so that one that is whole can be decoded: 1 / this.
+/// Incoming bodies leave `1 / DECODE_RESERVE_DIVISOR` of the budget free, so that a complete body can be
+/// decoded.
 const KEPT_FOR_DECODING: usize = 4;
 
-/// Bounds of admission.
+/// Admission control limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdmitOptions {
     /// Largest request, uncompressed, in bytes.
     pub message_bytes_max: usize,
-    /// Memory of all requests in flight: bodies as received, uncompressed, and decoded.
+    /// Memory budget for all requests in flight, in bytes. Covers raw bodies, decompressed bodies and decoded
+    /// rows.
     pub memory_bytes_max: usize,
-    /// Longest time that a request waits for room, all in all.
+    /// Maximum total time that a request waits for memory.
     pub room_wait_max: Duration,
 }
 
@@ -53,7 +57,7 @@ impl Default for AdmitOptions {
     }
 }
 
-/// Reasons why a request was refused whole.
+/// Reasons why admission control rejects an entire request.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum AdmitError {
     #[error(
@@ -68,15 +72,15 @@ pub enum AdmitError {
     TooLargeDecoded { request_bytes_max: usize },
 }
 
-/// The memory budget, one for all receivers of a front.
+/// The memory budget for write requests, shared by all receivers of a front.
 #[derive(Debug)]
 pub struct Admission {
     options: AdmitOptions,
     used: AtomicUsize,
-    /// Told whenever memory is given back.
+    /// Notified whenever memory is released.
     freed: Notify,
-    /// Held by the first of those that wait to receive a body, and of those that wait to decode one: what is given back
-    /// wakes nobody else.
+    /// FIFO queues of requests waiting for memory to receive a body, and to decode one. Only the head of each
+    /// queue holds the lock, so releasing memory does not wake the other waiters.
     first_body: Mutex<()>,
     first_decoding: Mutex<()>,
     admitted: AtomicU64,
@@ -84,16 +88,16 @@ pub struct Admission {
     too_large: AtomicU64,
 }
 
-/// The counters of admission.
+/// A snapshot of the admission control counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AdmissionSnapshot {
-    /// Bytes that requests in flight hold now.
+    /// Bytes currently reserved by requests in flight.
     pub used_bytes: u64,
-    /// Requests that were given a ticket.
+    /// Number of requests that entered admission control, including requests rejected later.
     pub admitted: u64,
-    /// Requests refused because the budget was used up.
+    /// Requests rejected because the memory budget was exhausted.
     pub overloaded: u64,
-    /// Requests refused for their size.
+    /// Requests rejected because they exceeded a size limit.
     pub too_large: u64,
 }
 
@@ -115,7 +119,7 @@ impl Admission {
         self.options
     }
 
-    /// A ticket for one request, which holds nothing yet.
+    /// Creates an empty memory reservation for one request.
     pub fn ticket(self: &Arc<Self>) -> Ticket {
         self.admitted.fetch_add(1, Ordering::Relaxed);
         Ticket {
@@ -136,13 +140,13 @@ impl Admission {
         }
     }
 
-    /// Most bytes that one request may hold: never more than the whole budget, so that what is refused as
+    /// Maximum bytes that one request may reserve. Capped at the total budget, so that a request rejected for
     /// overload would fit on an idle node.
     fn request_bytes_max(&self) -> usize {
         self.options.message_bytes_max.saturating_mul(EXPANSION_MAX).min(self.options.memory_bytes_max)
     }
 
-    /// Takes `bytes` where no more than `most` are in use then; whether it did.
+    /// Reserves `bytes` if total usage then stays within `most`. Returns whether it succeeded.
     fn take(&self, bytes: usize, most: usize) -> bool {
         let taken = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             let fits = |used: &usize| *used <= most || oteld_env::mutant("admission-skipped");
@@ -158,12 +162,12 @@ impl Admission {
         }
     }
 
-    /// As [`Admission::take`], as soon as there is room and those before in `queue` have theirs.
+    /// Waits behind earlier requests in `queue`, then until [`Admission::try_reserve`] succeeds.
     async fn take_in_turn(&self, queue: &Mutex<()>, bytes: usize, most: usize) {
         let _first = queue.lock().await;
         loop {
             let mut freed = std::pin::pin!(self.freed.notified());
-            // From here on nothing that is given back is missed.
+            // Register before checking, so that no release is missed.
             freed.as_mut().enable();
             if self.take(bytes, most) {
                 return;
@@ -178,27 +182,28 @@ impl Admission {
     }
 }
 
-/// The memory of one request in flight; given back when dropped.
+/// The memory reservation of one request in flight. Released on drop.
 #[derive(Debug)]
 pub struct Ticket {
     admission: Arc<Admission>,
     held: usize,
     unspent: usize,
     arrived: Instant,
-    /// Time spent on waiting for room.
+    /// Total time spent waiting for memory.
     waited: Duration,
 }
 
 impl Ticket {
-    /// Charges `bytes` of a body that arrives, and waits for room where others hold too much and it holds little.
+    /// Charges `bytes` of an incoming body to the budget. If the budget is exhausted and this request holds
+    /// little memory, waits for other requests to release some.
     ///
     /// # Errors
-    /// As [`Ticket::charge`].
+    /// Same as [`Ticket::charge`].
     pub async fn charge_body(&mut self, bytes: usize) -> Result<(), AdmitError> {
         if bytes > self.unspent {
             let most = self.admission.options.memory_bytes_max;
             let step = self.step(bytes - self.unspent)?;
-            // A body that alone needs more than that is let in when there is no other.
+            // A single body may exceed this limit if it is the only one in flight.
             let most = (most - most / KEPT_FOR_DECODING).max(self.held + step);
             let admission = self.admission.clone();
             let taken = match self.held < HELD_WAITING_MAX {
@@ -213,8 +218,8 @@ impl Ticket {
         Ok(())
     }
 
-    /// Waits until there is room for what a whole body of `bytes` usually becomes. Where there is none in time, decoding
-    /// it shows whether it needs as much.
+    /// Waits to reserve the estimated memory for decoding a body of `bytes`. A timeout is not an error:
+    /// decoding may need less than the estimate.
     pub async fn wait_for_decoding(&mut self, bytes: usize, is_compressed: bool) {
         let options = self.admission.options;
         let message = if is_compressed { bytes.saturating_mul(COMPRESSION_USUAL) } else { bytes };
@@ -230,19 +235,20 @@ impl Ticket {
         }
     }
 
-    /// Gives back what was taken and not charged: nothing more will be.
+    /// Releases memory that was reserved but not used. Call after the last charge.
     pub fn settle(&mut self) {
         let unspent = std::mem::take(&mut self.unspent);
         self.held -= unspent;
         self.admission.give_back(unspent);
     }
 
-    /// Bytes that were charged so far.
+    /// Bytes that this request has charged to the budget so far.
     pub fn charged(&self) -> usize {
         self.held - self.unspent
     }
 
-    /// Takes back what was charged since `charged` bytes were: it is to be charged again.
+    /// Resets the charged total to `charged` bytes but keeps the reservation, so that the body can be decoded
+    /// again.
     pub fn back_to(&mut self, charged: usize) {
         self.unspent = self.held - charged;
     }
@@ -252,7 +258,8 @@ impl Ticket {
         self.arrived.elapsed()
     }
 
-    /// Takes `bytes` where no more than `most` are in use then, to be charged; whether it did.
+    /// Adds `bytes` to this reservation if total usage then stays within `most`. Returns whether it
+    /// succeeded.
     fn take_now(&mut self, bytes: usize, most: usize) -> bool {
         let taken = self.admission.take(bytes, most);
         if taken {
@@ -262,7 +269,8 @@ impl Ticket {
         taken
     }
 
-    /// As [`Ticket::take_now`], and waits for it, all in all [`AdmitOptions::room_wait_max`] at most.
+    /// Like [`Ticket::reserve_now`], but waits for memory, up to [`AdmitOptions::memory_wait_max`] per
+    /// request.
     async fn take_waiting(&mut self, queue: &Mutex<()>, bytes: usize, most: usize) -> bool {
         if self.take_now(bytes, most) {
             return true;
@@ -278,10 +286,11 @@ impl Ticket {
         taken
     }
 
-    /// Charges `bytes` to the budget.
+    /// Charges `bytes` to the memory budget.
     ///
     /// # Errors
-    /// [`AdmitError::Overloaded`] when others hold too much, [`AdmitError::TooLargeDecoded`] when this request does.
+    /// [`AdmitError::Overloaded`] if the budget is exhausted, [`AdmitError::TooLargeDecoded`] if this request
+    /// exceeds the per-request limit.
     #[inline]
     pub fn charge(&mut self, bytes: usize) -> Result<(), AdmitError> {
         if bytes <= self.unspent {
@@ -301,7 +310,7 @@ impl Ticket {
         Ok(())
     }
 
-    /// Bytes to take from the budget where `missing` are needed.
+    /// Returns how many bytes to reserve to cover a shortfall of `missing` bytes.
     fn step(&self, missing: usize) -> Result<usize, AdmitError> {
         let request_bytes_max = self.admission.request_bytes_max();
         let room = request_bytes_max.saturating_sub(self.held);
@@ -348,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_waits_for_room_as_long_as_it_may_and_goes_on_when_there_is_some() {
+    async fn a_request_waits_for_memory_until_it_is_released_or_the_wait_times_out() {
         let admission = admission();
         let mut large = admission.ticket();
         large.charge(740_000).unwrap();
@@ -374,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_holds_much_does_not_wait_for_others_that_do() {
+    async fn a_large_body_does_not_wait_for_memory() {
         let admission = admission();
         let (mut one, mut other) = (admission.ticket(), admission.ticket());
         one.charge_body(HELD_WAITING_MAX).await.unwrap();
@@ -384,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_waits_for_decoding_holds_no_more_than_it_used_in_the_end() {
+    async fn unused_decoding_memory_is_released() {
         let admission = admission();
         let mut ticket = admission.ticket();
         ticket.charge_body(20_000).await.unwrap();
@@ -400,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_body_alone_may_be_larger_than_what_many_may_hold() {
+    async fn a_single_body_may_use_the_decoding_reserve() {
         let options = AdmitOptions {
             message_bytes_max: 1_000_000,
             memory_bytes_max: 1_000_000,
@@ -423,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_hold_is_overload_and_what_one_holds_is_too_large() {
+    fn overload_is_distinguished_from_an_oversized_request() {
         let admission = admission();
         let (mut one, mut other) = (admission.ticket(), admission.ticket());
         one.charge(700_000).unwrap();
@@ -435,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_step_is_spent_before_more_is_taken() {
+    fn a_reservation_is_used_up_before_it_grows() {
         let admission = admission();
         let mut ticket = admission.ticket();
         ticket.charge(1).unwrap();
@@ -447,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn small_charges_never_exceed_what_is_held() {
+    fn small_charges_never_exceed_the_reservation() {
         let admission = admission();
         let mut ticket = admission.ticket();
         for charged in 1..200_u64 {

@@ -1,4 +1,5 @@
-//! The write path of a front: receive → admit → decode → route → replicate; `repeats` tells retries from equal requests.
+//! The write path of a front: receive → admit → decode → route → replicate. `retry_detection` distinguishes
+//! retries from separate requests with identical bodies.
 
 pub mod receive;
 pub mod admit;

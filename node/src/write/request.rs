@@ -11,53 +11,55 @@ use thiserror::Error;
 pub struct WriteRequest {
     pub tenant: Tenant,
     pub id: RequestId,
-    /// xxh3_64 of the uncompressed body: the same id with another digest is a conflict.
+    /// `xxh3_64` of the uncompressed body. Reusing an id with a different digest is a conflict.
     pub digest: u64,
     /// Length of the uncompressed body.
     pub bytes: usize,
-    /// Time since it began to arrive. Its sender does not wait for ever.
+    /// Time since the request started to arrive. Deducted from the write timeout, because the client has a
+    /// timeout too.
     pub age: Duration,
-    /// Rows of a backup: the shard that they were in, and the split then. They go there again, and meet what is there, for
-    /// as long as the split is the same.
+    /// For rows restored from a backup, their original shard layout and shard. If the layout is unchanged,
+    /// they return to that shard and are deduplicated against its rows.
     pub restored: Option<(Split, Shard)>,
     pub rows: Rows,
 }
 
-/// Takes write requests. The real one routes and replicates; tests keep them in memory.
+/// A sink for write requests. In production it routes and replicates them; tests keep them in memory.
 #[async_trait]
 pub trait Ingest: Send + Sync {
     /// Returns once every row is durable on a majority of its replicas (P1). An error says nothing about what
     /// was stored: the caller sends the same request again, with the same id.
     async fn write(&self, request: WriteRequest) -> Result<Written, WriteError>;
 
-    /// Event time below which rows of the tenant do not exist: they are acknowledged and not kept. Only for telling
-    /// the client; how a request is cut never depends on it.
+    /// Returns the tenant's retention floor in Unix nanoseconds: older rows are acknowledged but discarded.
+    /// Used only to inform the client, never for routing.
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64;
 
-    /// The time that the cluster's nodes agreed on last, at most some hours ago; 0 where it is not known.
+    /// The latest time that the cluster's nodes agreed on, in Unix nanoseconds; up to a few hours old, or 0
+    /// if unknown.
     fn agreed_unix_nano(&self) -> u64 {
         0
     }
 }
 
-/// The outcome of a write that a majority has.
+/// Result of a write that reached a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// True where a replica of that majority had some of it before. Who wrote it is not known: this front, another one,
-    /// or a replica that copied it from the next.
+    /// Whether a replica in the quorum already had part of the request. The earlier copy may have come from
+    /// this front, another front or a peer replica.
     pub was_there: bool,
 }
 
 /// Reasons why a request was not acknowledged.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum WriteError {
-    /// Too few replicas took it in time, or the shard map is not known yet. The sender tries again (P9).
+    /// No quorum was reached in time, or the shard map is not known yet. The client should retry (P9).
     #[error("unavailable: {reason}")]
     Unavailable { reason: String },
-    /// More than nodes take from each other; smaller requests help.
+    /// The encoded request exceeds the message size limit between nodes. The client should split it.
     #[error("{reason}")]
     TooLarge { reason: String },
-    /// Another body was stored under the same request id; sending this one again cannot help.
+    /// A different body is already stored under this request id. Not retryable.
     #[error("conflict: {reason}")]
     Conflict { reason: String },
 }
@@ -65,22 +67,22 @@ pub enum WriteError {
 /// The outcome of an acknowledged request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ingested {
-    /// Items kept: points, log records or spans.
+    /// Number of accepted points, log records or spans.
     pub accepted: u64,
     pub rejection: Option<Rejection>,
 }
 
-/// Items of an acknowledged request that cannot be kept; OTLP's `partial_success`.
+/// The rejected items of an acknowledged request; OTLP's `partial_success`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// Points, log records or spans. 0 with a message is a warning.
+    /// Number of rejected points, log records or spans. If 0, the message is a warning.
     pub rejected: u64,
-    /// The reasons, each with the number of its items and an example.
+    /// The rejection reasons, each with an item count and an example.
     pub message: String,
 }
 
 impl Ingested {
-    /// Counts `items` of those accepted as rejected, for the reason that `message` gives.
+    /// Moves `items` from the accepted count to the rejected count, with `message` as the reason.
     pub fn reject(&mut self, items: u64, message: String) {
         self.accepted -= items;
         let rejection = match self.rejection.take() {

@@ -1,5 +1,5 @@
-//! Restoring: the rows of a backed-up segment take the path of a write. So they come into clusters of any size, beside what
-//! is there, and a file that is sent again changes nothing.
+//! Restores a backed-up segment by sending its rows through the normal write path. A restore therefore works
+//! for any cluster size, merges with existing data and is idempotent.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,28 +28,28 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::write::request::{Ingest, WriteError, WriteRequest};
 
-/// Pages that are written at once.
+/// Maximum number of pages restored concurrently.
 const PAGES_MAX: usize = 8;
 
-/// Longest time for which a page is tried, and the pause between tries.
+/// How long the write of a page is retried, and the backoff between attempts.
 const PATIENCE: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What restoring needs. Cheap to clone.
+/// State of the restore endpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct Restore {
     pub env: Env,
     pub ingest: Arc<dyn Ingest>,
-    /// A directory for files while their rows are written. What an earlier run left there can go.
+    /// Temporary directory for uploaded segments. Files left by an earlier run can be deleted.
     pub dir: PathBuf,
 }
 
-/// The route by which files come.
+/// Builds the HTTP route that accepts segment uploads.
 pub fn router(restore: Restore) -> Router {
     Router::new().route(RESTORE_PATH, post(receive)).with_state(restore)
 }
 
-/// The shards whose rows are taken, and the split under which they were in them.
+/// Query parameters: the shards to restore, and the shard layout at the time of the backup.
 #[derive(Deserialize)]
 struct Parameters {
     shards: String,
@@ -68,14 +68,14 @@ async fn receive(
     body: Body,
 ) -> Response {
     let answer = async {
-        // No web page can send this type without asking first.
+        // CSRF protection: browsers cannot send this content type without a preflight.
         if headers.get(header::CONTENT_TYPE).is_none_or(|found| found != SEGMENT_TYPE) {
             return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("the body has to be {SEGMENT_TYPE}")));
         }
         let shards: Result<BTreeSet<Shard>, _> =
             shards.split(',').map(|shard| shard.parse().map(Shard)).collect();
-        let shards = shards
-            .map_err(|_| (StatusCode::BAD_REQUEST, "`shards` has a part that is no number".to_owned()))?;
+        let shards =
+            shards.map_err(|_| (StatusCode::BAD_REQUEST, "`shards` must be a list of numbers".to_owned()))?;
         let split = Split { version: split_version, first: Shard(first_shard), shards: shard_count };
         let file = restore.keep(body).await?;
         let (lines, outbound) = mpsc::channel(1);
@@ -88,7 +88,7 @@ async fn receive(
     }
 }
 
-/// A file that is there for as long as this.
+/// An uploaded segment in a temporary file, which is deleted on drop.
 struct Received {
     segment: Segment,
     env: Env,
@@ -97,13 +97,13 @@ struct Received {
 
 impl Drop for Received {
     fn drop(&mut self) {
-        // Where it fails, the next start of the node empties the directory.
+        // If this fails, the directory is cleaned at the next startup.
         let _ = self.env.disk.remove_file(&self.path);
     }
 }
 
 impl Restore {
-    /// Removes what an earlier run of the node left.
+    /// Deletes temporary files left by an earlier run of the node.
     pub async fn clean_up(&self) {
         let (disk, dir) = (self.env.disk.clone(), self.dir.clone());
         let remove = move || match disk.exists(&dir)? {
@@ -111,11 +111,11 @@ impl Restore {
             false => Ok(()),
         };
         if let Err(error) = self.env.tasks.blocking(remove).await {
-            tracing::warn!(%error, dir = %self.dir.display(), "cannot remove what is left of restoring");
+            tracing::warn!(%error, dir = %self.dir.display(), "cannot delete temporary restore files");
         }
     }
 
-    /// Writes the body to a file, and checks it.
+    /// Writes the body to a temporary file and verifies that it is a valid segment.
     async fn keep(&self, body: Body) -> Result<Arc<Received>, Refusal> {
         let path = self.dir.join(format!("{:032x}", self.env.random.next_u128()));
         let kept = self.write_file(&path, body).await;
@@ -142,7 +142,7 @@ impl Restore {
 
     async fn write_file(&self, path: &Path, body: Body) -> Result<(), Refusal> {
         let full = |error: io::Error| {
-            (StatusCode::INSUFFICIENT_STORAGE, format!("cannot keep the file for a moment: {error}"))
+            (StatusCode::INSUFFICIENT_STORAGE, format!("cannot write a temporary restore file: {error}"))
         };
         let (disk, dir, path) = (self.env.disk.clone(), self.dir.clone(), path.to_owned());
         let create = move || {
@@ -154,7 +154,7 @@ impl Restore {
         let mut chunks = body.into_data_stream();
         while let Some(chunk) = chunks.next().await {
             let chunk =
-                chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("the body broke off: {error}")))?;
+                chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))?;
             let (file, start) = (file.clone(), offset);
             offset += chunk.len() as u64;
             self.env.tasks.blocking(move || file.write_all_at(start, &chunk)).await.map_err(full)?;
@@ -162,7 +162,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Writes the rows of these shards, and says how far it is. Ends when nobody listens any more.
+    /// Restores the rows of `shards`, streaming progress to `lines` as JSON. Stops if the client disconnects.
     async fn run(
         self,
         file: Arc<Received>,
@@ -184,7 +184,7 @@ impl Restore {
                 Ok(None) => so_far.done = true,
                 Err(error) => so_far.error = Some(error),
             }
-            let mut line = serde_json::to_vec(&so_far).expect("an answer is plain data");
+            let mut line = serde_json::to_vec(&so_far).expect("restore progress is serializable");
             line.push(b'\n');
             if lines.send(line.into()).await.is_err() || so_far.done || so_far.error.is_some() {
                 return;
@@ -192,13 +192,14 @@ impl Restore {
         }
     }
 
-    /// Writes the rows of a page as one request. Returns how many were kept, and how many are older than is kept.
+    /// Writes one page as one request. Returns the numbers of stored rows and of rows past retention.
     async fn write_page(&self, file: Arc<Received>, page: usize, split: Split) -> Result<(u64, u64), String> {
         let PageInfo { group, bytes, .. } = file.segment.pages()[page];
         let Group { shard, tenant, .. } = file.segment.groups()[group].clone();
         let digest = file.segment.info().checksum;
-        // The same page has the same id whenever it is sent. Where the split is another one, log records go to shards by the
-        // lower half: it is the same for all, so that a row that is restored from two backups comes to one place.
+        // The id is deterministic, so resending a page is idempotent. If the layout changed, the low 64 bits
+        // select the shard of log records. They are always 0, so a row restored from two backups lands in one
+        // shard.
         let id = xxh3_64(&[digest.to_le_bytes(), (page as u64).to_le_bytes()].concat());
         let id = RequestId(u128::from(id) << 64);
         let read = move || file.segment.page(page);

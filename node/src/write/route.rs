@@ -1,17 +1,17 @@
-//! Cuts a request into parts: the rows that fall in each shard.
+//! Splits a request into parts, one per shard.
 //!
-//! A pure function of the request and the splits in the metadata, so that a retry through any front makes the
+//! Routing is a pure function of the request and the shard layouts, so a retry through any front produces the
 //! same parts (PROTOCOL, failure 8).
 
 use std::collections::BTreeMap;
 
 use oteld_store::model::{RequestId, Rows, Shard, Split, Splits, Tenant};
 
-/// The rows of a request by shard; rows keep their order within a shard.
+/// Groups a request's rows by shard, preserving their order within each shard.
 pub fn route(tenant: &Tenant, request: RequestId, splits: &Splits, rows: Rows) -> BTreeMap<Shard, Rows> {
     match rows {
         Rows::Metrics(rows) => {
-            // A request names few series often: the shard of the row before is nearly always asked again.
+            // Consecutive rows usually share a resource and metric, so cache the previous row's shard.
             let mut last: Option<(*const (), *const (), Split, Shard)> = None;
             let groups = group(rows, |row| {
                 let resource = std::sync::Arc::as_ptr(&row.series.resource).cast();

@@ -94,6 +94,6 @@ async fn a_backup_comes_back_in_a_cluster_of_another_size() {
     assert_eq!(run(&front, &["backup", "--verify"]).status.code(), Some(1));
     let refused = run(&front, &["restore"]);
     assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("damaged"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("corrupt"), "{refused:?}");
     assert_eq!(digest(&front).await, held);
 }

@@ -91,7 +91,7 @@ async fn a_development_cluster_shows_itself_stops_cleanly_and_finds_its_data() {
     for (port, path) in [(ports.grpc, "v1/logs"), (ports.node, "api/v1/write")] {
         let sent = client().post(format!("http://127.0.0.1:{port}/{path}")).body("{}").send().await.unwrap();
         assert_eq!(sent.status(), 415, "{path}");
-        assert!(sent.text().await.unwrap().contains("speaks gRPC"));
+        assert!(sent.text().await.unwrap().contains("accepts only gRPC"));
     }
 
     // A second process keeps its hands off the directory, and says why.

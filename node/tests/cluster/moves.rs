@@ -76,6 +76,7 @@ async fn a_node_joins_and_another_one_leaves_under_load() {
     };
     cluster.status_until("the newcomer has its share", is_shared).await;
     load.acknowledges(30, "with four nodes").await;
+    assert!(cluster.storage.iter().any(|node| node.output().contains("starting to rebalance")));
 
     let (status, said) = cluster.change("nodes/storage-1", drain.clone()).await;
     assert_eq!(status, 200, "{said}");
@@ -117,7 +118,7 @@ async fn the_number_of_replicas_changes_under_load() {
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
     load.acknowledges(60, "before any change").await;
     let (status, said) = cluster.change("shards/replicas", json!({ "replicas": 4 })).await;
-    assert!(status == 409 && said.contains("let others join first"), "{status} {said}");
+    assert!(status == 409 && said.contains("add nodes first"), "{status} {said}");
     for replicas in [1, 3, 2, 3] {
         let (status, said) = cluster.change("shards/replicas", json!({ "replicas": replicas })).await;
         assert_eq!(status, 200, "{said}");

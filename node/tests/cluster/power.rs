@@ -68,7 +68,7 @@ impl Alone {
 async fn a_node_that_loses_power_between_a_sync_and_its_answer_shows_what_it_acknowledged() {
     let alone = Alone::new();
     let (mut process, front) = (alone.start().await, &alone.front);
-    assert!(process.output().contains("faults are on"));
+    assert!(process.output().contains("fault injection is enabled"));
     let time = now();
     let mut acknowledged = Vec::new();
     for number in 0..20 {
@@ -105,7 +105,7 @@ async fn a_node_whose_sync_failed_starts_its_store_again_by_itself() {
     until("what was refused is taken", async || front.send(&record("after"), Way::HttpProtobuf).await).await;
     assert!(process.ended().is_none(), "nobody had to start it");
     let output = process.output();
-    assert!(output.contains("starting the node again"), "{output}");
+    assert!(output.contains("restarting the node"), "{output}");
     let lines = until("both are shown", async || front.lines("kept", time..time + 1).await).await;
     assert_eq!((lines.get("before"), lines.get("after")), (Some(&1), Some(&1)));
 }

@@ -27,6 +27,7 @@ async fn the_last_of_three_nodes_brings_back_the_cluster_and_all_that_was_writte
     cluster.status_until("the meta group is lost", advises("otelctl cluster recover")).await;
     let (code, said) = cluster.change("cluster/recovery", json!({})).await;
     assert!(code == 409 && said.contains("--lost"), "the others might know newer sets: {code} {said}");
+    assert!(said.contains("running with an empty data directory"), "{said}");
     let lost = ["storage-1", "storage-2"];
     let (code, said) = cluster.change("cluster/recovery", json!({ "lost": lost })).await;
     assert!(code == 200 && said.contains("--yes"), "{code} {said}");

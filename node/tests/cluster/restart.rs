@@ -29,9 +29,9 @@ async fn a_restart_of_everything_finds_the_data() {
     // Where nobody takes a connection, the sender is told before the whole time-out has passed.
     assert!(asked.elapsed() < Duration::from_millis(INGEST_TIMEOUT_MS * 3 / 4), "{:?}", asked.elapsed());
     let shown = cluster.front(2).lines("kept", time..time + 2).await.unwrap_err();
-    assert!(shown.contains("no storage node could be asked"), "{shown}");
+    assert!(shown.contains("no storage node could serve the query"), "{shown}");
 
-    cluster.front_says(2, "no shard has a majority of replicas that answer").await;
+    cluster.front_says(2, "no shard has a majority of reachable replicas").await;
 
     (0..STORAGE_NODES).for_each(|index| cluster.storage[index].start());
     cluster.all_ready().await;

@@ -41,7 +41,7 @@ async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
 
     cluster.storage[1].kill();
     let status = cluster.verdict(Verdict::Unavailable).await;
-    assert!(!status.reasons.iter().any(|reason| reason.contains("go on")), "{:?}", status.reasons);
+    assert!(!status.reasons.iter().any(|reason| reason.contains("queries continue")), "{:?}", status.reasons);
     assert!(status.meta.leader.is_none_or(|leader| leader == "storage-3"), "a leader that answers");
     assert_eq!(status.reasons[0], "64 of 64 shards have no majority of replicas");
     expect("UNAVAILABLE", 2);
@@ -60,18 +60,19 @@ async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
         })
         .await;
     };
-    said_once("a node does not answer").await;
+    said_once("node is unreachable").await;
 
     cluster.storage[0].start();
     cluster.storage[1].start();
     cluster.verdict(Verdict::Healthy).await;
     expect("HEALTHY", 0);
-    said_once("a node answers again").await;
-    said_once("a node does not answer").await;
+    said_once("node is reachable again").await;
+    said_once("node is unreachable").await;
     assert!(lines(&["the meta group has a leader"]) >= 1);
+    assert_eq!(lines(&["leader=\"\""]), 0);
     assert!(lines(&["caught up"]) >= 1);
     let read_back = cluster.storage[0].output();
-    assert!(read_back.contains("segments and WAL are read back"), "{read_back}");
+    assert!(read_back.contains("segments loaded and WAL replayed"), "{read_back}");
     drop(cluster);
     if let Some(output) = cluster_status(&endpoint) {
         assert_eq!(output.status.code(), Some(2), "nobody answers");
@@ -83,7 +84,7 @@ async fn a_node_by_itself_keeps_single_copies_only_when_it_is_told_to() {
     let dir = TempDir::new().unwrap();
     let http = reqwest::Client::new();
     for (replication, wanted) in [
-        (None, "1 of 3 expected storage nodes have joined. A new cluster of one node"),
+        (None, "1 of 3 expected storage nodes have joined. For a single-node cluster"),
         (Some("meta.replication_factor=1"), "ready\n"),
     ] {
         let name = if replication.is_some() { "alone" } else { "waiting" };
@@ -117,10 +118,13 @@ async fn who_is_missing_from_a_cluster_that_forms_is_named() {
     cluster.storage[0].start();
     cluster.storage[1].start();
     cluster
-        .front_says(1, "waiting for the meta group to form, or to answer; no answer from storage-3 at")
+        .front_says(
+            1,
+            "waiting for the meta group to form or become reachable; no response from storage-3 at",
+        )
         .await;
     let status = cluster.verdict(Verdict::Unavailable).await;
-    assert!(status.reasons[0].contains("no answer from storage-3 at"), "{:?}", status.reasons);
+    assert!(status.reasons[0].contains("no response from storage-3 at"), "{:?}", status.reasons);
     cluster.storage[2].start();
     cluster.all_ready().await;
 }

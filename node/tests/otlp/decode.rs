@@ -1,4 +1,4 @@
-//! The wire decoder does what prost does, on what is valid and on what is not.
+//! Differential tests of the protobuf decoder against prost, on valid and invalid input.
 
 use oteld::write::admit::{Admission, AdmitError, AdmitOptions};
 use oteld::write::decode::{DecodeError, Decoded, decode_protobuf};
@@ -15,7 +15,8 @@ fn decode(signal: Signal, message: &[u8]) -> Result<Decoded, DecodeError> {
     decode_protobuf(signal, &Tenant::default(), REQUEST, message, &mut admission.ticket())
 }
 
-/// NaN is not equal to itself, so rows are compared as they print.
+/// Asserts that our decoder and prost agree on `message`. Compares `Debug` output, because NaN is not equal
+/// to itself.
 fn assert_same(signal: Signal, message: &[u8]) {
     let ours = decode(signal, message);
     let oracle = oracle::decode(signal, message);
@@ -46,7 +47,7 @@ fn nested(number: u32, message: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Two groups, or two metrics, whose bytes are joined: protobuf merges their fields.
+/// Builds a request from concatenated resource or metric messages, whose fields protobuf must merge.
 fn merged(signal: Signal, choices: &mut Choices) -> Vec<u8> {
     let group = |choices: &mut Choices| match signal {
         Signal::Metrics => choices.resource_metrics().encode_to_vec(),
@@ -96,7 +97,7 @@ proptest! {
     }
 
     #[test]
-    fn mutated_requests_are_taken_or_refused_as_prost_does(seed: u64) {
+    fn mutated_requests_are_accepted_or_rejected_as_prost_does(seed: u64) {
         let mut choices = Choices::new(seed);
         for signal in Signal::ALL {
             let message = request(signal, &mut choices);
@@ -107,14 +108,14 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_taken_or_refused_as_prost_does(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+    fn random_bytes_are_accepted_or_rejected_as_prost_does(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
         for signal in Signal::ALL {
             assert_same(signal, &bytes);
         }
     }
 }
 
-/// A log body of arrays in arrays.
+/// Builds a log request whose body is an array nested `levels` deep.
 fn nested_body(levels: usize) -> Vec<u8> {
     let value = (0..levels).fold(Vec::new(), |value, _| nested(5, &nested(1, &value)));
     let time = [9_u8, 1, 0, 0, 0, 0, 0, 0, 0];
@@ -154,7 +155,7 @@ fn a_metric_without_data_is_a_warning() {
 }
 
 #[test]
-fn what_is_kept_otherwise_than_it_was_sent_is_a_warning() {
+fn modified_or_inconsistent_items_produce_a_warning() {
     let time = [9_u8, 1, 0, 0, 0, 0, 0, 0, 0];
     let wrong = [&time[..], &[2 << 3, 99], &nested(9, &[7; 15]), &nested(10, &[7; 3])].concat();
     let right = [&time[..], &[2 << 3, 24], &nested(9, &[7; 16]), &nested(10, &[])].concat();
@@ -202,7 +203,7 @@ fn a_message_of_empty_elements_cannot_outgrow_the_memory_limit() {
     assert!(admission.snapshot().used_bytes <= request_bytes_max as u64);
 }
 
-/// Hashing the resource once a scope would read 160 GB here, thousands of times what the parts cost.
+/// Guards against quadratic cost: rehashing the resource for every scope would read 160 GB in this test.
 #[test]
 fn a_large_resource_with_many_scopes_costs_no_more_than_its_parts() {
     let attribute = nested(1, &[nested(1, b"k"), nested(2, &nested(1, &vec![b'x'; 4 << 20]))].concat());

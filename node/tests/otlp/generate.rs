@@ -19,10 +19,10 @@ use opentelemetry_proto::tonic::trace::v1::{
     span::{Event, Link},
 };
 
-/// A stream of choices (splitmix64).
+/// A seeded generator of random OTLP messages (splitmix64).
 pub(crate) struct Choices {
     pub(crate) seed: u64,
-    /// No NaN and no infinity, which serde cannot write as JSON.
+    /// If set, generates no NaN or infinity, which serde cannot write as JSON.
     pub(crate) finite: bool,
 }
 

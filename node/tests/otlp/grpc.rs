@@ -94,7 +94,7 @@ async fn errors_of_the_write_say_whether_to_retry() {
         let status = client.export(request.clone()).await.unwrap_err();
         assert_eq!((status.code(), status.message().ends_with("why")), (code, true));
         assert_eq!(status.get_details_retry_info().and_then(|info| info.retry_delay), delay);
-        // Where the Python exporter looks for it.
+        // The Python exporter reads the retry delay from this metadata key.
         let bare = status.metadata().get_bin("google.rpc.retryinfo-bin").map(|info| info.to_bytes().unwrap());
         let bare = bare.map(|info| tonic_types::pb::RetryInfo::decode(&info[..]).unwrap());
         let seconds = bare.and_then(|info| info.retry_delay).map(|delay| delay.seconds);
@@ -102,9 +102,10 @@ async fn errors_of_the_write_say_whether_to_retry() {
     }
 }
 
-/// A gRPC call by hand, for what a proper client does not send; the `grpc-status` and `grpc-message`.
+/// Sends a handcrafted, possibly malformed gRPC request. Returns the HTTP status, `grpc-status` and
+/// `grpc-message`.
 async fn raw(server: &Server, headers: &[(&str, &str)], body: Vec<u8>) -> (u16, String, String) {
-    // A refusal has no trailers, so that HTTP/1.1 carries it as well.
+    // An error response has no trailers, so HTTP/1.1 is sufficient.
     let client = reqwest::Client::new();
     let path = "opentelemetry.proto.collector.trace.v1.TraceService/Export";
     let mut request = client.post(format!("{}/{path}", server.url())).body(body);
@@ -120,13 +121,13 @@ async fn raw(server: &Server, headers: &[(&str, &str)], body: Vec<u8>) -> (u16, 
 }
 
 #[tokio::test]
-async fn what_is_not_a_proper_call_is_refused_precisely() {
+async fn malformed_calls_get_specific_errors() {
     let server = Server::start().await;
     let grpc = ("content-type", "application/grpc");
     let framed =
         |flag: u8, length: u32, message: &[u8]| [&[flag][..], &length.to_be_bytes(), message].concat();
     for (headers, body, status, message) in [
-        (vec![grpc], vec![], "13", "no whole gRPC message"),
+        (vec![grpc], vec![], "13", "no complete gRPC message"),
         (vec![grpc], framed(0, 10, b"abc"), "13", "shorter than its header says"),
         (vec![grpc], framed(0, 0, b"\0\0\0\0\0"), "13", "more than one gRPC message"),
         (vec![grpc], framed(2, 0, b""), "13", "neither 0 nor 1"),

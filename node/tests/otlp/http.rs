@@ -1,4 +1,4 @@
-//! OTLP/HTTP over a socket: encodings, answers, errors.
+//! OTLP/HTTP over a socket: encodings, responses and errors.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::generate::Choices;
 use crate::oracle;
 use crate::server::{Server, deflate, gzip, zstd};
 
-/// A request with rows, nothing of which is rejected for its signal alone.
+/// Generates an encoded request with more than three valid rows.
 pub(crate) fn sample(signal: Signal) -> Vec<u8> {
     let request = |seed| match signal {
         Signal::Metrics => Choices::new(seed).metrics().encode_to_vec(),
@@ -25,7 +25,7 @@ pub(crate) fn sample(signal: Signal) -> Vec<u8> {
     (0..).map(request).find(|message| oracle::decode(signal, message).unwrap().0.len() > 3).unwrap()
 }
 
-/// A span that can be kept.
+/// Builds an encoded request with one valid span.
 pub(crate) fn one_span() -> Vec<u8> {
     use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
     use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span};
@@ -41,7 +41,7 @@ pub(crate) fn one_span() -> Vec<u8> {
     ExportTraceServiceRequest { resource_spans }.encode_to_vec()
 }
 
-/// What a body must be written as.
+/// Returns the write request that the receiver should produce for `message`.
 pub(crate) fn expected(signal: Signal, message: &[u8]) -> WriteRequest {
     let tenant = Tenant::default();
     let id = request_id_of(&tenant, signal, message);
@@ -90,7 +90,7 @@ async fn an_empty_request_succeeds_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_kept_is_told_as_partial_success() {
+async fn rejected_items_are_reported_as_partial_success() {
     use opentelemetry_proto::tonic::collector::trace::v1::*;
     use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span};
     let server = Server::start().await;
@@ -112,7 +112,7 @@ async fn what_cannot_be_kept_is_told_as_partial_success() {
 }
 
 #[tokio::test]
-async fn what_is_not_otlp_is_refused_precisely() {
+async fn malformed_requests_get_specific_errors() {
     let server = Server::start().await;
     let span = one_span();
     let plain = |body: Vec<u8>| server.post(Signal::Traces, body);
@@ -214,7 +214,7 @@ async fn a_retry_in_another_compression_is_the_same_request() {
     let compressed = server.post(Signal::Logs, gzip(&body)).header("content-encoding", "gzip");
     assert_eq!(compressed.send().await.unwrap().status(), 200);
     assert_eq!(format!("{:?}", server.only()), format!("{:?}", expected(Signal::Logs, &body)));
-    // After a success, the same bytes are another request.
+    // After a success, an identical body is a new request.
     server.post(Signal::Logs, body.clone()).send().await.unwrap();
     assert_ne!(server.only().id, expected(Signal::Logs, &body).id);
 }

@@ -1,4 +1,4 @@
-//! OTLP/JSON makes the rows that protobuf makes, and says precisely what is wrong with what is not OTLP/JSON.
+//! Tests that OTLP/JSON decodes to the same rows as protobuf, and that invalid input gets precise errors.
 
 use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
@@ -25,7 +25,7 @@ fn decode_wire(signal: Signal, message: &[u8]) -> Decoded {
     decode_protobuf(signal, &Tenant::default(), REQUEST, message, &mut admission.ticket()).unwrap()
 }
 
-/// The only log record of a request whose record is written as `record`.
+/// Decodes one JSON log record by wrapping it in a request.
 fn log_record(record: &str) -> oteld_store::model::LogRecord {
     let text = format!(r#"{{"resourceLogs":[{{"scopeLogs":[{{"logRecords":[{record}]}}]}}]}}"#);
     let Rows::Logs(mut rows) = decode(Signal::Logs, &text).unwrap().rows else { panic!("not logs") };
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn broken_json_is_refused_and_never_more(seed: u64, cut: usize, byte: u8) {
+    fn malformed_json_is_rejected_without_panicking(seed: u64, cut: usize, byte: u8) {
         let mut choices = Choices { seed, finite: true };
         let mut text = serde_json::to_vec(&choices.traces()).unwrap();
         let position = cut % text.len();
@@ -190,7 +190,7 @@ fn an_integer_beyond_64_bits_is_the_double_that_its_client_sends_over_protobuf()
 }
 
 #[test]
-fn one_bad_item_costs_no_other() {
+fn an_invalid_item_does_not_affect_valid_ones() {
     let good = r#"{"traceId":"5b8efff798038103d269b633813fc60c","spanId":"eee19b7ec3c1b174","startTimeUnixNano":"5"}"#;
     for bad in [
         r#"{"traceId":"not hex","spanId":"eee19b7ec3c1b174","startTimeUnixNano":"5"}"#,
@@ -243,17 +243,18 @@ fn an_error_says_where_it_is() {
         assert!(rejection.message.starts_with(&expected), "{}\n{expected}", rejection.message);
         assert_eq!((rejection.rejected, decoded.rows.len()), (2, 0), "the other has no ids");
     }
-    for (span, message) in
-        [(r#"{"name":"a",}"#, ": there is a comma before the end"), (r#"NaN"#, ": this is not a JSON value")]
-    {
+    for (span, message) in [
+        (r#"{"name":"a",}"#, ": trailing comma in an object or array"),
+        (r#"NaN"#, ": expected a JSON value"),
+    ] {
         let error = decode(Signal::Traces, &spans(span)).unwrap_err().to_string();
         let expected = format!("the request is not valid OTLP/JSON: {at}{message} (at byte ");
         assert!(error.starts_with(&expected), "{error}\n{expected}");
     }
     for (text, message) in [
-        ("", "the text ends where a value should be (at byte 0)"),
+        ("", "unexpected end of input: expected a value (at byte 0)"),
         ("[]", "the request is not an object (at byte 1)"),
-        ("{} {}", "there is text after the request (at byte 3)"),
+        ("{} {}", "unexpected text after the request (at byte 3)"),
     ] {
         let error = decode(Signal::Traces, text).unwrap_err().to_string();
         assert_eq!(error, format!("the request is not valid OTLP/JSON: {message}"));

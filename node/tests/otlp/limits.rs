@@ -1,4 +1,4 @@
-//! Hostile and excessive input costs a bounded amount of memory and hurts nobody else.
+//! Tests that hostile or oversized input uses bounded memory and does not affect other clients.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn small_server() -> Server {
     Server::with(AdmitOptions { message_bytes_max: LIMIT, memory_bytes_max: 4 * LIMIT, room_wait_max }).await
 }
 
-/// A valid request of about `bytes` bytes: an unknown field, which is skipped, before a span.
+/// Builds a valid one-span request, padded to about `bytes` bytes with an unknown field.
 fn padded(bytes: usize) -> Vec<u8> {
     let mut message = Vec::new();
     prost::encoding::bytes::encode(100, &vec![b'x'; bytes], &mut message);
@@ -105,7 +105,7 @@ async fn a_used_up_budget_is_503_with_a_delay_until_memory_is_free_again() {
 }
 
 #[tokio::test]
-async fn a_request_that_finds_no_room_is_taken_when_there_is_some() {
+async fn a_waiting_request_is_admitted_when_memory_is_released() {
     let room_wait_max = Duration::from_secs(600);
     let options = AdmitOptions { message_bytes_max: LIMIT, memory_bytes_max: 4 * LIMIT, room_wait_max };
     let server = Server::with(options).await;
@@ -139,7 +139,7 @@ async fn a_client_that_never_finishes_its_body_is_cut_off_and_holds_nothing() {
 
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
-async fn a_client_that_waits_to_be_asked_for_too_large_a_body_is_not_asked() {
+async fn an_oversized_request_gets_no_100_continue() {
     let server = small_server().await;
     let mut socket = tokio::net::TcpStream::connect(server.addr()).await.unwrap();
     let head = "POST /v1/traces HTTP/1.1\r\nhost: x\r\ncontent-type: application/x-protobuf\r\n\

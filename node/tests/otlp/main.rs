@@ -1,4 +1,5 @@
-//! OTLP in, and Prometheus remote write: the decoder against prost, and the receivers over loopback sockets.
+//! Ingestion tests for OTLP and Prometheus remote write: compares the decoder with prost, and exercises the
+//! receivers over loopback sockets.
 
 #![allow(clippy::unwrap_used, reason = "a test that fails says where")]
 

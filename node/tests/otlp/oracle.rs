@@ -1,4 +1,4 @@
-//! The plain model of decoding: prost's messages, mapped to rows one by one.
+//! Reference decoder for tests: parses with prost, then maps the messages to rows.
 
 use std::sync::Arc;
 

@@ -56,7 +56,7 @@ struct Metadata {
     metric_family_name: String,
 }
 
-/// A series of `name{a="b",…}` without quotes, with samples of (seconds, value).
+/// Builds a series from text such as `name{a=b,c=d}` and `(seconds, value)` samples.
 fn series(text: &str, samples: &[(i64, f64)]) -> TimeSeries {
     let (name, labels) = text.trim_end_matches('}').split_once('{').unwrap();
     let pairs = labels.split(',').filter_map(|label| label.split_once('='));
@@ -81,7 +81,7 @@ fn post(server: &Server, body: Vec<u8>) -> reqwest::RequestBuilder {
     request.header("content-type", "application/x-protobuf").header("content-encoding", "snappy").body(body)
 }
 
-/// Each sample that was written, as a query shows its series, with its time in seconds and the value that is there.
+/// Returns the written samples as (PromQL series name, time in seconds, value if any).
 fn written(server: &Server) -> Vec<(String, u64, Option<f64>)> {
     let Rows::Metrics(rows) = server.only().rows else { unreachable!() };
     let shown = rows.iter().map(|row| {
@@ -138,7 +138,7 @@ async fn series_keep_their_names_and_labels() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_kept_is_told_and_the_rest_is_written() {
+async fn rejected_samples_are_reported_and_the_rest_is_written() {
     let server = Server::start().await;
     let histogram = TimeSeries { histograms: vec![Histogram { sum: 1.0 }], ..series("sizes{}", &[]) };
     let message = body(vec![
@@ -151,7 +151,7 @@ async fn what_cannot_be_kept_is_told_and_the_rest_is_written() {
     let (status, text) = (answer.status().as_u16(), answer.text().await.unwrap());
     assert_eq!(status, 400);
     for part in
-        ["native histograms are not taken", "\"sizes\"", "time_unix_nano is 0", "the metric has no name"]
+        ["native histograms are not supported", "\"sizes\"", "time_unix_nano is 0", "the metric has no name"]
     {
         assert!(text.contains(part), "{text}");
     }
@@ -162,7 +162,7 @@ async fn what_cannot_be_kept_is_told_and_the_rest_is_written() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_none_is_refused_with_the_reason() {
+async fn an_invalid_request_is_rejected_with_the_reason() {
     let server = Server::start().await;
     let message = body(vec![series("up{}", &[(5, 1.0)])]);
     let of_metadata = WriteRequest {
@@ -176,7 +176,7 @@ async fn a_request_that_is_none_is_refused_with_the_reason() {
         let waits = answer.headers().contains_key("retry-after");
         (answer.status().as_u16(), waits, answer.text().await.unwrap())
     };
-    // Each point has the label again.
+    // The label is copied into every point.
     let large = series(&format!("up{{a={}}}", "x".repeat(10_000)), &[(5, 1.0); 100_000]);
     let plain = ("content-encoding", "snappy");
     let second = ("content-type", "application/x-protobuf;proto=io.prometheus.write.v2.Request");
@@ -185,7 +185,7 @@ async fn a_request_that_is_none_is_refused_with_the_reason() {
         (gzip(&message), ("content-encoding", "gzip"), 415, "not snappy or zstd"),
         (message.clone(), plain, 400, "not valid snappy"),
         (snappy(&message[..message.len() - 1]), plain, 400, "not a valid protobuf message"),
-        // Four gigabytes, by its own account.
+        // The Snappy header declares 4 GiB.
         (vec![0xff, 0xff, 0xff, 0xff, 0x0f, 0], plain, 400, "larger"),
         (snappy(&message), ("content-type", "text/plain"), 415, "text/plain"),
         (snappy(&body(vec![large])), plain, 400, "memory once decoded"),

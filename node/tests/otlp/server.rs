@@ -1,4 +1,4 @@
-//! Receivers on a loopback socket, in front of a store that is a list.
+//! Test server: the receivers on a loopback socket, backed by an in-memory list of requests.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use oteld_env::Tasks;
 use oteld_store::model::{Signal, Tenant};
 use parking_lot::Mutex;
 
-/// Keeps what is written, or answers with an error.
+/// Fake write path that records requests, or fails with a preset error.
 #[derive(Default)]
 pub(crate) struct MemoryIngest {
     pub(crate) requests: Mutex<Vec<WriteRequest>>,
@@ -30,7 +30,7 @@ impl Ingest for MemoryIngest {
         if let Some(error) = self.error.lock().clone() {
             return Err(error);
         }
-        // Two runs do not take equally long.
+        // Reset the age, which differs between runs.
         self.requests.lock().push(WriteRequest { age: Duration::ZERO, ..request });
         Ok(Written::default())
     }
@@ -52,7 +52,7 @@ impl Server {
         Server::for_pages(options, &[]).await
     }
 
-    /// As [`Server::with`], and web pages of `origins` may send.
+    /// Like [`Server::with`], with CORS enabled for `origins`.
     #[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
     pub(crate) async fn for_pages(options: AdmitOptions, origins: &[&str]) -> Server {
         let ingest = Arc::new(MemoryIngest::default());
@@ -92,7 +92,7 @@ impl Server {
             .body(body)
     }
 
-    /// The only request that was written.
+    /// Asserts that exactly one request was written, then removes and returns it.
     pub(crate) fn only(&self) -> WriteRequest {
         let mut requests = self.ingest.requests.lock();
         assert_eq!(requests.len(), 1);

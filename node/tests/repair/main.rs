@@ -1,4 +1,4 @@
-//! Replicas that were away, or lost what they had: whole nodes in one process, over loopback.
+//! Tests the repair of replicas after downtime or data loss, with full nodes in one process over loopback.
 
 #![allow(clippy::disallowed_methods, reason = "tests use real sockets, and copy directories")]
 #![allow(clippy::unwrap_used, reason = "a test may")]
@@ -22,14 +22,14 @@ async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_b
     let mut cluster = Cluster::start().await;
     cluster.write(5).await;
     let store = cluster.stop_storage(2).await;
-    // Until the rows that it misses are in no log any more.
+    // Write until the rows that the stopped node missed have left its peers' WALs.
     while cluster.reading(0, "oteld.store.flushes") < 2 || cluster.reading(1, "oteld.store.flushes") < 2 {
         cluster.write(20).await;
         assert!(cluster.written < 20_000, "nothing is flushed");
     }
     cluster.start_storage(2).await;
     cluster.write(5).await;
-    // With one of the others away, every shard's quorum needs the one that came back.
+    // With another node stopped, every quorum needs the restarted node.
     cluster.stop_storage(0).await;
     wait_until("the counts are exact", async || cluster.counted().await == Some(cluster.written)).await;
     assert!(cluster.reading(2, "oteld.store.segments_installed") > 0, "it was filled by a snapshot");
@@ -42,7 +42,7 @@ async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_b
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_was_set_back_is_found_out_and_replaced() {
+async fn a_rolled_back_store_is_detected_and_replaced() {
     let mut cluster = Cluster::start().await;
     cluster.write(5).await;
     let store = cluster.stop_storage(2).await;
@@ -50,29 +50,29 @@ async fn a_store_that_was_set_back_is_found_out_and_replaced() {
     world::copy_dir(&store, &older);
     cluster.start_storage(2).await;
     cluster.write(5).await;
-    // A quorum without the first node: the second one holds the third one's log up to here.
+    // Force a quorum without the first node, so that the second replicates the third's WAL up to here.
     cluster.stop_storage(0).await;
-    wait_until("two are level", async || cluster.counted().await == Some(cluster.written)).await;
+    wait_until("two replicas are in sync", async || cluster.counted().await == Some(cluster.written)).await;
     cluster.start_storage(0).await;
     cluster.stop_storage(2).await;
     std::fs::remove_dir_all(&store).unwrap();
     std::fs::rename(&older, &store).unwrap();
-    // It takes the number of the boot that it knows nothing of.
+    // The rolled-back store reuses a boot number.
     cluster.start_storage_unready(2).await;
     let says = |text: &str| text.contains("data that was synced is missing");
     wait_until("it says that it lost data", async || says(&cluster.readiness(2).await)).await;
     cluster.write(5).await;
     wait_until("the others answer", async || cluster.counted().await == Some(cluster.written)).await;
-    // The process starts again by itself; here the test does it.
+    // In production the process restarts automatically.
     cluster.stop_storage(2).await;
     cluster.start_storage(2).await;
     let why = std::fs::read_to_string(store.join("LOST")).unwrap();
-    assert!(why.contains("holds this log"), "{why}");
+    assert!(why.contains("replicated this WAL"), "{why}");
     heals(cluster, store.with_file_name("store-2")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_with_a_damaged_log_is_replaced() {
+async fn a_store_with_a_corrupt_wal_is_replaced() {
     let mut cluster = Cluster::start().await;
     cluster.write(20).await;
     let store = cluster.stop_storage(2).await;
@@ -101,11 +101,11 @@ async fn a_wiped_store_is_filled_by_snapshots() {
     heals(cluster, store).await;
 }
 
-/// The third node's shards come to the store that it has now, which lacks nothing in the end.
+/// Asserts that the cluster becomes healthy and that the third node's replacement `store` receives every row.
 async fn heals(mut cluster: Cluster, store: PathBuf) {
     wait_until("the cluster is healthy", async || cluster.is_healthy().await).await;
     cluster.write(5).await;
-    // With one of the others away, every shard's quorum needs the new one.
+    // With another node stopped, every quorum needs the new store.
     cluster.stop_storage(0).await;
     cluster.write(5).await;
     wait_until("the counts are exact", async || cluster.counted().await == Some(cluster.written)).await;
@@ -161,7 +161,7 @@ async fn a_cancelled_move_leaves_nothing_and_a_finished_one_moves_the_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_page_costs_no_answer_and_takes_its_replica_out() {
+async fn a_corrupt_page_fails_no_query_and_takes_its_replica_out() {
     let mut cluster = Cluster::start().await;
     while (0..3).any(|index| cluster.reading(index, "oteld.store.flushes") < 1) {
         cluster.write(20).await;
@@ -171,13 +171,13 @@ async fn a_damaged_page_costs_no_answer_and_takes_its_replica_out() {
     let store = cluster.stop_storage(index).await;
     world::damage_a_page(&store);
     cluster.start_storage(index).await;
-    // Found by whichever query, or merge, comes to the page first; no query fails for it.
+    // The first query or compaction to read the page detects the corruption. No query may fail.
     wait_until("the damage is found", async || {
         assert_eq!(cluster.counted().await, Some(cluster.written));
         cluster.reading(index, "oteld.store.lost") == 1
     })
     .await;
-    assert!(cluster.readiness(index).await.contains("is damaged"));
+    assert!(cluster.readiness(index).await.contains("is corrupt"));
     cluster.write(5).await;
     assert_eq!(cluster.counted().await, Some(cluster.written));
     let status = cluster.status().await;
@@ -191,7 +191,7 @@ async fn a_damaged_page_costs_no_answer_and_takes_its_replica_out() {
 async fn a_full_disk_makes_no_query_wait_and_no_answer_partial() {
     let mut cluster = Cluster::start().await;
     cluster.write(5).await;
-    // Each in turn, so that it is the one that is asked first, and the one that is asked for its position.
+    // Fill each node's disk in turn, to cover both the queried replica and its read barrier peers.
     for index in 0..3 {
         cluster.stop_storage(index).await;
         cluster.min_free_bytes[index] = 1 << 60;
@@ -200,13 +200,13 @@ async fn a_full_disk_makes_no_query_wait_and_no_answer_partial() {
             cluster.write(1).await;
             let asked = Instant::now();
             assert_eq!(cluster.counted().await, Some(cluster.written));
-            // It waits for no replica that cannot pull.
+            // The query must not wait for the read-only replica.
             assert!(asked.elapsed() < COMPLETE_WAIT_MAX, "{:?}", asked.elapsed());
         }
         cluster.stop_storage(index).await;
         cluster.min_free_bytes[index] = 0;
         cluster.start_storage(index).await;
-        wait_until("it is level again", async || cluster.status().await.verdict == Verdict::Healthy).await;
+        wait_until("it has caught up", async || cluster.status().await.verdict == Verdict::Healthy).await;
     }
     cluster.stop().await;
 }
@@ -219,7 +219,7 @@ async fn a_cluster_is_not_healthy_while_a_node_that_came_back_lacks_rows() {
         cluster.stop_storage(2).await;
         cluster.write(100).await;
         cluster.start_storage_unready(2).await;
-        // Asked where it is seen first.
+        // Poll the restarted node, where a premature healthy status would appear first.
         let is_healthy = async || cluster.status_at(2).await.verdict == Verdict::Healthy;
         wait_until_at_once("the cluster is healthy", is_healthy).await;
         let rows = cluster.reading(2, "oteld.store.rows");
@@ -228,8 +228,8 @@ async fn a_cluster_is_not_healthy_while_a_node_that_came_back_lacks_rows() {
     cluster.stop().await;
 }
 
-/// A replica that was away cannot know that a key is used. What it takes under it others pull, and nobody drops it: so
-/// it is acknowledged like anything that a majority holds.
+/// A replica that was down cannot know that an idempotency key is in use, and accepts a second body for it.
+/// Peers replicate that body, so it is kept and acknowledged like any write on a majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_body_that_a_replica_took_while_it_lacked_the_first_is_stored_beside_it() {
     let mut cluster = Cluster::start().await;
@@ -240,7 +240,7 @@ async fn another_body_that_a_replica_took_while_it_lacked_the_first_is_stored_be
     cluster.stop_storage(1).await;
     cluster.start_storage_unready(2).await;
     wait_until("the one that missed the first has the second", async || {
-        assert_eq!(cluster.write_once_under("key", "second").await, 503, "it is no majority");
+        assert_eq!(cluster.write_once_under("key", "second").await, 503, "one replica is not a majority");
         cluster.reading(2, "oteld.store.wal_groups") > 0
     })
     .await;

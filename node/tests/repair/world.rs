@@ -1,4 +1,4 @@
-//! Three storage nodes with the meta role and a front, in this process.
+//! An in-process test cluster: three nodes with the storage and meta roles, and one front.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
     client: reqwest::Client,
     replicas: u32,
     requests: u64,
-    /// What each storage node keeps free on its disk from its next start on.
+    /// Minimum free disk space for each storage node, in bytes. Applied at its next start.
     pub(crate) min_free_bytes: [u64; 3],
     /// Rows that were acknowledged.
     pub(crate) written: u64,
@@ -50,7 +50,7 @@ impl Cluster {
         Cluster::with_replicas(3).await
     }
 
-    /// With so many replicas of each shard on the three nodes.
+    /// Starts the cluster with the given replication factor.
     pub(crate) async fn with_replicas(replicas: u32) -> Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().unwrap(),
@@ -111,7 +111,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a storage node; gives where its store is.
+    /// Stops a storage node and returns its store directory.
     pub(crate) async fn stop_storage(&mut self, index: usize) -> PathBuf {
         self.storage[index].take().unwrap().stop().await;
         self.config(index).node.data_dir.join("store")
@@ -138,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Sends requests of log records until each is acknowledged; the same request again where it was not.
+    /// Sends `requests` log requests, retrying each until it is acknowledged.
     pub(crate) async fn write(&mut self, requests: u64) {
         let address = self.front.as_ref().unwrap().addresses().otlp_http.unwrap();
         for _ in 0..requests {
@@ -170,8 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Sends one log record under an idempotency key, again while the cluster is busy, as exporters do; the status of the
-    /// answer.
+    /// Sends one log record with an idempotency key, retrying on 503. Returns the HTTP status.
     pub(crate) async fn write_under(&self, key: &str, body: &str) -> u16 {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -183,7 +182,7 @@ impl Cluster {
         }
     }
 
-    /// Sends one log record under an idempotency key a single time; the status of the answer.
+    /// Sends one log record with an idempotency key, without retrying. Returns the HTTP status.
     pub(crate) async fn write_once_under(&self, key: &str, body: &str) -> u16 {
         let address = self.front.as_ref().unwrap().addresses().otlp_http.unwrap();
         let record = json!({ "timeUnixNano": T0.to_string(), "body": { "stringValue": body } });
@@ -196,7 +195,8 @@ impl Cluster {
         request.header("idempotency-key", key).send().await.unwrap().status().as_u16()
     }
 
-    /// Rows that a complete query counts. It looks at their lines: a count alone is told by the directories of segments.
+    /// Counts the rows with a LogQL query; `None` if it fails or is partial. A line filter forces pages to be
+    /// read, since a plain count needs only segment metadata.
     pub(crate) async fn counted(&self) -> Option<u64> {
         let address = self.front.as_ref().unwrap().addresses().query.unwrap();
         let time = (T0 / 1_000_000_000 + 3600).to_string();
@@ -221,7 +221,7 @@ impl Cluster {
         self.status().await.verdict == Verdict::Healthy
     }
 
-    /// The store that each storage node has now, by name.
+    /// Returns each storage node's id and current replica id, by node name.
     pub(crate) async fn stores(&self) -> BTreeMap<String, (NodeId, ReplicaId)> {
         let nodes: Vec<NodeStatus> = self.ask(self.front.as_ref().unwrap(), NODES_PATH).await;
         let store = |node: NodeStatus| {
@@ -248,7 +248,7 @@ impl Cluster {
                     _ => {}
                 }
             }
-            assert!(Instant::now() < deadline, "nobody takes a command");
+            assert!(Instant::now() < deadline, "no node accepted the command");
             sleep(Duration::from_millis(100)).await;
         }
     }
@@ -258,24 +258,24 @@ impl Cluster {
         self.client.get(format!("http://{address}{path}")).send().await.unwrap().json().await.unwrap()
     }
 
-    /// What the front says of the cluster.
+    /// Fetches the cluster status from the front.
     pub(crate) async fn status(&self) -> ClusterStatus {
         self.ask(self.front.as_ref().unwrap(), CLUSTER_STATUS_PATH).await
     }
 
-    /// What a storage node says of the cluster.
+    /// Fetches the cluster status from storage node `index`.
     pub(crate) async fn status_at(&self, index: usize) -> ClusterStatus {
         self.ask(self.storage[index].as_ref().unwrap(), CLUSTER_STATUS_PATH).await
     }
 
-    /// The node that a front asks first for the first shard.
+    /// Returns the index of the node that a front queries first for shard 0.
     pub(crate) async fn first_asked(&self) -> usize {
         let shards: Vec<ShardStatus> = self.ask(self.front.as_ref().unwrap(), SHARDS_PATH).await;
         let name = &shards[0].replicas[0].node;
         (0..3).find(|index| self.config(*index).node.name == *name).unwrap()
     }
 
-    /// What `/readyz` of a storage node says.
+    /// Returns the body of a storage node's `/readyz` response.
     pub(crate) async fn readiness(&self, index: usize) -> String {
         let address = self.storage[index].as_ref().unwrap().addresses().query.unwrap();
         let answer = self.client.get(format!("http://{address}/readyz")).send().await;
@@ -285,19 +285,19 @@ impl Cluster {
         }
     }
 
-    /// The sum of what a storage node measures under a name.
+    /// Returns a storage node's metric `name`, summed over all labels.
     pub(crate) fn reading(&self, index: usize, name: &str) -> u64 {
         let readings = self.storage[index].as_ref().unwrap().metrics().read();
         readings.iter().filter(|reading| reading.name == name).map(|reading| reading.value as u64).sum()
     }
 }
 
-/// Rows of a store that nobody has open, each counted once.
+/// Counts the distinct rows in a stopped node's store.
 pub(crate) async fn stored_rows(dir: &Path) -> u64 {
     stored_rows_of(dir, 0..SHARDS).await
 }
 
-/// Rows of some shards of a store that nobody has open, each counted once.
+/// Counts the distinct rows of `shards` in a stopped node's store.
 pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> u64 {
     let options =
         StoreOptions { dir: dir.to_owned(), background: false, min_free_bytes: 0, ..StoreOptions::default() };
@@ -326,7 +326,7 @@ pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> 
     rows
 }
 
-/// Overwrites four bytes in the first page of the largest segment of a store that nobody has open.
+/// Corrupts four bytes in the first page of the largest segment in a stopped node's store.
 pub(crate) fn damage_a_page(store: &Path) {
     let segments = std::fs::read_dir(store.join("segments")).unwrap().map(|entry| entry.unwrap().path());
     let size = |path: &PathBuf| std::fs::metadata(path).unwrap().len();
@@ -336,7 +336,7 @@ pub(crate) fn damage_a_page(store: &Path) {
     std::fs::write(largest, bytes).unwrap();
 }
 
-/// Copies a directory and those in it.
+/// Copies a directory recursively.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -350,12 +350,12 @@ pub(crate) fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Waits until `is_so`; panics with `what` when it takes too long.
+/// Polls until the condition is true. Panics on timeout, mentioning `what`.
 pub(crate) async fn wait_until(what: &str, is_so: impl AsyncFn() -> bool) {
     wait(what, Duration::from_millis(100), is_so).await;
 }
 
-/// The same, looking so often that what is so for a moment is seen.
+/// Like [`wait_until`], but polls every millisecond to catch short-lived states.
 pub(crate) async fn wait_until_at_once(what: &str, is_so: impl AsyncFn() -> bool) {
     wait(what, Duration::from_millis(1), is_so).await;
 }

@@ -1,4 +1,5 @@
-//! Retention by age: whole windows go on every replica when their time has come by the clocks of a majority.
+//! Tests time-based retention: every replica deletes a window once it has expired by a majority of the
+//! clocks.
 
 #![allow(clippy::disallowed_methods, reason = "a real cluster in a real directory")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that fails says where")]
@@ -22,7 +23,7 @@ async fn old_windows_go_on_all_replicas_and_stay_gone() {
     let before = cluster.floors();
     assert!(before.iter().all(|floor| *floor <= begun - 4 * HOUR_NANOS), "{before:?}");
 
-    // One fast clock, even the leader's, moves nothing: the floor that comes in the end is that of the others.
+    // A single fast clock, even the leader's, has no effect: the retention floor follows the majority.
     cluster.clocks[0].set_offset_nanos(1000 * 24 * HOUR_NANOS as i64);
     for index in [1, 2] {
         cluster.clocks[index].set_offset_nanos(5 * HOUR_NANOS as i64);
@@ -32,11 +33,11 @@ async fn old_windows_go_on_all_replicas_and_stay_gone() {
     assert!(cluster.floors().iter().all(|floor| *floor <= expected), "{:?}", cluster.floors());
     assert_eq!(cluster.lines().await, BTreeSet::from(["young".to_owned()]));
 
-    // The front tells the client as soon as it knows; the same request again counts once.
+    // The front reports the rejection once it knows the new floor. Resending the request is harmless.
     let told = world::until("a late record is rejected", async || cluster.write(old, "late").await).await;
-    assert_eq!(told, "1 rejected: older than the tenant's data is kept");
+    assert_eq!(told, "1 rejected: older than the tenant's retention period");
 
-    // The clocks are right again; what is gone stays gone.
+    // The restart resets the clocks; expired data must not reappear.
     cluster.restart().await;
     assert_eq!(cluster.lines().await, BTreeSet::from(["young".to_owned()]));
     for rows in cluster.stop_and_read().await {

@@ -1,4 +1,4 @@
-//! Three storage nodes with the meta role and a front in this process, each with a clock of its own.
+//! An in-process test cluster: three storage and meta nodes and one front, each with its own clock.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -23,14 +23,14 @@ pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     ports: Vec<u16>,
     retention: String,
-    /// Of the storage nodes; a restart sets them right.
+    /// The storage nodes' adjustable clocks. A restart resets them to real time.
     pub(crate) clocks: Vec<Clock>,
     storage: Vec<Node>,
     front: Option<Node>,
     client: reqwest::Client,
 }
 
-/// What the clock of this machine shows.
+/// Returns the real time, in Unix nanoseconds.
 pub(crate) fn now() -> u64 {
     Clock::real().now_unix_nanos()
 }
@@ -111,7 +111,7 @@ impl Cluster {
         }
     }
 
-    /// Writes a log record; gives what the answer says of what was not kept.
+    /// Writes a log record and returns the response's `partialSuccess` error message, if any.
     pub(crate) async fn write(&self, time_unix_nano: u64, text: &str) -> Option<String> {
         let address = self.front.as_ref().unwrap().addresses().otlp_http.unwrap();
         let attribute = json!({ "key": "service.name", "value": { "stringValue": "shop" } });
@@ -125,7 +125,7 @@ impl Cluster {
         answer["partialSuccess"]["errorMessage"].as_str().map(str::to_owned)
     }
 
-    /// The lines that a query over all time shows, once it is complete.
+    /// Returns all stored log lines, retrying the query until its result is not partial.
     pub(crate) async fn lines(&self) -> BTreeSet<String> {
         let address = self.front.as_ref().unwrap().addresses().query.unwrap();
         let (start, end) = (now() - 20 * HOUR_NANOS, now() + 20 * HOUR_NANOS);
@@ -148,7 +148,7 @@ impl Cluster {
         .await
     }
 
-    /// The floor of logs on each storage node, in nanoseconds of event time.
+    /// Returns each storage node's retention floor for logs, in Unix nanoseconds.
     pub(crate) fn floors(&self) -> Vec<u64> {
         let floor = |node: &Node| {
             let readings = node.metrics().read();
@@ -161,7 +161,7 @@ impl Cluster {
         self.storage.iter().map(floor).collect()
     }
 
-    /// Waits until every storage node has a floor that high.
+    /// Waits until every storage node's retention floor is at least `unix_nano`.
     pub(crate) async fn floors_reach(&self, unix_nano: u64) {
         until("the floors are raised", async || {
             self.floors().iter().all(|floor| *floor >= unix_nano).then_some(())
@@ -169,7 +169,7 @@ impl Cluster {
         .await;
     }
 
-    /// Ends the cluster; gives the bodies that each store holds, as they print.
+    /// Stops the cluster and returns the `Debug`-formatted log bodies in each store.
     pub(crate) async fn stop_and_read(mut self) -> Vec<Vec<String>> {
         self.stop().await;
         let mut read = Vec::new();
@@ -207,7 +207,7 @@ async fn stored_lines(config: &Config) -> Vec<String> {
     lines
 }
 
-/// Asks again and again until there is an answer; panics with `what` when that takes too long.
+/// Polls the closure until it returns `Some`. Panics on timeout, mentioning `what`.
 pub(crate) async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {

@@ -1,4 +1,4 @@
-//! The syntax tree of LogQL: the meaning of a text before anything is known about time or data.
+//! The LogQL abstract syntax tree, independent of the query's time range and of the data.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,14 +9,14 @@ pub enum Query {
     Metric(MetricExpr),
 }
 
-/// A stream selector and the stages behind it.
+/// A stream selector followed by pipeline stages.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LogQuery {
     pub selector: Vec<Matcher>,
     pub stages: Vec<Stage>,
 }
 
-/// A condition on one label, of a selector or of a label filter.
+/// A label matcher in a stream selector or label filter, such as `app="api"`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Matcher {
     pub name: String,
@@ -28,28 +28,28 @@ pub struct Matcher {
 pub enum MatchOp {
     Equal,
     NotEqual,
-    /// Anchored at both ends.
+    /// `=~`: the regular expression must match the whole value.
     Regex,
     NotRegex,
 }
 
-/// One step of a log pipeline.
+/// A stage of a log pipeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Stage {
     Line(LineFilter),
-    /// `fields` are (label, path in the document); empty takes every field.
+    /// The `json` parser. `fields` holds (label, JSON path) pairs; if it is empty, all fields are extracted.
     Json {
         fields: Vec<(String, String)>,
     },
-    /// `fields` are (label, key); empty takes every key.
+    /// The `logfmt` parser. `fields` holds (label, key) pairs; if it is empty, all keys are extracted.
     Logfmt {
         strict: bool,
         keep_empty: bool,
         fields: Vec<(String, String)>,
     },
-    /// Takes the fields of a JSON line that Promtail's `pack` made, and its `_entry` as the line.
+    /// Reverses Promtail's `pack` stage: JSON fields become labels and `_entry` becomes the line.
     Unpack,
-    /// Takes ANSI colour codes out of the line.
+    /// Strips ANSI colour codes from the line.
     Decolorize,
     Pattern(String),
     Regexp(String),
@@ -61,15 +61,15 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// True when the stage takes labels out of the line.
+    /// Returns whether the stage extracts labels from the line.
     pub fn is_parser(&self) -> bool {
         use Stage::{Json, Logfmt, Pattern, Regexp, Unpack};
         matches!(self, Json { .. } | Logfmt { .. } | Unpack | Pattern(_) | Regexp(_))
     }
 }
 
-/// `|= "a" or "b"`: a positive filter takes a line that fits one of the values, a negative one a line that fits
-/// none.
+/// A line filter such as `|= "a" or "b"`. A positive filter keeps lines that match any of the values; a
+/// negative filter keeps lines that match none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LineFilter {
     pub op: LineOp,
@@ -80,18 +80,18 @@ pub struct LineFilter {
 pub enum LineOp {
     Contains,
     NotContains,
-    /// A regular expression, not anchored.
+    /// `|~`: the line matches an unanchored regular expression.
     Match,
     NotMatch,
-    /// The whole line against text with `<_>` where anything may stand.
+    /// `|>`: the line matches a pattern in which `<_>` is a wildcard.
     Pattern,
     NotPattern,
-    /// An address, a range of addresses or a network, anywhere in the line.
+    /// `|= ip(...)`: the line contains an IP address that matches the given address, range or network.
     Ip,
     NotIp,
 }
 
-/// A condition on labels. `And` and `Or` are flat lists, so that depth is bounded by parentheses.
+/// A predicate on labels. `And` and `Or` are flat lists, so only parentheses add depth to the tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LabelFilter {
     Matches(Matcher),
@@ -102,7 +102,7 @@ pub enum LabelFilter {
     },
     And(Vec<LabelFilter>),
     Or(Vec<LabelFilter>),
-    /// An address that is, or is not, in a range or network.
+    /// Tests whether a label holds an IP address inside `range` (or outside it, if `negative`).
     Ip {
         name: String,
         negative: bool,
@@ -120,23 +120,23 @@ pub enum CompareOp {
     LessOrEqual,
 }
 
-/// The value that a label is compared with; its variant says how the label's text is read.
+/// The literal that a label is compared with. The variant determines how the label value is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Quantity {
     Number(f64),
-    /// In seconds.
+    /// A duration in seconds.
     Duration(f64),
     Bytes(f64),
 }
 
-/// A piece of a template: text as it is, the value of a label, or a whole template.
+/// A part of a `line_format` or `label_format` template.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TemplatePart {
     Text(String),
     Label(String),
-    /// `{{ __line__ }}`
+    /// The current log line: `{{ __line__ }}`.
     Line,
-    /// The text of a template that does more.
+    /// The source of a template that needs more than substitution, such as functions or control flow.
     Program(String),
 }
 
@@ -147,14 +147,14 @@ pub enum LabelSource {
     Template(Vec<TemplatePart>),
 }
 
-/// A label that `drop` or `keep` names, perhaps only with some values.
+/// An argument of `drop` or `keep`: a label name with an optional matcher on its value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LabelPick {
     pub name: String,
     pub matcher: Option<Matcher>,
 }
 
-/// An expression whose values are numbers.
+/// A metric query expression, which evaluates to a scalar or a vector.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetricExpr {
     Range(RangeAggregation),
@@ -179,7 +179,7 @@ pub enum MetricExpr {
     Vector(f64),
 }
 
-/// `op({selector} stages [range] offset o)`
+/// A range aggregation: `op({selector} stages [range] offset o)`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RangeAggregation {
     pub op: RangeOp,
@@ -189,7 +189,7 @@ pub struct RangeAggregation {
     pub unwrap: Option<Unwrap>,
     pub range_nanos: u64,
     pub offset_nanos: i64,
-    /// Labels that its series are reduced to.
+    /// The `by` or `without` clause that determines the labels of the output series.
     pub grouping: Option<Grouping>,
 }
 
@@ -199,42 +199,43 @@ pub enum RangeOp {
     Rate,
     Bytes,
     BytesRate,
-    /// This and the following up to `Last` need `unwrap`.
+    /// `sum_over_time`. The variants from `Sum` to `Last` require `unwrap`.
     Sum,
     Avg,
     Min,
     Max,
     StdDev,
     StdVar,
-    /// The quantile that the parameter names.
+    /// `quantile_over_time`, with the quantile in [`RangeAggregation::parameter`].
     Quantile,
     First,
     Last,
-    /// 1 where no row is.
+    /// `absent_over_time`: 1 if the window contains no rows.
     Absent,
-    /// The rate of a counter, which begins again at zero now and then.
+    /// `rate_counter`: the per-second rate of a counter, adjusted for resets.
     RateCounter,
 }
 
 impl RangeOp {
-    /// True when the samples are values of an unwrapped label.
+    /// Returns whether the operation requires an `unwrap` stage to supply its sample values.
     pub fn needs_unwrap(self) -> bool {
         matches!(self, RangeOp::Sum | RangeOp::Avg | RangeOp::Min | RangeOp::Max) || self.needs_values()
     }
 
-    /// True when the operation needs every sample of a window, so that leaves cannot reduce them.
+    /// Returns whether the operation needs every sample in a window, so leaves cannot pre-aggregate.
     pub fn needs_values(self) -> bool {
         use RangeOp::{First, Last, Quantile, RateCounter, StdDev, StdVar};
         matches!(self, StdDev | StdVar | Quantile | First | Last | RateCounter)
     }
 
-    /// True when the value of two windows together is the sum of their values.
+    /// Returns whether the operation is additive: its value over two sets of rows is the sum of its values
+    /// over each.
     pub fn adds(self) -> bool {
         matches!(self, RangeOp::Count | RangeOp::Rate | RangeOp::Bytes | RangeOp::BytesRate | RangeOp::Sum)
     }
 }
 
-/// `| unwrap label`, with the label filters behind it.
+/// An `| unwrap label` stage and the label filters that follow it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Unwrap {
     pub label: String,
@@ -245,7 +246,7 @@ pub struct Unwrap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Conversion {
     None,
-    /// To seconds.
+    /// Parses the label as a duration, in seconds.
     Duration,
     Bytes,
 }
@@ -259,31 +260,31 @@ pub enum VectorOp {
     Count,
     TopK,
     BottomK,
-    /// This and `SortDesc` order an instant result and change nothing else.
+    /// Sorts an instant result in ascending order. Like `SortDesc`, it has no effect on range queries.
     Sort,
     SortDesc,
     StdDev,
     StdVar,
 }
 
-/// `label_replace(of, target, replacement, source, regex)`
+/// The string arguments of `label_replace(of, target, replacement, source, regex)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LabelReplace {
     pub target: String,
     pub replacement: String,
     pub source: String,
-    /// Anchored at both ends.
+    /// Regular expression that must match the whole value of the source label.
     pub regex: String,
 }
 
-/// `by (labels)`, or `without (labels)`.
+/// The grouping clause of an aggregation: `by (labels)` or `without (labels)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grouping {
     pub without: bool,
     pub labels: Vec<String>,
 }
 
-/// The labels that make two series the same in a binary operation: all of them, `on (labels)` or `ignoring (labels)`.
+/// Vector matching of a binary operation: on all labels, `on (labels)` or `ignoring (labels)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Matching {
     pub on: bool,
@@ -291,12 +292,12 @@ pub struct Matching {
     pub group: Option<Group>,
 }
 
-/// `group_left (labels)` or `group_right (labels)`: many series of one side belong to one of the other.
+/// A many-to-one matching modifier: `group_left (labels)` or `group_right (labels)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
-    /// True when the many are on the right.
+    /// True for `group_right`, meaning that the right operand is the "many" side.
     pub right: bool,
-    /// Labels that the result takes from the side of the one.
+    /// Labels copied into the result from the "one" side of the match.
     pub labels: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Detects the fields of a sample of entries: Grafana offers to filter on them.
+//! Detects the fields in a sample of log entries, which Grafana suggests as filters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,20 @@ use super::quantity;
 use super::view::{EXTRACTED, sanitized};
 use crate::duration::duration_seconds;
 
-/// One field of some entries.
+/// A field detected in a sample of log entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DetectedField {
     pub label: String,
     pub values: BTreeSet<String>,
-    /// `json` or `logfmt`, where a stage has to take it out of the line; empty for structured metadata and what
-    /// the query extracts itself.
+    /// The parsers (`json`, `logfmt`) needed to extract the field from the line. Empty for structured
+    /// metadata and for labels that the query already extracts.
     pub parsers: BTreeSet<&'static str>,
-    /// Keys from the root of the document, for `json`.
+    /// The field's path from the root of the JSON document. Empty for non-JSON fields.
     pub json_path: Vec<String>,
 }
 
 impl DetectedField {
-    /// The type that all its values can be read as: `int`, `float`, `boolean`, `duration`, `bytes`, else `string`.
+    /// Infers the field's type from its values: `int`, `float`, `boolean`, `duration`, `bytes` or `string`.
     pub fn kind(&self) -> &'static str {
         let all = |reads: fn(&str) -> bool| self.values.iter().all(|value| reads(value));
         match () {
@@ -37,8 +37,8 @@ impl DetectedField {
     }
 }
 
-/// Fields in order of their labels: structured metadata, parsed labels, and those that the line would give as
-/// JSON, else as logfmt. Stream labels are not among them.
+/// Returns the fields of `entries`, sorted by label: structured metadata, parsed labels, and fields found by
+/// parsing each line as JSON or, failing that, as logfmt. Stream labels are excluded.
 pub fn detect_fields(entries: &[Entry]) -> Vec<DetectedField> {
     let mut fields = BTreeMap::new();
     for entry in entries {
@@ -51,7 +51,7 @@ pub fn detect_fields(entries: &[Entry]) -> Vec<DetectedField> {
             let mut path = Vec::new();
             walk(&Value::Object(document), &mut path, &mut |path, value| {
                 let mut name = sanitized(&path.join("_")).into_owned();
-                // The name that the parser gives it.
+                // Resolve name collisions the way the `json` stage does.
                 while entry.stream.contains_key(&name) || entry.metadata.contains_key(&name) {
                     name.push_str(EXTRACTED);
                 }
@@ -89,7 +89,7 @@ fn add(
     }
 }
 
-/// Visits every plain value with its path; arrays are left out, as the `json` stage does.
+/// Visits every scalar JSON value with its path. Skips arrays, like the `json` stage.
 fn walk(value: &Value, path: &mut Vec<String>, visit: &mut dyn FnMut(&[String], &str)) {
     match value {
         Value::Object(fields) => {

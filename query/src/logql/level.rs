@@ -1,7 +1,7 @@
-//! The label `detected_level`: a record's severity, from what it says about itself, else from its line.
+//! Computes the `detected_level` label of a log record.
 //!
-//! Loki's rules in simple form: severity number, then a field that names a level (structured metadata, then a JSON
-//! or logfmt line), then the first word in the line that is one.
+//! This is a simplified version of Loki's rules. In order of precedence: the severity number, a level field
+//! in structured metadata, a level field in a JSON or logfmt line, and the first level keyword in the line.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use oteld_store::model::LogRecord;
 use super::pipeline::logfmt;
 use super::view::Labels;
 
-/// Names of labels and of fields of a line that say a level, in the order in which they are looked at.
+/// Names of labels and line fields that hold a log level, in order of precedence.
 pub(super) const FIELDS: [&str; 13] = [
     "level",
     "LEVEL",
@@ -27,11 +27,11 @@ pub(super) const FIELDS: [&str; 13] = [
     "severity_text",
 ];
 
-/// The level where nothing tells one.
+/// The level reported when none can be detected.
 const UNKNOWN: &str = "unknown";
 
-/// The level of a record with this structured metadata and line. A level that the record names stays as it is where it is
-/// none of the usual ones, such as `notice` or `emerg`.
+/// Detects a record's log level. A non-standard level in its metadata, such as `notice` or `emerg`, is
+/// returned unchanged.
 pub(super) fn detect<'a>(record: &LogRecord, metadata: &'a Labels, line: &str) -> Cow<'a, str> {
     if let Some(level) = of_severity_number(record.severity_number) {
         return Cow::Borrowed(level);
@@ -42,7 +42,7 @@ pub(super) fn detect<'a>(record: &LogRecord, metadata: &'a Labels, line: &str) -
     Cow::Borrowed(of_fields(line).unwrap_or_else(|| of_words(line)))
 }
 
-/// OpenTelemetry's ranges of four numbers a level (logs data model, "SeverityNumber").
+/// Maps an OpenTelemetry `SeverityNumber` to its level. Each level covers four numbers.
 pub(super) fn of_severity_number(number: u8) -> Option<&'static str> {
     Some(match number {
         1..=4 => "trace",
@@ -68,7 +68,7 @@ fn of_name(name: &str) -> Option<&'static str> {
     })
 }
 
-/// The level that a field of a JSON or logfmt line names.
+/// Reads the log level from a field of a JSON or logfmt line.
 fn of_fields(line: &str) -> Option<&'static str> {
     let trimmed = line.trim();
     if trimmed.starts_with('{') && trimmed.ends_with('}') {
@@ -82,8 +82,8 @@ fn of_fields(line: &str) -> Option<&'static str> {
     of_name(&logfmt::find(line, &FIELDS)?)
 }
 
-/// The level that the first such word of the line names, in upper or lower case. Parts of longer names are no levels:
-/// `java.lang.Error`, `ERR-123`.
+/// Returns the level of the first level keyword in the line, ignoring case. Parts of longer names, such as
+/// `java.lang.Error` or `ERR-123`, do not count.
 fn of_words(line: &str) -> &'static str {
     const WORDS: [(&str, &str); 9] = [
         ("trace", "trace"),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_decides_before_the_text_and_the_text_before_the_line() {
+    fn precedence_is_severity_number_then_text_then_line() {
         let text = Labels::from([("severity_text".to_owned(), "Warning".to_owned())]);
         assert_eq!(detect(&record(17), &text, "info"), "error");
         assert_eq!(detect(&record(0), &text, "error"), "warn");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_of_the_line_decides_before_its_words() {
+    fn level_field_takes_precedence_over_keywords() {
         for (line, level) in [
             (r#"level=info msg="an error""#, "info"),
             (r#"{"msg":"no error","severity":"DEBUG"}"#, "debug"),

@@ -1,4 +1,4 @@
-//! Label matchers, ready to run.
+//! Compiled label matchers.
 
 use regex::Regex;
 
@@ -7,13 +7,13 @@ use super::view::Labels;
 use crate::QueryError;
 pub(super) use crate::regexp::{anywhere as regex, whole as anchored};
 
-/// A condition on one label with its expression compiled. A label that is not there counts as empty.
+/// A label matcher with its regular expression compiled. A missing label is treated as empty.
 #[derive(Clone, Debug)]
 pub(super) struct CompiledMatcher {
     pub(super) name: String,
     op: MatchOp,
     value: String,
-    /// `None` where the value is compared as it is.
+    /// The compiled expression for `=~` and `!~`; `None` for literal comparisons.
     regex: Option<Regex>,
 }
 
@@ -27,19 +27,19 @@ impl CompiledMatcher {
         Ok(CompiledMatcher { name, op, value, regex })
     }
 
-    /// The only value that fits, where there is one.
+    /// Returns the required value if this is an equality matcher.
     pub(super) fn only(&self) -> Option<&str> {
         (self.op == MatchOp::Equal).then_some(&self.value)
     }
 
-    /// True when a label with this value fits.
+    /// Returns whether a label value satisfies the matcher.
     pub(super) fn takes(&self, value: &str) -> bool {
         let fits = self.regex.as_ref().map_or_else(|| self.value == value, |regex| regex.is_match(value));
         fits == matches!(self.op, MatchOp::Equal | MatchOp::Regex)
     }
 }
 
-/// All matchers of a selector.
+/// The compiled matchers of a stream selector.
 #[derive(Clone, Debug)]
 pub(super) struct CompiledSelector(Vec<CompiledMatcher>);
 
@@ -48,7 +48,7 @@ impl CompiledSelector {
         Ok(CompiledSelector(matchers.iter().map(CompiledMatcher::new).collect::<Result<_, _>>()?))
     }
 
-    /// True when a stream with these labels fits all matchers.
+    /// Returns whether the stream labels satisfy all matchers.
     pub(super) fn takes(&self, labels: &Labels) -> bool {
         self.0.iter().all(|matcher| matcher.takes(labels.get(&matcher.name).map_or("", String::as_str)))
     }

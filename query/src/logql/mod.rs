@@ -1,8 +1,8 @@
 //! LogQL: Loki's query language over OpenTelemetry logs.
 //!
-//! Text → [`parse`] → [`plan`] (what the leaves are asked) → [`leaf`] (select, filter, count over one node's rows)
-//! → [`evaluate`] (merge and compute on the front). What the language has and oteld has not is
-//! [`QueryErrorKind::NotSupported`](crate::QueryErrorKind), never an empty answer.
+//! Text → [`parse()`] → [`plan()`] (build the leaf request) → [`leaf()`] (select, filter and count one node's
+//! rows) → [`evaluate`] (merge and compute on the front). Unsupported features fail with
+//! [`QueryErrorKind::NotSupported`](crate::QueryErrorKind) instead of returning an empty result.
 
 pub mod ast;
 mod quantity;

@@ -1,4 +1,4 @@
-//! Plans a query: from its text and times to the request for the leaves.
+//! Plans a LogQL query: turns its text and time range into a leaf request.
 
 use super::ast::{Grouping, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp};
 use super::leaf::LeafReply;
@@ -9,11 +9,11 @@ use super::view::Labels;
 use super::{QueryResult, evaluate};
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// Parameters of a query, beside its text. Times are nanoseconds since the Unix epoch.
+/// Query parameters other than the query text. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct QueryParameters {
     pub kind: QueryTime,
-    /// Most entries that a log query returns.
+    /// Maximum number of entries that a log query returns.
     pub limit: usize,
     pub direction: Direction,
 }
@@ -24,7 +24,7 @@ pub enum QueryTime {
     Range { start_unix_nano: u64, end_unix_nano: u64, step_nanos: u64 },
 }
 
-/// A query that is ready to run: ask all leaves [`Plan::request`], give their replies to [`Plan::finish`].
+/// An executable query. Send [`Plan::request`] to all leaves and pass their replies to [`Plan::finish`].
 #[derive(Clone, Debug)]
 pub enum Plan {
     Entries(EntriesRequest),
@@ -41,7 +41,7 @@ impl Plan {
         }
     }
 
-    /// Merges the leaves' replies and computes the answer. The order of the replies does not matter.
+    /// Merges the leaves' replies, in any order, and computes the query result.
     pub fn finish(&self, replies: Vec<LeafReply>, limits: &Limits) -> Result<QueryResult, QueryError> {
         match self {
             Plan::Entries(request) => evaluate::entries(request, replies),
@@ -52,7 +52,7 @@ impl Plan {
     }
 }
 
-/// Parses and checks a query.
+/// Parses, validates and plans a query. Fails if it is invalid, unsupported or exceeds `limits`.
 pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<Plan, QueryError> {
     match (parse::parse(text, limits.query_length_max)?, parameters.kind) {
         (Query::Logs(query), QueryTime::Range { start_unix_nano, end_unix_nano, .. }) => {
@@ -66,7 +66,7 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
             }))
         }
         (Query::Logs(query), QueryTime::Instant { .. }) => {
-            // What is wrong with the query itself comes first.
+            // Report errors in the query itself first.
             Pipeline::new(&query.stages)?;
             Err(QueryError::bad(
                 "log queries are not supported as an instant query type, please change your query to a range query \
@@ -113,8 +113,8 @@ fn checked_limit(limit: usize, limits: &Limits) -> Result<usize, QueryError> {
     Ok(limit)
 }
 
-/// The steps of a range query. Start and end move outwards to multiples of the step, as Loki moves them: the last window
-/// then holds the newest records, and windows stay where they are while a dashboard refreshes.
+/// Validates the steps of a range query and aligns start and end outwards to multiples of the step, as Loki
+/// does. The last window then includes the newest records, and windows are stable across dashboard refreshes.
 fn checked_steps(start: u64, end: u64, step_nanos: u64, limits: &Limits) -> Result<Steps, QueryError> {
     if step_nanos == 0 {
         return Err(QueryError::bad(
@@ -140,8 +140,9 @@ fn checked_steps(start: u64, end: u64, step_nanos: u64, limits: &Limits) -> Resu
     })
 }
 
-/// Takes the range aggregations out. Where a `sum` stands right above a range aggregation that only adds, the
-/// leaves reduce to its labels already, because sums of sums are the sum.
+/// Lowers an expression to a plan node, moving its range aggregations into `ranges`. The grouping of a `sum`
+/// directly above an additive range aggregation is pushed down to the leaves, since partial sums can be
+/// added.
 fn lower(expression: MetricExpr, sum: Option<&Grouping>, ranges: &mut Vec<RangeAggregation>) -> Node {
     match expression {
         MetricExpr::Scalar(value) => Node::Scalar(value),
@@ -176,7 +177,7 @@ fn lower(expression: MetricExpr, sum: Option<&Grouping>, ranges: &mut Vec<RangeA
     }
 }
 
-/// Labels of a series that is not there, as far as they are known: those that the selector names once and with `=`.
+/// Returns the output labels of `absent_over_time`: the labels that occur once in the selector, with `=`.
 fn absent_labels(selector: &[Matcher]) -> Labels {
     let times = |name: &str| selector.iter().filter(|matcher| matcher.name == name).count();
     let known = selector.iter().filter(|matcher| matcher.op == MatchOp::Equal && times(&matcher.name) == 1);

@@ -1,7 +1,7 @@
 //! Parses byte sizes in LogQL queries and log lines.
 
-/// Bytes of a size such as `5KB`, `1.5MiB` or `42B`; powers of 1000, or of 1024 with an `i`. A bare number is a
-/// number of bytes.
+/// Parses a size such as `5KB`, `1.5MiB` or `42B` into bytes. Units are powers of 1000, or of 1024 with an
+/// `i`. The default unit is bytes.
 pub(super) fn bytes(text: &str) -> Option<f64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_know_decimal_and_binary_units() {
+    fn sizes_support_decimal_and_binary_units() {
         for (text, size) in [("5KB", 5e3), ("1.5MiB", 1_572_864.0), ("42B", 42.0), ("7", 7.0), ("2 kb", 2e3)]
         {
             assert_eq!(bytes(text), Some(size), "{text}");

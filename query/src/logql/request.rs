@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ast::{BinaryOp, Grouping, LabelReplace, LogQuery, Matcher, Matching, RangeAggregation, VectorOp};
 use super::view::Labels;
 
-/// The order of entries by time. Those that come first stay when the limit cuts.
+/// Time order of log entries. The limit keeps the first entries in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Direction {
     /// Oldest first.
@@ -17,41 +17,42 @@ pub enum Direction {
     Backward,
 }
 
-/// The request to a leaf. Times are nanoseconds since the Unix epoch.
+/// A LogQL request to a leaf. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeafRequest {
     Entries(EntriesRequest),
     Samples(SamplesRequest),
-    /// Label sets of the streams that fit one of the selectors, all streams when there is none.
+    /// Lists the label sets of streams that match any of the selectors, or of all streams if there are no
+    /// selectors.
     Streams {
         selectors: Vec<Vec<Matcher>>,
         time_unix_nano: Range<u64>,
     },
-    /// Entries and bytes of each stream that fits.
+    /// Counts the entries and bytes of each matching stream.
     Volumes {
         selector: Vec<Matcher>,
         time_unix_nano: Range<u64>,
     },
 }
 
-/// The first `limit` entries that a query takes.
+/// A request for the first `limit` entries that match a log query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EntriesRequest {
     pub query: LogQuery,
-    /// Start included, end excluded.
+    /// The time range to search; the start is inclusive and the end exclusive.
     pub time_unix_nano: Range<u64>,
     pub limit: usize,
     pub direction: Direction,
 }
 
-/// Partial values of range aggregations at every step.
+/// A request for the partial aggregates of range aggregations at every step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SamplesRequest {
     pub ranges: Vec<RangeAggregation>,
     pub steps: Steps,
 }
 
-/// The times that a metric query is evaluated at: `start`, `start + step`, … up to `end`.
+/// The evaluation timestamps of a metric query: `start`, `start + step`, … up to `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Steps {
     pub start_unix_nano: u64,
@@ -70,7 +71,8 @@ impl Steps {
         self.start_unix_nano.saturating_add(self.step_nanos.saturating_mul(u64::from(index)))
     }
 
-    /// The time that the windows `(t - offset - range, t - offset]` of all steps cover, as a half-open range.
+    /// Returns the half-open time range spanned by the windows `(t - offset - range, t - offset]` of all
+    /// steps `t`.
     pub fn covered(self, range_nanos: u64, offset_nanos: i64) -> Range<u64> {
         let clamp = |time: i128| u64::try_from(time.max(0)).unwrap_or(u64::MAX);
         let (range, offset) = (i128::from(range_nanos), i128::from(offset_nanos));
@@ -79,7 +81,8 @@ impl Steps {
         start..clamp(i128::from(last) - offset + 1)
     }
 
-    /// As [`Steps::holding`], with the times around `time_unix_nano` that the same windows hold.
+    /// Like [`Steps::containing`], but also returns the time range around `time_unix_nano` that maps to the
+    /// same steps.
     pub fn holding_around(
         self,
         time_unix_nano: u64,
@@ -88,8 +91,8 @@ impl Steps {
     ) -> (Range<u32>, RangeInclusive<u64>) {
         let step = i128::from(self.step_nanos.max(1));
         let shift = i128::from(offset_nanos) - i128::from(self.start_unix_nano);
-        // Windows change where the distance from the first step passes a multiple of the step, and a range before that: at
-        // none before the first step or after the last.
+        // The set of windows changes only at a window end (a step) or a window start (one range earlier).
+        // Only the query's own steps create such boundaries.
         let (mut first, mut last) = (i128::from(u64::MIN), i128::from(u64::MAX));
         for shift in [shift, shift + i128::from(range_nanos)] {
             let before = (i128::from(time_unix_nano) + shift - 1).div_euclid(step);
@@ -102,14 +105,14 @@ impl Steps {
             }
         }
         let holding = self.holding(time_unix_nano, range_nanos, offset_nanos);
-        // Both lie within 64 bits, as the time between them does.
+        // Both bounds fit in a `u64`: they start at its limits and only move towards the timestamp.
         (holding, first as u64..=last as u64)
     }
 
-    /// The steps whose window holds `time`, as a half-open range of indexes; empty when none does.
+    /// Returns the indexes of the steps whose window contains the timestamp. The range may be empty.
     pub fn holding(self, time_unix_nano: u64, range_nanos: u64, offset_nanos: i64) -> Range<u32> {
         let step = i128::from(self.step_nanos.max(1));
-        // A window at t holds the time when first <= t < first + range.
+        // The window at t contains the timestamp if first <= t < first + range.
         let first = i128::from(time_unix_nano) + i128::from(offset_nanos) - i128::from(self.start_unix_nano);
         let ceil = |nanos: i128| nanos.div_euclid(step) + i128::from(nanos.rem_euclid(step) != 0);
         let clamp = |index: i128| u32::try_from(index.clamp(0, i128::from(self.count()))).unwrap_or(u32::MAX);
@@ -117,7 +120,7 @@ impl Steps {
     }
 }
 
-/// A metric expression whose range aggregations are places in [`SamplesRequest::ranges`].
+/// A planned metric expression, which references range aggregations by index into [`SamplesRequest::ranges`].
 #[derive(Clone, Debug)]
 pub enum Node {
     Range(usize),
@@ -133,7 +136,7 @@ pub enum Node {
         matching: Matching,
         sides: Box<(Node, Node)>,
     },
-    /// 1 at the steps where the range has no row.
+    /// `absent_over_time`: 1 at each step whose window has no rows.
     Absent {
         range: usize,
         labels: Labels,

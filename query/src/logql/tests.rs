@@ -1,4 +1,4 @@
-//! Queries over a set of rows, through plan, leaf and merge.
+//! LogQL tests that plan, execute and merge queries over in-memory rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ mod metric;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A row of service `service` at `second`.
+/// Builds a log row for `service` with a timestamp of `second` seconds.
 fn row(service: &str, second: u64, body: &str, attributes: &[(&str, &str)]) -> LogRow {
     let resource = Resource {
         attributes: [("service.name", service), ("host.name", "h1")].into_iter().collect(),
@@ -41,7 +41,7 @@ fn row_of(resource: Resource, scope: Scope, record: LogRecord, request: u128) ->
     LogRow { stream: Arc::new(stream), request: RequestId(request), ordinal: 0, record }
 }
 
-/// Rows dealt out to `leaves` nodes.
+/// Runs a query with `rows` distributed round-robin over `leaves` leaves.
 fn run_over(
     leaves: u32,
     rows: &[LogRow],
@@ -96,7 +96,7 @@ fn lines(rows: &[LogRow], text: &str) -> Vec<String> {
     entries(rows, text).into_iter().map(|entry| entry.line).collect()
 }
 
-/// An instant query's samples: labels as `a=b,c=d`, and the value.
+/// Runs an instant query and returns (labels formatted as `a=b,c=d`, value) pairs.
 fn vector(rows: &[LogRow], text: &str, second: u64) -> Vec<(String, f64)> {
     let samples = match run_over(3, rows, text, instant(second), &Limits::default()) {
         Ok(QueryResult::Vector { samples, .. }) => samples,
@@ -123,7 +123,7 @@ fn shop() -> Vec<LogRow> {
 }
 
 #[test]
-fn line_filters_and_selectors_choose_lines() {
+fn line_filters_and_selectors_select_lines() {
     let rows = shop();
     for (text, expected) in [
         (r#"{service_name="cart"}"#, vec!["added apple", "error: no stock"]),
@@ -148,7 +148,7 @@ fn line_filters_and_selectors_choose_lines() {
 }
 
 #[test]
-fn structured_metadata_is_filtered_behind_the_selector() {
+fn structured_metadata_is_filtered_after_the_selector() {
     let rows = shop();
     for (text, expected) in [
         (r#"{service_name="cart"} | user_id="7""#, vec!["added apple"]),
@@ -202,7 +202,7 @@ fn logfmt_pattern_and_regexp_extract_labels() {
 }
 
 #[test]
-fn a_parsed_name_that_the_stream_has_is_extracted_beside_it() {
+fn parsed_label_colliding_with_a_stream_label_gets_a_suffix() {
     let rows = [row("cart", 1, r#"{"service_name":"other"}"#, &[])];
     let found = entries(&rows, r#"{service_name="cart"} | json"#);
     assert_eq!(found[0].stream.get("service_name").map(String::as_str), Some("cart"));
@@ -251,7 +251,7 @@ fn a_record_is_shown_as_loki_shows_it() {
 }
 
 #[test]
-fn the_limit_keeps_the_end_that_the_direction_names() {
+fn limit_respects_the_direction() {
     let rows: Vec<_> = (1..=20).map(|second| row("cart", second, &second.to_string(), &[])).collect();
     for (direction, expected) in
         [(Direction::Forward, ["1", "2", "3"]), (Direction::Backward, ["20", "19", "18"])]
@@ -265,8 +265,8 @@ fn the_limit_keeps_the_end_that_the_direction_names() {
 }
 
 #[test]
-fn lines_of_one_time_are_in_the_order_of_sending_and_backwards_in_its_reverse() {
-    // By when they were observed, not by the ids of their requests; those of one moment by their ordinals.
+fn lines_with_equal_timestamps_keep_their_send_order() {
+    // Ordered by observed time rather than request id, then by ordinal.
     let sent = [(9, 0, 5), (9, 1, 5), (9, 2, 6), (2, 0, 7), (2, 1, 7), (5, 0, 8)];
     let rows = sent.iter().enumerate().map(|(n, (request, ordinal, observed))| {
         let mut row = row("cart", 1, &n.to_string(), &[]);
@@ -340,9 +340,9 @@ fn a_log_query_as_an_instant_query_is_refused() {
 }
 
 proptest! {
-    /// How rows are spread over nodes, and which node answers first, does not show in a log query.
+    /// A log query's result does not depend on how the rows are distributed over leaves.
     #[test]
-    fn the_spread_of_rows_over_leaves_does_not_show(
+    fn result_is_independent_of_row_distribution(
         times in proptest::collection::vec(0_u64..6, 0..30), limit in 1_usize..12, forward: bool, leaves in 2_u32..5,
     ) {
         let rows: Vec<_> = times.iter().enumerate().map(|(n, second)| {
@@ -366,7 +366,7 @@ proptest! {
 }
 
 #[test]
-fn an_attribute_stays_beside_a_field_of_its_name() {
+fn parsed_field_does_not_replace_an_attribute() {
     let rows = [row("cart", 1, r#"{"user":"line","n":5}"#, &[("user", "attribute"), ("n", "7")])];
     let found = entries(&rows, r#"{service_name="cart"} | json"#).remove(0);
     assert_eq!(found.metadata["user"], "attribute");
@@ -418,7 +418,7 @@ fn label_format_goes_from_left_to_right() {
 }
 
 #[test]
-fn a_template_that_fails_leaves_the_line_and_says_so() {
+fn failed_template_keeps_the_line_and_sets_an_error() {
     let rows = [row("cart", 1, "status=200", &[])];
     let found =
         entries(&rows, r#"{service_name="cart"} | logfmt | line_format "{{ fromJson .status | len }}""#);
@@ -448,7 +448,7 @@ fn addresses_are_filtered_in_lines_and_labels() {
         assert_eq!(lines(&rows, &format!(r#"{{service_name="cart"}} {filter}"#)), expected, "{filter}");
     }
     let found = error(&rows, r#"{a="b"} |= ip("10.0")"#, range(0, 9, 1), &Limits::default());
-    assert!(found.message.contains("no address"), "{found}");
+    assert!(found.message.contains("not a valid IP address"), "{found}");
 }
 
 #[test]

@@ -13,23 +13,23 @@ use oteld_store::model::{AnyValue, Attributes, LogRecord, LogRow, Stream, Stream
 use super::level;
 use crate::text::value_text;
 
-/// Label names and values, in order of their names.
+/// A map from label names to values, sorted by name.
 pub type Labels = BTreeMap<String, String>;
 
-/// What a label's name gets behind it where another value has the name already.
+/// Suffix appended to a label name that is already in use.
 pub(super) const EXTRACTED: &str = "_extracted";
 
-/// How often [`EXTRACTED`] stands behind one name at most: a record can have thousands of attributes whose names become the
-/// same label.
+/// Maximum number of [`EXTRACTED`] suffixes on one name. Thousands of attributes of a record could map to the
+/// same label name.
 const EXTRACTED_MAX: usize = 4;
 
-/// The label that a stream always has.
+/// The service name label, which every stream has.
 const SERVICE_NAME: &str = "service_name";
 
-/// The label that says a record's level.
+/// The label that holds a record's detected log level.
 pub(super) const LEVEL: &str = "detected_level";
 
-/// Labels that come from fields of a record, as [`push_record_fields`] has them, but for its severity number.
+/// The labels that [`push_record_fields`] derives from record fields, except `severity_number`.
 const RECORD_FIELDS: [&str; 7] = [
     "dropped_attributes_count",
     "event_name",
@@ -40,11 +40,12 @@ const RECORD_FIELDS: [&str; 7] = [
     "trace_id",
 ];
 
-/// The value of [`SERVICE_NAME`] where the resource names no service.
+/// The value of [`SERVICE_NAME`] if the resource has no service name.
 const UNKNOWN_SERVICE: &str = "unknown_service";
 
 /// Resource attributes that become stream labels: Loki's default
-/// (`distributor.otlp.default_resource_attributes_as_index_labels`), with `cloud.platform` of its later versions.
+/// (`distributor.otlp.default_resource_attributes_as_index_labels`), plus `cloud.platform` from newer Loki
+/// versions.
 const STREAM_ATTRIBUTES: [&str; 19] = [
     "service.name",
     "service.namespace",
@@ -67,19 +68,19 @@ const STREAM_ATTRIBUTES: [&str; 19] = [
     "k8s.job.name",
 ];
 
-/// What tells views of streams apart: the stream's id, which leaves out how many attributes its resource and its scope lost,
-/// and these numbers.
+/// Cache key of a stream view: the stream id and the dropped-attribute counts of the resource and scope,
+/// which the id does not cover.
 pub(super) type StreamKey = (StreamId, u32, u32);
 
 pub(super) fn key_of(stream: &Stream) -> StreamKey {
     (stream.id, stream.resource.dropped_attributes_count, stream.scope.dropped_attributes_count)
 }
 
-/// A resource and scope as Loki sees them, made once a stream and query.
+/// The Loki labels and structured metadata of a resource and scope, computed once per stream and query.
 #[derive(Clone, Debug)]
 pub(super) struct StreamView {
     pub(super) labels: Arc<Labels>,
-    /// Structured metadata of the scope and the resource, each name once.
+    /// Structured metadata from the scope and the resource, with unique names.
     metadata: Vec<(String, String)>,
 }
 
@@ -99,13 +100,13 @@ impl StreamView {
         StreamView { labels: Arc::new(labels), metadata }
     }
 
-    /// The values that a label of this name has here: at most one as a label of the stream, and one as structured metadata.
+    /// Returns the values of label `name`: at most one stream label and one structured metadata value.
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         let metadata = self.metadata.iter().filter(move |(found, _)| found == name).map(|(_, value)| value);
         self.labels.get(name).into_iter().chain(metadata).map(String::as_str)
     }
 
-    /// Forgets structured metadata that nobody wants.
+    /// Drops structured metadata that cannot contribute to a label in `wanted`. `None` keeps everything.
     pub(super) fn only(mut self, wanted: Option<&BTreeSet<String>>) -> Self {
         if let Some(wanted) = wanted {
             self.metadata.retain(|(name, _)| may_name(name, wanted));
@@ -113,8 +114,8 @@ impl StreamView {
         self
     }
 
-    /// The structured metadata of a row: its own, then its scope's, then its resource's. With `wanted`, only those names,
-    /// among which has to be `x` where `x_extracted` is.
+    /// Builds a row's structured metadata from its record, scope and resource, in that order of precedence.
+    /// `wanted` restricts the names; if it contains `x_extracted`, it must also contain `x`.
     pub(super) fn metadata(&self, row: &LogRow, line: &str, wanted: Option<&BTreeSet<String>>) -> Labels {
         let record = &row.record;
         let mut metadata = Metadata::new(&self.labels, wanted);
@@ -131,25 +132,27 @@ impl StreamView {
     }
 }
 
-/// True when the attribute `key` can give a label that is wanted, or that a wanted one is made of. Names of nested maps, and
-/// of values whose name was taken, are longer than that of the key.
+/// Returns whether attribute `key` can affect a label in `wanted`, directly or through `detected_level`.
 pub(super) fn may_name(key: &str, wanted: &BTreeSet<String>) -> bool {
     may_become(key, wanted)
         || wanted.contains(LEVEL) && level::FIELDS.into_iter().any(|name| name.starts_with(&*label_name(key)))
 }
 
-/// True when the attribute `key` can give a label that is wanted by itself.
+/// Returns whether attribute `key` can become a label in `wanted`. Compares by prefix, because nested maps
+/// and name collisions add suffixes.
 pub(super) fn may_become(key: &str, wanted: &BTreeSet<String>) -> bool {
     let label = label_name(key);
     wanted.iter().any(|name| name.starts_with(&*label))
 }
 
-/// True for names that follow from a record's stream and severity number, where the record has no attribute for them.
+/// Returns whether all these labels depend only on a record's stream and severity number, unless a record
+/// attribute supplies them.
 pub(super) fn follow_from_severity(names: &BTreeSet<String>) -> bool {
     names.iter().all(|name| !RECORD_FIELDS.iter().any(|field| name.starts_with(field)))
 }
 
-/// True for names that are never those of structured metadata, since every stream has them.
+/// Returns whether all `names` are labels that every stream has, which therefore never come from structured
+/// metadata.
 pub(super) fn are_of_stream(names: &BTreeSet<String>) -> bool {
     names.iter().all(|name| name == SERVICE_NAME)
 }
@@ -165,7 +168,7 @@ fn stream_labels(stream: &Stream) -> Labels {
         });
     }
     if !labels.contains_key(SERVICE_NAME) {
-        // Of the names that Loki looks under by default, those that can be stream labels of OTLP logs.
+        // Loki's default fallbacks for the service name, limited to labels that OTLP streams can have.
         let other = ["container_name", "k8s_container_name", "k8s_job_name"];
         if let Some(name) = other.iter().find_map(|name| labels.get(*name)).cloned() {
             labels.insert(SERVICE_NAME.to_owned(), name);
@@ -191,9 +194,9 @@ fn push_record_fields(metadata: &mut Metadata<'_>, record: &LogRecord) {
     }
 }
 
-/// Structured metadata as it is gathered. No value hides another: where the stream or another value has the name already,
-/// the later one gets `_extracted` behind it, [`EXTRACTED_MAX`] times at most; what then still comes is added to the last,
-/// after a semicolon.
+/// Builder for structured metadata that never overwrites a value. On a name collision, the later label gets
+/// an `_extracted` suffix, up to [`EXTRACTED_MAX`] times. Further values are appended to the last label,
+/// separated by semicolons.
 struct Metadata<'a> {
     stream: &'a Labels,
     wanted: Option<&'a BTreeSet<String>>,
@@ -210,7 +213,7 @@ impl<'a> Metadata<'a> {
     }
 
     fn push(&mut self, name: &str, value: impl FnOnce() -> String) {
-        // The level may be read from any of these, so they stay until it is known.
+        // Level fields are needed to compute `detected_level`.
         let wanted = self.wants(name) || (self.wants(LEVEL) && level::FIELDS.contains(&name));
         if !wanted {
             return;
@@ -244,8 +247,8 @@ impl<'a> Metadata<'a> {
         }
     }
 
-    /// Adds attributes but those that `except` names. Those whose key is a label's name come first: `user_id` is that one, also where `user.id` stands
-    /// before it.
+    /// Adds all attributes not listed in `except`. Keys that are already valid label names go first, so
+    /// `user_id` keeps its name even if `user.id` precedes it.
     fn push_attributes(&mut self, attributes: &Attributes, except: &[&str]) {
         let mut renamed = Vec::new();
         for (key, value) in attributes.iter().filter(|(key, _)| !except.contains(key)) {
@@ -267,7 +270,8 @@ impl<'a> Metadata<'a> {
     }
 }
 
-/// Visits the values of an attribute. Those of nested maps get one name each, joined with underscores.
+/// Calls `push` for each value of an attribute, flattening nested maps by joining their keys with
+/// underscores.
 fn flatten(name: &str, value: &AnyValue, push: &mut dyn FnMut(&str, String)) {
     match value {
         AnyValue::KeyValues(attributes) => {
@@ -279,7 +283,8 @@ fn flatten(name: &str, value: &AnyValue, push: &mut dyn FnMut(&str, String)) {
     }
 }
 
-/// A label name of an attribute name: [`sanitized`], and with `key_` before it where it starts with a digit.
+/// Converts an attribute name to a label name: applies [`sanitized`] and prepends `key_` if it starts with a
+/// digit.
 pub(super) fn label_name(name: &str) -> Cow<'_, str> {
     let sanitized = sanitized(name);
     match sanitized.starts_with(char::is_numeric) {
@@ -288,8 +293,8 @@ pub(super) fn label_name(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// `name` with an underscore for every character that a label name cannot hold: all but the letters a to z, digits and
-/// underscores. A name in another script keeps its own letters, of which nothing would be left.
+/// Replaces every character other than ASCII letters, digits and underscores with an underscore. A name with
+/// no ASCII letters keeps its Unicode letters, because nothing would remain of it otherwise.
 pub(super) fn sanitized(name: &str) -> Cow<'_, str> {
     let is_foreign = !name.is_ascii() && !name.contains(|c: char| c.is_ascii_alphabetic());
     let valid = |c: char| c == '_' || c.is_ascii_alphanumeric() || is_foreign && c.is_alphanumeric();
@@ -299,7 +304,7 @@ pub(super) fn sanitized(name: &str) -> Cow<'_, str> {
     Cow::Owned(name.chars().map(|c| if valid(c) { c } else { '_' }).collect())
 }
 
-/// The line of a record: its body, as JSON where it is not a plain value.
+/// Converts a record body to a log line. Arrays and maps are rendered as JSON.
 pub(super) fn line(body: &AnyValue) -> Cow<'_, str> {
     value_text(body)
 }

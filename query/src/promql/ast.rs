@@ -1,4 +1,5 @@
-//! The checked expression: only what can be evaluated, names resolved, selectors numbered.
+//! The validated PromQL expression tree: only supported constructs, with names resolved and selectors
+//! numbered.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,17 +13,17 @@ pub(crate) enum Kind {
     String,
 }
 
-/// The time that a selector looks at, relative to the step.
+/// The `@` and `offset` modifiers of a selector, which shift its evaluation time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shift {
     /// The `@` modifier, in milliseconds; it replaces the step's time.
     pub(crate) at_ms: Option<i64>,
-    /// Milliseconds back in time; negative is forward.
+    /// The `offset` modifier in milliseconds. Positive values shift into the past.
     pub(crate) offset_ms: i64,
 }
 
 impl Shift {
-    /// The time that is looked at from a step.
+    /// Returns the shifted evaluation time for the step at `step_ms`.
     pub(crate) fn apply(self, step_ms: i64) -> i64 {
         self.at_ms.unwrap_or(step_ms).saturating_sub(self.offset_ms)
     }
@@ -32,12 +33,12 @@ impl Shift {
 pub(crate) enum Node {
     Number(f64),
     String(String),
-    /// An instant selector, by its number in the plan.
+    /// An instant vector selector, identified by its index in the plan.
     Select {
         selector: usize,
         shift: Shift,
     },
-    /// `timestamp()` of an instant selector: the times of the samples themselves.
+    /// `timestamp()` of an instant selector, which returns sample timestamps rather than step times.
     SelectTimestamp {
         selector: usize,
         shift: Shift,
@@ -48,7 +49,7 @@ pub(crate) enum Node {
         range: Range,
         args: Vec<Node>,
     },
-    /// A function of vectors and scalars, of known name.
+    /// A call to a supported function on instant vectors or scalars.
     Call {
         function: &'static str,
         args: Vec<Node>,
@@ -58,7 +59,7 @@ pub(crate) enum Node {
         of: Box<AbsentOf>,
         labels: Labels,
     },
-    /// `info()`: the series of `expr` with labels of the info series that the selector takes.
+    /// `info()`: the series of `expr`, enriched with labels from the info series that match `selector`.
     Info {
         expr: Box<Node>,
         selector: usize,
@@ -82,9 +83,9 @@ pub(crate) enum Node {
 /// The labels that `info()` adds.
 #[derive(Debug)]
 pub(crate) struct InfoLabels {
-    /// Their names; all when there are none.
+    /// Names of the labels to add; empty means all.
     pub(crate) names: Vec<String>,
-    /// True when a series without one of them is left out.
+    /// Whether series without a matching info series are dropped.
     pub(crate) demanded: bool,
 }
 
@@ -101,7 +102,8 @@ pub(crate) enum AbsentOf {
 }
 
 impl Node {
-    /// The selector of which this is each series by itself: its latest samples, or a function of its ranges.
+    /// Returns the selector index if this node evaluates each selected series independently, that is, if it
+    /// is an instant selector or a function of a range selector.
     pub(crate) fn own_selector(&self) -> Option<usize> {
         match self {
             Node::Select { selector, .. } | Node::OverRange { range: Range::Select { selector, .. }, .. } => {
@@ -171,7 +173,7 @@ pub(crate) enum RangeFunction {
 }
 
 impl RangeFunction {
-    /// True for functions whose results are called as the series itself.
+    /// Returns whether the function preserves the metric name.
     pub(crate) fn keeps_name(self) -> bool {
         matches!(self, RangeFunction::First | RangeFunction::Last)
     }
@@ -245,11 +247,11 @@ impl Aggregation {
     }
 }
 
-/// The labels that make a group.
+/// The `by` or `without` clause of an aggregation.
 #[derive(Clone, Debug)]
 pub(crate) enum Grouping {
     By(Vec<String>),
-    /// The metric's name is dropped too.
+    /// Groups by all labels except the listed ones and the metric name.
     Without(Vec<String>),
 }
 
@@ -321,14 +323,14 @@ impl Operator {
     }
 }
 
-/// Vector matching: the labels by which series of two vectors are paired, and the side that may have many.
+/// Vector matching of a binary operator: the labels that pair up series, and the match cardinality.
 #[derive(Clone, Debug)]
 pub(crate) struct Matching {
     /// `on` when true, else `ignoring`.
     pub(crate) on: bool,
     pub(crate) labels: Vec<String>,
     pub(crate) side: Side,
-    /// Labels that `group_left` or `group_right` copies from the side with one series.
+    /// Labels that `group_left` or `group_right` copies from the "one" side of the match.
     pub(crate) include: Vec<String>,
     pub(crate) return_bool: bool,
 }
@@ -340,17 +342,18 @@ impl Matching {
     }
 }
 
-/// The side that may have many series a match.
+/// Which operand is the "many" side of a vector match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Neither,
-    /// `group_left`.
+    /// Many-to-one matching (`group_left`).
     Left,
-    /// `group_right`.
+    /// One-to-many matching (`group_right`).
     Right,
 }
 
-/// Labels that an absent selector's series would surely have: those that equality matchers name, once each.
+/// Returns the output labels of `absent()`: the labels that occur once in the selector, with an equality
+/// matcher.
 pub(crate) fn implied_labels(matchers: &[Matcher]) -> Labels {
     use super::labels::{METRIC_NAME, MatchOp};
     let once = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;

@@ -1,5 +1,5 @@
-//! Exemplars, on the series that Prometheus would store them with: a sum's or gauge's own, and of a histogram the
-//! bucket that the exemplar's value falls in.
+//! Exemplar queries. As in Prometheus, an exemplar belongs to the series of its sum or gauge, or to the
+//! histogram bucket series that contains its value.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,17 +16,19 @@ use super::series_labels::labels_for;
 use crate::text::value_text;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
-/// Filtered attributes are left out where all labels together would have more characters than this (OpenMetrics).
+/// OpenMetrics limit on the total length of an exemplar's labels. Filtered attributes are omitted if they
+/// would exceed it.
 const EXEMPLAR_CHARACTERS_MAX: usize = 128;
 
-/// Exemplars of one series, by time.
+/// The exemplars of one series, sorted by time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExemplarSeries {
     pub labels: Labels,
     pub exemplars: Vec<PromExemplar>,
 }
 
-/// A measurement with what it is linked to: `trace_id` and `span_id` in hex, and filtered attributes.
+/// An exemplar in Prometheus form. Its labels are `trace_id` and `span_id` in hex, plus the filtered
+/// attributes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PromExemplar {
     pub labels: Labels,
@@ -140,13 +142,16 @@ fn in_order(all: BTreeMap<Labels, Vec<PromExemplar>>) -> Vec<ExemplarSeries> {
     sorted.collect()
 }
 
-/// Merges the exemplars of all leaves. Errors as of [`super::merge_catalogs`].
+/// Merges the exemplars from all leaves. Fails if a reply has the wrong type or the sample limit is exceeded.
 pub fn merge_exemplars(replies: Vec<LeafReply>, limits: &Limits) -> Result<Vec<ExemplarSeries>, QueryError> {
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let mut count = 0;
     for reply in replies {
         let LeafReply::Exemplars(found) = reply else {
-            return Err(QueryError::new(QueryErrorKind::Internal, "a leaf answered another question"));
+            return Err(QueryError::new(
+                QueryErrorKind::Internal,
+                "a storage node's reply does not match the request type",
+            ));
         };
         for series in found {
             count += series.exemplars.len();

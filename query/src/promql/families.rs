@@ -1,4 +1,4 @@
-//! Verdicts of matchers on metrics, by their names.
+//! Matches metric families against a selector's `__name__` matchers.
 
 use std::sync::Arc;
 
@@ -9,21 +9,23 @@ use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
 use super::translate::is_of_prometheus;
 
-/// Verdicts of the matchers on metrics by their names, remembered: a store has many series of few metrics.
+/// Caches the result of name matching per metric, because many series share a few metrics.
 pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
     known: HashMap<(Arc<str>, Arc<str>, MetricKind, bool), Family>,
-    /// Verdicts by address, with what keeps the address taken: series of one source share their metrics.
+    /// Cache keyed by the metric's address, since series from one source share their `Arc<Metric>`. Holding
+    /// the `Arc` prevents address reuse.
     by_address: HashMap<usize, (Arc<Metric>, Family)>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Family {
-    /// Names of the metric's series; `None` where it is not taken.
+    /// The metric's Prometheus series names; `None` if the selector does not match the metric.
     pub(crate) names: Option<Arc<Names>>,
-    /// Of a gauge or a sum the label that has its name.
+    /// A label set with only `__name__`, used for gauges and sums.
     pub(crate) name: Arc<Labels>,
-    /// The name of an exponential histogram that is asked for classic buckets.
+    /// The family name if the selector requests the `_bucket` series of an exponential histogram, which has
+    /// none.
     pub(crate) without_buckets: Option<Arc<str>>,
 }
 

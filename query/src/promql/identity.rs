@@ -1,8 +1,8 @@
-//! Keeps OpenTelemetry series apart whose Prometheus labels are equal, at the front
-//! (docs/adr/0010-series-stay-apart.md).
+//! Disambiguates OpenTelemetry streams that map to the same Prometheus labels. Runs on the front; see
+//! `docs/adr/0010-label-collisions.md`.
 //!
-//! Streams with equal labels are one series where one goes on after the other, as after a deploy. Where they go on side
-//! by side, the attributes of their resources or scopes that tell them apart become labels.
+//! Streams with equal labels form one series if one succeeds the other, as after a deployment. If they
+//! overlap in time, the resource or scope attributes that distinguish them are added as labels.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,11 +11,12 @@ use super::translate::{INSTANCE, JOB, SCOPE_NAME, TARGET_INFO};
 use super::{LeafSeries, Selector};
 use crate::QueryError;
 
-/// The label of last resort, for streams that differ in nothing that could be one, as `user.id=1` and `user_id=1`.
+/// Last-resort label for streams that no other label can distinguish, such as ones with `user.id=1` and
+/// `user_id=1`.
 pub(crate) const STREAM_ID: &str = "otel_stream_id";
 
-/// Labels that are taken first when several tell streams apart: those that people know things by.
-const KNOWN_BY: [&str; 9] = [
+/// Labels to prefer when several could distinguish colliding streams, because users recognize them.
+const PREFERRED_LABELS: [&str; 9] = [
     "k8s_pod_name",
     "k8s_container_name",
     "k8s_namespace_name",
@@ -27,8 +28,8 @@ const KNOWN_BY: [&str; 9] = [
     SCOPE_NAME,
 ];
 
-/// Beginnings of labels that change when the same instance starts again.
-const OF_A_START: [&str; 8] = [
+/// Name prefixes of labels whose values change when an instance restarts.
+const RESTART_LABEL_PREFIXES: [&str; 8] = [
     "container_id",
     "container_image_",
     "deployment_",
@@ -39,8 +40,8 @@ const OF_A_START: [&str; 8] = [
     "telemetry_",
 ];
 
-/// Gives labels to the series that need them to stay apart, in all selectors of a query together, so that what matched
-/// without these labels matches with them. `sources` is what their resources and scopes say.
+/// Adds distinguishing labels to colliding series. All selectors of a query are handled together so that
+/// vector matching between them still works. `sources` holds the series' resource and scope labels.
 pub(crate) fn keep_apart(
     selectors: &[Selector],
     selected: &mut [Vec<LeafSeries>],
@@ -70,12 +71,12 @@ pub(crate) fn keep_apart(
     Ok(())
 }
 
-/// The value of [`STREAM_ID`].
+/// Formats a stream's id as a value of the [`STREAM_ID`] label.
 pub(crate) fn stream_id(stream: u64) -> String {
     format!("{stream:016x}")
 }
 
-/// Groups of streams with equal labels that are not one series.
+/// Returns the groups of streams that have equal labels but cannot be merged into one series.
 fn rivals<'a>(series: &'a [LeafSeries], sources: &[Labels]) -> Vec<Vec<&'a LeafSeries>> {
     let mut by_labels: HashMap<&Labels, Vec<&LeafSeries>> = HashMap::with_capacity(series.len());
     for one in series {
@@ -84,12 +85,12 @@ fn rivals<'a>(series: &'a [LeafSeries], sources: &[Labels]) -> Vec<Vec<&'a LeafS
     by_labels.into_values().filter(|alike| !are_one(alike, sources)).collect()
 }
 
-/// True when streams of equal labels follow each other as one series.
+/// Returns whether streams with equal labels succeed each other in time and can be merged into one series.
 fn are_one(alike: &[&LeafSeries], sources: &[Labels]) -> bool {
     if alike.iter().all(|one| one.stream == alike[0].stream) {
         return true;
     }
-    // A stream can come from two leaves, when the number of shards grew while it was written.
+    // A stream can come from two leaves if the shard count changed while it was being written.
     let mut spans: BTreeMap<u64, (i64, i64, usize)> = BTreeMap::new();
     for one in alike {
         let (Some(first), Some(last)) = (one.times.first(), one.times.last()) else { continue };
@@ -106,32 +107,35 @@ fn are_one(alike: &[&LeafSeries], sources: &[Labels]) -> bool {
     })
 }
 
-/// True when a resource that is seen after another one can be the same thing, started again or deployed anew.
+/// Returns whether the resource `after` could be a restart or redeployment of the resource `before`.
 fn goes_on(labels: &Labels, before: &Labels, after: &Labels) -> bool {
     if before.get(SCOPE_NAME) != after.get(SCOPE_NAME) {
         return false;
     }
-    // Who names its instance says that it is this one, whatever else changed.
+    // An explicit instance id identifies the instance, whatever else changed.
     if !before.get("service_instance_id").is_empty() {
         return true;
     }
     let has_instance = !labels.get(INSTANCE).is_empty();
     let may_change = |name: &str| {
-        name.ends_with("_version") || (has_instance && OF_A_START.iter().any(|start| name.starts_with(start)))
+        name.ends_with("_version")
+            || (has_instance && RESTART_LABEL_PREFIXES.iter().any(|start| name.starts_with(start)))
     };
     let names = before.iter().chain(after.iter()).map(|(name, _)| name);
     names.filter(|name| before.get(name) != after.get(name)).all(may_change)
 }
 
-/// The labels that tell streams apart, by what they belong to.
+/// The names of the labels to add to distinguish colliding streams, per target and per metric.
 #[derive(Default)]
 struct Telling {
     any: bool,
-    /// Those of resources: for all metrics of a `job` and `instance`, so that these still match each other.
+    /// Resource labels to add, per `job` and `instance`. They go on all metrics of the target so that vector
+    /// matching still works.
     of_targets: HashMap<Labels, BTreeSet<String>>,
-    /// Those of scopes: for one metric, since another one is from another scope.
+    /// Scope labels to add, per metric, because other metrics may come from other scopes.
     of_metrics: HashMap<Labels, BTreeSet<String>>,
-    /// The choice for sources that were compared already: the same ones meet in each metric.
+    /// Caches the labels chosen for each set of colliding sources, since the same sources collide in every
+    /// metric.
     known: HashMap<BTreeSet<u32>, Vec<String>>,
 }
 
@@ -176,16 +180,18 @@ fn metric_of(labels: &Labels) -> Labels {
     labels.only(&[JOB, INSTANCE, METRIC_NAME])
 }
 
-/// The fewest labels, about, by which all of `sources` differ: again and again the one that tells most of them apart,
-/// of equals the best known.
+/// Finds a small set of labels that distinguishes all `sources`. Greedily picks the label that separates the
+/// most sources, breaking ties by `PREFERRED_LABELS`.
 fn telling_names(sources: &[&Labels]) -> Vec<String> {
-    let rank = |name: &str| KNOWN_BY.iter().position(|known| *known == name).unwrap_or(KNOWN_BY.len());
+    let rank = |name: &str| {
+        PREFERRED_LABELS.iter().position(|known| *known == name).unwrap_or(PREFERRED_LABELS.len())
+    };
     let mut names: Vec<&str> =
         sources.iter().flat_map(|labels| labels.iter().map(|(name, _)| name)).collect();
     names.sort_unstable_by_key(|name| (rank(name), *name));
     names.dedup();
     let mut chosen: Vec<String> = Vec::new();
-    // Sources with the same number are not told apart yet.
+    // Sources with the same number are not yet distinguished.
     let mut numbers = vec![0_usize; sources.len()];
     let mut told = 1;
     while told < sources.len() {
@@ -217,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fewest_and_best_known_labels_tell_sources_apart() {
+    fn sources_are_distinguished_by_few_preferred_labels() {
         let pods = [
             source(&[("k8s_pod_name", "a"), ("k8s_pod_uid", "1"), ("zone", "x")]),
             source(&[("k8s_pod_name", "b"), ("k8s_pod_uid", "2"), ("zone", "x")]),
@@ -235,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_after_a_start_is_the_same_thing() {
+    fn restarted_instance_continues_its_series() {
         let labels = source(&[("job", "s"), ("instance", "h")]);
         let without_instance = source(&[("job", "s")]);
         let cases = [

@@ -10,19 +10,20 @@ use crate::{QueryError, regexp};
 /// The label that holds a metric's name.
 pub const METRIC_NAME: &str = "__name__";
 
-/// Labels of one series, sorted by name, each name once. A label with an empty value does not exist.
+/// The labels of a series, sorted by name and with unique names. An empty value is equivalent to a missing
+/// label.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Labels(Vec<(Arc<str>, Arc<str>)>);
 
 impl Labels {
-    /// Labels from pairs in order of their names, each name once.
+    /// Builds labels from pairs that are already sorted by name and have unique names.
     pub(crate) fn of_sorted(pairs: impl Iterator<Item = (Arc<str>, Arc<str>)>) -> Self {
         let labels = Labels(pairs.filter(|(_, value)| !value.is_empty()).collect());
         debug_assert!(labels.0.is_sorted_by(|a, b| a.0 < b.0), "labels are in order");
         labels
     }
 
-    /// The value of `name`, empty when there is none.
+    /// Returns the value of label `name`, or an empty string if it is missing.
     pub fn get(&self, name: &str) -> &str {
         match self.0.binary_search_by(|(key, _)| (**key).cmp(name)) {
             Ok(index) => &self.0[index].1,
@@ -40,24 +41,24 @@ impl Labels {
         }
     }
 
-    /// These labels without those that `drop` names.
+    /// Returns a copy without the labels listed in `drop`.
     pub fn without<S: AsRef<str>>(&self, drop: &[S]) -> Labels {
         let keep = |name: &str| !drop.iter().any(|dropped| dropped.as_ref() == name);
         Labels(self.0.iter().filter(|(name, _)| keep(name)).cloned().collect())
     }
 
-    /// Only the labels that `keep` names.
+    /// Returns a copy with only the labels listed in `keep`.
     pub fn only<S: AsRef<str>>(&self, keep: &[S]) -> Labels {
         let kept = |name: &str| keep.iter().any(|kept| kept.as_ref() == name);
         Labels(self.0.iter().filter(|(name, _)| kept(name)).cloned().collect())
     }
 
-    /// These labels without the metric's name.
+    /// Returns a copy without the metric name.
     pub fn without_name(&self) -> Labels {
         self.without(&[METRIC_NAME])
     }
 
-    /// Name and value pairs, by name.
+    /// Iterates over (name, value) pairs in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (&**name, &**value))
     }
@@ -68,7 +69,7 @@ impl Labels {
 }
 
 impl<N: Into<Arc<str>>, V: Into<Arc<str>>> FromIterator<(N, V)> for Labels {
-    /// Collects labels; of a name that comes twice the first value stays.
+    /// Collects labels. If a name repeats, the first non-empty value wins.
     fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> Self {
         let mut pairs: Vec<(Arc<str>, Arc<str>)> =
             pairs.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
@@ -92,7 +93,7 @@ impl std::fmt::Display for Labels {
     }
 }
 
-/// The comparison that a matcher makes.
+/// The operator of a label matcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MatchOp {
     Equal,
@@ -101,16 +102,17 @@ pub enum MatchOp {
     NotRegex,
 }
 
-/// One condition on one label. A label that is missing has the empty value.
+/// A label matcher such as `job="api"`. A missing label is treated as empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Matcher {
     pub name: String,
     pub op: MatchOp,
-    /// The text to compare with, or the regular expression: in the regex crate's syntax, anchored on both sides.
+    /// The literal to compare with, or a fully anchored regular expression in the syntax of the `regex`
+    /// crate.
     pub value: String,
 }
 
-/// The matchers of one selector, ready to be asked. All of them must hold.
+/// The compiled matchers of a selector. A series must satisfy all of them.
 #[derive(Debug)]
 pub struct Matchers(Vec<(String, Condition)>);
 
@@ -133,7 +135,7 @@ impl Condition {
     }
 }
 
-/// Compiles an expression of a leaf request. `.` also matches a line feed, as older fronts rely on.
+/// Compiles a regular expression from a leaf request. `.` also matches newlines, which older fronts rely on.
 fn compile(pattern: &str) -> Result<Regex, QueryError> {
     regexp::build(&format!("(?s:{pattern})"))
         .map_err(|error| QueryError::bad(format!("error parsing regexp: {error}")))
@@ -153,12 +155,13 @@ impl Matchers {
         Ok(Matchers(compiled.collect::<Result<_, QueryError>>()?))
     }
 
-    /// True when a metric of this name can be selected at all.
+    /// Returns whether `metric_name` satisfies all `__name__` matchers.
     pub fn take_name(&self, metric_name: &str) -> bool {
         self.0.iter().filter(|(name, _)| name == METRIC_NAME).all(|(_, c)| c.holds(metric_name))
     }
 
-    /// True when labels can be selected, where the labels in `open` have no value yet.
+    /// Returns whether `labels` match, ignoring matchers on the labels in `open`, whose values are not yet
+    /// known.
     pub fn take_open(&self, labels: &Labels, open: &[&str]) -> bool {
         self.0
             .iter()
@@ -170,25 +173,26 @@ impl Matchers {
         self.take_open(labels, &[])
     }
 
-    /// True when the matchers on the labels in `names` hold; others are not asked.
+    /// Returns whether `labels` match, considering only matchers on the labels in `names`.
     pub fn take_only(&self, labels: &Labels, names: &[&str]) -> bool {
         let asked = self.0.iter().filter(|(name, _)| names.contains(&name.as_str()));
         asked.into_iter().all(|(name, condition)| condition.holds(labels.get(name)))
     }
 
-    /// The labels that a series must have to be taken.
+    /// Returns the labels that a series must have in order to match, excluding `__name__`, `le` and
+    /// `quantile`.
     pub fn demanded(&self) -> impl Iterator<Item = &str> {
         let own = |name: &str| name != METRIC_NAME && !super::samples::PART_LABELS.contains(&name);
         let refuse_none = self.0.iter().filter(move |(name, condition)| own(name) && !condition.holds(""));
         refuse_none.map(|(name, _)| name.as_str())
     }
 
-    /// Names of labels, and what must hold of each.
+    /// Returns the matchers as (label name, predicate) pairs.
     pub(crate) fn conditions(&self) -> &[(String, Condition)] {
         &self.0
     }
 
-    /// True when a matcher looks at `label`.
+    /// Returns whether any matcher applies to `label`.
     pub fn look_at(&self, label: &str) -> bool {
         self.0.iter().any(|(name, _)| name == label)
     }

@@ -1,4 +1,5 @@
-//! One node's part of a query: select, translate and extract.
+//! The leaf side of PromQL: selects series, translates them to the Prometheus data model and extracts
+//! samples.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -19,10 +20,10 @@ use super::translate::{TARGET_INFO, source_labels};
 use super::{LeafReply, LeafRequest, LeafSeries, Selector, exemplars, metadata, samples, target_info};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Answers one request from one node's rows. Blocks and computes: not for the reactor.
+/// Executes a PromQL request on this node's rows. Blocking: do not call it on an async runtime thread.
 ///
-/// Errors: [`QueryErrorKind::Limit`] when more series or samples are selected than the limits allow, and those of
-/// the scan.
+/// # Errors
+/// [`QueryErrorKind::Limit`] if the series or sample limit is exceeded, and any scan error.
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
     match request {
         LeafRequest::Samples(selectors) => {
@@ -46,7 +47,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafRepl
     }
 }
 
-/// Series and samples that all selectors of a request have used together.
+/// Running totals of series and samples across all selectors of a request, for enforcing limits.
 #[derive(Default)]
 struct Used {
     series: usize,
@@ -65,33 +66,34 @@ impl Used {
     }
 }
 
-/// Returns an error that names the limit when it is passed.
+/// Fails if `used` exceeds `limit`. `what` names the resource in the error message.
 pub(crate) fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), QueryError> {
     if used <= limit {
         return Ok(());
     }
     Err(QueryError::new(
         QueryErrorKind::Limit,
-        format!("the query reached its limit of {limit} {what}: select fewer series or a shorter time"),
+        format!("the query reached its limit of {limit} {what}: select fewer series or a shorter time range"),
     ))
 }
 
-/// The scope of everything after `start_ms`, up to and with `end_ms`.
+/// Builds the scan scope for the time range `(start_ms, end_ms]`.
 pub(crate) fn scope(context: &LeafContext<'_>, start_ms: i64, end_ms: i64) -> ScanScope {
     let nanos = |ms: i64| u64::try_from(ms.saturating_add(1)).unwrap_or(0).saturating_mul(1_000_000);
     let time_unix_nano: Range<u64> = nanos(start_ms)..nanos(end_ms);
     ScanScope { tenant: context.tenant.clone(), shards: context.shards.clone(), time_unix_nano }
 }
 
-/// A resource and a scope with their place in a reply.
+/// A resource and scope, with their index in the reply's `sources` table.
 type Source = (Arc<Resource>, Arc<Scope>, u32);
 
-/// What the resources and scopes of a reply say, each once.
+/// The deduplicated table of resource and scope labels for a reply.
 #[derive(Default)]
 struct Sources {
     labels: Vec<Labels>,
     places: HashMap<Labels, u32>,
-    /// Places by address, with what keeps the address taken: series mostly share their resource and scope.
+    /// Cache keyed by the addresses of the resource and scope, which many series share. Holding the `Arc`s
+    /// prevents address reuse.
     by_address: HashMap<(usize, usize), Source>,
 }
 
@@ -112,15 +114,15 @@ impl Sources {
     }
 }
 
-/// Series as matchers look at them: by the name of the metric, and then by their labels.
+/// State for matching series against a selector, first by metric name and then by labels.
 struct Choosing<'m> {
     families: Families<'m>,
     labels: LabelReader<'m>,
-    /// True when a metric is taken that is neither a gauge nor a sum.
+    /// Whether a histogram or summary matched by name, which requires a second scan.
     takes_others: bool,
 }
 
-/// Selects series for a scan of numbers, which leaves others out, and notes whether there are such.
+/// Series filter for the scan of gauges and sums. Also records whether metrics of other types match.
 struct SelectNumbers<'a, 'm>(&'a RefCell<Choosing<'m>>);
 
 impl SelectSeries for SelectNumbers<'_, '_> {
@@ -136,7 +138,7 @@ impl SelectSeries for SelectNumbers<'_, '_> {
     }
 }
 
-/// Selects histograms and summaries.
+/// Series filter for the scan of histograms and summaries.
 struct SelectOthers<'a, 'm>(&'a RefCell<Choosing<'m>>);
 
 impl SelectSeries for SelectOthers<'_, '_> {
@@ -149,20 +151,20 @@ impl SelectSeries for SelectOthers<'_, '_> {
     }
 }
 
-/// What is selected so far.
+/// Accumulates the series that match one selector.
 struct Selected<'a> {
     context: &'a LeafContext<'a>,
     selector: &'a Selector,
     used: &'a mut Used,
     sources: &'a mut Sources,
     series: Vec<LeafSeries>,
-    /// Makes values, where these are asked for in place of samples.
+    /// Computes per-step values instead of returning raw samples, if evaluation was pushed down.
     stepper: Option<Stepper<'a>>,
 }
 
 impl Selected<'_> {
-    /// Adds the samples of a series, or the values that they come to. `name` has the metric's name. `samples` are used up
-    /// and filled anew by whoever calls.
+    /// Adds a series' samples, or its per-step values if evaluation was pushed down. `name` holds the metric
+    /// name. `samples` is a scratch buffer that the caller must refill before reuse.
     fn add(
         &mut self,
         found: &Series,
@@ -230,7 +232,7 @@ fn select(
     Ok((series, stepper.map(Stepper::finish)))
 }
 
-/// Selects series of histograms and summaries.
+/// Scans the histogram and summary series that match the selector.
 fn select_others(
     scope: &ScanScope,
     budget: &ScanBudget,
@@ -251,7 +253,7 @@ fn select_others(
             let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
                 return ControlFlow::Continue(());
             };
-            // Only of series that are there: a scan may ask about others as well.
+            // Warn only for series with data: the scan may also test metrics that have none.
             warnings.extend(without_buckets.as_deref().map(bucket_warning));
             let base = labels.of(&series).make();
             result = samples::extract(names, &base, &points, matchers, windows).into_iter().try_for_each(

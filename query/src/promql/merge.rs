@@ -1,13 +1,13 @@
-//! Merges the leaves' series by label set, at the front.
+//! Merges the leaves' series by label set on the front.
 //!
-//! OpenTelemetry series that go on side by side have labels that tell them apart ([`super::identity`]). Others of the
-//! same labels follow each other and are merged by time; of samples at one time one stays whatever the order of the
-//! replies: a value before a stale marker, then the greatest.
+//! Concurrent OpenTelemetry streams first get distinguishing labels ([`super::identity`]). Streams that still
+//! have equal labels are consecutive and are merged by time. Duplicate timestamps are resolved independently
+//! of reply order: a value beats a stale marker, then the largest value wins.
 //!
-//! Increments (delta temporality) are added up from the first one that the query reads, as if a counter had started
-//! there from zero. Where a point names a start at which no other point stood, the sum so far also stands at that
-//! start, so that a lone increment has a slope. The value itself counts from the start of what the query reads, and
-//! says nothing by itself. Non-monotonic delta sums are handled alike.
+//! Delta-temporality points, including non-monotonic ones, are converted to a running total that starts from
+//! zero at the first point that the query reads. The absolute value is therefore meaningless; only changes
+//! matter. If there is no sample at a point's start time, the previous total is repeated there, so that an
+//! isolated delta has a slope.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,21 +20,21 @@ use super::translate::TARGET_INFO;
 use super::{Histograms, LeafReply, LeafSeries, Selector, identity, is_stale, target_info};
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// One series with all its samples, in order of time, each time once.
+/// A merged series, with samples sorted by time and no duplicate timestamps.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Series {
     pub(crate) labels: Labels,
-    /// True when the values are sums of increments only.
+    /// Whether the values are running totals computed entirely from delta points.
     pub(crate) delta: bool,
     pub(crate) times: Vec<i64>,
     pub(crate) values: Vec<f64>,
-    /// Histograms, as in [`LeafSeries`].
+    /// The native histogram of each sample. Empty if all samples are floats.
     pub(crate) histograms: Histograms,
-    /// Times at which a counter began from zero, in order.
+    /// Sorted times at which the counter started from zero.
     pub(crate) births: Vec<i64>,
 }
 
-/// Samples of one series, wherever they are kept; fields as of [`Series`].
+/// A borrowed view of a series' samples, with the same fields as [`Series`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Samples<'a> {
     pub(crate) labels: &'a Labels,
@@ -52,14 +52,14 @@ impl Series {
     }
 }
 
-/// Replies of all leaves together: for each selector its series, by labels.
+/// The merged replies of all leaves: the series of each selector, sorted by labels.
 #[derive(Default)]
 pub(crate) struct Merged {
     pub(crate) selected: Vec<Vec<Series>>,
     pub(crate) warnings: BTreeSet<String>,
 }
 
-/// Merges the replies to one request for these selectors.
+/// Merges the leaves' replies to a sample request for `selectors`.
 pub(crate) fn merge(
     replies: Vec<LeafReply>,
     selectors: &[Selector],
@@ -71,13 +71,19 @@ pub(crate) fn merge(
     let mut samples = 0_usize;
     for reply in replies {
         let LeafReply::Samples { selected, warnings: more, mut sources, .. } = reply else {
-            return Err(QueryError::new(QueryErrorKind::Internal, "a leaf answered another question"));
+            return Err(QueryError::new(
+                QueryErrorKind::Internal,
+                "a storage node's reply does not match the request type",
+            ));
         };
         if selected.len() != selectors.len() {
-            return Err(QueryError::new(QueryErrorKind::Internal, "a leaf answered for other selectors"));
+            return Err(QueryError::new(
+                QueryErrorKind::Internal,
+                "a storage node's reply has the wrong number of selectors",
+            ));
         }
         warnings.extend(more);
-        // Older leaves do not say what their series are from.
+        // Leaves running older versions do not send resource and scope labels.
         if sources.is_empty() {
             sources.push(Labels::default());
         }
@@ -91,7 +97,10 @@ pub(crate) fn merge(
                 one.unpack();
                 samples += one.times.len();
                 one.source = *sources.get(one.source as usize).ok_or_else(|| {
-                    QueryError::new(QueryErrorKind::Internal, "a leaf named a source that it did not send")
+                    QueryError::new(
+                        QueryErrorKind::Internal,
+                        "a storage node's reply has an invalid resource index",
+                    )
                 })?;
                 all.push(one);
             }
@@ -135,7 +144,7 @@ fn merge_series(labels: Labels, parts: Vec<LeafSeries>) -> Series {
     Series { labels, delta, times, values, histograms, births }
 }
 
-/// Merges several series of one temporality into one. `parts` are not empty.
+/// Merges series of the same temporality by timestamp. `parts` must not be empty.
 fn by_time(mut parts: Vec<LeafSeries>) -> LeafSeries {
     if parts.len() == 1 {
         return parts.remove(0);
@@ -174,11 +183,11 @@ fn by_time(mut parts: Vec<LeafSeries>) -> LeafSeries {
     merged
 }
 
-/// A value, and the histogram where it is one.
+/// A sample value, with its native histogram if it has one.
 type One = (f64, Option<Arc<NativeHistogram>>);
 
-/// Orders two values of one time, the preferred one first: values before stale markers, histograms before floats,
-/// greater before smaller.
+/// Orders two samples with the same timestamp, winner first: values before stale markers, histograms before
+/// floats, larger before smaller.
 fn preference(a: &One, b: &One) -> Ordering {
     is_stale(a.0).cmp(&is_stale(b.0)).then_with(|| match (&a.1, &b.1) {
         (Some(a), Some(b)) => b.total_cmp(a),
@@ -188,7 +197,7 @@ fn preference(a: &One, b: &One) -> Ordering {
     })
 }
 
-/// Adds up increments.
+/// Converts a delta series to running totals.
 pub(crate) fn accumulate(mut series: LeafSeries) -> LeafSeries {
     let mut sum = 0.0;
     for value in series.values.iter_mut().filter(|value| !is_stale(**value)) {

@@ -1,4 +1,4 @@
-//! Label names, label values, series and metric metadata.
+//! Catalog queries: label names, label values, series and metric metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ use super::{CatalogWhat, LeafReply};
 use crate::text::value_text;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
-/// The answer to a catalog request.
+/// The result of a query for label names, label values, series or metric metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Catalog {
     /// Label names or label values.
@@ -28,7 +28,7 @@ pub enum Catalog {
     Metadata(BTreeMap<String, BTreeSet<MetadataEntry>>),
 }
 
-/// Metadata of a metric family, as Prometheus has it.
+/// The metadata of a metric family, in the format of the Prometheus API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MetadataEntry {
     /// `counter`, `gauge`, `histogram`, `summary` or `info`.
@@ -85,7 +85,7 @@ pub(crate) fn leaf(
     let mut catalog = Catalog::empty(what);
     let scope = scope(context, start_ms, end_ms);
 
-    // Bounds and quantiles are in the points: those are read only where they matter.
+    // `le` and `quantile` values come from the points, so read points only if those labels matter.
     let by_points = match what {
         CatalogWhat::Series => true,
         CatalogWhat::LabelValues(label) => PART_LABELS.contains(&label.as_str()),
@@ -102,7 +102,7 @@ pub(crate) fn leaf(
             add_metadata(&mut catalog, series, only.as_deref());
             return Ok(());
         }
-        // Series of one resource mostly have the same labels, whatever their values.
+        // Series of one resource usually have the same label names.
         if selectors.is_empty() && *what == CatalogWhat::LabelNames && !shapes.is_new(series) {
             return Ok(());
         }
@@ -119,7 +119,7 @@ pub(crate) fn leaf(
         check_limit("series", catalog.len(), context.limits.series_max)
     };
     let mut reached = Ok(());
-    // Each is added as it is found, and none is kept.
+    // Process each series in the filter callback and return false so that the scan retains none.
     context.scan.series(&scope, context.budget, &mut |series: &Series| {
         if reached.is_ok() {
             reached = add(series);
@@ -133,14 +133,15 @@ pub(crate) fn leaf(
     Ok(catalog)
 }
 
-/// What the names of a series' labels follow from, of all series so far.
+/// The series shapes seen so far. Used to skip series that cannot contribute new label names.
 #[derive(Default)]
 struct Shapes {
-    /// By the address of the resource, with what keeps the address taken.
+    /// Shapes seen per resource address. Holding the `Arc` prevents address reuse.
     known: HashMap<usize, (Arc<Resource>, HashSet<Shape>)>,
 }
 
-/// The kind of a metric, and the keys of a series' attributes, with true for those whose text is empty.
+/// The properties that determine a series' label names: its metric kind and its (attribute key, value is
+/// empty) pairs.
 type Shape = (MetricKind, Vec<(Arc<str>, bool)>);
 
 impl Shapes {
@@ -150,13 +151,14 @@ impl Shapes {
             .known
             .entry(Arc::as_ptr(resource).addr())
             .or_insert_with(|| (resource.clone(), HashSet::default()));
-        // A label without a value does not exist.
+        // An empty label is equivalent to a missing one.
         let keys = series.attributes.0.iter().map(|(key, value)| (key.clone(), value_text(value).is_empty()));
         known.insert((series.metric.kind, keys.collect()))
     }
 }
 
-/// Adds the series of histograms and summaries, by the bounds and quantiles of their points.
+/// Adds histogram and summary series to the catalog, reading their points to get the `le` and `quantile`
+/// values.
 fn add_by_points(
     context: &LeafContext<'_>,
     scope: &ScanScope,
@@ -193,7 +195,8 @@ fn add_by_points(
     failed.map_or(Ok(()), Err)
 }
 
-/// Labels of those parts of a series that any selector takes, as it shows them; of all parts without selectors.
+/// Returns the label sets of the Prometheus series in `parts` that match any selector, or all of them if
+/// there are no selectors.
 fn labels_of(series: &Series, names: &Names, parts: &[Part], selectors: &[Matchers]) -> BTreeSet<Labels> {
     if selectors.is_empty() {
         let base = series_labels(series);
@@ -209,12 +212,13 @@ fn labels_of(series: &Series, names: &Names, parts: &[Part], selectors: &[Matche
     all
 }
 
-/// True when labels are asked for: without selectors all are.
+/// Returns whether `labels` match any selector. An empty selector list matches everything.
 fn taken(selectors: &[Matchers], labels: &Labels) -> bool {
     selectors.is_empty() || selectors.iter().any(|matchers| matchers.take(labels))
 }
 
-/// One part of each name that a metric of this kind has; the value of a bound or quantile is arbitrary.
+/// Returns one representative [`Part`] per series name of this metric kind, with an arbitrary bound or
+/// quantile.
 fn usual_parts(kind: MetricKind) -> &'static [Part] {
     const UPPER: Part = Part::Bucket { upper_bound: f64::INFINITY.to_bits() };
     const QUANTILE: Part = Part::Quantile { quantile: 0.5_f64.to_bits() };
@@ -226,7 +230,8 @@ fn usual_parts(kind: MetricKind) -> &'static [Part] {
     }
 }
 
-/// Adds metric names: the short way for what is asked most, all of them.
+/// Adds a series' metric names to the catalog. Fast path for the most common request: listing all metric
+/// names.
 fn add_names(catalog: &mut Catalog, series: &Series) {
     let Catalog::Strings(all) = catalog else { return };
     all.extend(Names::of(&series.metric).iter().flat_map(Names::all));
@@ -268,8 +273,9 @@ fn metadata_of(metric: &Metric) -> MetadataEntry {
 
 /// Merges the catalogs of all leaves.
 ///
-/// Errors: [`QueryErrorKind::Limit`] for more series, and [`QueryErrorKind::Internal`] for replies to another
-/// question.
+/// # Errors
+/// [`QueryErrorKind::Limit`] if the series limit is exceeded; [`QueryErrorKind::Internal`] if a reply has the
+/// wrong type.
 pub fn merge_catalogs(
     replies: Vec<LeafReply>,
     what: &CatalogWhat,
@@ -285,7 +291,12 @@ pub fn merge_catalogs(
                     all.entry(family).or_default().extend(entries);
                 }
             }
-            _ => return Err(QueryError::new(QueryErrorKind::Internal, "a leaf answered another question")),
+            _ => {
+                return Err(QueryError::new(
+                    QueryErrorKind::Internal,
+                    "a storage node's reply does not match the request type",
+                ));
+            }
         }
     }
     check_limit("series", all.len(), limits.series_max)?;

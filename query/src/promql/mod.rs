@@ -1,12 +1,15 @@
 //! PromQL over OpenTelemetry metrics.
 //!
-//! The way of a query: [`Plan`] parses and checks it on the front and says which samples it needs; [`leaf`] selects,
-//! translates ([`translate`]) and extracts them on every node; [`evaluate`] merges the replies and computes, for all
-//! steps at once, series by series. Where a query aggregates, leaves compute what it aggregates ([`push_down`]).
+//! On the front, [`Plan`] parses and validates a query and determines the samples it needs. On each storage
+//! node, [`leaf()`] selects, translates ([`translate`]) and extracts them. Back on the front, [`evaluate()`]
+//! merges the replies and evaluates all steps at once, series by series. The inputs of aggregations are
+//! computed on the leaves (module `push_down`).
 //!
-//! Differences from a Prometheus that was sent the same metrics: streams that it would mix stay apart ([`identity`]),
-//! delta sums and histograms are queryable ([`merge`] says how), and exponential histograms, which are native histograms here as there, also have series `_count` and
-//! `_sum`. A query for their classic buckets, which do not exist, carries a warning.
+//! Differences from a Prometheus that receives the same metrics:
+//! - Streams that Prometheus would mix into one series stay separate (module `identity`).
+//! - Delta sums and histograms are queryable (module `merge`).
+//! - Exponential histograms become native histograms, as in Prometheus, but also have `_count` and `_sum`
+//!   series. A query for their nonexistent classic buckets returns a warning.
 
 mod ast;
 mod evaluate;
@@ -44,8 +47,8 @@ pub use parse::{format_query, parse_selector};
 pub use plan::{LOOKBACK_MS, Plan, Timeline};
 pub use push_down::{PushedDown, StepValues};
 
-/// The windows whose samples a query uses: `(t - range, t]`, for `t` from the first to the last in steps. Milliseconds
-/// since the Unix epoch.
+/// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to
+/// `last_ms`, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Windows {
     pub first_ms: i64,
@@ -55,17 +58,17 @@ pub struct Windows {
 }
 
 impl Windows {
-    /// One window with everything after `start_ms` up to and with `end_ms`.
+    /// Creates the single window `(start_ms, end_ms]`.
     pub fn whole(start_ms: i64, end_ms: i64) -> Self {
         Windows { first_ms: end_ms, last_ms: end_ms, step_ms: 1, range_ms: end_ms.saturating_sub(start_ms) }
     }
 
-    /// The time after which all windows lie.
+    /// Returns the exclusive start of the first window.
     pub fn start_ms(&self) -> i64 {
         self.first_ms.saturating_sub(self.range_ms)
     }
 
-    /// True when a sample at `time_ms` is in a window.
+    /// Returns whether any window contains `time_ms`.
     pub fn take(&self, time_ms: i64) -> bool {
         if time_ms <= self.start_ms() || time_ms > self.last_ms {
             return false;
@@ -78,56 +81,58 @@ impl Windows {
     }
 }
 
-/// Series and their samples that a query needs.
+/// Specifies the series and time ranges that one selector of a query needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Selector {
     pub matchers: Vec<Matcher>,
     pub windows: Windows,
-    /// True when the front wants `target_info` of every resource of a target that `matchers` may take, so that it can
-    /// tell which is the newest. Older fronts ask for less and do not choose.
+    /// If set, leaves return `target_info` for every resource of a matching `job` and `instance`, so the
+    /// front can pick the newest. Older fronts do not set this.
     #[serde(default)]
     pub whole_targets: bool,
-    /// True when the front reads [`LeafSeries::packed`].
+    /// Whether the front supports the compact sample encoding in [`LeafSeries::packed`].
     #[serde(default)]
     pub packed: bool,
-    /// What leaves that know of it do with each series, to send values in place of samples.
+    /// An expression for leaves to evaluate per series, returning per-step values instead of samples. Older
+    /// leaves ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushed_down: Option<PushedDown>,
 }
 
-/// The request to a leaf.
+/// A PromQL request to a leaf.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafRequest {
-    /// Samples for a query.
+    /// Fetches the samples for a query's selectors.
     Samples(Vec<Selector>),
-    /// Names, labels or metadata of the series that any of `selectors` takes (all series when there are none) and that
-    /// have a point after `start_ms`, up to and with `end_ms`.
+    /// Lists names, labels or metadata of the series that have a point in `(start_ms, end_ms]` and match any
+    /// of `selectors`. An empty selector list matches all series.
     Catalog { selectors: Vec<Vec<Matcher>>, start_ms: i64, end_ms: i64, what: CatalogWhat },
-    /// Exemplars of the series that any of the selectors takes, in the same span of time.
+    /// Fetches the exemplars in `(start_ms, end_ms]` of the series that match any of `selectors`.
     Exemplars { selectors: Vec<Vec<Matcher>>, start_ms: i64, end_ms: i64 },
 }
 
-/// The subject of a catalog request.
+/// The kind of listing that a catalog request returns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogWhat {
     LabelNames,
     LabelValues(String),
     Series,
-    /// Type, help and unit; of one metric family, when named.
+    /// Metric type, help and unit, optionally for only the named metric family.
     Metadata(Option<String>),
 }
 
-/// A leaf's reply; of the same variant as its request.
+/// A leaf's reply to a PromQL request. The variant matches the request's variant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafReply {
     Samples {
-        /// One list for each selector of the request, in its order.
+        /// The matching series of each selector, in request order.
         selected: Vec<Vec<LeafSeries>>,
         warnings: BTreeSet<String>,
-        /// What the resources and scopes of the series say, by [`LeafSeries::source`].
+        /// Resource and scope labels, indexed by [`LeafSeries::source`].
         #[serde(default)]
         sources: Vec<Labels>,
-        /// One for each selector of the request, where these have [`Selector::pushed_down`]; `selected` is empty then.
+        /// The per-step values of each selector if [`Selector::pushed_down`] was set. `selected` then holds
+        /// no series.
         #[serde(default)]
         stepped: Vec<StepValues>,
     },
@@ -135,35 +140,37 @@ pub enum LeafReply {
     Exemplars(Vec<ExemplarSeries>),
 }
 
-/// One Prometheus series of one OpenTelemetry series, with samples in order of time.
+/// A Prometheus series derived from one OpenTelemetry series, with samples in time order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeafSeries {
     pub labels: Labels,
-    /// A part of the OpenTelemetry series' id; 0 where an older leaf does not say it.
+    /// The low 64 bits of the OpenTelemetry series id; 0 from older leaves.
     #[serde(default)]
     pub stream: u64,
-    /// The place of its resource and scope among the reply's sources.
+    /// Index of the series' resource and scope in the reply's `sources`.
     #[serde(default)]
     pub source: u32,
-    /// True when the values are increments.
+    /// Whether the values have delta temporality.
     pub delta: bool,
-    /// Milliseconds since the Unix epoch.
+    /// Sample timestamps in milliseconds since the Unix epoch.
     pub times: Vec<i64>,
-    /// Values, as many as `times`; [`STALE`]'s bits mark the end of a series. Where there is a histogram, its count.
+    /// One value per timestamp. [`STALE`] marks the end of the series. For a histogram sample, this is its
+    /// count.
     pub values: Vec<f64>,
-    /// Histograms, as many as `times`, or none at all where all values are floats.
+    /// The native histogram at each timestamp. Empty if all samples are floats.
     pub histograms: Histograms,
-    /// Times at which a counter began from zero, as its points say, each after the sample before it.
+    /// Times at which the counter started from zero: the point start times that are later than the preceding
+    /// sample.
     #[serde(default)]
     pub births: Vec<i64>,
-    /// Where [`Selector::packed`] asks for it, `times` and then `values` as 8 bytes each, little-endian, in place of the
-    /// lists: they are most of a reply.
+    /// All `times`, then all `values`, as 8-byte little-endian words. Replaces the two lists, which dominate
+    /// a reply, if [`Selector::packed`] is set.
     #[serde(default)]
     pub packed: Bytes,
 }
 
 impl LeafSeries {
-    /// These samples as they travel, without a word of the series.
+    /// Copies the samples into their wire form, leaving the labels, stream and source unset.
     fn sent(&self, packed: bool) -> LeafSeries {
         let LeafSeries { delta, histograms, births, .. } = self;
         let mut sent = LeafSeries {
@@ -195,10 +202,10 @@ impl LeafSeries {
     }
 }
 
-/// Native histograms at times or steps.
+/// An optional native histogram for each timestamp or step of a series.
 pub type Histograms = Vec<Option<Arc<NativeHistogram>>>;
 
-/// The bits of Prometheus' stale marker, a NaN of its own.
+/// The bit pattern of Prometheus' stale marker, a special NaN.
 pub const STALE: u64 = 0x7ff0_0000_0000_0002;
 
 /// True when a value is the stale marker.

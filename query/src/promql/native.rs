@@ -1,8 +1,8 @@
-//! Native histograms, as Prometheus makes them of OpenTelemetry's exponential histograms (Prometheus,
-//! model/histogram/float_histogram.go and storage/remote/otlptranslator).
+//! Native histograms, converted from OpenTelemetry exponential histograms as in Prometheus
+//! (`model/histogram/float_histogram.go` and `storage/remote/otlptranslator`).
 //!
-//! Bucket `i` of a schema `s` holds the observations in `(2^((i-1)/2^s), 2^(i/2^s)]`, and of the negative buckets
-//! those in the mirrored interval.
+//! Positive bucket `i` of schema `s` holds the observations in `(2^((i-1)/2^s), 2^(i/2^s)]`. Negative buckets
+//! mirror these intervals.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,33 +13,33 @@ use serde::{Deserialize, Serialize};
 
 use super::number::format_short;
 
-/// The highest resolution that Prometheus knows; finer histograms are merged to it.
+/// The highest schema (resolution) that Prometheus supports. Finer histograms are downscaled to it.
 const SCHEMA_MAX: i32 = 8;
 
-/// The lowest schema that is taken: below, all numbers are in two buckets, and shifts would overflow.
+/// The lowest accepted schema. Below it, all numbers fall into two buckets and shifts would overflow.
 const SCHEMA_MIN: i32 = -11;
 
-/// Width of the zero bucket of a histogram that names none: Prometheus' default.
+/// Zero bucket threshold for histograms that do not specify one; Prometheus' default.
 const ZERO_THRESHOLD: f64 = 1e-128;
 
 pub(crate) type Buckets = BTreeMap<i32, f64>;
 
-/// One sample of a native histogram. Counts are fractions after `rate` and the like.
+/// A native histogram sample. Counts are floats because functions such as `rate` produce fractions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NativeHistogram {
     pub schema: i32,
     /// Observations with at most this absolute value are in the zero bucket.
     pub zero_threshold: f64,
     pub zero_count: f64,
-    /// The number of all observations.
+    /// The total number of observations.
     pub count: f64,
     pub sum: f64,
-    /// Counts by bucket index; none is zero.
+    /// Counts of the positive buckets by index. Empty buckets are omitted.
     pub positive: BTreeMap<i32, f64>,
     pub negative: BTreeMap<i32, f64>,
 }
 
-/// One bucket with its bounds.
+/// A native histogram bucket with explicit bounds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct NativeBucket {
     pub lower: f64,
@@ -50,7 +50,7 @@ pub struct NativeBucket {
 }
 
 impl NativeHistogram {
-    /// Converts a point; `None` for a scale that is out of all bounds.
+    /// Converts an OpenTelemetry exponential histogram. Returns `None` if its scale is below `SCHEMA_MIN`.
     pub(crate) fn of(point: &ExponentialHistogram) -> Option<Self> {
         if point.scale < SCHEMA_MIN {
             return None;
@@ -68,7 +68,7 @@ impl NativeHistogram {
         })
     }
 
-    /// A histogram of the same shape without observations.
+    /// Returns an empty histogram with the same schema and zero threshold.
     pub(crate) fn emptied(&self) -> Self {
         NativeHistogram {
             zero_count: 0.0,
@@ -93,7 +93,7 @@ impl NativeHistogram {
                 count: *count,
             });
         }
-        // Prometheus does not show one that became negative.
+        // Prometheus omits a zero bucket with a negative count.
         if self.zero_count > 0.0 {
             buckets.push(NativeBucket {
                 lower: -self.zero_threshold,
@@ -116,12 +116,12 @@ impl NativeHistogram {
         buckets
     }
 
-    /// Multiplies all counts and the sum with `factor`.
+    /// Multiplies all counts and the sum by `factor`.
     pub(crate) fn scale(&mut self, factor: f64) {
         self.each(|value| *value *= factor);
     }
 
-    /// Divides all counts and the sum. By zero, the buckets go, as in Prometheus.
+    /// Divides all counts and the sum. As in Prometheus, division by zero removes the buckets.
     pub(crate) fn divide(&mut self, by: f64) {
         self.each(|value| *value /= by);
         if by == 0.0 {
@@ -140,7 +140,8 @@ impl NativeHistogram {
         }
     }
 
-    /// Adds `sign` times `other`: at the lower of the two resolutions, with a zero bucket that holds both.
+    /// Adds `sign * other`. The result has the lower of the two resolutions and a zero bucket wide enough for
+    /// both.
     pub(crate) fn add(&mut self, other: &NativeHistogram, sign: f64) {
         let mut other = other.clone();
         let schema = self.schema.min(other.schema);
@@ -162,7 +163,7 @@ impl NativeHistogram {
         }
     }
 
-    /// Merges buckets until the schema is `schema`, which is not greater than it was.
+    /// Downscales to `schema` by merging buckets. Does nothing if the current schema is not higher.
     pub(crate) fn reduce(&mut self, schema: i32) {
         let shift = self.schema - schema;
         if shift <= 0 {
@@ -178,14 +179,14 @@ impl NativeHistogram {
         self.schema = schema;
     }
 
-    /// Makes the zero bucket at least `threshold` wide: it ends at a bound of the buckets that it does not hold.
+    /// Widens the zero bucket to at least `threshold`, absorbing every bucket that it overlaps.
     fn widen_zero(&mut self, threshold: f64) {
         if threshold <= self.zero_threshold {
             return;
         }
         let mut threshold = threshold;
         let schema = self.schema;
-        // A populated bucket that the threshold would cut goes in as a whole.
+        // If the threshold falls inside a populated bucket, absorb that whole bucket.
         while let Some(upper) = [&self.positive, &self.negative]
             .into_iter()
             .flat_map(|buckets| buckets.keys().map(|index| bounds(*index, schema)))
@@ -207,7 +208,8 @@ impl NativeHistogram {
         self.zero_threshold = threshold;
     }
 
-    /// True when a counter was reset between `previous` and this: something that only grows is less.
+    /// Detects a counter reset since `previous`: a count or the zero threshold decreased, or the resolution
+    /// increased.
     pub(crate) fn is_reset_after(&self, previous: &NativeHistogram) -> bool {
         if self.count < previous.count
             || self.schema > previous.schema
@@ -227,7 +229,8 @@ impl NativeHistogram {
         less(&self.positive, &previous.positive) || less(&self.negative, &previous.negative)
     }
 
-    /// An order of all histograms, by their counts first: of several at one time the greatest stays.
+    /// A total order on histograms, by count first. Used to pick a deterministic winner among samples with
+    /// the same timestamp.
     pub(crate) fn total_cmp(&self, other: &NativeHistogram) -> Ordering {
         let buckets = |a: &Buckets, b: &Buckets| {
             a.iter()
@@ -261,12 +264,12 @@ impl fmt::Display for NativeHistogram {
     }
 }
 
-/// Converts buckets: OpenTelemetry's `i` is Prometheus' `i + 1`.
+/// Converts dense OpenTelemetry buckets to sparse ones. OpenTelemetry index `i` is Prometheus index `i + 1`.
 fn buckets_of(dense: &ExponentialBuckets, scale_down: u32) -> Buckets {
     let mut buckets = Buckets::new();
     for (place, count) in dense.bucket_counts.iter().enumerate().filter(|(_, count)| **count > 0) {
         let index = i64::from(dense.offset) + place as i64;
-        // Bounds of such buckets are zero or infinite anyway.
+        // Clamping is harmless: buckets beyond these indexes have zero or infinite bounds.
         let index = (index >> scale_down).clamp(i64::from(i32::MIN / 2), i64::from(i32::MAX / 2));
         *buckets.entry(index as i32 + 1).or_default() += *count as f64;
     }
@@ -280,6 +283,6 @@ fn bounds(index: i32, schema: i32) -> (f64, f64) {
 
 fn bound(index: i32, schema: i32) -> f64 {
     let exponent = f64::from(index) * f64::from(-schema).exp2();
-    // 2^1024 is no number: the last bucket ends at the greatest one, and the next holds the infinities.
+    // 2^1024 overflows `f64`: the last finite bucket ends at `f64::MAX`, and the next one holds infinities.
     if exponent == 1024.0 { f64::MAX } else { exponent.exp2() }
 }

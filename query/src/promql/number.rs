@@ -1,4 +1,4 @@
-//! Numbers as Go and Prometheus write them.
+//! Number formatting compatible with Go and Prometheus.
 
 use std::ops::Range;
 
@@ -13,13 +13,14 @@ pub fn format_float(value: f64) -> String {
     }
 }
 
-/// A sample value in the HTTP API's JSON: like [`format_float`], with an exponent below 1e-6 and from 1e21 on
-/// (Prometheus, util/jsonutil).
+/// Formats a sample value for the HTTP API: like [`format_float`], but with an exponent below 1e-6 and from
+/// 1e21 (Prometheus' `util/jsonutil`).
 pub fn format_sample(value: f64) -> String {
     with_exponent_outside(value, 1e-6..1e21)
 }
 
-/// Go's `%g`, with an exponent below 1e-4 and from 1e6 on: numbers of histograms in label values.
+/// Formats like Go's `%g`, with an exponent below 1e-4 and from 1e6. Used to render histograms as label
+/// values.
 pub(crate) fn format_short(value: f64) -> String {
     with_exponent_outside(value, 1e-4..1e6)
 }

@@ -1,4 +1,5 @@
-//! Text to syntax tree, by the promql-parser crate, behind limits that keep a hostile query cheap.
+//! Parses PromQL with the `promql-parser` crate, after checking limits that bound the cost of hostile
+//! queries.
 
 use std::panic::catch_unwind;
 
@@ -11,13 +12,13 @@ use super::translate::known_as;
 use crate::regexp::{check_count, whole_syntax};
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// Operators in one query. The parser's time grows with their square, and the depth of a chain with their number.
+/// Maximum number of operators in a query. Parse time is quadratic in this number, and tree depth is linear.
 const OPERATORS_MAX: usize = 256;
 
-/// Nested brackets of any kind.
+/// Maximum nesting depth of parentheses, brackets and braces.
 const NESTING_MAX: usize = 64;
 
-/// Parses an expression. May take milliseconds: not for the reactor.
+/// Parses a PromQL expression. Can take milliseconds, so do not call it on an async runtime thread.
 pub(crate) fn parse(query: &str, limits: &Limits) -> Result<Expr, QueryError> {
     let over = |what: &str, limit: usize| {
         Err(QueryError::new(QueryErrorKind::Limit, format!("the query has more than {limit} {what}")))
@@ -39,7 +40,7 @@ pub(crate) fn parse(query: &str, limits: &Limits) -> Result<Expr, QueryError> {
     parsed.map_err(|error| QueryError::bad(format!("parse error: {error}")))
 }
 
-/// A query as Prometheus' formatter lays it out. Errors as of [`super::Plan::instant`].
+/// Pretty-prints a query like Prometheus' formatter. Fails if the query is invalid or exceeds `limits`.
 pub fn format_query(query: &str, limits: &Limits) -> Result<String, QueryError> {
     parse(query, limits).map(|expr| restore(&expr.prettify()))
 }
@@ -54,7 +55,7 @@ pub fn parse_selector(text: &str, limits: &Limits) -> Result<Vec<Matcher>, Query
     }
 }
 
-/// The matchers of a selector, its name included. One of them has to refuse series without any label.
+/// Returns a selector's matchers, including the metric name. Fails if all of them match the empty string.
 pub(crate) fn matchers(name: Option<&str>, parsed: &Matchers) -> Result<Vec<Matcher>, QueryError> {
     let matchers = all_matchers(name, parsed)?;
     if super::labels::Matchers::new(&matchers)?.take(&Labels::default()) {
@@ -64,7 +65,7 @@ pub(crate) fn matchers(name: Option<&str>, parsed: &Matchers) -> Result<Vec<Matc
     Ok(matchers)
 }
 
-/// All matchers that stand in braces, and the name before them.
+/// Converts a selector's metric name and label matchers, without requiring a non-empty matcher.
 pub(crate) fn all_matchers(name: Option<&str>, parsed: &Matchers) -> Result<Vec<Matcher>, QueryError> {
     use promql_parser::label::MatchOp as Parsed;
     if !parsed.or_matchers.is_empty() {
@@ -95,8 +96,8 @@ struct Shape {
     depth: usize,
 }
 
-/// Counts what costs, without parsing: everything outside strings and comments. What stands in braces are matchers,
-/// not operators.
+/// Counts operators and nesting depth without parsing. Skips strings, comments and the matcher operators
+/// inside braces.
 fn shape_of(query: &str) -> Shape {
     let mut shape = Shape { operators: 0, depth: 0 };
     let (mut depth, mut braces) = (0_usize, 0_usize);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_prometheus_refuses_is_refused() {
+    fn rejects_the_same_queries_as_prometheus() {
         for query in
             ["{a=\"b\" or c=\"d\"}", "{}", "{a=~\".*\"}", "sum(", "1 +", "", "x[5m] offset", "x[1e300]"]
         {

@@ -1,4 +1,4 @@
-//! The front's part before the fan-out: check an expression, and find which samples it needs.
+//! PromQL planning on the front: validates an expression and determines which samples it needs.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,16 +20,16 @@ use super::translate::{TARGET_INFO, known_as};
 use super::{LeafRequest, Selector, Windows, parse};
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// The time that an instant selector looks back where the query says no other: Prometheus' default.
+/// Default lookback delta of instant selectors; the same as in Prometheus.
 pub const LOOKBACK_MS: i64 = 5 * 60 * 1000;
 
-/// Step of a subquery that names none: Prometheus' default evaluation interval.
+/// Default subquery step: Prometheus' default evaluation interval.
 const SUBQUERY_STEP_MS: i64 = 60 * 1000;
 
-/// Most inner steps of one subquery: a scalar takes memory for each.
+/// Maximum number of steps in a subquery. Even a scalar uses memory for each step.
 const SUBQUERY_STEPS_MAX: usize = 1_000_000;
 
-/// Times farther from the epoch than this are refused, so that no sum of a few of them overflows.
+/// Maximum absolute timestamp or duration, chosen so that adding a few of them cannot overflow.
 const TIME_MS_MAX: i64 = i64::MAX / 16;
 
 /// The times at which a query is evaluated, in milliseconds since the Unix epoch.
@@ -37,7 +37,7 @@ const TIME_MS_MAX: i64 = i64::MAX / 16;
 pub struct Timeline {
     pub start_ms: i64,
     pub end_ms: i64,
-    /// Positive; of no meaning for an instant query.
+    /// The step width. Must be positive; unused for instant queries.
     pub step_ms: i64,
 }
 
@@ -46,7 +46,7 @@ impl Timeline {
         Timeline { start_ms: time_ms, end_ms: time_ms, step_ms: 1 }
     }
 
-    /// The number of steps, none when the end is before the start.
+    /// Returns the number of steps, or 0 if the end is before the start.
     pub fn steps(&self) -> usize {
         if self.end_ms < self.start_ms {
             return 0;
@@ -58,7 +58,7 @@ impl Timeline {
         self.start_ms + step as i64 * self.step_ms
     }
 
-    /// Times of a subquery's inner steps: multiples of its step, in all windows of the outer steps.
+    /// Returns a subquery's timeline: the multiples of `step_ms` that span the windows of all outer steps.
     pub(crate) fn inner(&self, shift: Shift, range_ms: i64, step_ms: i64) -> Timeline {
         let first = shift.apply(self.start_ms) - range_ms;
         let start_ms = (first.div_euclid(step_ms) + 1) * step_ms;
@@ -66,12 +66,12 @@ impl Timeline {
     }
 }
 
-/// A checked query: the request for the leaves, and the expression that their replies are put into.
+/// A validated query: the request for the leaves and the expression to evaluate on their replies.
 #[derive(Debug)]
 pub struct Plan {
     pub(crate) root: Root,
     pub(crate) selectors: Vec<Selector>,
-    /// What leaves can do with the series of each selector, where they can with all.
+    /// The expression pushed down for each selector; `None` unless every selector can be pushed down.
     pub(crate) pushed_down: Option<Vec<PushedDown>>,
     pub(crate) timeline: Timeline,
     pub(crate) lookback_ms: i64,
@@ -95,26 +95,31 @@ impl Plan {
         (!selectors.is_empty()).then_some(LeafRequest::Samples(selectors))
     }
 
-    /// The request for the samples themselves, for when [`super::evaluate`] has no answer from those to the other.
+    /// Returns the request for raw samples: the fallback when [`super::evaluate()`] cannot use pushed-down
+    /// results.
     pub fn sample_request(&self) -> LeafRequest {
         LeafRequest::Samples(self.selectors.clone())
     }
 
-    /// The matchers of all its selectors, without their times.
+    /// Returns the matchers of each selector in the query.
     pub fn selectors(&self) -> Vec<Vec<Matcher>> {
         self.selectors.iter().map(|selector| selector.matchers.clone()).collect()
     }
 
-    /// A plan for an instant query at a time, whose instant selectors look back for `lookback_ms`.
+    /// Plans an instant query at `time_ms` with the lookback delta `lookback_ms`.
     ///
-    /// Errors: [`QueryErrorKind::BadQuery`] for what Prometheus would refuse to parse,
-    /// [`QueryErrorKind::NotSupported`] for what is not built, [`QueryErrorKind::Limit`].
+    /// # Errors
+    /// [`QueryErrorKind::BadQuery`] for invalid PromQL, [`QueryErrorKind::NotSupported`] for unsupported
+    /// features, and [`QueryErrorKind::Limit`] if the query exceeds a limit.
     pub fn instant(query: &str, time_ms: i64, lookback_ms: i64, limits: &Limits) -> Result<Plan, QueryError> {
         Plan::new(query, Timeline::instant(time_ms), lookback_ms, true, limits)
     }
 
-    /// A plan for a range query. Errors as of [`Plan::instant`], and for a step that is not positive, an end
-    /// before the start, more than the allowed steps, and expressions that are no scalar or instant vector.
+    /// Plans a range query.
+    ///
+    /// # Errors
+    /// Same as [`Plan::instant`]. Also fails if the step is not positive, the end is before the start, there
+    /// are too many steps, or the expression is not a scalar or instant vector.
     pub fn range(
         query: &str,
         timeline: Timeline,
@@ -185,7 +190,7 @@ fn check_time(time_ms: i64) -> Result<(), QueryError> {
     if (-TIME_MS_MAX..=TIME_MS_MAX).contains(&time_ms) {
         return Ok(());
     }
-    Err(QueryError::bad("a time of the query is out of range"))
+    Err(QueryError::bad("a timestamp or duration in the query is out of range"))
 }
 
 fn strip(expr: &Expr) -> &Expr {
@@ -207,7 +212,7 @@ fn range_millis(range: Duration) -> Result<i64, QueryError> {
     }
 }
 
-/// Names of labels as the answers have them.
+/// Normalizes label names from the query to their Prometheus form, such as `http.method` to `http_method`.
 fn known_names(labels: &ParsedLabels) -> Vec<String> {
     labels.labels.iter().map(|name| known_as(name)).collect()
 }
@@ -289,7 +294,7 @@ impl Planner {
         Ok(Shift { at_ms, offset_ms })
     }
 
-    /// Registers a selector that is looked through for `range_ms` before each step.
+    /// Registers a selector that reads `range_ms` back from each step. Returns its index and time shift.
     fn select(
         &mut self,
         selector: &VectorSelector,
@@ -301,7 +306,7 @@ impl Planner {
         Ok((self.selector(matchers, range_ms, shift, when)?, shift))
     }
 
-    /// The number of a selector.
+    /// Returns the index of a selector in the plan, adding it unless an identical one exists.
     fn selector(
         &mut self,
         matchers: Vec<Matcher>,
@@ -349,7 +354,8 @@ impl Planner {
         Ok(Node::Call { function: name, args })
     }
 
-    /// `info(v)` and `info(v, {matchers})`; the matchers select info series and name the labels that are wanted.
+    /// Plans `info(v)` or `info(v, {matchers})`. The matchers select the info series and name the labels to
+    /// add.
     fn info(&mut self, args: &[Box<Expr>], when: Timeline) -> Result<Node, QueryError> {
         let expr = Box::new(self.node(&args[0], when)?);
         let mut matchers = match args.get(1).map(|selector| strip(selector)) {

@@ -1,9 +1,9 @@
-//! Functions of series on the leaves. Where a query aggregates series, the values at its steps are all that it needs, and
-//! neither their samples nor most of their labels travel.
+//! Pushes per-series evaluation down to the leaves. An aggregation needs only each series' value per step, so
+//! raw samples and most labels need not be sent to the front.
 //!
-//! That is the same as on the front for as long as no two series have equal labels. Where a stream goes on in another one,
-//! or has to be kept apart from it ([`super::identity`]), the samples of both are needed. So leaves send a hash of the
-//! labels of each series, and the front asks again, for samples, where two are equal.
+//! The result equals evaluation on the front as long as no two series have equal labels. Merging or
+//! disambiguating such streams ([`super::identity`]) needs their samples. Leaves therefore send a hash of
+//! each series' labels, and the front retries with a sample request if two hashes are equal.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,40 +22,42 @@ use super::series_labels::SeriesLabels;
 use super::{LeafReply, STALE, Selector};
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// What a leaf does with each series of a selector.
+/// An expression that a leaf evaluates for each series of a selector.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PushedDown {
-    /// `None` for the latest sample.
+    /// The range function to apply; `None` for an instant selector.
     pub(crate) function: Option<RangeFunction>,
     pub(crate) shift: Shift,
-    /// The range of the function, or the time that is looked back.
+    /// The function's range, or the lookback delta for an instant selector.
     pub(crate) range_ms: i64,
     pub(crate) timeline: Timeline,
-    /// The labels that the query aggregates by; `None` for all.
+    /// The labels that the query groups by; `None` if it needs all labels.
     by: Option<Vec<String>>,
 }
 
-/// Values of the series of one selector at the steps of a query.
+/// A leaf's pushdown result for one selector: each series' value at every step.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StepValues {
-    /// Labels that the query aggregates by.
+    /// The label sets of the aggregation groups, which series reference by index.
     groups: Vec<Labels>,
-    /// For each series the hash of its labels (8 bytes, little-endian as all), the place of its group (4) and its value at
-    /// each step (8 each), [`STALE`] where it has none.
+    /// One little-endian record per series: label hash (8 bytes), group index (4 bytes), then one 8-byte
+    /// value per step, with [`STALE`] for no value.
     series: Bytes,
-    /// Native histograms by the place of their series, and by step.
+    /// Native histogram values as (series index, step, histogram).
     histograms: Vec<(u32, u32, Arc<NativeHistogram>)>,
     notes: Notes,
 }
 
-/// Bytes before the values of a series.
+/// Size of a series record's header: the label hash and the group index.
 const HEAD_BYTES: usize = 12;
 
-/// Values at more steps than this may take more than the samples, when the steps are shorter than [`SHORT_STEP_MS`].
+/// Pushdown is skipped if a query has more steps than this and a step below [`SHORT_STEP_MS`], because
+/// per-step values could then be larger than the raw samples.
 const STEPS_MAX: usize = 100;
 const SHORT_STEP_MS: i64 = 15_000;
 
-/// What leaves can do with the series of each selector. `None` unless the query aggregates those of all.
+/// Returns the expression to push down for each selector, or `None` unless every selector feeds an
+/// aggregation that allows pushdown.
 pub(crate) fn plan(
     root: &Root,
     selectors: &[Selector],
@@ -79,7 +81,8 @@ struct Planner {
 }
 
 impl Planner {
-    /// `None` where a selector's samples are needed.
+    /// Records the pushdown expressions below `node`. Returns `None` if any selector's raw samples are
+    /// needed.
     fn visit(&mut self, node: &Node) -> Option<()> {
         match node {
             Node::Number(_) | Node::String(_) => Some(()),
@@ -122,7 +125,7 @@ impl Planner {
         };
         let pushed = PushedDown { function, shift, range_ms, timeline: self.timeline, by };
         let found = &mut self.found[selector];
-        // Series that are aggregated twice need the labels of both.
+        // A selector used by two aggregations needs the grouping labels of both.
         *found = match found.take() {
             None => Some(pushed),
             Some(known) => {
@@ -139,20 +142,22 @@ impl Planner {
 }
 
 impl PushedDown {
-    /// Refuses steps that no front asks for.
+    /// Validates the step width and step count received from the front.
     pub(crate) fn check(&self, limits: &Limits) -> Result<(), QueryError> {
         let Timeline { start_ms, end_ms, step_ms } = self.timeline;
         let is_valid =
             step_ms > 0 && end_ms.saturating_sub(start_ms) / step_ms.max(1) <= limits.steps_max as i64;
-        is_valid.then_some(()).ok_or_else(|| QueryError::bad("the steps of the query are out of range"))
+        is_valid
+            .then_some(())
+            .ok_or_else(|| QueryError::bad("the query's step width or step count is out of range"))
     }
 }
 
-/// Makes the values of the series of one selector, on a leaf.
+/// Evaluates a pushed-down expression for each series of a selector on a leaf.
 pub(crate) struct Stepper<'a> {
     pushed: &'a PushedDown,
     groups: Vec<Labels>,
-    /// Places of groups by a hash of their labels.
+    /// Maps the hash of a group's labels to its index in `groups`.
     known: HashMap<u64, u32>,
     series: Vec<u8>,
     count: u32,
@@ -166,8 +171,8 @@ impl<'a> Stepper<'a> {
         Stepper { pushed, groups, known, series, count: 0, histograms, notes }
     }
 
-    /// Adds a series, which also counts when it has no value: its labels may be those of another one. `samples` has the
-    /// metric's name among its labels. Returns the bytes that it takes.
+    /// Evaluates and appends a series, returning the bytes used. A series without values is still added,
+    /// because its labels may collide with another series. `samples.labels` must include the metric name.
     pub(crate) fn add(&mut self, labels: &SeriesLabels<'_>, samples: Samples<'_>) -> usize {
         let keeps_name = self.pushed.function.is_none_or(RangeFunction::keeps_name);
         let name = if keeps_name { samples.labels.get(METRIC_NAME) } else { "" };
@@ -192,7 +197,7 @@ impl<'a> Stepper<'a> {
         self.series.len() - before + of_histograms
     }
 
-    /// The place of the group of a series.
+    /// Returns the index of a series' aggregation group, adding the group if it is new.
     fn group(&mut self, labels: &SeriesLabels<'_>, name: &str) -> u32 {
         let Some(by) = &self.pushed.by else {
             let mut labels = labels.make();
@@ -200,12 +205,12 @@ impl<'a> Stepper<'a> {
             self.groups.push(labels);
             return self.groups.len() as u32 - 1;
         };
-        let is_asked = |label: &str| by.iter().any(|by| by == label);
-        let name = if is_asked(METRIC_NAME) { name } else { "" };
-        let mut hash = labels.hash(name, is_asked);
+        let is_included = |label: &str| by.iter().any(|by| by == label);
+        let name = if is_included(METRIC_NAME) { name } else { "" };
+        let mut hash = labels.hash(name, is_included);
         loop {
             match self.known.get(&hash) {
-                Some(place) if labels.are(&self.groups[*place as usize], name, is_asked) => return *place,
+                Some(place) if labels.are(&self.groups[*place as usize], name, is_included) => return *place,
                 Some(_) => hash = hash.wrapping_add(1),
                 None => {
                     let mut labels = labels.make().only(by);
@@ -224,21 +229,21 @@ impl<'a> Stepper<'a> {
     }
 }
 
-/// What the replies of leaves are good for.
+/// The outcome of merging the leaves' replies to a request that may have been pushed down.
 pub(crate) enum Merge {
-    /// Values at the steps, for each selector, and warnings of the leaves.
+    /// Pushdown succeeded: the per-step values of each selector, and the leaves' warnings.
     Stepped(Vec<Stepped>, BTreeSet<String>),
-    /// Samples of all leaves.
+    /// All leaves returned raw samples.
     Samples,
-    /// Neither: samples are to be asked for.
+    /// The replies are unusable (label collision or mixed versions). The front must request raw samples.
     Insufficient,
 }
 
-/// Takes the values at the steps from the replies, if these have them.
+/// Extracts and merges the pushed-down per-step values from the replies, if they contain any.
 pub(crate) fn merge(replies: &mut [LeafReply], plan: &Plan, limits: &Limits) -> Result<Merge, QueryError> {
     let Some(pushed) = &plan.pushed_down else { return Ok(Merge::Samples) };
     let mut selected: Vec<Vec<StepValues>> = vec![Vec::new(); pushed.len()];
-    // Leaves of an earlier version answer with samples.
+    // Leaves running an older version reply with raw samples.
     let mut with_samples = 0;
     let mut all_warnings = BTreeSet::new();
     for reply in replies.iter_mut() {
@@ -268,24 +273,24 @@ pub(crate) fn merge(replies: &mut [LeafReply], plan: &Plan, limits: &Limits) -> 
     Ok(Merge::Stepped(merged, all_warnings))
 }
 
-/// Values of the series of one selector from all leaves, no two of them with equal labels.
+/// The per-step values of one selector from all leaves. No two series have equal labels.
 pub(crate) struct Stepped {
     parts: Vec<StepValues>,
-    /// For each series the hash of its labels, its part, and its place there: in this order, so that sums do not depend on
-    /// that of the replies.
+    /// (label hash, index into `parts`, series index) for each series. Sorted so that floating-point sums do
+    /// not depend on reply order.
     order: Vec<(u64, u32, u32)>,
-    /// Bytes of a series.
+    /// Size of one series record in bytes.
     size: usize,
     pub(crate) notes: Notes,
 }
 
 impl Stepped {
-    /// `None` where two series have equal labels.
+    /// Validates and indexes the leaves' results. Returns `None` if two series have the same label hash.
     fn new(mut parts: Vec<StepValues>, steps: usize, limits: &Limits) -> Result<Option<Self>, QueryError> {
         let size = HEAD_BYTES + 8 * steps;
         let mut notes = Notes::default();
         let mut order = Vec::new();
-        // As where the front evaluates, series without a value do not count.
+        // As in evaluation on the front, series without values do not count towards the sample limit.
         let mut shown: usize = 0;
         for (part, values) in parts.iter_mut().enumerate() {
             let groups = values.groups.len();
@@ -293,7 +298,7 @@ impl Stepped {
             if !series.remainder().is_empty() || series.clone().any(|one| group_of(one) >= groups) {
                 return Err(QueryError::new(
                     QueryErrorKind::Internal,
-                    "a leaf sent values that cannot be read",
+                    "a storage node's reply contains malformed series values",
                 ));
             }
             let has_value =
@@ -311,7 +316,7 @@ impl Stepped {
         Ok(are_apart.then_some(Stepped { parts, order, size, notes }))
     }
 
-    /// The values by the labels that `grouping` leaves. The columns themselves have no labels.
+    /// Groups the series by `grouping`. The map keys hold the group labels; the series themselves have none.
     pub(crate) fn groups(&self, grouping: &Grouping) -> BTreeMap<Labels, Vec<Column>> {
         let mut places: BTreeMap<Labels, usize> = BTreeMap::new();
         let mut place = |labels: &Labels| {
@@ -348,12 +353,12 @@ impl Stepped {
     }
 }
 
-/// The number that the first eight bytes are.
+/// Decodes the first eight bytes as a little-endian `u64`.
 fn number(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// The place of the group of a series.
+/// Reads the group index from a series record.
 fn group_of(series: &[u8]) -> usize {
     series[8..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes)) as usize
 }

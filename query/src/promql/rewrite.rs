@@ -1,13 +1,14 @@
-//! Queries as the promql-parser crate takes them.
+//! Rewrites queries to work around limitations of the `promql-parser` crate.
 //!
-//! The crate (0.11) refuses some of what Prometheus 3 takes: backslashes between back-ticks, `1_000`, `offset 0s`,
-//! metrics named `anchored` and `smoothed`. And it compiles regular expressions itself, with another meaning than Go's.
-//! So a query is written anew before: the same query in a part of the syntax that the crate reads right, with regular
-//! expressions packed as plain text, which the planner unpacks.
+//! Version 0.11 rejects some syntax that Prometheus 3 accepts: backslashes in backtick strings, `1_000`,
+//! `offset 0s`, and metrics named `anchored` or `smoothed`. It also compiles regular expressions itself, with
+//! semantics that differ from Go's. Queries are therefore rewritten into an equivalent form that the crate
+//! parses correctly. Regular expressions are escaped to literals, which the planner unescapes.
 
 use promql_parser::util::{escape_string, unquote_string};
 
-/// Writes `query` so that the crate takes it. What is wrong with it, the crate says.
+/// Rewrites `query` into syntax that `promql-parser` accepts. Syntax errors are left for the parser to
+/// report.
 pub(super) fn rewrite(query: &str) -> String {
     let mut written = String::with_capacity(query.len() + 16);
     let mut state = State::default();
@@ -17,7 +18,7 @@ pub(super) fn rewrite(query: &str) -> String {
         match token {
             Token::String(text) => written.push_str(&state.string(text)),
             Token::Word(text) if !state.in_braces && is_new_keyword(text) && state.wants_operand() => {
-                // As a label in `by (…)` a string will do, and as a metric the selector of its name.
+                // Use a quoted string for a label in `by (…)`, and a quoted-name selector for a metric.
                 if state.in_label_list() {
                     written.push_str(&format!("\"{text}\""));
                 } else if let Some(matchers) = after.trim_start().strip_prefix('{') {
@@ -39,7 +40,7 @@ pub(super) fn rewrite(query: &str) -> String {
     written
 }
 
-/// Undoes [`rewrite`] in what the crate's formatter made of a query, as far as one could see it.
+/// Restores the regular expressions that [`rewrite`] escaped in a pretty-printed query.
 pub(super) fn restore(formatted: &str) -> String {
     let mut restored = String::with_capacity(formatted.len());
     let mut state = State::default();
@@ -58,7 +59,7 @@ pub(super) fn restore(formatted: &str) -> String {
     restored
 }
 
-/// The regular expression that [`rewrite`] packed.
+/// Recovers a regular expression that [`rewrite`] escaped.
 pub(super) fn unpack(packed: &str) -> String {
     let mut pattern = String::with_capacity(packed.len());
     let mut chars = packed.chars().skip(1);
@@ -68,19 +69,20 @@ pub(super) fn unpack(packed: &str) -> String {
     pattern
 }
 
-/// A regular expression as a literal one. The crate looks whether a selector takes series without any label, and cannot
-/// know by this: the first character makes sure that it does not think so, for `=~` as for `!~`.
+/// Escapes a regular expression to a literal so that `promql-parser` does not interpret it. The prefix
+/// character keeps the parser from rejecting the matcher as one that matches the empty string, for both `=~`
+/// and `!~`.
 fn pack(pattern: &str, negated: bool) -> String {
     format!("{}{}", if negated { '|' } else { 'x' }, regex::escape(pattern))
 }
 
-/// Words that the crate reads as modifiers of a selector wherever they stand.
+/// Returns whether `promql-parser` treats `word` as a selector modifier in any position.
 fn is_new_keyword(word: &str) -> bool {
     ["anchored", "smoothed"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
-/// A number or a duration: without the underscores between digits, and a duration of zero as a number, except for a
-/// range, which may not be zero.
+/// Normalizes a number or duration: removes digit separators and writes a zero duration as `0`, except in a
+/// range, which must not be zero.
 fn number(text: &str, in_brackets: bool) -> String {
     let bytes = text.as_bytes();
     let is_digit = |at: Option<usize>| at.and_then(|at| bytes.get(at)).is_some_and(u8::is_ascii_hexdigit);
@@ -97,7 +99,7 @@ fn number(text: &str, in_brackets: bool) -> String {
 
 #[derive(Clone, Copy, Debug)]
 enum Token<'a> {
-    /// With its quotes; without the last one where the text ends before.
+    /// A string literal including its quotes. The closing quote is missing if it is unterminated.
     String(&'a str),
     /// A keyword or a name.
     Word(&'a str),
@@ -154,10 +156,10 @@ fn string_length(text: &str, quote: char) -> usize {
     text.len()
 }
 
-/// What stands before a token, as far as its meaning depends on it.
+/// The context of preceding tokens that determines how the next token is rewritten.
 #[derive(Default)]
 struct State<'a> {
-    /// The last token that is no space.
+    /// The last token other than whitespace or a comment.
     last: Option<Token<'a>>,
     in_braces: bool,
     in_brackets: bool,
@@ -190,7 +192,7 @@ impl<'a> State<'a> {
         matches!(self.last, Some(Token::Other("=~" | "!~")))
     }
 
-    /// True where a metric or another operand has to follow.
+    /// Returns whether the next token must be an operand, such as a metric name.
     fn wants_operand(&self) -> bool {
         match self.last {
             None => true,
@@ -203,7 +205,7 @@ impl<'a> State<'a> {
     }
 
     fn string(&self, text: &str) -> String {
-        // Between back-ticks a backslash is one, which the crate's lexer does not know.
+        // Backslashes are literal in backtick strings, which the crate's lexer gets wrong.
         let is_raw = text.starts_with('`') && text.contains('\\');
         if !is_raw && !self.after_regex() {
             return text.to_owned();
@@ -220,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_crate_reads_wrongly_is_written_anew() {
+    fn only_unsupported_syntax_is_rewritten() {
         let cases = [
             ("rate(x{a=\"b\"}[5m] offset 1m)", "rate(x{a=\"b\"}[5m] offset 1m)"),
             ("up offset 0s + 1_000", "up offset 0 + 1000"),
@@ -241,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_expression_comes_back() {
+    fn escaped_patterns_round_trip() {
         for pattern in ["", r"\d+", "a|b", r"\\", "é{2}", "[^a]"] {
             assert_eq!(unpack(&pack(pattern, false)), pattern);
             assert_eq!(unpack(&pack(pattern, true)), pattern);

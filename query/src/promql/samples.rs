@@ -13,8 +13,8 @@ use super::number::format_float;
 use super::translate::family_name;
 use super::{LeafSeries, STALE, Windows};
 
-/// One of the Prometheus series that an OpenTelemetry series becomes. Numbers are held as bits, so that parts have an
-/// order.
+/// Identifies one of the Prometheus series derived from an OpenTelemetry series, such as `_count` or a
+/// bucket. Floats are stored as bits so that the type is `Ord`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     Value,
@@ -30,10 +30,10 @@ pub(crate) enum Part {
     },
 }
 
-/// Labels that only a part has.
+/// Labels that identify a histogram bucket or summary quantile. Their values come from the points.
 pub(crate) const PART_LABELS: [&str; 2] = ["le", "quantile"];
 
-/// The names that the series of one metric have.
+/// The Prometheus series names of one metric.
 #[derive(Clone, Debug)]
 pub(crate) struct Names {
     pub(crate) family: String,
@@ -45,7 +45,7 @@ impl Names {
         Some(Names { family: family_name(metric)?, kind: metric.kind })
     }
 
-    /// All names, in the order of their text.
+    /// Returns all series names of the metric, sorted.
     pub(crate) fn all(&self) -> Vec<String> {
         let suffixes: &[&str] = match self.kind {
             MetricKind::Gauge | MetricKind::Sum { .. } => &[""],
@@ -65,14 +65,14 @@ impl Names {
         format!("{}{suffix}", self.family)
     }
 
-    /// True when matchers ask an exponential histogram for what only a classic one has.
+    /// Returns whether the matchers select the `_bucket` series of an exponential histogram, which has none.
     pub(crate) fn asks_for_buckets(&self, matchers: &Matchers) -> bool {
         matches!(self.kind, MetricKind::ExponentialHistogram { .. })
             && matchers.take_name(&format!("{}_bucket", self.family))
             && !matchers.take_name(&self.family)
     }
 
-    /// The label that tells this metric's parts apart.
+    /// Returns `le` for histograms, `quantile` for summaries, and `None` otherwise.
     pub(crate) fn part_label(&self) -> Option<&'static str> {
         match self.kind {
             MetricKind::Histogram { .. } => Some("le"),
@@ -81,7 +81,7 @@ impl Names {
         }
     }
 
-    /// Labels of one part, name included.
+    /// Returns `base` plus the metric name and the `le` or `quantile` label of `part`.
     pub(crate) fn labels(&self, base: &Labels, part: Part) -> Labels {
         let mut labels = base.clone();
         labels.set(METRIC_NAME, &self.of_part(part));
@@ -94,7 +94,7 @@ impl Names {
     }
 }
 
-/// True when the values are increments since the last point.
+/// Returns whether the metric has delta temporality.
 pub(crate) fn is_delta(kind: MetricKind) -> bool {
     match kind {
         MetricKind::Sum { temporality, .. }
@@ -104,12 +104,13 @@ pub(crate) fn is_delta(kind: MetricKind) -> bool {
     }
 }
 
-/// True when a point says that its series has ended.
+/// Returns whether a point is a stale marker, which ends its series.
 pub(crate) fn says_stale(point: &Point) -> bool {
     point.flags & FLAG_NO_RECORDED_VALUE != 0 || point.value == PointValue::None
 }
 
-/// The values of one point; of a native histogram its count. Buckets are cumulative, as Prometheus has them.
+/// Emits a point's value for each derived Prometheus series. Bucket counts are cumulative; a native histogram
+/// emits its count.
 pub(crate) fn parts_of(point: &Point, emit: &mut dyn FnMut(Part, f64)) {
     match &point.value {
         PointValue::None => {}
@@ -146,12 +147,12 @@ pub(crate) fn parts_of(point: &Point, emit: &mut dyn FnMut(Part, f64)) {
     }
 }
 
-/// Milliseconds of a point's time, as Prometheus truncates it.
+/// Truncates a nanosecond timestamp to milliseconds, as Prometheus does.
 pub(crate) fn millis(time_unix_nano: u64) -> i64 {
     (time_unix_nano / 1_000_000) as i64
 }
 
-/// True when a part only grows, from zero at the start that its points name.
+/// Returns whether a derived series is a counter: monotonic, and zero at its points' start time.
 fn is_counter(kind: MetricKind, part: Part) -> bool {
     match kind {
         MetricKind::Gauge => false,
@@ -161,34 +162,34 @@ fn is_counter(kind: MetricKind, part: Part) -> bool {
     }
 }
 
-/// Reads the times of the points of one series, for the windows of a query.
+/// Converts the timestamps of a series' points in order, skipping points outside the query's windows.
 struct Instants<'a> {
     windows: &'a Windows,
     delta: bool,
     previous_ms: Option<i64>,
 }
 
-/// The time of a point that is wanted.
+/// The timestamps of a point that the query needs.
 struct Instant {
     time_ms: i64,
-    /// The start of an increment, where no point stood there.
+    /// The start time of a delta point, if it is later than the previous point.
     gap_ms: Option<i64>,
-    /// The time at which a counter began from zero, after the point before.
+    /// The time at which the counter started from zero, if it is later than the previous point.
     birth_ms: Option<i64>,
 }
 
 impl Instants<'_> {
-    /// `None` for a point that no window has.
+    /// Processes the next point's timestamps. Returns `None` if the query does not need the point.
     fn next(&mut self, time_unix_nano: u64, start_time_unix_nano: u64) -> Option<Instant> {
         let Instants { windows, delta, .. } = *self;
         let (time_ms, start_ms) = (millis(time_unix_nano), millis(start_time_unix_nano));
         let previous_ms = self.previous_ms.replace(time_ms);
-        // Increments accumulate, so all of them are needed.
+        // Deltas accumulate, so the points between windows are needed too.
         let wanted = if delta { time_ms <= windows.last_ms } else { windows.take(time_ms) };
         if !wanted || time_ms <= windows.start_ms() {
             return None;
         }
-        // A start equal to the point's own time says that it is not known.
+        // A start time equal to the point's time means that the start is unknown.
         let began = start_ms > 0 && start_ms < time_ms && previous_ms.is_none_or(|before| start_ms > before);
         let gap_ms = (delta && began).then_some(start_ms);
         let birth_ms = (!delta && began && start_ms >= windows.start_ms()).then_some(start_ms);
@@ -196,7 +197,7 @@ impl Instants<'_> {
     }
 }
 
-/// As [`extract`], for a gauge or a sum, into `series`, whose samples are replaced.
+/// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`extract`].
 pub(crate) fn extract_numbers(found: &SeriesNumbers<'_>, windows: &Windows, series: &mut LeafSeries) {
     let kind = found.series.metric.kind;
     series.times.clear();
@@ -226,11 +227,11 @@ pub(crate) fn extract_numbers(found: &SeriesNumbers<'_>, windows: &Windows, seri
     }
 }
 
-/// The series of one OpenTelemetry series that `matchers` takes, with their samples in `windows`. Of points in one
-/// millisecond the latest counts; increments add up.
+/// Converts an OpenTelemetry series into the Prometheus series that match `matchers`, with their samples in
+/// `windows`. Within one millisecond the latest point wins, except that deltas are added.
 ///
-/// Increments also have a sample of zero at the start that a point names, where no point stood there: so the time is
-/// known in which the increment came about, for the first one too, where that time lies before the windows.
+/// A delta point also gets a zero sample at its start time if there is no sample there. This preserves the
+/// interval that the delta covers, even if it starts before the windows.
 pub(crate) fn extract(
     names: &Names,
     base: &Labels,
@@ -274,17 +275,20 @@ pub(crate) fn extract(
     series.filter(|series| !series.times.is_empty()).collect()
 }
 
-/// The series of the parts of a metric's points so far; `None` for those that are not taken.
+/// The Prometheus series being built from one OpenTelemetry series. Series that do not match the selector are
+/// `None`.
 #[derive(Default)]
 struct Parts {
     series: Vec<Option<LeafSeries>>,
     places: BTreeMap<Part, usize>,
-    /// The parts of the last point, which mostly come again in the same order, and the place of each.
+    /// The previous point's parts with their series indexes. Avoids lookups, since the next point usually has
+    /// the same layout.
     last: Vec<(Part, usize)>,
 }
 
 impl Parts {
-    /// The series of a part, made where there is none. `nth` is the number of the part in its point, and moves on.
+    /// Returns the series for `part`, creating it with `make` if needed. `nth` is the part's position in its
+    /// point and is incremented.
     fn find(
         &mut self,
         part: Part,
@@ -309,7 +313,7 @@ impl Parts {
     }
 }
 
-/// A point's native histogram; `None` too for a scale below all that are taken.
+/// Converts a point to a native histogram. Returns `None` for other point types and unsupported scales.
 fn native(point: &Point) -> Option<Arc<NativeHistogram>> {
     match &point.value {
         PointValue::ExponentialHistogram(histogram) => NativeHistogram::of(histogram).map(Arc::new),

@@ -1,4 +1,5 @@
-//! Labels of series, read where their attributes are: a leaf looks at many series, and makes the labels of few.
+//! Reads series labels directly from their attributes. A leaf tests many series but materializes the labels
+//! of only a few.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -15,32 +16,33 @@ use super::samples::PART_LABELS;
 use super::translate::{INSTANCE, JOB, Target, label_name, series_labels, source_labels};
 use crate::text::value_text;
 
-/// The place of the value of a label.
+/// The source of a label's value.
 #[derive(Clone, Copy, Debug)]
 enum Place {
-    /// The attribute of the series with this number.
+    /// The series attribute at this index.
     Attribute(usize),
     Job,
     Instance,
 }
 
-/// How series with the same keys of attributes get their labels.
+/// The attribute-to-label mapping shared by all series with the same attribute keys.
 #[derive(Debug)]
 pub(crate) struct Shape {
     keys: Vec<Arc<str>>,
     target: TargetShape,
-    /// By name, without that of the metric.
+    /// Each label's name and source, sorted by name. Excludes the metric name.
     labels: Vec<(Arc<str>, Place)>,
-    /// For each matcher the place of its label.
+    /// The source of each matcher's label; `None` if the series lacks the label.
     matched: Vec<Option<Place>>,
-    /// Places of the labels that matchers demand: one that is empty is looked for in the resource and the scope.
+    /// Sources of the labels that the matchers require. Empty ones are looked up in the resource and scope.
     demanded: Vec<Place>,
-    /// True where labels cannot be read one by one: values of several attributes are joined, or a label that matchers demand
-    /// is looked for in the resource and the scope.
+    /// Whether the labels must be materialized, because several attributes map to one label or a required
+    /// label must be looked up in the resource and scope.
     must_be_made: bool,
 }
 
-/// What a resource has: a job, and an instance that is its own or only likely.
+/// Whether a resource has a `job`, and whether its `instance` is explicit (`Some(true)`), inferred
+/// (`Some(false)`) or missing.
 type TargetShape = (bool, Option<bool>);
 
 fn shape_of(target: &Target) -> TargetShape {
@@ -63,7 +65,7 @@ impl Shape {
         if target.job.is_some() {
             set(JOB, Place::Job);
         }
-        // As `translate` decides it.
+        // Must match the rule in `translate`.
         if target.instance.is_some() && (target.has_own_instance || !has_instance) {
             set(INSTANCE, Place::Instance);
         }
@@ -104,7 +106,7 @@ fn text<'a>(place: Place, target: &'a Target, series: &'a Series) -> Cow<'a, str
 }
 
 impl SeriesLabels<'_> {
-    /// Visits the labels by name.
+    /// Visits the non-empty labels in name order.
     pub(crate) fn each(&self, mut visit: impl FnMut(&str, &str)) {
         match self {
             SeriesLabels::Read { shape, target, series } => {
@@ -124,22 +126,24 @@ impl SeriesLabels<'_> {
         }
     }
 
-    /// A hash of a metric's name and of the labels that are asked for, the same on all nodes of all versions.
-    pub(crate) fn hash(&self, metric_name: &str, is_asked: impl Fn(&str) -> bool) -> u64 {
+    /// Hashes the metric name and the labels selected by `is_included`. Must be stable across nodes and
+    /// versions.
+    pub(crate) fn hash(&self, metric_name: &str, is_included: impl Fn(&str) -> bool) -> u64 {
         let mut hash = xxh3_64_with_seed(metric_name.as_bytes(), 0);
         self.each(|name, value| {
-            if is_asked(name) {
+            if is_included(name) {
                 hash = xxh3_64_with_seed(value.as_bytes(), xxh3_64_with_seed(name.as_bytes(), hash));
             }
         });
         hash
     }
 
-    /// True when `labels` are a metric's name and those that are asked for.
-    pub(crate) fn are(&self, labels: &Labels, metric_name: &str, is_asked: impl Fn(&str) -> bool) -> bool {
+    /// Returns whether `labels` consists of exactly `metric_name` and this series' labels selected by
+    /// `is_included`.
+    pub(crate) fn are(&self, labels: &Labels, metric_name: &str, is_included: impl Fn(&str) -> bool) -> bool {
         let mut others = labels.iter().filter(|(name, _)| *name != METRIC_NAME);
         let mut are = labels.get(METRIC_NAME) == metric_name;
-        self.each(|name, value| are &= !is_asked(name) || others.next() == Some((name, value)));
+        self.each(|name, value| are &= !is_included(name) || others.next() == Some((name, value)));
         are && others.next().is_none()
     }
 
@@ -161,13 +165,14 @@ impl SeriesLabels<'_> {
     }
 }
 
-/// Reads labels of series, and what matchers say of them. Series have many values for few keys, and few resources.
+/// Reads and matches series labels. Caches per resource and per set of attribute keys, since many series
+/// share both.
 pub(crate) struct LabelReader<'m> {
     matchers: &'m Matchers,
-    /// By the address of the resource, with what keeps the address taken.
+    /// Cached `job` and `instance` per resource address. Holding the `Arc` prevents address reuse.
     targets: HashMap<usize, (Arc<Resource>, Target)>,
     shapes: Vec<Shape>,
-    /// Places of shapes by a hash of their keys.
+    /// Maps a hash of attribute keys to indexes into `shapes`.
     by_keys: HashMap<u64, Vec<usize>>,
     last: usize,
 }
@@ -178,9 +183,10 @@ impl<'m> LabelReader<'m> {
         LabelReader { matchers, targets, shapes: Vec::new(), by_keys, last: 0 }
     }
 
-    /// The labels of a series, with those of its resource and scope that matchers ask for by name.
+    /// Returns a series' labels, including any resource and scope labels that the matchers require.
     ///
-    /// Such a label is shown only where it tells series apart; who asks for it shall find it all the same, and always.
+    /// Those labels normally appear only when needed to distinguish series, but a query that names one must
+    /// always find it.
     pub(crate) fn of<'a>(&'a mut self, series: &'a Series) -> SeriesLabels<'a> {
         let address = Arc::as_ptr(&series.resource) as usize;
         let (_, target) = self
@@ -207,8 +213,8 @@ impl<'m> LabelReader<'m> {
         SeriesLabels::Read { shape, target, series }
     }
 
-    /// True when a series can be selected by its labels. Those that only parts of histograms and summaries have are not
-    /// looked at where `parts_are_open`, and never the metric's name.
+    /// Returns whether a series' labels match. Ignores matchers on the metric name, and on `le` and
+    /// `quantile` if `parts_are_open`.
     pub(crate) fn takes(&mut self, series: &Series, parts_are_open: bool) -> bool {
         let matchers = self.matchers;
         let open =
@@ -228,7 +234,7 @@ impl<'m> LabelReader<'m> {
     }
 }
 
-/// True for an empty value, without a look at the text of others.
+/// Returns whether a label's value is empty, without formatting numbers or booleans.
 fn is_blank(place: Place, target: &Target, series: &Series) -> bool {
     match place {
         Place::Attribute(index) => match &series.attributes.0[index].1 {
@@ -239,7 +245,7 @@ fn is_blank(place: Place, target: &Target, series: &Series) -> bool {
     }
 }
 
-/// As [`LabelReader::of`], for a single series.
+/// Materializes one series' labels. The uncached equivalent of [`LabelReader::of`].
 pub(crate) fn labels_for(series: &Series, matchers: &Matchers) -> Labels {
     let mut labels = series_labels(series);
     let missing: Vec<&str> = matchers.demanded().filter(|name| labels.get(name).is_empty()).collect();
@@ -256,7 +262,7 @@ pub(crate) fn labels_for(series: &Series, matchers: &Matchers) -> Labels {
     labels
 }
 
-/// A part of the id of a series, by which streams with equal labels are told apart.
+/// Returns the low 64 bits of the series id, which distinguish streams with equal labels.
 pub(crate) fn stream_of(series: &Series) -> u64 {
     // Half of the id is enough: only streams with equal labels are compared.
     series.id.0 as u64
@@ -303,7 +309,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn labels_that_are_read_are_those_that_are_made(
+        fn borrowed_labels_equal_materialized_labels(
             all in proptest::collection::vec(any_series(), 1..8),
             asked in proptest::collection::vec((0..8_usize, 0..4_usize, "[a-c]{0,1}"), 0..3),
         ) {

@@ -1,4 +1,4 @@
-//! `target_info`: what a resource says of itself, as a series.
+//! Synthesizes the `target_info` series, which exposes resource attributes as labels.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
@@ -12,11 +12,11 @@ use super::translate::{INSTANCE, JOB, TARGET_INFO, target_info_labels};
 use super::{LeafSeries, STALE, Selector, samples};
 use crate::{LeafContext, QueryError};
 
-/// `target_info` has one sample in each stretch of this length in which its resource reported.
+/// `target_info` has one sample per interval of this length in which its resource reported data.
 const STEP_MS: i64 = 15_000;
 
-/// `target_info` of the resources that `matchers` takes: 1 at the last point in each stretch in which any of the
-/// resource's series has one.
+/// Builds `target_info` for the matching resources: a value of 1 at the resource's last point in each
+/// `STEP_MS` interval.
 pub(crate) fn leaf(
     context: &LeafContext<'_>,
     matchers: &Matchers,
@@ -65,7 +65,8 @@ pub(crate) fn leaf(
     Ok(series.collect())
 }
 
-/// Leaves what a single leaf would have given: each gives the last point that it has of a stretch.
+/// Keeps only the last sample per `STEP_MS` interval, so the merged result does not depend on the number of
+/// leaves.
 pub(crate) fn keep_last_of_stretch(times: &mut Vec<i64>, values: &mut Vec<f64>) {
     let last = |at: usize| {
         times.get(at + 1).is_none_or(|next| next.div_euclid(STEP_MS) != times[at].div_euclid(STEP_MS))
@@ -75,15 +76,15 @@ pub(crate) fn keep_last_of_stretch(times: &mut Vec<i64>, values: &mut Vec<f64>) 
     *times = kept;
 }
 
-/// Ends the `target_info` of a target where that of a newer resource begins: after a deploy there is one at each time,
-/// and a join with it finds one.
+/// Marks a target's `target_info` stale when a newer resource replaces it, so joins find exactly one series
+/// even after a deployment.
 pub(crate) fn keep_newest(selected: &mut [Series]) {
     let mut targets: HashMap<Labels, Vec<&mut Series>> = HashMap::new();
     for series in selected.iter_mut().filter(|series| series.labels.get(METRIC_NAME) == TARGET_INFO) {
         targets.entry(series.labels.only(&[JOB, INSTANCE])).or_default().push(series);
     }
     for mut resources in targets.into_values().filter(|resources| resources.len() > 1) {
-        // Of several at one time that with the greatest labels counts, wherever it comes from.
+        // For equal timestamps the greatest label set wins, regardless of reply order.
         resources.sort_by(|a, b| a.labels.cmp(&b.labels));
         let mut newest: BTreeMap<i64, usize> = BTreeMap::new();
         for (place, series) in resources.iter().enumerate() {

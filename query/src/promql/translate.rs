@@ -1,12 +1,12 @@
-//! The Prometheus view of OpenTelemetry metrics: names and labels as Prometheus' own OTLP endpoint makes them with
-//! its default strategy, UnderscoreEscapingWithSuffixes (github.com/prometheus/otlptranslator 1.0; OpenTelemetry
+//! Translates OpenTelemetry metric names and attributes like Prometheus' OTLP endpoint with its default
+//! strategy, `UnderscoreEscapingWithSuffixes` (github.com/prometheus/otlptranslator 1.0; OpenTelemetry
 //! specification, "Prometheus and OpenMetrics Compatibility").
 //!
-//! Resource attributes other than the identifying ones are not labels but `target_info`, and instrumentation scopes
-//! are not visible (`promote_scope_metadata` is off): both are the endpoint's defaults. Two things are not as there,
-//! since they lose data: a resource without `service.instance.id` still has an `instance` where something else names
-//! it (docs/adr/0010-series-stay-apart.md), and names in other scripts than Latin stay as they are
-//! (docs/adr/0011-names-in-other-scripts.md).
+//! As with that endpoint's defaults, non-identifying resource attributes go to `target_info`, and
+//! instrumentation scopes are hidden (`promote_scope_metadata` is off). Two rules differ, to avoid losing data:
+//! without `service.instance.id`, `instance` is inferred from other attributes
+//! (`docs/adr/0010-label-collisions.md`), and names in non-Latin scripts are not escaped
+//! (`docs/adr/0011-non-latin-names.md`).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -32,8 +32,8 @@ const SERVICE_NAMESPACE: &str = "service.namespace";
 const SERVICE_INSTANCE: &str = "service.instance.id";
 const IDENTIFYING: [&str; 3] = [SERVICE_NAME, SERVICE_NAMESPACE, SERVICE_INSTANCE];
 
-/// Attributes that tell the instances of a service apart where `service.instance.id` is missing, the narrowest first.
-/// Of a pod the name comes before the id, because people know it and a StatefulSet keeps it.
+/// Fallback attributes for `instance` if `service.instance.id` is missing, most specific first. The pod name
+/// precedes the pod UID because users recognize it and a StatefulSet preserves it.
 const INSTANCE_NAMES: [&str; 9] = [
     "k8s.pod.name",
     "k8s.pod.uid",
@@ -46,21 +46,21 @@ const INSTANCE_NAMES: [&str; 9] = [
     "k8s.node.name",
 ];
 
-/// True for a name that underscores would make unreadable, and equal to others: one with letters of another script than
-/// Latin, or without any letter or digit. It stays as it is.
+/// Returns whether a name is exempt from escaping, which would make it unreadable or ambiguous: it has
+/// non-Latin letters, or no letters or digits.
 fn stays_as_it_is(name: &str) -> bool {
     const LATIN_END: char = '\u{250}';
     name.chars().any(|c| c >= LATIN_END && c.is_alphanumeric()) || !name.chars().any(is_name_char)
 }
 
-/// The name that a query means by `name`: one that is not written with underscores here, as `http.method`, is known by
-/// what it became.
+/// Normalizes a name used in a query, so that `http.method` finds `http_method`.
 pub fn known_as(name: &str) -> String {
     let legacy = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     if name.chars().all(legacy) { name.to_owned() } else { label_name(name).unwrap_or_default() }
 }
 
-/// The name of the metric family, before `_bucket`, `_sum` and `_count`. `None` for a metric without a name.
+/// Returns the Prometheus family name, without `_bucket`, `_sum` or `_count`, or `None` if the metric has no
+/// name.
 pub fn family_name(metric: &Metric) -> Option<String> {
     if is_of_prometheus(metric) {
         return Some(known_as(&metric.name)).filter(|name| !name.is_empty());
@@ -97,8 +97,8 @@ pub fn family_name(metric: &Metric) -> Option<String> {
     }
 }
 
-/// True for a metric whose name Prometheus gave it, and whose type that does not know: all that came by remote write, and
-/// what the Collector scraped of such.
+/// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote
+/// write, or an untyped metric scraped by the Collector.
 pub(super) fn is_of_prometheus(metric: &Metric) -> bool {
     let of_type = || metric.metadata.get("prometheus.type").map(value_text);
     metric.kind == MetricKind::Gauge && metric.unit.is_empty() && of_type().as_deref() == Some("unknown")
@@ -108,8 +108,8 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == ':'
 }
 
-/// The suffixes for the unit and for what it is per (with `per_`), empty where there is none. Annotations in braces
-/// are no units.
+/// Returns the name suffixes for a unit's numerator and denominator, such as `bytes` and `per_second`.
+/// Missing parts and `{annotations}` yield empty strings.
 fn unit_suffixes(unit: &str) -> (String, String) {
     let (main, per) = unit.split_once('/').unwrap_or((unit, ""));
     let word = |text: &str, table: fn(&str) -> Option<&'static str>| {
@@ -124,7 +124,8 @@ fn unit_suffixes(unit: &str) -> (String, String) {
     (word(main, unit_word), per)
 }
 
-/// Escapes a unit that no table knows: single underscores, none in front.
+/// Escapes a unit name, collapsing runs of invalid characters to one underscore and trimming leading
+/// underscores.
 fn clean_unit(unit: &str) -> String {
     let mut clean = String::with_capacity(unit.len());
     for c in unit.chars() {
@@ -150,7 +151,7 @@ fn unit_word(unit: &str) -> Option<&'static str> {
         "KiBy" => "kibibytes",
         "MiBy" => "mebibytes",
         "GiBy" => "gibibytes",
-        // Not "tebibytes": dashboards know the name that Prometheus gives it.
+        // Not "tebibytes": dashboards rely on Prometheus' spelling.
         "TiBy" => "tibibytes",
         "KBy" => "kilobytes",
         "MBy" => "megabytes",
@@ -199,13 +200,14 @@ pub fn label_name(key: &str) -> Option<String> {
     }
 }
 
-/// Labels of a series without its name: point attributes, `job` and `instance`. Values of attributes whose names
-/// become equal are joined with `;` in order of their keys.
+/// Returns a series' labels without the metric name: point attributes, `job` and `instance`. Values of
+/// attributes that map to the same label are joined with `;` in key order.
 pub fn series_labels(series: &Series) -> Labels {
     translate(&series.resource, &series.attributes, &[])
 }
 
-/// Labels of a resource's `target_info`; `None` for a resource that identifies nothing or has nothing to tell.
+/// Returns the labels of a resource's `target_info`, or `None` if it has neither a job nor an instance, or
+/// has no other attributes.
 pub fn target_info_labels(resource: &Resource) -> Option<Labels> {
     let tells = resource.attributes.iter().any(|(key, _)| !IDENTIFYING.contains(&key));
     let identified = resource.attributes.get(SERVICE_NAME).is_some() || instance(resource).is_some();
@@ -217,8 +219,8 @@ pub fn target_info_labels(resource: &Resource) -> Option<Labels> {
     Some(labels)
 }
 
-/// Everything that resource and scope say, as the labels that it would have: `k8s_pod_name`, `otel_scope_name` and so
-/// on, as Prometheus names them when it is told to show them.
+/// Converts all resource and scope attributes to labels, such as `k8s_pod_name` and `otel_scope_name`, named
+/// as Prometheus names promoted attributes.
 pub fn source_labels(resource: &Resource, scope: &Scope) -> Labels {
     let mut labels = translate(resource, &resource.attributes, &[]).without(&[JOB, INSTANCE]);
     for (key, value) in scope.attributes.iter() {
@@ -232,18 +234,19 @@ pub fn source_labels(resource: &Resource, scope: &Scope) -> Labels {
     labels
 }
 
-/// The name of a resource's instance: its `service.instance.id`, else the first of [`INSTANCE_NAMES`].
+/// Returns a resource's `instance` label: `service.instance.id`, or the first attribute of [`INSTANCE_NAMES`]
+/// that is set.
 fn instance(resource: &Resource) -> Option<Cow<'_, str>> {
     let names = std::iter::once(SERVICE_INSTANCE).chain(INSTANCE_NAMES);
     names.filter_map(|key| resource.attributes.get(key).map(value_text)).find(|name| !name.is_empty())
 }
 
-/// What a resource says of itself in the labels of each series.
+/// The `job` and `instance` labels that a resource contributes to each of its series.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Target {
     pub(crate) job: Option<Arc<str>>,
     pub(crate) instance: Option<Arc<str>>,
-    /// True where the resource says itself which is its instance.
+    /// Whether `instance` comes from `service.instance.id` rather than a fallback attribute.
     pub(crate) has_own_instance: bool,
 }
 
@@ -280,7 +283,7 @@ fn translate(resource: &Resource, attributes: &Attributes, ignore: &[&str]) -> L
         labels.entry(name).and_modify(|joined| *joined = format!("{joined};{text}")).or_insert(text);
     }
     labels.extend(job(resource).map(|job| (JOB.to_owned(), job)));
-    // A metric's own `instance` gives way only to what the resource calls its instance.
+    // Only an explicit `service.instance.id` overrides a point's own `instance` attribute.
     if let Some(name) = instance(resource)
         && (has_own_instance(resource) || !labels.contains_key(INSTANCE))
     {
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_can_be_asked_for_as_it_was_sent() {
+    fn original_names_are_normalized_in_queries() {
         for (asked, known) in [("http.method", "http_method"), ("_p", "_p"), ("地域", "地域"), ("a:b", "a:b")]
         {
             assert_eq!(known_as(asked), known);
@@ -385,7 +388,7 @@ mod tests {
         };
         assert_eq!(target_info_labels(&resource), None);
         resource.attributes.0.push(("host.name".into(), "h".into()));
-        let labels = target_info_labels(&resource).expect("it has something to tell");
+        let labels = target_info_labels(&resource).expect("the resource has a non-identifying attribute");
         assert_eq!(labels.to_string(), r#"target_info{host_name="h", instance="i1", job="shop/cart"}"#);
     }
 }

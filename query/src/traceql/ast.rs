@@ -1,19 +1,20 @@
-//! TraceQL as a tree: spansets that combine span filters. Plain data, so that leaves get it as it is.
+//! The TraceQL abstract syntax tree. It is serializable, so the front can send it to leaves unchanged.
 
 use serde::{Deserialize, Serialize};
 
-/// The spans of a trace that a query selects. A trace is found when the spanset is not empty.
+/// An expression that selects spans of a trace. A trace matches if the resulting spanset is not empty.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Spanset {
-    /// Spans for which the expression holds: `{ … }`.
+    /// The spans that match a predicate: `{ … }`.
     Filter(Expr),
-    /// All spans of all parts, when no part is empty: `{ … } && { … }`.
+    /// The union of all operands, provided that none is empty: `{ … } && { … }`.
     And(Vec<Spanset>),
-    /// All spans of all parts: `{ … } || { … }`.
+    /// The union of all operands: `{ … } || { … }`.
     Or(Vec<Spanset>),
-    /// Spans of `right` by their place in the trace's tree, seen from those of `left`: `{ … } >> { … }`.
+    /// A structural operator, which selects spans of `right` by their tree relation to spans of `left`:
+    /// `{ … } >> { … }`.
     Related { left: Box<Spanset>, relation: Relation, choice: Choice, right: Box<Spanset> },
-    /// What stages leave of a spanset: `{ … } | count() > 2`.
+    /// A spanset followed by pipeline stages: `{ … } | count() > 2`.
     Pipeline { of: Box<Spanset>, stages: Vec<Stage> },
 }
 
@@ -23,7 +24,7 @@ impl Spanset {
         Spanset::Filter(Expr::Const(true))
     }
 
-    /// Calls `visit` for each field that the query looks at.
+    /// Calls `visit` for each field that the query references.
     pub fn fields<'a>(&'a self, visit: &mut dyn FnMut(&'a Field)) {
         match self {
             Spanset::Filter(expr) => expr.fields(visit),
@@ -41,7 +42,7 @@ impl Spanset {
 }
 
 impl Spanset {
-    /// True where any part of the query looks for a tag ([`Expr::Text`]).
+    /// Returns whether the query contains a tag search ([`Expr::Text`]).
     pub(crate) fn has_text(&self) -> bool {
         match self {
             Spanset::Filter(expr) => expr.has_text(),
@@ -55,23 +56,23 @@ impl Spanset {
     }
 }
 
-/// The place of a span in the tree, seen from another one.
+/// The relation of one span to another in the trace tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// `>`
+    /// `>`: the right span is a direct child of the left span.
     Child,
-    /// `>>`
+    /// `>>`: the right span is a descendant of the left span.
     Descendant,
-    /// `<`
+    /// `<`: the right span is the parent of the left span.
     Parent,
-    /// `<<`
+    /// `<<`: the right span is an ancestor of the left span.
     Ancestor,
-    /// `~`
+    /// `~`: the two spans have the same parent.
     Sibling,
 }
 
 impl Relation {
-    /// The place of the other one, seen from the span.
+    /// Returns the relation with the two spans swapped, such as `Parent` for `Child`.
     pub fn inverse(self) -> Self {
         match self {
             Relation::Child => Relation::Parent,
@@ -83,29 +84,29 @@ impl Relation {
     }
 }
 
-/// The spans that a relation chooses.
+/// Which spans a structural operator returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Choice {
-    /// Those of the right side that are related.
+    /// The right-hand spans that have the relation: `>>`.
     Related,
-    /// Those of the right side that are not: `!>>`.
+    /// The right-hand spans that do not have the relation: `!>>`.
     Unrelated,
-    /// Those of both sides that are related: `&>>`.
+    /// The related spans from both sides: `&>>`.
     Both,
 }
 
-/// A stage of a pipeline. It takes sets of spans of one trace, and leaves sets of them.
+/// A pipeline stage, which transforms the spansets of one trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Spans that another spanset, asked of each set alone, selects: `| { … }`.
+    /// Filters each spanset with another spanset expression: `| { … }`.
     Filter(Spanset),
-    /// One set for each value: `| by(resource.service.name)`.
+    /// Splits each spanset into one group per value: `| by(resource.service.name)`.
     By(SpanValue),
-    /// One set of all: `| coalesce()`.
+    /// Merges all spansets into one: `| coalesce()`.
     Coalesce,
-    /// Nothing but more fields to show: `| select(span.http.url)`.
+    /// Adds fields to the output without filtering: `| select(span.http.url)`.
     Select(Vec<Field>),
-    /// Sets for which a comparison holds: `| count() > 2`.
+    /// Keeps the spansets that satisfy an aggregate comparison: `| count() > 2`.
     Having { left: SetValue, op: Op, right: SetValue },
 }
 
@@ -127,12 +128,12 @@ impl Stage {
     }
 }
 
-/// A query whose answer are series of numbers: `{ … } | rate() by (resource.service.name)`.
+/// A TraceQL metrics query, which returns time series: `{ … } | rate() by (resource.service.name)`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MetricsQuery {
     pub of: Spanset,
     pub function: MetricsFunction,
-    /// The field whose values count; `None` for spans.
+    /// The field to aggregate; `None` to count spans.
     pub field: Option<Field>,
     pub by: Vec<Field>,
     pub stages: Vec<SeriesStage>,
@@ -140,31 +141,31 @@ pub struct MetricsQuery {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetricsFunction {
-    /// Spans a second.
+    /// `rate()`: spans per second.
     Rate,
     Count,
     Min,
     Max,
     Sum,
     Avg,
-    /// A series for each of these shares.
+    /// `quantile_over_time`: one series per listed quantile.
     Quantiles(Vec<f64>),
-    /// A series for each power of two.
+    /// `histogram_over_time`: one series per power-of-two bucket.
     Histogram,
 }
 
-/// A stage that takes series.
+/// A stage applied to the output series of a metrics query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SeriesStage {
-    /// The greatest of each time.
+    /// `topk`: keeps the k largest values at each timestamp.
     Top(usize),
-    /// The least of each time.
+    /// `bottomk`: keeps the k smallest values at each timestamp.
     Bottom(usize),
-    /// Those for which a comparison holds.
+    /// Keeps the samples that satisfy a comparison with a constant.
     Having { op: Op, value: f64 },
 }
 
-/// A value, or one that is computed of others.
+/// An arithmetic expression over constants and operands of type `T` (fields or aggregates).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Computed<T> {
     Of(T),
@@ -172,14 +173,14 @@ pub enum Computed<T> {
     Arithmetic { op: ArithmeticOp, left: Box<Computed<T>>, right: Box<Computed<T>> },
 }
 
-/// A value of one span: `span.bytes / 1024`.
+/// An expression evaluated per span: `span.bytes / 1024`.
 pub type SpanValue = Computed<Field>;
 
-/// A value of a set of spans: `max(duration) - min(duration)`.
+/// An expression evaluated per spanset: `max(duration) - min(duration)`.
 pub type SetValue = Computed<Aggregate>;
 
 impl<T> Computed<T> {
-    /// Calls `visit` for everything that is not a constant.
+    /// Calls `visit` for each non-constant operand.
     pub fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a T)) {
         match self {
             Computed::Of(value) => visit(value),
@@ -203,11 +204,11 @@ pub enum ArithmeticOp {
     Pow,
 }
 
-/// A number that a set of spans has: `avg(duration)`.
+/// An aggregate over a spanset, such as `avg(duration)`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Aggregate {
     pub function: AggregateFunction,
-    /// `None` for a count of spans.
+    /// The value to aggregate; `None` for `count()`.
     pub of: Option<SpanValue>,
 }
 
@@ -220,26 +221,27 @@ pub enum AggregateFunction {
     Avg,
 }
 
-/// A condition on one span.
+/// A predicate on a single span.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Expr {
     Const(bool),
-    /// A comparison: false where the span lacks the field, or has it with another type, whatever the operator.
+    /// Compares a field with a constant. False for every operator if the field is missing or has a different
+    /// type.
     Compare {
         field: Field,
         op: Op,
         value: Value,
     },
-    /// A comparison with more than a field on one side and a constant on the other: `span.sent > 2 * span.received`.
+    /// Compares two arbitrary span expressions: `span.sent > 2 * span.received`.
     CompareComputed {
         left: SpanValue,
         op: Op,
         right: SpanValue,
     },
-    /// `field != nil`
+    /// Tests whether the field is present: `field != nil`.
     Exists(Field),
-    /// True when any attribute `key` of the span, its resource or its events reads as `value`; what tag searches of
-    /// Jaeger and Tempo ask. Not TraceQL.
+    /// Matches if attribute `key` of the span, its resource or any of its events equals `value` as text. Used
+    /// for Jaeger and Tempo tag searches; it has no TraceQL syntax.
     Text {
         key: String,
         value: String,
@@ -250,7 +252,7 @@ pub enum Expr {
 }
 
 impl Expr {
-    /// A condition that the text of `field` has `part` in it.
+    /// Builds a predicate that `field` contains the substring `part`.
     pub fn contains(field: Field, part: &str) -> Self {
         let pattern = format!("(?s:.*{}.*)", regex::escape(part));
         Expr::Compare { field, op: Op::Regex, value: Value::Text(pattern) }
@@ -265,7 +267,7 @@ impl Expr {
         }
     }
 
-    /// Calls `visit` for each field that the expression looks at.
+    /// Calls `visit` for each field that the expression references.
     pub fn fields<'a>(&'a self, visit: &mut dyn FnMut(&'a Field)) {
         match self {
             Expr::Const(_) | Expr::Text { .. } => {}
@@ -280,7 +282,7 @@ impl Expr {
     }
 }
 
-/// A field of a span that an expression looks at.
+/// A span intrinsic or attribute that an expression can reference.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Field {
     Name,
@@ -292,7 +294,7 @@ pub enum Field {
     ParentId,
     TraceId,
     TraceState,
-    /// True when the span has no parent; TraceQL says `nestedSetParent < 0`.
+    /// Whether the span has no parent. Written `nestedSetParent < 0` in TraceQL.
     IsRoot,
     TraceDuration,
     RootName,
@@ -305,7 +307,7 @@ pub enum Field {
     LinkSpanId,
     LinkTraceId,
     ChildCount,
-    /// The place in the trace's tree as a nested set; the parent's is -1 in a root.
+    /// The span's left bound in the nested set model of the trace tree. For a root, `NestedSetParent` is -1.
     NestedSetLeft,
     NestedSetRight,
     NestedSetParent,
@@ -316,7 +318,7 @@ pub enum Field {
 }
 
 impl Field {
-    /// True when the field's value depends on all spans of the trace.
+    /// Returns whether computing the field requires all spans of the trace.
     pub fn is_of_trace(&self) -> bool {
         matches!(
             self,
@@ -330,28 +332,28 @@ impl Field {
         )
     }
 
-    /// True when the values are durations.
+    /// Returns whether the field's type is a duration.
     pub fn is_duration(&self) -> bool {
         matches!(self, Field::Duration | Field::TraceDuration | Field::EventTimeSinceStart)
     }
 
-    /// True when each event of a span has a value of its own.
+    /// Returns whether the field belongs to span events, with one value per event.
     pub fn is_of_event(&self) -> bool {
         let attribute = matches!(self, Field::Attribute { scope: AttributeScope::Event, .. });
         attribute || matches!(self, Field::EventName | Field::EventTimeSinceStart)
     }
 
-    /// True when each link of a span has a value of its own.
+    /// Returns whether the field belongs to span links, with one value per link.
     pub fn is_of_link(&self) -> bool {
         let attribute = matches!(self, Field::Attribute { scope: AttributeScope::Link, .. });
         attribute || matches!(self, Field::LinkSpanId | Field::LinkTraceId)
     }
 }
 
-/// The place where an attribute is looked for.
+/// The scope in which an attribute is looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AttributeScope {
-    /// `.key`: the span's, else the resource's.
+    /// Unscoped `.key`: the span attribute, falling back to the resource attribute.
     Any,
     Resource,
     Span,
@@ -366,7 +368,7 @@ pub enum AttributeScope {
 pub enum Op {
     Eq,
     Ne,
-    /// Anchored on both ends.
+    /// `=~`: the regular expression must match the whole value.
     Regex,
     NotRegex,
     Lt,
@@ -376,7 +378,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The operator of the same comparison with its sides exchanged. `None` for regular expressions.
+    /// Returns the equivalent operator for swapped operands, or `None` for regular expression operators.
     pub fn flipped(self) -> Option<Op> {
         match self {
             Op::Eq | Op::Ne => Some(self),
@@ -395,7 +397,7 @@ pub enum Value {
     Text(String),
     Int(i64),
     Float(f64),
-    /// Nanoseconds.
+    /// A duration in nanoseconds.
     Duration(i64),
     Bool(bool),
     /// OTLP's `StatusCode`.
@@ -404,18 +406,18 @@ pub enum Value {
     Kind(u8),
 }
 
-/// The names of status codes, by number.
+/// Status names, indexed by OTLP `StatusCode`.
 pub const STATUS_NAMES: [&str; 3] = ["unset", "ok", "error"];
 
-/// The names of span kinds, by number.
+/// Span kind names, indexed by OTLP `SpanKind`.
 pub const KIND_NAMES: [&str; 6] = ["unspecified", "internal", "server", "client", "producer", "consumer"];
 
-/// The name of a span kind; that of `unspecified` for a number that OTLP does not define.
+/// Returns the name of a span kind, or `unspecified` if OTLP does not define it.
 pub fn kind_name(kind: u8) -> &'static str {
     KIND_NAMES.get(usize::from(kind)).copied().unwrap_or(KIND_NAMES[0])
 }
 
-/// The name of a status code; that of `unset` for a number that OTLP does not define.
+/// Returns the name of a status code, or `unset` if OTLP does not define it.
 pub fn status_name(code: u8) -> &'static str {
     STATUS_NAMES.get(usize::from(code)).copied().unwrap_or(STATUS_NAMES[0])
 }

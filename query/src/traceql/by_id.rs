@@ -1,4 +1,4 @@
-//! Whole traces by their ids.
+//! Fetches complete traces by id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Most spans that one reply may hold.
+/// Maximum number of spans in a reply.
 pub const SPANS_MAX: usize = 200_000;
 
-/// A request for the spans of some traces.
+/// A request for the spans of the traces with the given ids.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TracesRequest {
     pub trace_ids: BTreeSet<[u8; 16]>,
-    /// Nanoseconds since the Unix epoch; spans are read that run at some moment of this time.
+    /// Only spans that overlap this range, in Unix nanoseconds, are returned.
     pub time_unix_nano: Range<u64>,
 }
 
-/// The spans of one leaf. Streams are written once.
+/// The spans found by one leaf, with a deduplicated table of their streams (resource and scope).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TracesReply {
     streams: Vec<(StreamId, Arc<Resource>, Arc<Scope>)>,
@@ -28,7 +28,7 @@ pub struct TracesReply {
     spans: Vec<(u32, Span)>,
 }
 
-/// Reads the traces that this leaf holds.
+/// Reads this leaf's spans of the requested traces.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<TracesReply, QueryError> {
     let scope = super::scope_of(context, &request.time_unix_nano);
     let mut reply = TracesReply::default();
@@ -49,7 +49,8 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result
     Ok(reply)
 }
 
-/// The traces of all leaves, each span once, by (start, span id, kind).
+/// Merges the leaves' spans by trace id, deduplicated and sorted by (start, span id, kind). Fails above
+/// [`SPANS_MAX`].
 pub fn merge(replies: Vec<TracesReply>) -> Result<BTreeMap<[u8; 16], Vec<SpanRow>>, QueryError> {
     let mut streams: BTreeMap<StreamId, Arc<Stream>> = BTreeMap::new();
     let mut spans: BTreeMap<_, SpanRow> = BTreeMap::new();
@@ -65,7 +66,7 @@ pub fn merge(replies: Vec<TracesReply>) -> Result<BTreeMap<[u8; 16], Vec<SpanRow
             let Some(stream) = known.get(index as usize).cloned() else {
                 return Err(QueryError::new(
                     QueryErrorKind::Internal,
-                    "a leaf sent a span whose stream it did not send",
+                    "a storage node's reply has a span with an invalid stream index",
                 ));
             };
             let key = (span.trace_id, span.start_time_unix_nano, span.span_id, span.kind);
@@ -85,6 +86,6 @@ pub fn merge(replies: Vec<TracesReply>) -> Result<BTreeMap<[u8; 16], Vec<SpanRow
 fn too_many() -> QueryError {
     QueryError::new(
         QueryErrorKind::Limit,
-        format!("the traces have more spans than the limit of {SPANS_MAX} spans a reply"),
+        format!("the requested traces exceed the limit of {SPANS_MAX} spans per response"),
     )
 }

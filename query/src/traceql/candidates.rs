@@ -1,4 +1,5 @@
-//! Traces that a query may find, by what the columns of their spans say: whole spans are read of those only.
+//! Finds candidate traces by pushing predicates down to span columns, so only candidates' spans are
+//! materialized.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -13,11 +14,12 @@ use super::item::Item;
 use super::reads::Reads;
 use crate::{LeafContext, QueryError};
 
-/// Traces that are read at once: a search mostly ends with the first ones, and what few traces need is read with few pages.
-const AT_ONCE: [usize; 3] = [64, 1024, usize::MAX];
+/// Sizes of the successive batches in which candidate traces are read. Most searches finish in the first
+/// batch, which touches few pages.
+const BATCH_SIZES: [usize; 3] = [64, 1024, usize::MAX];
 
-/// Visits the spans in scope of each trace that `query` may find, the newest first. Of the spans only what `reads` names is
-/// there.
+/// Visits the spans within `scope` of each trace that may match `query`, newest trace first. Only the fields
+/// in the projection `reads` are loaded.
 pub(super) fn each(
     context: &LeafContext<'_>,
     scope: &ScanScope,
@@ -27,7 +29,7 @@ pub(super) fn each(
 ) -> Result<(), QueryError> {
     let found = context.scan.trace_ids(scope, context.budget, &condition(query)?)?;
     let mut left = &found[..];
-    for size in AT_ONCE {
+    for size in BATCH_SIZES {
         let (now, later) = left.split_at(size.min(left.len()));
         left = later;
         if now.is_empty() {
@@ -50,8 +52,8 @@ pub(super) fn each(
     Ok(())
 }
 
-/// A condition that a span in scope of each trace fulfils that the query finds: where several spans are asked for, one of
-/// them, since the others may be out of scope.
+/// Builds a predicate that at least one scanned span of every matching trace satisfies. Multiple span filters
+/// are combined with OR, because some matching spans may lie outside the scan range.
 fn condition(query: &Spanset) -> Result<RowCondition<'_>, QueryError> {
     Ok(match query {
         Spanset::Filter(expr) => of_expr(expr)?,
@@ -65,7 +67,7 @@ fn condition(query: &Spanset) -> Result<RowCondition<'_>, QueryError> {
     })
 }
 
-/// A condition that is false only where `expr` is.
+/// Builds a conservative scan predicate, which rejects only spans that `expr` rejects.
 fn of_expr(expr: &Expr) -> Result<RowCondition<'_>, QueryError> {
     Ok(match expr {
         Expr::Const(false) => RowCondition::Either(Vec::new()),
@@ -86,7 +88,7 @@ fn of_expr(expr: &Expr) -> Result<RowCondition<'_>, QueryError> {
     })
 }
 
-/// A test of one value.
+/// A predicate on a single field value.
 type Test<'a> = Rc<dyn Fn(Item<'_>) -> bool + 'a>;
 
 fn test(op: Op, value: &Value) -> Result<Test<'_>, QueryError> {
@@ -99,14 +101,15 @@ fn test(op: Op, value: &Value) -> Result<Test<'_>, QueryError> {
     })
 }
 
-/// `only` is the text that passes, where there is just one.
+/// Builds a scan predicate that applies `test` to `field`. `only` is the required string of an equality test.
 fn of_field<'a>(field: &'a Field, only: Option<&'a str>, test: Test<'a>) -> RowCondition<'a> {
     match field {
         Field::Name => RowCondition::Name(Box::new(move |name| test(Item::Text(name)))),
         Field::Kind => RowCondition::Kind(Box::new(move |kind| test(Item::Kind(kind)))),
         Field::Status => RowCondition::StatusCode(Box::new(move |code| test(Item::Status(code)))),
         Field::Duration => RowCondition::Duration(Box::new(move |nanos| {
-            // A span that ends before it starts has none, and a difference beyond all that others have.
+            // A span that ends before it starts has duration 0, but its stored difference wraps to a huge
+            // value.
             test(Item::Duration(nanos.into())) || nanos > i64::MAX as u64 && test(Item::Duration(0))
         })),
         Field::Attribute { scope, key } => {
@@ -146,21 +149,22 @@ fn takes(value: Scalar<'_>, test: &dyn Fn(Item<'_>) -> bool) -> bool {
     }
 }
 
-/// True when the test holds for a value, or for an element of an array.
+/// Returns whether `value`, or any element if it is an array, passes `test`.
 fn any(value: &AnyValue, test: &dyn Fn(Item<'_>) -> bool) -> bool {
     let mut any = false;
     value_items(value, &mut |item| any |= test(item));
     any
 }
 
-/// The condition that holds for exactly the spans that `query` selects; `None` where columns alone do not tell.
+/// Returns a scan predicate exactly equivalent to `query`, or `None` if columns alone cannot decide the
+/// query.
 pub(super) fn exact(query: &Spanset) -> Option<RowCondition<'_>> {
     let Spanset::Filter(expr) = query else { return None };
     if is_exact(expr) { of_expr(expr).ok() } else { None }
 }
 
-/// True where [`of_expr`] is true only for what the expression holds for. Attributes of spans may come more than once, and a
-/// comparison of an array by `!=` is about all of its elements.
+/// Returns whether the predicate from [`of_expr`] has no false positives. Span attributes do not qualify
+/// because keys can repeat, nor do negated attribute tests, which apply to all elements of an array.
 fn is_exact(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) => true,

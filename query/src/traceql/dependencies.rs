@@ -11,23 +11,25 @@ use super::trace::service_name;
 use super::tree::Tree;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Most pairs of services that one reply may hold.
+/// Maximum number of (parent, child) service pairs in a reply.
 pub const LINKS_MAX: usize = 10_000;
 
 /// A request for the calls between services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DependenciesRequest {
-    /// Nanoseconds since the Unix epoch. A call counts where its child starts, so that neighbouring ranges add up.
+    /// Time range in Unix nanoseconds. A call is counted at its child span's start, so counts of adjacent
+    /// ranges can be added.
     pub time_unix_nano: Range<u64>,
 }
 
-/// Calls by (parent, child) service, empty where a resource names none. Calls within a service do not count.
+/// Call counts per (parent, child) service pair. Unnamed services are empty strings. Calls within a service
+/// are excluded.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DependenciesReply {
     pub calls: BTreeMap<(String, String), u64>,
 }
 
-/// Counts the calls in one leaf's traces.
+/// Counts the calls between services in this leaf's traces.
 pub(super) fn leaf(
     context: &LeafContext<'_>,
     request: &DependenciesRequest,
@@ -74,11 +76,11 @@ fn bounded(reply: &DependenciesReply) -> Result<(), QueryError> {
     }
     Err(QueryError::new(
         QueryErrorKind::Limit,
-        format!("there are more calls between services than the limit of {LINKS_MAX} pairs"),
+        format!("the service dependency graph exceeds the limit of {LINKS_MAX} pairs"),
     ))
 }
 
-/// The calls of all leaves.
+/// Adds up the call counts of all leaves. Fails above [`LINKS_MAX`] pairs.
 pub fn merge(replies: Vec<DependenciesReply>) -> Result<DependenciesReply, QueryError> {
     let mut merged = DependenciesReply::default();
     for reply in replies {

@@ -1,5 +1,5 @@
-//! Fields and aggregates as queries write them: in answers, where sets of spans have what they were grouped by and
-//! compared with, and in errors.
+//! Formats fields and aggregates in TraceQL syntax, for error messages and for the spanset attributes in
+//! responses.
 
 use std::fmt;
 
@@ -103,7 +103,7 @@ impl fmt::Display for Aggregate {
     }
 }
 
-/// A duration as Go writes it: `1h2m3.5s`, `1.5s`, `250ms`, `0s`.
+/// Formats a duration like Go: `1h2m3.5s`, `1.5s`, `250ms`, `0s`.
 pub(super) fn duration_text(nanos: i128) -> String {
     const SMALL_UNITS: [(u128, &str); 3] = [(1_000_000, "ms"), (1_000, "µs"), (1, "ns")];
     const SECOND: u128 = 1_000_000_000;
@@ -121,7 +121,7 @@ pub(super) fn duration_text(nanos: i128) -> String {
     format!("{sign}{minutes}{}s", decimal(nanos % MINUTE, SECOND))
 }
 
-/// The number of units, which are powers of ten, in so many nanoseconds.
+/// Formats `nanos / unit` as a decimal without trailing zeros. `unit` must be a power of ten.
 fn decimal(nanos: u128, unit: u128) -> String {
     let digits = unit.ilog10() as usize;
     let text = format!("{}.{:0digits$}", nanos / unit, nanos % unit);

@@ -1,4 +1,4 @@
-//! Values of fields: what a query reads of one span.
+//! Reads the values of TraceQL fields from a span.
 
 use std::ops::ControlFlow;
 
@@ -8,31 +8,31 @@ use super::ast::{AttributeScope, Computed, Field, SpanValue};
 use super::item::{Item, arithmetic};
 use super::trace::{TraceFacts, duration_nanos};
 
-/// A span, and the one event and the one link of it that a whole condition is about: conditions that are joined by `&&`
-/// hold for the same event.
+/// The evaluation context of a predicate: a span, with its current event and link. Binding one event at a
+/// time makes conditions joined by `&&` apply to the same event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Subject<'a> {
     pub(super) row: &'a SpanRow,
     pub(super) index: usize,
-    /// `None` where only a part of the trace is known.
+    /// Trace-level data; `None` if only part of the trace was loaded.
     pub(super) facts: Option<&'a TraceFacts<'a>>,
     event: Option<&'a SpanEvent>,
     link: Option<&'a SpanLink>,
 }
 
 impl<'a> Subject<'a> {
-    /// The span `index` of a whole trace.
+    /// Creates the context for span `index` of a complete trace.
     pub(super) fn of_trace(facts: &'a TraceFacts<'a>, index: usize) -> Self {
         Subject { row: &facts.spans[index], index, facts: Some(facts), event: None, link: None }
     }
 
-    /// A span of which only a part of the trace is known.
+    /// Creates the context for a span without trace-level data.
     pub(super) fn alone(row: &'a SpanRow) -> Self {
         Subject { row, index: 0, facts: None, event: None, link: None }
     }
 
-    /// Calls `visit` with each value of `field`; an array attribute gives each of its elements. Fields of the trace
-    /// have no value where that is not known.
+    /// Calls `visit` with each value of `field`, once per element for an array attribute. Trace-level fields
+    /// yield nothing if the trace is incomplete.
     pub(super) fn items(self, field: &Field, visit: &mut dyn FnMut(Item<'_>)) {
         let span = &self.row.span;
         let mut text = |text: &str| visit(Item::Text(text));
@@ -81,7 +81,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// The attribute of the scope that has the key.
+    /// Looks up attribute `key` in `scope`.
     pub(super) fn attribute(self, scope: AttributeScope, key: &str) -> Option<&'a AnyValue> {
         let span = &self.row.span;
         match scope {
@@ -96,7 +96,8 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Calls `visit` with each value of a field, or with what is computed of the first number of each.
+    /// Calls `visit` with each value of the expression. Arithmetic uses the first numeric value of each
+    /// operand.
     pub(super) fn values(self, value: &SpanValue, visit: &mut dyn FnMut(Item<'_>)) {
         match value {
             Computed::Of(field) => self.items(field, visit),
@@ -122,7 +123,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The parts of a span that a condition, or a value, is about one by one.
+/// Whether an expression must be evaluated separately for each event or each link of a span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parts {
     events: bool,
@@ -141,8 +142,8 @@ impl Parts {
         parts
     }
 
-    /// Calls `visit` with the span and each of its events, if that matters, and each of its links; once where it has
-    /// none.
+    /// Calls `visit` for each combination of the span's events and links that the expression needs, or once
+    /// if there are none.
     pub(super) fn each<'a>(
         self,
         subject: Subject<'a>,
@@ -161,7 +162,7 @@ impl Parts {
     }
 }
 
-/// Calls `visit` with a value; an array gives each of its elements.
+/// Calls `visit` with a scalar attribute value, or with each scalar element of an array.
 pub(super) fn value_items(value: &AnyValue, visit: &mut dyn FnMut(Item<'_>)) {
     match value {
         AnyValue::String(text) => visit(Item::Text(text)),

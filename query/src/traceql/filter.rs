@@ -1,4 +1,4 @@
-//! Selects the spans that a query asks for: its tree with regular expressions compiled, over the rows of one trace.
+//! Compiles a TraceQL query and evaluates it on the spans of one trace.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +13,7 @@ use super::trace::TraceFacts;
 use crate::QueryError;
 use crate::text::value_text;
 
-/// A query, ready to be asked.
+/// A compiled TraceQL query.
 #[derive(Debug)]
 pub(super) struct Filter {
     root: Set,
@@ -32,7 +32,7 @@ pub(super) enum Set {
 #[derive(Debug)]
 pub(super) enum Condition {
     Const(bool),
-    /// `of_trace` where a field depends on the whole trace.
+    /// A comparison. `of_trace` is set if either side references a trace-level field.
     Compare {
         left: SpanValue,
         op: Op,
@@ -55,36 +55,36 @@ pub(super) enum Condition {
 }
 
 impl Filter {
-    /// Fails on an invalid regular expression.
+    /// Compiles a query. Fails if it contains an invalid regular expression.
     pub(super) fn new(query: &Spanset) -> Result<Self, QueryError> {
         let mut needs_whole = !matches!(query, Spanset::Filter(_));
         query.fields(&mut |field| needs_whole |= field.is_of_trace());
         Ok(Filter { root: Set::new(query)?, needs_whole })
     }
 
-    /// The sets of spans that a whole trace gives; none when it is not found.
+    /// Evaluates the query on a complete trace. Returns no spansets if the trace does not match.
     pub(super) fn sets(&self, facts: &TraceFacts<'_>) -> Vec<Selected> {
         let all: Vec<usize> = (0..facts.spans.len()).collect();
         self.root.sets(facts, &all)
     }
 
-    /// The spans of all sets, by index and in order.
+    /// Returns the sorted indexes of all spans that the query selects.
     pub(super) fn select(&self, facts: &TraceFacts<'_>) -> Vec<usize> {
         union(self.sets(facts).into_iter().map(|set| set.spans))
     }
 
-    /// True when what is selected can depend on spans that are not selected themselves.
+    /// Returns whether evaluation needs the complete trace, because a span's match can depend on other spans.
     pub(super) fn needs_whole(&self) -> bool {
         self.needs_whole
     }
 
-    /// True when the whole trace could be found for one of `spans`, which may be a part of it.
+    /// Conservatively tests whether any of `spans`, possibly a partial trace, could make the trace match.
     pub(super) fn may_select(&self, spans: &[SpanRow]) -> bool {
         self.root.may_select(spans)
     }
 }
 
-/// Everything that is in one of the lists, in order.
+/// Returns the sorted, deduplicated union of the lists.
 fn union(lists: impl Iterator<Item = Vec<usize>>) -> Vec<usize> {
     let mut all: Vec<usize> = lists.flatten().collect();
     all.sort_unstable();
@@ -116,7 +116,7 @@ impl Set {
         })
     }
 
-    /// The sets that a query gives of some spans of a trace.
+    /// Evaluates this expression on the spans at the indexes `among` and returns the resulting spansets.
     fn sets(&self, facts: &TraceFacts<'_>, among: &[usize]) -> Vec<Selected> {
         match self {
             Set::Pipeline { of, stages } => run(stages, of.sets(facts, among), facts),
@@ -124,7 +124,7 @@ impl Set {
         }
     }
 
-    /// The spans that a query selects of some of a trace, by index and in order.
+    /// Returns the sorted indexes, from `among`, of the spans that this expression selects.
     pub(super) fn select(&self, facts: &TraceFacts<'_>, among: &[usize]) -> Vec<usize> {
         match self {
             Set::Filter { condition, parts } => {
@@ -178,7 +178,7 @@ impl Condition {
             Expr::Const(value) => Condition::Const(*value),
             Expr::Compare { field, op: op @ (Op::Regex | Op::NotRegex), value } => {
                 let Value::Text(pattern) = value else {
-                    return Err(QueryError::bad("a regular expression has to be a string"));
+                    return Err(QueryError::bad("a regular expression must be a string"));
                 };
                 let regex = crate::regexp::whole(pattern)?;
                 Condition::Regex { field: field.clone(), regex, negated: *op == Op::NotRegex }
@@ -195,8 +195,8 @@ impl Condition {
         })
     }
 
-    /// True when the condition holds for a span with one of its events and one of its links; `None` when that depends
-    /// on the whole trace, and only a part of it is known.
+    /// Returns whether the span matches for any of its events and links, or `None` if that cannot be decided
+    /// without the complete trace.
     fn holds_for_any(&self, parts: Parts, subject: Subject<'_>) -> Option<bool> {
         let mut result = Some(false);
         let found = parts.each(subject, &mut |subject| match self.holds(subject) {
@@ -247,8 +247,8 @@ impl Condition {
     }
 }
 
-/// The conjunction (`absorbing` is false) or disjunction (true) of conditions that may be unknown: `absorbing` as soon
-/// as one part is, unknown if any part is, else its opposite.
+/// Evaluates AND (`absorbing` is false) or OR (`absorbing` is true) in three-valued logic, with `None` as
+/// unknown.
 fn kleene(parts: &[Condition], subject: Subject<'_>, absorbing: bool) -> Option<bool> {
     let mut result = Some(!absorbing);
     for part in parts {
@@ -261,7 +261,8 @@ fn kleene(parts: &[Condition], subject: Subject<'_>, absorbing: bool) -> Option<
     result
 }
 
-/// A test of all values of a field: it holds for any of them, or for every one; never where no value has a fitting type.
+/// Combines test results over a field's values: all must pass if `for_every`, otherwise any. The result is
+/// `None` if no value has a comparable type.
 struct Quantified {
     for_every: bool,
     holds: Option<bool>,

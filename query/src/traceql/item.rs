@@ -1,17 +1,17 @@
-//! Single values of fields: how they compare, and how numbers are computed of them.
+//! TraceQL scalar values, with their comparison and arithmetic rules.
 
 use std::cmp::Ordering;
 
 use super::ast::{ArithmeticOp, Op, Value};
 
-/// One value of a field, or of a set of spans.
+/// A scalar value of a field or spanset aggregate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Item<'a> {
     Text(&'a str),
     Bool(bool),
     Int(i64),
     Float(f64),
-    /// Nanoseconds. What a span says of its times may exceed 64 bits with a sign.
+    /// A duration in nanoseconds. Differences between span timestamps can overflow `i64`.
     Duration(i128),
     Status(u8),
     Kind(u8),
@@ -32,7 +32,7 @@ impl<'a> From<&'a Value> for Item<'a> {
 }
 
 impl Item<'_> {
-    /// The result of a comparison; `None` between types that cannot be compared.
+    /// Evaluates `self op other`. Returns `None` if the types are not comparable.
     pub(super) fn is(self, op: Op, other: Item<'_>) -> Option<bool> {
         let ordering = match (self, other) {
             (Item::Text(left), Item::Text(right)) => left.cmp(right),
@@ -57,7 +57,7 @@ impl Item<'_> {
         }
     }
 
-    /// The value of a number; nanoseconds of a duration.
+    /// Converts a number or duration (in nanoseconds) to `f64`. Returns `None` for other types.
     pub(super) fn number(self) -> Option<f64> {
         match self {
             Item::Int(value) => Some(value as f64),
@@ -76,13 +76,13 @@ fn is(op: Op, ordering: Ordering) -> bool {
         Op::Le => ordering.is_le(),
         Op::Gt => ordering.is_gt(),
         Op::Ge => ordering.is_ge(),
-        // A constant pattern is compiled before; another one is refused by the parser.
+        // Constant patterns are compiled separately, and the parser rejects non-constant ones.
         Op::Regex | Op::NotRegex => false,
     }
 }
 
-/// Computes a number; `None` where an operand is none, or the result. Integers stay exact where they can, and a duration
-/// stays one when it is added to, or multiplied.
+/// Applies an arithmetic operator. Returns `None` if an operand is not numeric or the result is not finite.
+/// Integers stay exact if possible, and adding to or scaling a duration yields a duration.
 pub(super) fn arithmetic(op: ArithmeticOp, left: Item<'_>, right: Item<'_>) -> Option<Item<'static>> {
     if let (Item::Int(left), Item::Int(right)) = (left, right) {
         let exact = match op {
@@ -119,7 +119,7 @@ pub(super) fn arithmetic(op: ArithmeticOp, left: Item<'_>, right: Item<'_>) -> O
     }
 }
 
-/// Computes a constant.
+/// Folds an arithmetic operation on two constants.
 pub(super) fn constant(op: ArithmeticOp, left: &Value, right: &Value) -> Option<Value> {
     Some(match arithmetic(op, left.into(), right.into())? {
         Item::Int(value) => Value::Int(value),

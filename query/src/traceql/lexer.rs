@@ -1,4 +1,4 @@
-//! TraceQL's tokens. Attribute names run up to a character that cannot be part of one, so `span.a-b/c` is one token.
+//! The TraceQL lexer. Attribute names extend to the next delimiter, so `span.a-b/c` is one token.
 
 use super::ast::AttributeScope;
 use crate::QueryError;
@@ -20,17 +20,17 @@ pub(super) enum Token {
     Int(i64),
     Float(f64),
     Duration(i64),
-    /// What is no token, in a query that is being typed.
+    /// Invalid input, tolerated when tokenizing an incomplete query for autocompletion.
     Unreadable,
 }
 
-/// Symbols of the language, longest first where one begins another.
+/// TraceQL symbols. A symbol precedes its prefixes so that the longest match wins.
 const SYMBOLS: [&str; 36] = [
     "&>>", "&<<", "!>>", "!<<", "&&", "||", "&>", "&<", "&~", "!=", "!~", "!>", "!<", "=~", ">=", "<=", ">>",
     "<<", "{", "}", "(", ")", ",", "=", ">", "<", "~", "!", "|", "+", "-", "*", "/", "%", "^", ";",
 ];
 
-/// Splits a query; each token with the byte at which it starts.
+/// Tokenizes a query into (byte offset, token) pairs.
 pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
     let mut lexer = Lexer { text, at: 0 };
     let mut tokens = Vec::new();
@@ -41,7 +41,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
     Ok(tokens)
 }
 
-/// Splits a query that may be unfinished.
+/// Tokenizes a possibly incomplete query. Invalid input becomes `Token::Unreadable`.
 pub(super) fn tokens_of_unfinished(text: &str) -> Vec<(usize, Token)> {
     let mut lexer = Lexer { text, at: 0 };
     let mut tokens = Vec::new();
@@ -49,7 +49,7 @@ pub(super) fn tokens_of_unfinished(text: &str) -> Vec<(usize, Token)> {
         let start = lexer.at;
         let token = lexer.next().unwrap_or(Token::Unreadable);
         if token == Token::Unreadable && lexer.at == start {
-            // A string that is not closed reaches to the end; anything else is a character that nothing begins with.
+            // An unterminated string extends to the end of the query; otherwise skip one invalid character.
             let first = text[start..].chars().next().map_or(0, char::len_utf8);
             lexer.at = if text[start..].starts_with(['"', '`']) { text.len() } else { start + first };
         }
@@ -73,7 +73,7 @@ impl Lexer<'_> {
         &self.text[self.at..]
     }
 
-    /// Steps over white space; false at the end of the query.
+    /// Skips whitespace and returns whether any input remains.
     fn skip_space(&mut self) -> bool {
         self.at = self.text.len() - self.rest().trim_start().len();
         self.at < self.text.len()
@@ -102,7 +102,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// True before a number such as `.9`; what goes on behind the digits is the name of an attribute.
+    /// Returns whether the current `.` starts a number such as `.9` rather than an attribute name such as
+    /// `.9a`.
     fn begins_fraction(&self) -> bool {
         let behind = self.rest()[1..].trim_start_matches(|c: char| c.is_ascii_digit());
         let has_digits = behind.len() + 1 < self.rest().len();
@@ -164,7 +165,7 @@ impl Lexer<'_> {
         Ok(key)
     }
 
-    /// A string in double quotes with Go's escapes.
+    /// Parses a double-quoted string with Go escape sequences.
     fn quoted(&mut self) -> Result<String, QueryError> {
         let start = self.at;
         let mut text = String::new();
@@ -228,7 +229,7 @@ impl Lexer<'_> {
     }
 }
 
-/// True for characters that the name of an attribute can have without quotes.
+/// Returns whether `c` is allowed in an unquoted attribute name.
 pub(super) fn is_part_of_key(c: char) -> bool {
     !c.is_whitespace() && !"{}()=~!<>&|^,".contains(c)
 }

@@ -1,7 +1,7 @@
-//! Numbers over time that spans give: how many there were, how long they took.
+//! TraceQL metrics: time series computed from spans, such as rates and duration quantiles.
 //!
-//! A span counts in the interval in which it starts. Leaves count, sum and build histograms; the front makes the series
-//! that the query asks for out of them.
+//! A span is counted in the interval in which it starts. Leaves compute counts, sums and histograms, from
+//! which the front builds the requested series.
 
 mod by_columns;
 
@@ -21,13 +21,13 @@ use super::reads::Reads;
 use super::trace::{TraceFacts, looks_whole};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Traces that are read again as a whole in one go, as in searches.
-const READ_WHOLE_AT_ONCE: usize = 512;
+/// Batch size for re-reading partially scanned traces in full.
+const REFETCH_BATCH: usize = 512;
 
-/// Buckets of a histogram from one power of two to the next: quantiles are off by 2 % at most.
-const BUCKETS_A_DOUBLING: f64 = 32.0;
+/// Histogram buckets per power of two, which bounds the quantile error at about 2%.
+const BUCKETS_PER_DOUBLING: f64 = 32.0;
 
-/// Equal intervals of time. Each has its end and not its start, as in Prometheus.
+/// Consecutive time intervals of equal length. Each is `(start, end]`, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intervals {
     pub start_unix_nano: u64,
@@ -36,23 +36,24 @@ pub struct Intervals {
 }
 
 impl Intervals {
-    /// One interval of any length.
+    /// Creates a single interval that spans the time range.
     pub fn one(time_unix_nano: Range<u64>) -> Self {
         let step_nanos = time_unix_nano.end.saturating_sub(time_unix_nano.start).max(1);
         Intervals { start_unix_nano: time_unix_nano.start, step_nanos, count: 1 }
     }
 
-    /// Intervals that end at multiples of the step, from the one at or before the start of a time range to the one at or
-    /// after its end: values stay where they are from one refresh to the next.
+    /// Creates intervals that end at multiples of the step, rounding the time range outwards, so values are
+    /// stable across dashboard refreshes. Fails if the step is 0 or there are more than `steps_max`
+    /// intervals.
     pub fn aligned(
         time_unix_nano: Range<u64>,
         step_nanos: u64,
         steps_max: usize,
     ) -> Result<Self, QueryError> {
         if step_nanos == 0 {
-            return Err(QueryError::bad("the step has to be positive"));
+            return Err(QueryError::bad("the step must be positive"));
         }
-        // The interval before the first one begins after 1970.
+        // The first interval must not start before the Unix epoch.
         let first = (time_unix_nano.start / step_nanos).max(1);
         let last = time_unix_nano.end.div_ceil(step_nanos).max(first);
         let count = last - first + 1;
@@ -70,50 +71,50 @@ impl Intervals {
         self.start_unix_nano.saturating_add((u64::from(index) + 1).saturating_mul(self.step_nanos))
     }
 
-    /// Times from the first interval to the last.
+    /// Returns the time range covered by all intervals.
     fn time_unix_nano(&self) -> Range<u64> {
         self.start_unix_nano..self.end_unix_nano(self.count - 1).saturating_add(1)
     }
 
-    /// The interval that a time is in.
+    /// Returns the index of the interval that contains the timestamp.
     fn of(&self, unix_nano: u64) -> Option<u32> {
         let after = unix_nano.checked_sub(self.start_unix_nano)?.checked_sub(1)?;
         u32::try_from(after / self.step_nanos).ok().filter(|index| *index < self.count)
     }
 }
 
-/// A request for numbers over time.
+/// A leaf request for a TraceQL metrics query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MetricsRequest {
     pub query: Spanset,
-    /// The field whose values count; `None` where the spans themselves do.
+    /// The field to aggregate; `None` to count spans.
     pub of: Option<Field>,
     pub with_histogram: bool,
     pub by: Vec<Field>,
     pub intervals: Intervals,
 }
 
-/// The values that the spans of a series share, by the fields of `by`; `None` for a field that they lack.
+/// The grouping key of a series: one value per `by` field, or `None` if the spans lack that field.
 pub type Group = Vec<Option<(ValueKind, String)>>;
 
-/// What the spans of one leaf give.
+/// A leaf's partial aggregates for a TraceQL metrics query.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsReply {
-    /// Numbers of each group, by interval.
+    /// The aggregates per group and interval index.
     pub series: BTreeMap<Group, BTreeMap<u32, Summary>>,
     pub inspected_traces: u64,
     pub inspected_spans: u64,
 }
 
-/// What is known of some values.
+/// Mergeable statistics of a set of values: count, sum, minimum, maximum and an optional histogram.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     pub count: u64,
     pub sum: f64,
     pub min: f64,
     pub max: f64,
-    /// Count and sum of the values up to 2^(n/32) that are not in the bucket before; of those that are not positive at
-    /// the least `n`.
+    /// Histogram buckets: key `n` maps to the (count, sum) of the values in `(2^((n-1)/32), 2^(n/32)]`.
+    /// Non-positive values use `i32::MIN`.
     pub buckets: BTreeMap<i32, (u64, f64)>,
 }
 
@@ -124,9 +125,9 @@ impl Summary {
         self.count += 1;
         self.sum += value;
         if with_histogram {
-            // Conversion to an integer takes the nearest that there is.
+            // The cast to an integer saturates.
             let bucket =
-                if value > 0.0 { (value.log2() * BUCKETS_A_DOUBLING).ceil() as i32 } else { i32::MIN };
+                if value > 0.0 { (value.log2() * BUCKETS_PER_DOUBLING).ceil() as i32 } else { i32::MIN };
             let (count, sum) = self.buckets.entry(bucket).or_default();
             (*count, *sum) = (*count + 1, *sum + value);
         }
@@ -147,7 +148,7 @@ impl Summary {
         }
     }
 
-    /// The value that the share `quantile` of all is not above.
+    /// Estimates a quantile (0 to 1) from the histogram.
     pub fn quantile(&self, quantile: f64) -> f64 {
         let rank = (quantile.clamp(0.0, 1.0) * self.count as f64).ceil().max(1.0) as u64;
         if rank >= self.count {
@@ -158,16 +159,17 @@ impl Summary {
             seen += count;
             seen >= rank
         });
-        // The mean of a bucket, which is the value itself where few values meet.
+        // Use the bucket's mean, which is exact if the bucket holds a single value.
         bucket.map_or(self.max, |(count, sum)| sum / *count as f64)
     }
 
-    /// The powers of two, each by its exponent, that are the least not below some value.
+    /// Returns, for each populated bucket, the exponent of the smallest power of two not below its values.
+    /// May repeat exponents.
     pub fn powers(&self) -> impl Iterator<Item = i32> {
         self.buckets.keys().map(|bucket| power_of(*bucket))
     }
 
-    /// The number of values up to a power of two, and above the one before.
+    /// Returns the number of values in `(2^(power-1), 2^power]`.
     pub fn count_of_power(&self, power: i32) -> u64 {
         let of_power = self.buckets.iter().filter(|(bucket, _)| power_of(**bucket) == power);
         of_power.map(|(_, (count, _))| count).sum()
@@ -175,10 +177,10 @@ impl Summary {
 }
 
 fn power_of(bucket: i32) -> i32 {
-    (f64::from(bucket) / BUCKETS_A_DOUBLING).ceil() as i32
+    (f64::from(bucket) / BUCKETS_PER_DOUBLING).ceil() as i32
 }
 
-/// Counts in one leaf's traces.
+/// Computes the partial aggregates of a metrics query from this leaf's traces.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<MetricsReply, QueryError> {
     if let Some(reply) = by_columns::leaf(context, request)? {
         return Ok(reply);
@@ -216,11 +218,12 @@ pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), Qu
     if count <= max {
         return Ok(());
     }
-    let message = format!("the query gives more {what} than the limit {what}_max of {max}");
+    let message = format!("the query returns more {what} than the limit {what}_max of {max}");
     Err(QueryError::new(QueryErrorKind::Limit, message))
 }
 
-/// Visits the traces that run in a time range: as a whole, where what the query selects or shows can depend on that.
+/// Visits the traces that overlap the time range. If `needs_whole`, traces that appear incomplete are re-read
+/// in full.
 fn each_trace(
     context: &LeafContext<'_>,
     time_unix_nano: &Range<u64>,
@@ -239,7 +242,7 @@ fn each_trace(
             if filter.may_select(spans) {
                 in_part.insert(spans[0].span.trace_id);
             }
-            if in_part.len() < READ_WHOLE_AT_ONCE {
+            if in_part.len() < REFETCH_BATCH {
                 Ok(())
             } else {
                 read_whole(context, std::mem::take(&mut in_part), visit)
@@ -267,7 +270,8 @@ fn read_whole(
     })
 }
 
-/// The number that a span counts with: 1, or the first one of a field, durations in nanoseconds.
+/// Returns a span's sample: the first finite numeric value of field `of` (durations in nanoseconds), or 1
+/// without a field.
 fn value(subject: Subject<'_>, of: Option<&Field>) -> Option<f64> {
     let Some(field) = of else { return Some(1.0) };
     let mut value = None;
@@ -297,7 +301,7 @@ fn each_item(subject: Subject<'_>, field: &Field, visit: &mut dyn FnMut(Item<'_>
     });
 }
 
-/// The numbers of all leaves.
+/// Merges the partial aggregates of all leaves.
 pub fn merge(replies: Vec<MetricsReply>) -> MetricsReply {
     let mut merged = MetricsReply::default();
     for reply in replies {
@@ -331,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_near_wherever_values_meet() {
+    fn quantiles_are_accurate_after_merging() {
         let mut halves = [Summary::default(), Summary::default()];
         for n in 1..=1000 {
             halves[n % 2].add(n as f64 / 100.0, true);

@@ -1,8 +1,9 @@
-//! Queries of traces: TraceQL, traces by id, names to search for, and calls between services. The Jaeger and Tempo
-//! APIs both ask here.
+//! Trace queries for the Jaeger and Tempo APIs: TraceQL, lookup by id, tag names and values, and service
+//! dependencies.
 //!
-//! A whole trace lives in one shard and therefore on one leaf, so that filters over all of its spans run there. Only one that
-//! was under way when the number of shards changed lies in two, and each judges what it has.
+//! All spans of a trace are in one shard, so filters over a whole trace run on one leaf. The exception is a
+//! trace that was in progress when the shard count changed: it is split over two shards, and each leaf
+//! evaluates only the spans it has.
 
 pub mod ast;
 mod lexer;
@@ -39,7 +40,7 @@ pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
 pub use parser::{parse, parse_metrics, parse_unfinished};
 pub use search::{SearchReply, SearchRequest, SpanSummary, TraceSummary};
 
-/// The request to a leaf about traces.
+/// A trace query request to a leaf.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafRequest {
     Search(SearchRequest),
@@ -49,7 +50,7 @@ pub enum LeafRequest {
     Metrics(MetricsRequest),
 }
 
-/// A leaf's reply; of the same variant as its request.
+/// A leaf's reply to a trace query. The variant matches the request's variant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafReply {
     Search(SearchReply),
@@ -60,7 +61,7 @@ pub enum LeafReply {
 }
 
 impl LeafReply {
-    /// The reply to a search.
+    /// Unwraps a search reply. Fails for any other variant.
     pub fn into_search(self) -> Result<SearchReply, QueryError> {
         match self {
             LeafReply::Search(reply) => Ok(reply),
@@ -68,7 +69,7 @@ impl LeafReply {
         }
     }
 
-    /// The reply to a request for traces.
+    /// Unwraps a trace-by-id reply. Fails for any other variant.
     pub fn into_traces(self) -> Result<TracesReply, QueryError> {
         match self {
             LeafReply::Traces(reply) => Ok(reply),
@@ -76,7 +77,7 @@ impl LeafReply {
         }
     }
 
-    /// The reply to a request for names.
+    /// Unwraps a name listing reply. Fails for any other variant.
     pub fn into_names(self) -> Result<NamesReply, QueryError> {
         match self {
             LeafReply::Names(reply) => Ok(reply),
@@ -84,7 +85,7 @@ impl LeafReply {
         }
     }
 
-    /// The reply to a request for dependencies.
+    /// Unwraps a service dependencies reply. Fails for any other variant.
     pub fn into_dependencies(self) -> Result<DependenciesReply, QueryError> {
         match self {
             LeafReply::Dependencies(reply) => Ok(reply),
@@ -92,7 +93,7 @@ impl LeafReply {
         }
     }
 
-    /// The reply to a request for numbers over time.
+    /// Unwraps a TraceQL metrics reply. Fails for any other variant.
     pub fn into_metrics(self) -> Result<MetricsReply, QueryError> {
         match self {
             LeafReply::Metrics(reply) => Ok(reply),
@@ -104,11 +105,11 @@ impl LeafReply {
 fn wrong_variant(wanted: &str) -> QueryError {
     QueryError::new(
         QueryErrorKind::Internal,
-        format!("a leaf was asked for {wanted} and sent something else"),
+        format!("a storage node sent the wrong reply type to a request for {wanted}"),
     )
 }
 
-/// Answers from one node's rows. Blocks and computes: not for the reactor.
+/// Executes a trace request on this node's rows. Blocking: do not call it on an async runtime thread.
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
     Ok(match request {
         LeafRequest::Search(request) => LeafReply::Search(search::leaf(context, request)?),

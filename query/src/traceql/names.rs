@@ -1,7 +1,7 @@
-//! Names to search for: services, operations, attribute names and values.
+//! Lists services, operations, attribute names and attribute values for search forms and autocompletion.
 //!
-//! Services and resource attributes come from the streams of all rows in range. The others are read from spans,
-//! newest first, up to a bound; a reply that met a bound says so.
+//! Services and resource attributes come from the streams in the time range. Everything else is read from
+//! spans, newest first, up to a limit. A reply that hits a limit is marked incomplete.
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -18,17 +18,17 @@ use super::trace::{TraceFacts, service_name};
 use crate::text::value_text;
 use crate::{LeafContext, QueryError};
 
-/// Most spans that one leaf looks at for names.
+/// Maximum number of spans that a leaf scans to list names.
 pub const SPANS_INSPECTED_MAX: u64 = 1_000_000;
 
-/// Most names that one reply may hold.
+/// Maximum number of names in a reply.
 pub const NAMES_MAX: usize = 10_000;
 
-/// A request for names.
+/// A request to list services, operations, attribute names or attribute values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NamesRequest {
     pub of: NamesOf,
-    /// Nanoseconds since the Unix epoch; names are those of spans that run at some moment of this time.
+    /// Only spans that overlap this range, in Unix nanoseconds, are considered.
     pub time_unix_nano: Range<u64>,
 }
 
@@ -39,8 +39,7 @@ pub enum NamesOf {
     Operations {
         service: String,
     },
-    /// Attribute names in the given scopes (resource, span, event, link, instrumentation): all, or those of the spans
-    /// that a query selects.
+    /// Attribute names in the given scopes, optionally only from spans that match `query`.
     Attributes {
         scopes: BTreeSet<AttributeScope>,
         #[serde(default)]
@@ -53,10 +52,10 @@ pub enum NamesOf {
     },
 }
 
-/// One name. Its variant follows from the request.
+/// A listed service, operation, attribute name or value, depending on the request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Name {
-    /// A service; empty for resources that name none.
+    /// A service name; empty if the resource has none.
     Service(String),
     /// A span name; `kind` is OTLP's `SpanKind`.
     Operation {
@@ -73,7 +72,7 @@ pub enum Name {
     },
 }
 
-/// The type of a value, as Tempo tells them apart.
+/// The type of a value in Tempo's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ValueKind {
     String,
@@ -88,11 +87,11 @@ pub enum ValueKind {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NamesReply {
     pub names: BTreeSet<Name>,
-    /// The bound that was met, where there may be more names.
+    /// If the list may be incomplete, a message describing the limit that was reached.
     pub incomplete: Option<String>,
 }
 
-/// Collects one leaf's names.
+/// Collects the requested names from this leaf's spans and streams.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<NamesReply, QueryError> {
     let mut names = Names { reply: NamesReply::default(), spans: 0 };
     let time = &request.time_unix_nano;
@@ -128,8 +127,8 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<
     Ok(names.reply)
 }
 
-/// Merges the names of all leaves, each once and in order. At most `limit` of them stay, which `incomplete` does not
-/// show.
+/// Merges the names from all leaves, sorted and deduplicated. Truncating to `limit` does not set
+/// `incomplete`.
 pub fn merge(replies: Vec<NamesReply>, limit: usize) -> NamesReply {
     let mut merged = NamesReply::default();
     for reply in replies {
@@ -189,7 +188,7 @@ impl Names {
                     return ControlFlow::Break(());
                 }
                 if self.spans >= SPANS_INSPECTED_MAX {
-                    let text = format!("names are those of the newest {SPANS_INSPECTED_MAX} spans only");
+                    let text = format!("only the newest {SPANS_INSPECTED_MAX} spans were searched");
                     self.reply.incomplete.get_or_insert(text);
                     return ControlFlow::Break(());
                 }
@@ -261,7 +260,7 @@ fn value_name(value: &AnyValue) -> Name {
     Name::Value { kind, text: value_text(value).into_owned() }
 }
 
-/// A value with its type, as names and groups have it.
+/// Converts a value to the (type, text) form used in value listings and grouping keys.
 pub(super) fn kind_and_text(item: Item<'_>) -> (ValueKind, String) {
     match item {
         Item::Text(text) => (ValueKind::String, text.to_owned()),

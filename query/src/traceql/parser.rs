@@ -1,7 +1,7 @@
-//! Parses TraceQL. What the language has and oteld does not is refused by name.
+//! The TraceQL parser. Unsupported features produce an error that names the feature.
 //!
-//! The grammar is Tempo's (its TraceQL language documentation): `&&` and `||` have one precedence and group to
-//! the left; structural operators between spansets, and comparisons between values, bind tighter.
+//! The grammar follows Tempo's TraceQL documentation: `&&` and `||` have equal precedence and are
+//! left-associative. Structural operators and comparisons bind tighter.
 
 mod condition;
 mod fields;
@@ -18,11 +18,11 @@ pub use fields::parse_field;
 pub use metrics::parse_metrics;
 pub use unfinished::parse_unfinished;
 
-/// Most brackets that may be open at once.
+/// Maximum nesting depth of brackets.
 const DEPTH_MAX: usize = 64;
 
-/// Most operators of a query that make its tree deeper: changes from `&&` to `||` or back, first ones included,
-/// structural operators and arithmetic.
+/// Maximum number of operators that deepen the syntax tree: structural operators, arithmetic, and each run of
+/// `&&` or `||`.
 const DEEPER_MAX: usize = 128;
 
 /// Parses a query of at most `length_max` bytes.
@@ -39,7 +39,8 @@ struct Parser {
     end: usize,
     depth: usize,
     deeper: usize,
-    /// The number of conditions that were left out since they are not finished; `None` where that is an error.
+    /// Number of incomplete conditions skipped for autocompletion; `None` in strict mode, where they are
+    /// errors.
     unfinished: Option<usize>,
 }
 
@@ -84,7 +85,7 @@ impl Parser {
         if self.take(symbol) { Ok(()) } else { Err(self.unexpected(&format!("{symbol:?}"))) }
     }
 
-    /// As `expect`; a query that is being typed may end before.
+    /// Expects a closing bracket, which may be missing when parsing an incomplete query.
     fn close(&mut self, bracket: &'static str) -> Result<(), QueryError> {
         let is_cut = self.unfinished.is_some() && matches!(self.peek(), None | Some(Token::Symbol("}")));
         if is_cut { Ok(()) } else { self.expect(bracket) }
@@ -111,22 +112,22 @@ impl Parser {
         result
     }
 
-    /// Counts `left`, which becomes one level deeper, and returns it. Trees are walked by recursion, here and on every
-    /// leaf.
+    /// Counts one more level of tree depth against `DEEPER_MAX` and returns `left`. Depth is limited because
+    /// fronts and leaves walk the tree recursively.
     fn deepened<T>(&mut self, left: T) -> Result<T, QueryError> {
         self.deeper += 1;
         if self.deeper > DEEPER_MAX {
             return Err(error_at(
                 self.at(),
                 format!(
-                    "the query has more than {DEEPER_MAX} operators that nest (&& and || that alternate among them)"
+                    "the query has more than {DEEPER_MAX} nested operators (structural, arithmetic, or && and || that alternate)"
                 ),
             ));
         }
         Ok(left)
     }
 
-    /// A spanset and its stages.
+    /// Parses a spanset expression and its pipeline stages.
     fn pipeline(&mut self) -> Result<Spanset, QueryError> {
         let of = self.spanset()?;
         let mut stages = Vec::new();
@@ -161,7 +162,7 @@ impl Parser {
         }
     }
 
-    /// Spansets with structural operators between them.
+    /// Parses spansets joined by structural operators.
     fn related(&mut self) -> Result<Spanset, QueryError> {
         let mut left = self.spanset_part()?;
         while let Some((relation, choice)) = self.symbol().and_then(structural) {
@@ -180,7 +181,7 @@ impl Parser {
         }
         if let Some(Token::Word(word)) = self.peek() {
             return Err(if self.tokens.get(self.next + 1).is_some_and(|(_, t)| *t == Token::Symbol("(")) {
-                error_at(self.at(), format!("expected \"{{\": {word}() follows a | after a filter"))
+                error_at(self.at(), format!("expected \"{{\": {word}() must follow a filter and a |"))
             } else {
                 self.unexpected("\"{\"")
             });
@@ -194,8 +195,9 @@ impl Parser {
         Ok(Spanset::Filter(expr))
     }
 
-    /// Parses the end of a query: hints, if any, of which the `known` ones ask for nothing that oteld does not do anyway.
-    /// So `with (most_recent=true)` asks for the newest traces, and `sample=true` allows a less exact answer.
+    /// Parses optional `with (...)` hints and the end of the query. Hints in `known` are accepted and ignored
+    /// because oteld already satisfies them: `most_recent=true` requests the newest traces and `sample=true`
+    /// merely permits approximation.
     fn hints(&mut self, known: &[&str]) -> Result<(), QueryError> {
         if self.peek().is_none() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Stages of a pipeline, over the sets of spans that a query selects of one trace.
+//! Runs pipeline stages on the spansets selected from one trace.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,25 +15,25 @@ use super::item::{Item, arithmetic};
 use super::trace::TraceFacts;
 use crate::QueryError;
 
-/// What a set of spans is said to be where a span lacks the value that it is grouped by; Tempo's word.
+/// The group value for spans that lack the `by()` field, as in Tempo.
 const NIL: &str = "nil";
 
-/// Spans of one trace, by index and in order; at least one.
+/// A non-empty spanset: sorted indexes into one trace's spans.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Selected {
     pub(super) spans: Vec<usize>,
-    /// What the set was grouped by and compared with: `by(resource.service.name)`, `count()`.
+    /// The spanset's group values and aggregates, by names such as `by(resource.service.name)` or `count()`.
     pub(super) attributes: Vec<(String, AnyValue)>,
 }
 
 impl Selected {
-    /// `None` for no spans.
+    /// Creates a spanset, or returns `None` if `spans` is empty.
     pub(super) fn from_spans(spans: Vec<usize>) -> Option<Self> {
         (!spans.is_empty()).then_some(Selected { spans, attributes: Vec::new() })
     }
 }
 
-/// A stage, ready to be run.
+/// A compiled pipeline stage.
 #[derive(Debug)]
 pub(super) enum Stage {
     Filter(Set),
@@ -47,12 +47,12 @@ pub(super) enum Stage {
         op: Op,
         right: SetValue,
     },
-    /// Only says what is shown.
+    /// `select()`: a no-op here, since it only affects which fields are returned.
     Select,
 }
 
 impl Stage {
-    /// Fails on an invalid regular expression.
+    /// Compiles a stage. Fails if it contains an invalid regular expression.
     pub(super) fn new(stage: &ast::Stage) -> Result<Self, QueryError> {
         Ok(match stage {
             ast::Stage::Filter(spanset) => Stage::Filter(Set::new(spanset)?),
@@ -66,7 +66,7 @@ impl Stage {
     }
 }
 
-/// The sets that stages leave.
+/// Runs `stages` on the spansets in `first` and returns the resulting spansets.
 pub(super) fn run(stages: &[Stage], first: Vec<Selected>, facts: &TraceFacts<'_>) -> Vec<Selected> {
     stages.iter().fold(first, |sets, stage| match stage {
         Stage::Filter(filter) => {
@@ -88,11 +88,11 @@ pub(super) fn run(stages: &[Stage], first: Vec<Selected>, facts: &TraceFacts<'_>
     })
 }
 
-/// A set for each value, in the order in which they first come.
+/// Splits a spanset into one group per distinct value, in order of first occurrence.
 fn by(name: &str, value: &SpanValue, set: Selected, facts: &TraceFacts<'_>) -> Vec<Selected> {
     let parts = Parts::of_value(value);
     let mut groups: Vec<Selected> = Vec::new();
-    // The same text can be that of a string and of a number: values are told apart by how Rust writes them.
+    // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for index in set.spans {
         let mut first = (String::new(), AnyValue::from(NIL));
@@ -116,7 +116,8 @@ fn by(name: &str, value: &SpanValue, set: Selected, facts: &TraceFacts<'_>) -> V
     groups
 }
 
-/// The set with the numbers that it was compared by, if the comparison holds.
+/// Applies an aggregate filter. If the spanset passes, returns it with the aggregates added to its
+/// attributes.
 fn having(
     left: &SetValue,
     op: Op,
@@ -137,7 +138,8 @@ fn having(
     Some(set)
 }
 
-/// The value of a set; `None` where no span has what is asked for. Aggregates are added to `numbers` by their names.
+/// Evaluates an aggregate expression on a spanset, appending each aggregate's name and value to `numbers`.
+/// Returns `None` if no span has a value to aggregate.
 fn of_set<'v>(
     value: &'v SetValue,
     set: &Selected,
@@ -196,7 +198,7 @@ fn combine(function: AggregateFunction, one: Item<'static>, other: Item<'static>
     Some(if other.is(op, one) == Some(true) { other } else { one })
 }
 
-/// A value as it is shown. Durations are text, as Tempo writes them.
+/// Converts a value for the response. Durations become strings, as in Tempo.
 pub(super) fn any_value(item: Item<'_>) -> AnyValue {
     match item {
         Item::Text(text) => AnyValue::from(text),

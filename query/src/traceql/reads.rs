@@ -1,4 +1,4 @@
-//! What a query looks at of each span, so that a scan reads nothing else.
+//! Projection pushdown: determines which span data a query needs, so the scan can skip the rest.
 
 use std::collections::BTreeSet;
 
@@ -6,18 +6,18 @@ use oteld_store::scan::RowParts;
 
 use super::ast::{AttributeScope, Field, Spanset};
 
-/// The parts of spans that some fields are in.
+/// The span attributes, events and links that a query needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reads {
-    /// Keys of the spans' own attributes; `None` for all of them.
+    /// Keys of the span attributes to read; `None` means all.
     keys: Option<BTreeSet<String>>,
     events: bool,
 }
 
 impl Reads {
-    /// What a query looks at, and what is shown of what it selects.
+    /// Computes the projection for `query` plus the additional output fields in `shown`.
     pub(super) fn of<'a>(query: &Spanset, shown: impl IntoIterator<Item = &'a Field>) -> Self {
-        // A tag is looked for in all attributes, those of events included.
+        // A tag search examines all attributes, including event attributes.
         let has_text = query.has_text();
         let mut reads = Reads { keys: (!has_text).then(BTreeSet::new), events: has_text };
         query.fields(&mut |field| reads.add(field));
@@ -34,7 +34,7 @@ impl Reads {
         }
     }
 
-    /// Calls `read` with the parts.
+    /// Calls `read` with the equivalent projection for the store's scan.
     pub(super) fn with_parts<T>(&self, read: impl FnOnce(&RowParts<'_>) -> T) -> T {
         let RowParts { body, fields, .. } = RowParts::ALL;
         let events = self.events;

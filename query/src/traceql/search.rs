@@ -1,4 +1,4 @@
-//! Searches for traces, and gives them as bounded summaries, newest first.
+//! Trace search: returns size-limited summaries of the matching traces, newest first.
 
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -17,28 +17,28 @@ use super::reads::Reads;
 use super::trace::{TraceFacts, duration_nanos, looks_whole};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Most spans of a trace that a summary shows, whatever the request says.
+/// Upper bound on the spans listed per spanset in a trace summary, regardless of the request.
 pub const SPANS_PER_TRACE_MAX: usize = 100;
 
-/// Most sets of spans that a summary shows, of a trace that stages divided.
+/// Maximum number of spansets in a trace summary. `by()` can split a trace into many.
 pub const SETS_PER_TRACE_MAX: usize = 100;
 
-/// Traces that are read again as a whole in one go. More make a search that is cut short by its limit read more than it
-/// needs.
-const READ_WHOLE_AT_ONCE: usize = 512;
+/// Batch size for re-reading partially scanned traces in full. Larger batches waste reads when a search
+/// reaches its limit early.
+const REFETCH_BATCH: usize = 512;
 
-/// A search for traces that have a span in the time range, if only its end.
+/// A search for matching traces with at least one span that overlaps the time range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SearchRequest {
     pub query: Spanset,
-    /// Nanoseconds since the Unix epoch. A trace is found by the spans that run at some moment of this time, and judged
-    /// and shown as a whole.
+    /// Search range in Unix nanoseconds. A trace is discovered through spans that overlap the range, then
+    /// evaluated and summarized in full.
     pub time_unix_nano: Range<u64>,
-    /// Shortest and longest duration of the whole trace, both included.
+    /// Inclusive (minimum, maximum) duration of the whole trace.
     pub trace_duration_nanos: (u64, u64),
-    /// Most traces to return: those whose latest span in range is newest.
+    /// Maximum number of traces to return. Traces are ranked by their latest span in the range, newest first.
     pub limit: usize,
-    /// Most selected spans that each summary shows.
+    /// Maximum number of matching spans listed in each summary.
     pub spans_per_trace: usize,
 }
 
@@ -50,29 +50,29 @@ pub struct SearchReply {
     pub inspected_spans: u64,
 }
 
-/// A trace that was found.
+/// A summary of a trace that matches a search.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TraceSummary {
     pub trace_id: [u8; 16],
-    /// `None` where no span without a parent is stored; the service is empty where the root does not name one.
+    /// The root span's service and name; `None` if no root span is stored. The service may be empty.
     pub root: Option<RootSpan>,
     pub start_unix_nano: u64,
     pub duration_nanos: u64,
-    /// Start of the latest span in the searched range: what "newest first" goes by.
+    /// Start time of the trace's latest span in the search range. Results are sorted by this value.
     pub latest_unix_nano: u64,
-    /// The number of spans that the query selected: of the first set, where stages made several.
+    /// Number of matching spans in the trace's first spanset.
     pub matched: u64,
-    /// The earliest of these spans.
+    /// The earliest matching spans of the first spanset.
     pub spans: Vec<SpanSummary>,
-    /// What the set was grouped by and compared with.
+    /// The first spanset's `by()` group values and aggregates.
     #[serde(default)]
     pub attributes: Vec<(String, AnyValue)>,
-    /// The other sets.
+    /// The spansets after the first, if the pipeline produced several.
     #[serde(default)]
     pub more_sets: Vec<SpanSetSummary>,
 }
 
-/// One of several sets of spans that stages made of what a query selected.
+/// A summary of one of the spansets that a pipeline produced from a trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SpanSetSummary {
     pub matched: u64,
@@ -93,11 +93,11 @@ pub struct SpanSummary {
     pub name: String,
     pub start_unix_nano: u64,
     pub duration_nanos: u64,
-    /// The fields that the query asked about: attributes by key, intrinsics by name.
+    /// Values of the fields that the query references, keyed by attribute key or intrinsic name.
     pub attributes: Vec<(String, AnyValue)>,
 }
 
-/// Searches one leaf. Reads a trace again as a whole where only a part of it may be in the time range.
+/// Runs a search on this leaf. Traces that may extend beyond the time range are re-read in full.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<SearchReply, QueryError> {
     if request.limit > context.limits.entries_max {
         return Err(QueryError::new(
@@ -136,7 +136,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
     }
 }
 
-/// The traces of all leaves together: the newest, at most `limit`.
+/// Merges the search results of all leaves, keeping the `limit` newest traces.
 pub fn merge(replies: Vec<SearchReply>, limit: usize) -> SearchReply {
     let mut merged = SearchReply::default();
     for reply in replies {
@@ -149,8 +149,8 @@ pub fn merge(replies: Vec<SearchReply>, limit: usize) -> SearchReply {
 }
 
 impl TraceSummary {
-    /// Adds what was found of the same trace in another shard: one that was under way when the number of shards changed lies
-    /// in two.
+    /// Merges another shard's summary of the same trace. A trace spans two shards if it was in progress when
+    /// the shard count changed.
     fn add(&mut self, other: TraceSummary) {
         let end = |trace: &TraceSummary| trace.start_unix_nano.saturating_add(trace.duration_nanos);
         let ends = end(self).max(end(&other));
@@ -171,7 +171,7 @@ impl TraceSummary {
     }
 }
 
-/// The newest traces, each once.
+/// Merges duplicate traces and keeps the `limit` newest.
 fn newest(traces: &mut Vec<TraceSummary>, limit: usize) {
     let mut by_id: BTreeMap<[u8; 16], TraceSummary> = BTreeMap::new();
     for trace in traces.drain(..) {
@@ -190,9 +190,9 @@ struct Search<'a> {
     request: &'a SearchRequest,
     filter: Filter,
     shown: BTreeSet<&'a Field>,
-    /// Traces of which only a part may be in the time range, with the start of their latest span there.
+    /// Possibly incomplete traces that await a full read, as (trace id, start of the latest span in range).
     in_part: Vec<([u8; 16], u64)>,
-    /// Start of the latest span in range of the oldest trace that was found.
+    /// The smallest `latest_unix_nano` among the traces found so far.
     oldest_unix_nano: u64,
     reply: SearchReply,
 }
@@ -204,7 +204,8 @@ impl Search<'_> {
             return Ok(ControlFlow::Continue(()));
         };
         let full = self.reply.traces.len() >= self.request.limit;
-        // Traces of one start come in no promised order: all of them are looked at, so that the choice is not luck.
+        // Traces with equal timestamps arrive in any order. Inspect them all so that the result is
+        // deterministic.
         if full && latest < self.oldest_unix_nano {
             return Ok(ControlFlow::Break(()));
         }
@@ -215,15 +216,15 @@ impl Search<'_> {
             self.add(found);
         } else if self.filter.may_select(spans) {
             self.in_part.push((spans[0].span.trace_id, latest));
-            if self.in_part.len() >= READ_WHOLE_AT_ONCE {
+            if self.in_part.len() >= REFETCH_BATCH {
                 self.read_whole()?;
             }
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Reads the traces that were seen in part as a whole, all at once: each look into memory and pages costs the same
-    /// for one trace as for many.
+    /// Reads all pending partial traces in full and evaluates them. Batched because a lookup in memtables and
+    /// pages costs the same for one trace as for many.
     fn read_whole(&mut self) -> Result<(), QueryError> {
         let latest: BTreeMap<[u8; 16], u64> = self.in_part.drain(..).collect();
         if latest.is_empty() {
@@ -281,7 +282,7 @@ impl Search<'_> {
         let mut shown: Vec<(String, AnyValue)> = Vec::new();
         for field in &self.shown {
             let (name, value) = match field {
-                // What a summary has anyway, or what is not the span's.
+                // Skip trace-level fields and fields that every summary already includes.
                 Field::Name | Field::Duration | Field::SpanId | Field::TraceId | Field::IsRoot => continue,
                 Field::TraceDuration | Field::RootName | Field::RootServiceName => continue,
                 Field::Attribute { key, .. } => (key.clone(), first_value(subject, field)),
@@ -300,7 +301,7 @@ impl Search<'_> {
     }
 }
 
-/// The value of a field, or that of the first event or link that has one.
+/// Returns a field's value. For event and link fields, uses the first event or link that has one.
 fn first_value(subject: Subject<'_>, field: &Field) -> Option<AnyValue> {
     let mut parts = Parts::default();
     parts.add(field);

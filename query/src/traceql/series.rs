@@ -1,4 +1,4 @@
-//! Series of numbers, as a metrics query asks for them, out of what leaves counted.
+//! Builds the result series of a TraceQL metrics query from the leaves' aggregates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,17 @@ use super::metrics::{Group, Intervals, MetricsReply, MetricsRequest, Summary, ch
 use super::names::ValueKind;
 use crate::{Limits, QueryError};
 
-/// Most samples of one answer, which is held as text too.
+/// Maximum number of samples in a response, which is also buffered as text.
 const SAMPLES_MAX: usize = 2_000_000;
 
-/// A series, with its numbers by the ends of their intervals in nanoseconds since the Unix epoch.
+/// A result series. Samples are keyed by the end of their interval, in Unix nanoseconds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
     pub labels: Vec<(String, AnyValue)>,
     pub samples: BTreeMap<u64, f64>,
 }
 
-/// The request to leaves that a query needs.
+/// Builds the leaf request for a metrics query.
 pub fn request(query: &MetricsQuery, intervals: Intervals) -> MetricsRequest {
     MetricsRequest {
         query: query.of.clone(),
@@ -32,14 +32,15 @@ pub fn request(query: &MetricsQuery, intervals: Intervals) -> MetricsRequest {
     }
 }
 
-/// The series of a query, from the merged reply of all leaves.
+/// Computes a query's series from the merged reply of all leaves. Fails if the series or sample limit is
+/// exceeded.
 pub fn series(
     query: &MetricsQuery,
     reply: &MetricsReply,
     intervals: Intervals,
     limits: &Limits,
 ) -> Result<Vec<Series>, QueryError> {
-    // Leaves count what is there; series of counts have zeros in between.
+    // Check the limits again: leaves omit empty intervals, but count series are filled with zeros.
     let (mut all, mut samples) = (Vec::new(), 0);
     let unit = if query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
     for (group, by_interval) in &reply.series {
@@ -79,12 +80,12 @@ fn any_value((kind, text): &(ValueKind, String)) -> AnyValue {
     typed.unwrap_or_else(|| AnyValue::from(text.as_str()))
 }
 
-/// The numbers of one group, on their way to series.
+/// The per-interval aggregates of one group, from which its series are built.
 struct Numbers<'a> {
     labels: Vec<(String, AnyValue)>,
     by_interval: &'a BTreeMap<u32, Summary>,
     intervals: Intervals,
-    /// Durations are counted in nanoseconds and shown in seconds.
+    /// Divisor for output values: 1e9 for durations (nanoseconds to seconds), otherwise 1.
     unit: f64,
 }
 
@@ -101,7 +102,7 @@ impl Numbers<'_> {
         self.by_interval.values().flat_map(Summary::powers).collect()
     }
 
-    /// One series, or several where the function gives more than one number.
+    /// Builds the group's series: one per quantile or histogram bucket, otherwise a single series.
     fn series(self, query: &MetricsQuery) -> Vec<Series> {
         let seconds = self.intervals.step_nanos as f64 / 1e9;
         let (name, samples) = match &query.function {
@@ -138,13 +139,13 @@ impl Numbers<'_> {
         self.labels.iter().cloned().chain([(name.to_owned(), value)]).collect()
     }
 
-    /// A number for each interval: zero where there was no span.
+    /// Computes a sample for every interval, with zero for intervals without spans.
     fn counts(&self, count: impl Fn(&Summary) -> f64) -> BTreeMap<u64, f64> {
         let of = |index: u32| self.by_interval.get(&index).map_or(0.0, &count);
         (0..self.intervals.count).map(|index| (self.intervals.end_unix_nano(index), of(index))).collect()
     }
 
-    /// A number for each interval with spans.
+    /// Computes a sample for each interval that has spans.
     fn values(&self, value: impl Fn(&Summary) -> f64) -> BTreeMap<u64, f64> {
         let of = |(index, summary): (&u32, &Summary)| {
             (self.intervals.end_unix_nano(*index), value(summary) / self.unit)
@@ -153,7 +154,7 @@ impl Numbers<'_> {
     }
 }
 
-/// Keeps of each time the samples of the `count` series that come first by `rank`, equal ones in the order of series.
+/// At each timestamp, keeps the `count` samples with the lowest `rank`. Ties are broken by series order.
 fn keep_first(all: &mut [Series], count: usize, rank: impl Fn(f64) -> f64) {
     let mut times: BTreeMap<u64, Vec<(f64, usize)>> = BTreeMap::new();
     for (place, one) in all.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Facts about a trace as a whole.
+//! Trace-level properties such as the root span and total duration.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -12,17 +12,17 @@ pub use super::tree::distinct_ids;
 /// The resource attribute that names a service (OpenTelemetry semantic conventions).
 pub const SERVICE_NAME: &str = "service.name";
 
-/// The service that a resource belongs to; empty where it does not say.
+/// Returns a resource's `service.name`, or an empty string if it is not set.
 pub fn service_name(resource: &Resource) -> &str {
     resource.attributes.get_str(SERVICE_NAME).unwrap_or_default()
 }
 
-/// Nanoseconds that a span took; 0 when it ends before it starts.
+/// Returns a span's duration in nanoseconds, or 0 if it ends before it starts.
 pub fn duration_nanos(row: &SpanRow) -> u64 {
     row.span.end_time_unix_nano.saturating_sub(row.span.start_time_unix_nano)
 }
 
-/// Facts about a trace, from the spans at hand.
+/// Trace-level properties computed from the loaded spans.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct TraceFacts<'a> {
     pub(super) spans: &'a [SpanRow],
@@ -34,7 +34,7 @@ pub(super) struct TraceFacts<'a> {
 }
 
 impl<'a> TraceFacts<'a> {
-    /// Facts from spans in order of their starts; at least one.
+    /// Computes trace-level properties. `spans` must be non-empty and sorted by start time.
     pub(super) fn of(spans: &'a [SpanRow]) -> Self {
         let start_unix_nano = spans.iter().map(|row| row.span.start_time_unix_nano).min().unwrap_or(0);
         TraceFacts {
@@ -46,7 +46,7 @@ impl<'a> TraceFacts<'a> {
         }
     }
 
-    /// The tree, which is made when it is first asked for.
+    /// Returns the span tree, building it on first use.
     pub(super) fn tree(&self) -> &Tree {
         self.tree.get_or_init(|| Tree::of(self.spans))
     }
@@ -68,8 +68,8 @@ fn end_of(spans: &[SpanRow]) -> u64 {
     spans.iter().map(|row| row.span.end_time_unix_nano).max().unwrap_or(0)
 }
 
-/// True when spans that run at some moment of `time` show no sign that others of their trace do not: a root is there, so
-/// is each parent, and all of them start and end within.
+/// Returns whether the spans scanned in `time` appear to form a complete trace: a root and every parent are
+/// present, and all spans lie entirely within the range.
 pub(super) fn looks_whole(spans: &[SpanRow], time: &Range<u64>) -> bool {
     if time.start == 0 && time.end == u64::MAX {
         return true;

@@ -1,4 +1,4 @@
-//! The tree that the spans of a trace are, and who stands where in it.
+//! The span tree of a trace, and the structural relations between its spans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,28 +7,30 @@ use oteld_store::model::SpanRow;
 use super::ast::{Choice, Relation};
 use super::trace::service_name;
 
-/// OTLP's `SpanKind` of the side that is called, server or consumer.
+/// OTLP `SpanKind` values of the callee side: server and consumer.
 const CALLED: [u8; 2] = [2, 5];
-/// That of the side that calls, client or producer.
+/// OTLP `SpanKind` values of the caller side: client and producer.
 const CALLING: [u8; 2] = [3, 4];
 
-/// Parents of spans, all by index.
+/// The parent-child structure of a trace. Spans are identified by index.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Tree {
     parents: Vec<Option<usize>>,
-    /// Every span, parents before their children.
+    /// All span indexes in topological order, parents first.
     order: Vec<usize>,
-    /// The spans that have one parent have one number: also where that parent is not stored.
+    /// The sibling group id of each span; `None` for roots. Spans with the same parent share an id, even if
+    /// the parent is not stored.
     families: Vec<Option<usize>>,
     places: Vec<Place>,
 }
 
-/// The place of a span as a nested set: `left` and `right` of its descendants lie between its own.
+/// A span's position in the nested set model: its `left` and `right` bounds enclose the bounds of all its
+/// descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) left: i64,
     pub(super) right: i64,
-    /// `left` of the parent, -1 where there is none.
+    /// The parent's `left` bound, or -1 if the span has no parent.
     pub(super) parent: i64,
     pub(super) child_count: i64,
 }
@@ -61,7 +63,8 @@ impl Tree {
         self.places[index]
     }
 
-    /// The spans that a structural operator chooses of those on its sides, in order.
+    /// Applies a structural operator to the spans `left` and `right`, and returns the selected span indexes
+    /// in order.
     pub(super) fn choose(
         &self,
         left: &[usize],
@@ -85,8 +88,9 @@ impl Tree {
         }
     }
 
-    /// Tells of a span whether it stands in a relation to one of `to`. What that costs depends on the spans that are looked
-    /// at, not on the trace: a query can ask it for thousands of small sets of one trace.
+    /// Returns a predicate that tests whether a span has `relation` to any span in `to`. The cost depends on
+    /// the spans involved rather than on the trace size, because a query can evaluate thousands of small
+    /// spansets per trace.
     fn related(&self, to: &[usize], relation: Relation) -> Box<dyn Fn(usize) -> bool + '_> {
         let these: BTreeSet<usize> = to.iter().copied().collect();
         match relation {
@@ -101,7 +105,8 @@ impl Tree {
                 let mut sets: Vec<(i64, i64)> =
                     to.iter().map(|index| (self.places[*index].left, self.places[*index].right)).collect();
                 sets.sort_unstable();
-                // Sets lie in each other or apart: the one that reaches furthest has it, if any has.
+                // Intervals are nested or disjoint, so it suffices to check the largest right bound among
+                // those that start earlier.
                 let mut reach = 0;
                 for (_, right) in &mut sets {
                     reach = reach.max(*right);
@@ -130,7 +135,7 @@ impl Tree {
                 Box::new(move |index| {
                     let count =
                         self.families[index].and_then(|family| counts.get(&family)).copied().unwrap_or(0);
-                    // Nobody is a sibling of their own.
+                    // A span is not its own sibling.
                     count > usize::from(these.contains(&index))
                 })
             }
@@ -138,8 +143,8 @@ impl Tree {
     }
 }
 
-/// The parent of a span. Where client and server of a call share a span id, as in Zipkin's model, the client is the
-/// parent of the server, and children belong to the side whose service they are of.
+/// Finds a span's parent. If a client and a server span share an id, as in Zipkin, the client is the server's
+/// parent, and children attach to the side with the same service.
 fn parent_of(spans: &[SpanRow], by_id: &BTreeMap<[u8; 8], Vec<usize>>, index: usize) -> Option<usize> {
     let row = &spans[index];
     if CALLED.contains(&row.span.kind) {
@@ -157,7 +162,8 @@ fn parent_of(spans: &[SpanRow], by_id: &BTreeMap<[u8; 8], Vec<usize>>, index: us
     })
 }
 
-/// The spans, parents before their children. Spans can name each other as parents: such a circle is cut at its first.
+/// Sorts the spans topologically, parents first. Breaks parent cycles by making the first unvisited span a
+/// root.
 fn in_order(parents: &mut [Option<usize>]) -> Vec<usize> {
     let mut children: Vec<Vec<usize>> = vec![Vec::new(); parents.len()];
     for (index, parent) in parents.iter().enumerate() {
@@ -189,8 +195,8 @@ fn in_order(parents: &mut [Option<usize>]) -> Vec<usize> {
     order
 }
 
-/// Ids of each span and of its parent, zero for none, for views that know a span by its id alone: of spans that share one,
-/// the parent keeps it, and the other gets the next that is free.
+/// Returns unique (span id, parent id) pairs for clients that identify spans by id alone; a zero parent id
+/// means none. If two spans share an id, the parent keeps it and the other gets the next unused id.
 pub fn distinct_ids(spans: &[SpanRow]) -> Vec<([u8; 8], [u8; 8])> {
     let sent = |row: &SpanRow| (row.span.span_id, row.span.parent_span_id);
     let mut taken: BTreeSet<[u8; 8]> = spans.iter().map(|row| row.span.span_id).collect();
@@ -253,7 +259,7 @@ mod tests {
     const SERVER: u8 = 2;
     const CLIENT: u8 = 3;
 
-    /// Spans by (id, parent, kind, service).
+    /// Builds spans from (id, parent, kind, service) tuples.
     fn spans(of: &[(u8, u8, u8, &str)]) -> Vec<SpanRow> {
         let row = |(id, parent, kind, service): &(u8, u8, u8, &str)| {
             let resource = Resource {
@@ -270,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn structural_operators_choose_by_place() {
+    fn structural_operators_select_by_position() {
         // 0 ─ 1 ─ 3, 0 ─ 2 ─ 4, and 5, 6 whose parent is not stored.
         let tree = Tree::of(&spans(&[
             (1, 0, 1, "a"),
@@ -310,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_nested_sets() {
+    fn positions_are_nested_sets() {
         let tree = Tree::of(&spans(&[
             (1, 0, 1, "a"),
             (2, 1, 1, "a"),
@@ -357,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_that_are_each_others_parents_are_cut_apart() {
+    fn parent_cycles_are_broken() {
         let tree = Tree::of(&spans(&[(1, 2, 1, "a"), (2, 1, 1, "a"), (3, 3, 1, "a")]));
         assert_eq!((tree.parents, tree.order), (vec![None, Some(0), None], vec![2, 0, 1]));
     }

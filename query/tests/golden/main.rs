@@ -1,7 +1,7 @@
-//! Requests to leaves that fronts of earlier versions sent, kept as files beside this test: a storage node of a later
-//! version has to answer them while a cluster is upgraded.
+//! Golden files of leaf requests as encoded by older fronts. Newer storage nodes must still execute them
+//! during a rolling upgrade.
 //!
-//! A change of their encoding adds a directory with the next number, written before the change is merged by
+//! Before merging a change to the encoding, add the next numbered directory with
 //! `cargo test -p oteld-query --test golden -- --ignored`.
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
@@ -21,7 +21,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// The numbered directories, oldest first.
+/// Returns the golden file directory of each encoding version, oldest first.
 fn versions() -> Vec<PathBuf> {
     let entries = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let mut versions: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
@@ -29,7 +29,7 @@ fn versions() -> Vec<PathBuf> {
     versions
 }
 
-/// One request of each kind that plans make, by name.
+/// Returns one example of each kind of leaf request, keyed by golden file name.
 fn requests() -> BTreeMap<&'static str, LeafRequest> {
     let limits = Limits::default();
     let time_unix_nano = 1_000_000_000..2_000_000_000;
@@ -86,9 +86,9 @@ fn requests_of_every_version_are_answered() {
     }
 }
 
-/// A front of a later version sends a limit that nobody knows here yet.
+/// A newer front may send a limit that this version does not know.
 #[test]
-fn a_limit_that_is_not_known_is_passed_over() {
+fn unknown_limits_are_ignored() {
     let sent = BTreeMap::from([("series_max", 7_u64), ("planets_max", 9)]);
     let limits: Limits = rmp_serde::from_slice(&rmp_serde::to_vec_named(&sent).unwrap()).unwrap();
     assert_eq!(limits, Limits { series_max: 7, ..Limits::default() });

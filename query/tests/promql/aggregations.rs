@@ -1,4 +1,4 @@
-//! Aggregations.
+//! Tests of PromQL aggregation operators.
 
 use crate::world::{GAUGE, World};
 
@@ -86,21 +86,21 @@ fn large_numbers_do_not_swallow_small_ones() {
 }
 
 #[test]
-fn a_quantile_out_of_range_is_told() {
+fn a_quantile_out_of_range_warns() {
     let answer = world().instant("quantile(2, m)", 0.0).expect("an answer");
     let warnings: Vec<_> = answer.warnings.into_iter().collect();
     assert_eq!(warnings, ["PromQL warning: quantile value should be between 0 and 1, got 2"]);
 }
 
 #[test]
-fn a_k_that_is_no_number_of_series_is_refused() {
+fn invalid_k_is_rejected() {
     for (k, message) in [("NaN", "Parameter value is NaN"), ("1e30", "Scalar value 1e+30 overflows int64")] {
         assert_eq!(world().error(&format!("topk({k}, m)"), 0.0).message, message);
     }
 }
 
 #[test]
-fn count_values_counts_groups_together_that_only_its_label_told_apart() {
+fn count_values_merges_groups_differing_only_in_its_label() {
     let mut world = World::default();
     for (host, room, value) in [("a", "1", 5.0), ("b", "1", 5.0), ("c", "2", 7.0)] {
         world.samples("m", GAUGE, &[("host", host), ("room", room)], 10.0, [value]);

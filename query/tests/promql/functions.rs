@@ -1,12 +1,12 @@
-//! Functions of ranges, vectors and scalars.
+//! Tests of PromQL functions on range vectors, instant vectors and scalars.
 
 use crate::world::{COUNTER, GAUGE, World};
 
 fn counters() -> World {
     let mut world = World::default();
-    // 1 a second, sampled every 10 s.
+    // Increases by 1 per second, sampled every 10 s.
     world.samples("steady_total", COUNTER, &[], 10.0, (0..60).map(|i| 100.0 + f64::from(i) * 10.0));
-    // Falls to 5 at 30 s.
+    // Resets to 5 at 30 s.
     world.samples("reset_total", COUNTER, &[], 10.0, [10.0, 20.0, 30.0, 5.0, 15.0]);
     world.samples("gauge", GAUGE, &[], 10.0, [8.0, 6.0, 6.0, 10.0, 4.0]);
     world
@@ -39,8 +39,8 @@ fn rates_are_extrapolated_to_the_ends_of_the_window() {
 #[test]
 fn a_series_that_begins_or_ends_inside_is_extrapolated_by_half_a_step() {
     let world = counters();
-    // The samples end at 590: 11 s are more than 1.1 steps, so half a step is added.
-    // In (542, 602]: 550…590, 40 in 40 s; 8 s before are less than a step.
+    // The window (542, 602] has samples from 550 to 590, an increase of 40. The 8 s gap at the start is fully
+    // extrapolated. The 12 s gap at the end exceeds 1.1 sample intervals, so only half an interval is added.
     check(&world, 602.0, &[("increase(steady_total[1m])", "{} 53")]);
 }
 
@@ -198,7 +198,7 @@ fn labels_are_rewritten() {
 }
 
 #[test]
-fn a_rate_of_what_is_not_a_counter_is_told() {
+fn rate_of_a_non_counter_is_annotated() {
     let answer = counters().instant("rate(gauge[1m])", 40.0).expect("an answer");
     let infos: Vec<_> = answer.infos.into_iter().collect();
     assert!(

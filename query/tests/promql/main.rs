@@ -1,4 +1,4 @@
-//! PromQL from query text to answer, over rows on two leaves.
+//! End-to-end PromQL tests, from query text to result, with rows on two leaves.
 
 mod aggregations;
 mod functions;

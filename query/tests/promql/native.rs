@@ -1,4 +1,5 @@
-//! Exponential histograms as native histograms. The expected values are those of a Prometheus with the same samples.
+//! Tests of exponential histograms queried as native histograms. Expected values are Prometheus' results for
+//! the same samples.
 
 use oteld_store::model::*;
 
@@ -7,7 +8,7 @@ use crate::world::{GAUGE, World};
 const CUMULATIVE: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Cumulative };
 const DELTA: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Delta };
 
-/// A histogram with buckets from `offset` on.
+/// Builds an exponential histogram whose positive buckets start at index `offset`.
 fn histogram(scale: i32, offset: i32, counts: &[u64], zero_count: u64, sum: f64) -> PointValue {
     PointValue::ExponentialHistogram(Box::new(ExponentialHistogram {
         count: counts.iter().sum::<u64>() + zero_count,
@@ -26,7 +27,8 @@ fn world(kind: MetricKind, points: &[(f64, PointValue)]) -> World {
     world
 }
 
-/// 1 observation a second in (1,2] and 1 in (2,4], every 10 s.
+/// Builds a series sampled every 10 s, with one observation per second in each of the buckets `(1,2]` and
+/// `(2,4]`.
 fn steady(kind: MetricKind) -> World {
     let count = |i: u64| if kind == DELTA { 10 } else { i * 10 + 100 };
     let points: Vec<_> = (0..30)
@@ -45,7 +47,7 @@ fn a_selector_returns_the_histogram() {
 }
 
 #[test]
-fn rates_are_those_of_every_bucket() {
+fn rates_are_computed_per_bucket() {
     for kind in [CUMULATIVE, DELTA] {
         let world = steady(kind);
         let rate = "{a=\"b\"} <2 4.5 (1,2]:1 (2,4]:1>";
@@ -85,7 +87,7 @@ fn other_resolutions_are_merged_to_the_lower_one() {
     assert_eq!(world.ask("count(lat)", 0.0), "{} 2");
     assert_eq!(world.ask("sum(lat) - on () lat{a=\"y\"}", 0.0), "{} <7 1 (1,2]:3 (2,4]:4>");
     assert_eq!(world.ask("lat == lat", 0.0).lines().count(), 2);
-    // Finer than Prometheus' finest.
+    // The scale exceeds Prometheus' maximum schema.
     let point = World::point(0.0, histogram(10, 0, &[1; 8], 0, 1.0));
     world.add("fine", "", CUMULATIVE, &[], vec![point]);
     assert_eq!(world.ask("count(histogram_count(fine) == 8)", 0.0), "{} 1");
@@ -93,7 +95,7 @@ fn other_resolutions_are_merged_to_the_lower_one() {
 }
 
 #[test]
-fn what_has_no_meaning_for_histograms_gives_nothing() {
+fn undefined_histogram_operations_return_nothing() {
     let world = steady(CUMULATIVE);
     for query in
         ["lat_seconds + 1", "2 / lat_seconds", "abs(lat_seconds)", "max(lat_seconds)", "lat_seconds > 1"]
@@ -114,7 +116,7 @@ fn floats_and_histograms_are_not_added() {
 }
 
 #[test]
-fn a_query_for_classic_buckets_is_told_and_never_silently_empty() {
+fn a_query_for_classic_buckets_warns() {
     let world = steady(CUMULATIVE);
     for query in ["lat_seconds_bucket", "sum by (le) (rate(lat_seconds_bucket[5m]))"] {
         let answer = world.instant(query, 0.0).expect("an answer");
@@ -135,9 +137,9 @@ fn classic_buckets_have_fractions_too() {
     assert_eq!(world.ask("histogram_fraction(-Inf, +Inf, b)", 0.0), "{} 1");
 }
 
-/// Cases of Prometheus' own tests (promql/promqltest/testdata/native_histograms.test).
+/// Test cases from Prometheus (`promql/promqltest/testdata/native_histograms.test`).
 #[test]
-fn quantiles_and_deviations_are_those_of_prometheus() {
+fn quantiles_and_deviations_match_prometheus() {
     let PointValue::ExponentialHistogram(mut value) = histogram(0, -1, &[2, 3, 0, 1, 4], 2, 100.0) else {
         panic!("it is a histogram");
     };
@@ -163,7 +165,7 @@ fn quantiles_and_deviations_are_those_of_prometheus() {
 }
 
 #[test]
-fn what_has_no_meaning_for_histograms_says_so() {
+fn undefined_histogram_operations_are_annotated() {
     let world = steady(CUMULATIVE);
     let cases = [
         ("max(lat_seconds)", "ignored histogram in max aggregation"),

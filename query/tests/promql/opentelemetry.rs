@@ -1,4 +1,4 @@
-//! OpenTelemetry metrics as Prometheus series.
+//! Tests of the translation from OpenTelemetry metrics to Prometheus series.
 
 use oteld_store::model::*;
 
@@ -47,7 +47,7 @@ fn a_histogram_has_buckets_sum_and_count() {
 }
 
 #[test]
-fn a_bucket_without_le_is_told() {
+fn a_bucket_without_le_warns() {
     let mut world = World::default();
     world.samples("m", GAUGE, &[], 10.0, [1.0]);
     let answer = world.instant("histogram_quantile(0.5, m)", 0.0).expect("an answer");
@@ -120,7 +120,7 @@ fn a_single_event_counts_once_wherever_the_window_begins() {
     assert_eq!(world.ask("increase(one_total[2m])", 600.0), "{} 0.666666667");
     assert_eq!(world.ask("increase(burst_total[5m])", 600.0), "{} 50");
     assert_eq!(world.ask("increase(burst_total[5m])", 610.0), "{} 33.333333333");
-    // A range query reads more and says the same.
+    // A range query reads more points but returns the same values.
     let range = world.ask_range("increase(one_total[5m])", 360, 610, 50);
     assert_eq!(range, "{} 1@510 1@560 1@610");
 }
@@ -135,7 +135,7 @@ fn a_counter_that_begins_in_the_window_began_from_zero() {
     let flat = (0..5).map(|i| point(95, 100.0 + f64::from(i) * 10.0, 7.0));
     world.add("born", "", COUNTER, &[], flat.collect());
     world.add("once", "", COUNTER, &[], vec![point(95, 100.0, 7.0)]);
-    // Nobody sees a restart after which there is more than before, but for the start time.
+    // The value is higher after the reset, so only the start time reveals it.
     let restarted = [point(1, 80.0, 5.0), point(1, 90.0, 5.0), point(95, 100.0, 8.0), point(95, 110.0, 8.0)];
     world.add("restarted", "", COUNTER, &[], restarted.to_vec());
     for seconds in [101.0, 145.0, 300.0] {
@@ -148,7 +148,7 @@ fn a_counter_that_begins_in_the_window_began_from_zero() {
 }
 
 #[test]
-fn replicas_that_only_their_pod_names_tell_apart_are_two() {
+fn replicas_are_distinguished_by_pod_name() {
     let mut world = World::default();
     for (pod, first) in [("p1", 1000.0), ("p2", 5.0)] {
         world.resource = vec![("service.name", "cart"), ("k8s.pod.name", pod)];
@@ -169,7 +169,7 @@ fn replicas_that_only_their_pod_names_tell_apart_are_two() {
 }
 
 #[test]
-fn streams_side_by_side_get_the_label_that_tells_them_apart() {
+fn concurrent_streams_get_a_distinguishing_label() {
     let mut world = World::default();
     for (room, value) in [("a", 1.0), ("b", 2.0)] {
         world.resource = vec![("service.name", "cart"), ("room", room), ("floor", "1")];
@@ -180,10 +180,10 @@ fn streams_side_by_side_get_the_label_that_tells_them_apart() {
     assert_eq!(world.ask("m", 90.0), "m{job=\"cart\", room=\"a\"} 1\nm{job=\"cart\", room=\"b\"} 2");
     assert_eq!(world.ask("n / m", 90.0), "{job=\"cart\", room=\"a\"} 2\n{job=\"cart\", room=\"b\"} 2");
     assert_eq!(world.ask("only_b / m", 90.0), "{job=\"cart\", room=\"b\"} 1.5");
-    // What an answer shows can be selected.
+    // Labels that appear in a result can be used in selectors.
     assert_eq!(world.ask("m{room=\"a\"}", 90.0), "m{job=\"cart\", room=\"a\"} 1");
     assert_eq!(world.ask("m{room!=\"a\"}", 90.0), "m{job=\"cart\", room=\"b\"} 2");
-    // Nothing needs it, so nothing has it.
+    // Without a collision, no label is added.
     assert_eq!(world.ask("only_b", 90.0), "only_b{job=\"cart\"} 3");
 }
 
@@ -208,7 +208,7 @@ fn equal_metrics_of_two_libraries_are_two() {
 }
 
 #[test]
-fn streams_that_differ_in_no_label_are_apart_all_the_same() {
+fn streams_with_identical_labels_stay_separate() {
     let mut world = World::default();
     world.samples("m", GAUGE, &[("user.id", "1")], 10.0, [1.0; 3]);
     world.samples("m", GAUGE, &[("user_id", "1")], 10.0, [2.0; 3]);
@@ -219,7 +219,7 @@ fn streams_that_differ_in_no_label_are_apart_all_the_same() {
 }
 
 #[test]
-fn a_service_goes_on_after_a_deploy() {
+fn series_continues_after_a_deployment() {
     let mut world = World::default();
     for (version, seconds) in [("1", 0.0), ("2", 30.0)] {
         world.resource = vec![

@@ -1,4 +1,4 @@
-//! Which samples selectors see.
+//! Tests of the samples that PromQL selectors return.
 
 use oteld_query::QueryErrorKind;
 use oteld_store::model::PointValue;
@@ -147,7 +147,7 @@ fn times_that_add_up_beyond_all_bounds_are_refused() {
 }
 
 #[test]
-fn what_is_not_built_is_named() {
+fn unsupported_features_are_named() {
     let world = hosts();
     for (query, name) in [
         ("limitk(1, load)", "limitk"),
@@ -172,7 +172,7 @@ fn a_range_query_gives_scalars_and_instant_vectors_only() {
 }
 
 #[test]
-fn what_prometheus_takes_is_taken() {
+fn accepts_the_same_syntax_as_prometheus() {
     let mut world = World::default();
     world.samples("anchored", GAUGE, &[("path", "/a-1")], 60.0, [2.0]);
     world.samples("注文.数", GAUGE, &[("地域", "東京"), ("http.method", "GET")], 60.0, [3.0]);
@@ -196,7 +196,7 @@ fn what_prometheus_takes_is_taken() {
 }
 
 #[test]
-fn info_adds_what_the_resource_says() {
+fn info_adds_resource_attributes() {
     let mut world = World::default();
     for (version, seconds) in [("1", 0.0), ("2", 30.0)] {
         world.resource = vec![("service.name", "cart"), ("host.name", "h"), ("service.version", version)];

@@ -1,4 +1,5 @@
-//! What holds for every query: a step of a range query is an instant query, and no query exhausts the stack.
+//! Properties of all queries: each step of a range query equals an instant query, and no query overflows the
+//! stack.
 
 use oteld_query::promql::{Data, Sample};
 use oteld_store::model::PointValue;
@@ -25,7 +26,7 @@ const QUERIES: [&str; 16] = [
     "timestamp(m) - time()",
 ];
 
-/// Seconds and values; no value is a stale marker.
+/// Test points as (seconds, value), where `None` is a stale marker.
 type Points = Vec<(u32, Option<u8>)>;
 
 fn points() -> impl Strategy<Value = Points> {
@@ -41,14 +42,14 @@ fn world(series: &[(bool, u8, Points)]) -> World {
             Some(value) => World::point(f64::from(*seconds), PointValue::Double(f64::from(*value))),
             None => World::stale(f64::from(*seconds)),
         });
-        // Counters are one for each `a`, gauges many.
+        // Each value of `a` has one counter series but may have many gauge series.
         let i = if *counter { "-".to_owned() } else { index.to_string() };
         world.add(name, "", kind, &[("a", &a.to_string()), ("i", &i)], points.collect());
     }
     world
 }
 
-/// Values by (labels, time).
+/// Flattens a result into sorted (labels, time, value bits) tuples.
 fn values(data: Data) -> Vec<(String, i64, u64)> {
     let mut values: Vec<_> = match data {
         Data::Vector { time_ms, samples } => samples
@@ -88,7 +89,7 @@ proptest! {
     ) {
         let query = words.join(if spaced { " " } else { "" });
         let world = World::default();
-        // Whatever it says: it comes back.
+        // Any result is fine as long as the call returns.
         let _ = world.instant(&query, 0.0);
         let _ = world.range(&query, 0, 60, 20);
     }

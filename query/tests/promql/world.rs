@@ -1,4 +1,4 @@
-//! Rows on two leaves, and queries over them.
+//! Test fixture that stores rows on two leaves and runs PromQL queries on them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::model::*;
 use oteld_store::scan::{RowSet, ScanBudget};
 
-/// Seconds since the Unix epoch at which tests' time begins.
+/// The origin of test timestamps, in Unix seconds.
 pub(crate) const START: i64 = 1_700_000_000;
 
 pub(crate) const GAUGE: MetricKind = MetricKind::Gauge;
@@ -42,7 +42,7 @@ impl World {
         Point { flags: FLAG_NO_RECORDED_VALUE, ..World::point(seconds, PointValue::None) }
     }
 
-    /// Adds points of one series; series take turns on the leaves.
+    /// Adds a series with its points. Series are assigned to the leaves round-robin.
     pub(crate) fn add(
         &mut self,
         name: &str,
@@ -71,7 +71,7 @@ impl World {
         self.leaves[place].add(&tenant, Shard(place as u32), Rows::Metrics(rows));
     }
 
-    /// Samples of `value`s every `step` seconds from 0 on.
+    /// Adds a series with one sample of `values` every `step` seconds, starting at [`START`].
     pub(crate) fn samples(
         &mut self,
         name: &str,
@@ -86,10 +86,10 @@ impl World {
         self.add(name, "", kind, attributes, points);
     }
 
-    /// Answers a query twice: as a front does, where leaves evaluate what they can, and from samples.
+    /// Runs a query both with pushdown and from raw samples, and asserts that the results agree.
     fn run(&self, plan: Result<Plan, QueryError>) -> Result<Answer, QueryError> {
         let plan = plan?;
-        let from_samples = self.evaluate(&plan, &plan.sample_request())?.expect("samples suffice for all");
+        let from_samples = self.evaluate(&plan, &plan.sample_request())?.expect("raw samples always suffice");
         let Some(request) = plan.leaf_request() else { return Ok(from_samples) };
         if let Some(answer) = self.evaluate(&plan, &request)? {
             assert_eq!(show(&answer), show(&from_samples));
@@ -128,12 +128,12 @@ impl World {
         self.run(Plan::range(query, timeline, LOOKBACK_MS, &self.limits))
     }
 
-    /// The answer as lines: `labels value` for an instant query.
+    /// Runs an instant query and formats each series as a line `labels value`.
     pub(crate) fn ask(&self, query: &str, seconds: f64) -> String {
         show(&self.instant(query, seconds).unwrap_or_else(|error| panic!("{query}: {error}")))
     }
 
-    /// As lines `labels value@seconds …`.
+    /// Runs a range query and formats each series as a line `labels value@seconds …`.
     pub(crate) fn ask_range(&self, query: &str, start: i64, end: i64, step: i64) -> String {
         show(&self.range(query, start, end, step).unwrap_or_else(|error| panic!("{query}: {error}")))
     }
@@ -169,7 +169,7 @@ fn show(answer: &Answer) -> String {
     }
 }
 
-/// Count, sum and buckets.
+/// Formats a histogram as `<count sum buckets…>`.
 fn show_histogram(histogram: &NativeHistogram) -> String {
     let buckets = histogram.buckets().into_iter().map(|bucket| {
         let (open, close) =
@@ -179,7 +179,7 @@ fn show_histogram(histogram: &NativeHistogram) -> String {
     format!("<{} {}{}>", round(histogram.count), round(histogram.sum), buckets.collect::<String>())
 }
 
-/// Nine digits, so that the last bit does not matter.
+/// Formats a value rounded to nine decimal places, to hide floating-point error.
 fn round(value: f64) -> String {
     if !value.is_finite() {
         return format_sample(value);

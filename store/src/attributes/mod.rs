@@ -1,13 +1,13 @@
-//! Attributes of many rows in columns: one column for each (key, type), and a tree of key orders.
+//! Columnar encoding of attributes: one column per (key, type), and a prefix tree of key sequences.
 //!
-//! A row's attributes are a path in the tree from its root, and the row stores the node where the path ends: its
-//! *shape*. Rows of one instrumentation have few shapes, whatever their values. A key may occur more than once
-//! in a row; its column then has more than one value of the row.
+//! The keys of a row form a path from the root of the tree. The row stores only the last node of that path,
+//! its *shape*. Rows from the same instrumentation have few distinct shapes, regardless of their values. If a
+//! key occurs more than once in a row, its column has several values for that row.
 //!
-//! A table is: the number of columns (varint; 0 when no row has an attribute, and nothing follows), the keys (byte
-//! column), the types (integers), the number of nodes without the root (varint), the parent of each node and its
-//! column (integers), the node of each row (integers), and the columns. Node 0 is the root, a node's parent has a
-//! lower number. A table of no rows has no bytes.
+//! Layout of an attribute table: column count (varint; if 0, no row has attributes and nothing follows), keys
+//! (byte column), type codes (integers), node count excluding the root (varint), parent and column of each
+//! node (integers), node of each row (integers), value columns. Node 0 is the root, and parents precede their
+//! children. A table with no rows is encoded as zero bytes.
 
 mod shapes;
 
@@ -20,7 +20,7 @@ use crate::column::{Effort, FormatError, Reader, Selection, bytes, integers, put
 use crate::model::{AnyValue, Attributes};
 use shapes::Shapes;
 
-/// Appends a table of the attributes of `rows`.
+/// Encodes the attributes of `rows` as an attribute table and appends it to `out`.
 pub fn encode<'a>(out: &mut Vec<u8>, effort: Effort, rows: impl IntoIterator<Item = &'a Attributes>) {
     let mut shapes = Shapes::default();
     for row in rows {
@@ -46,7 +46,7 @@ pub fn encode<'a>(out: &mut Vec<u8>, effort: Effort, rows: impl IntoIterator<Ite
     }
 }
 
-/// Reads the keys that rows of a table have, each once for every type of its values.
+/// Decodes the keys of an attribute table. A key is returned once per value type that it occurs with.
 pub fn keys(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, FormatError> {
     match reader.count()? {
         0 => Ok(Vec::new()),
@@ -54,12 +54,12 @@ pub fn keys(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, FormatError> {
     }
 }
 
-/// Reads the selected rows of a table.
+/// Decodes all attributes of the selected rows.
 pub fn decode(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Attributes>, FormatError> {
     decode_some(reader, selection, &|_| true)
 }
 
-/// Reads of the selected rows the attributes whose keys `take` wants.
+/// Decodes the attributes of the selected rows, restricted to keys for which `take` returns true.
 pub fn decode_some(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -102,8 +102,8 @@ pub fn decode_some(
         .collect()
 }
 
-/// For each selected row of a table, whether one of its attributes has a key that `keys` takes and a value that `test` does. No
-/// text passes without `needle`.
+/// Returns, for each selected row, whether it has an attribute whose key matches `keys` and whose value
+/// matches `test`. String values that do not contain `needle` are rejected without calling `test`.
 pub fn any_of(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -143,7 +143,7 @@ pub fn any_of(
     Ok(found)
 }
 
-/// A tree of key orders that was read. Both lists have an entry for each node but the root.
+/// A decoded prefix tree of attribute key sequences. Both vectors have one entry per non-root node.
 struct Tree {
     parents: Vec<usize>,
     columns: Vec<usize>,
@@ -161,7 +161,7 @@ impl Tree {
         Ok(Tree { parents, columns })
     }
 
-    /// The number of values that a row has in a column, by the node of the row.
+    /// Returns, for each tree node, how many values a row ending at that node has in `column`.
     fn counts_of(&self, column: usize) -> Vec<usize> {
         let mut counts = vec![0; self.parents.len() + 1];
         for (node, (parent, of)) in self.parents.iter().zip(&self.columns).enumerate() {
@@ -170,8 +170,8 @@ impl Tree {
         counts
     }
 
-    /// Selects the values of each column that the selected rows have. The number of values of all rows is bounded by
-    /// the bytes that are left, whatever the tree says.
+    /// Translates a selection of rows into one selection of values per column. The total value count is
+    /// checked against the remaining input, so a corrupt tree cannot cause a huge allocation.
     fn wanted_values(
         &self,
         reader: &Reader<'_>,
@@ -199,8 +199,8 @@ impl Tree {
         Ok(selected.collect())
     }
 
-    /// Adds the number of values that these rows have in each column: for each node of the column, the rows whose path
-    /// goes through the node.
+    /// Adds to `counts` the number of values that `rows` have in each column. A row contributes one value for
+    /// each node on its path.
     fn count_values(&self, rows: &[usize], counts: &mut [u64]) {
         let mut through = vec![0_u64; self.parents.len() + 1];
         for node in rows {
@@ -219,8 +219,8 @@ impl Tree {
 mod tests {
     use super::*;
 
-    /// True when a value is the text "x", or a number above 2.
-    fn is_taken(value: Scalar<'_>) -> bool {
+    /// Test predicate: matches the string "x" and integers greater than 2.
+    fn is_match(value: Scalar<'_>) -> bool {
         match value {
             Scalar::Text(text) => text == "x",
             Scalar::Int(number) => number > 2,
@@ -240,12 +240,12 @@ mod tests {
             {
                 let mut reader = Reader::new(&last, "attributes");
                 let found =
-                    any_of(&mut reader, &selection, &|name| name == key, None, &|_, value| is_taken(value))
+                    any_of(&mut reader, &selection, &|name| name == key, None, &|_, value| is_match(value))
                         .unwrap();
                 reader.finish().unwrap();
                 let holds = |value: &AnyValue| match value {
-                    AnyValue::String(text) => is_taken(Scalar::Text(text)),
-                    AnyValue::Int(number) => is_taken(Scalar::Int(*number)),
+                    AnyValue::String(text) => is_match(Scalar::Text(text)),
+                    AnyValue::Int(number) => is_match(Scalar::Int(*number)),
                     _ => false,
                 };
                 let any = |row: &Attributes| row.iter().any(|(name, value)| name == key && holds(value));
@@ -270,13 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_empty_values_come_back() {
+    fn thousands_of_empty_values_round_trip() {
         let row = Attributes((0..100).map(|n| (n.to_string().into(), AnyValue::Empty)).collect());
         round_trip(&vec![row; 1000]);
     }
 
     #[test]
-    fn a_tree_that_promises_more_values_than_its_bytes_can_hold_is_refused() {
+    fn a_tree_that_declares_more_values_than_its_bytes_can_hold_is_refused() {
         // One column, a chain of 127 nodes, 127 rows at its end: 16,129 values, and no bytes for them.
         let mut out = vec![1];
         bytes::encode(&mut out, Effort::Fast, &[b"k"]);

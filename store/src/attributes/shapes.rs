@@ -1,22 +1,22 @@
-//! The tree of key orders, while rows are added to it.
+//! Builds the prefix tree of attribute key sequences during encoding.
 
 use std::collections::HashMap;
 
 use crate::column::values;
 use crate::model::{AnyValue, Attributes};
 
-/// The tree, the columns and the rows so far.
+/// Builder of an attribute table: the key prefix tree, value columns and rows added so far.
 #[derive(Debug)]
 pub(super) struct Shapes<'a> {
     pub(super) columns: Vec<Column<'a>>,
     pub(super) nodes: Vec<Node>,
-    /// The node of each row.
+    /// For each row, the tree node at which its key sequence ends.
     pub(super) rows: Vec<u32>,
     column_of: HashMap<(&'a str, u8), u32>,
     node_of: HashMap<(u32, u32), u32>,
 }
 
-/// All values of one key and type, in the order of the rows.
+/// All attribute values with the same key and type, in row order.
 #[derive(Debug)]
 pub(super) struct Column<'a> {
     pub(super) key: &'a str,
@@ -28,7 +28,7 @@ pub(super) struct Column<'a> {
 pub(super) struct Node {
     pub(super) parent: u32,
     pub(super) column: u32,
-    /// The node to which the last row went on from here; 0 before the first one did.
+    /// Most recently followed child node, cached to avoid a hash lookup; 0 if there is none yet.
     next: u32,
 }
 
@@ -55,7 +55,8 @@ impl<'a> Shapes<'a> {
         self.rows.push(at);
     }
 
-    /// The node to which a key of a type leads. Usually it is the one to which the last row went.
+    /// Returns the child of node `from` for a key and type code, creating it if needed. Tries the most
+    /// recently followed child first.
     fn step(&mut self, from: u32, key: &'a str, code: u8) -> u32 {
         let next = self.nodes[from as usize].next;
         if next != 0 {

@@ -10,7 +10,7 @@ use crate::entities;
 use crate::model::{Series, SeriesList, Signal, Stream};
 use crate::page::{Named, OpenPage, PageColumns};
 
-/// The series or streams that the rows of a batch name by index, and the place of its page.
+/// The series or streams that the rows of a batch reference by index, and the offset of the row data.
 #[derive(Debug)]
 pub(super) struct Names {
     items: Items,
@@ -20,12 +20,12 @@ pub(super) struct Names {
 
 #[derive(Debug)]
 enum Items {
-    /// The series of all lists, one after the other, and the lists, which batches share.
+    /// The concatenation of all series lists, and the lists themselves, which are shared between batches.
     Series(Vec<Arc<Series>>, Vec<SeriesList>),
     Streams(Vec<Arc<Stream>>),
 }
 
-/// The rows of the batch that are in `ranges`.
+/// Opens the batch as a page, with the rows in `ranges` selected.
 pub(super) fn open(
     batch: &Inner,
     ranges: impl IntoIterator<Item = Range<usize>>,
@@ -36,7 +36,7 @@ pub(super) fn open(
         Items::Streams(streams) => Named::Streams(streams),
     };
     let bytes = &batch.bytes[batch.body.clone()][names.page_start..];
-    let count = Reader::new(bytes, "rows of a batch").check_count(batch.row_count() as u64)?;
+    let count = Reader::new(bytes, "batch rows").check_count(batch.row_count() as u64)?;
     Ok(OpenPage {
         columns: PageColumns::Here(bytes.into()),
         format: batch.layout.format,
@@ -49,7 +49,7 @@ pub(super) fn open(
     })
 }
 
-/// The lists of series that a batch of metrics names: its rows name series by their place in all lists together.
+/// Returns the series lists of a metrics batch. Rows reference series by index into the concatenated lists.
 pub(super) fn series_lists(batch: &Inner) -> Result<&[SeriesList], FormatError> {
     Ok(match &known_names(batch)?.items {
         Items::Series(_, lists) => lists,
@@ -80,7 +80,7 @@ fn names(batch: &Inner) -> Result<Names, FormatError> {
         return Ok(Names { items: Items::Series(contents.series, contents.lists), page_start: 0 });
     }
     let body = &batch.bytes[batch.body.clone()];
-    let mut reader = Reader::new(body, "streams of a batch");
+    let mut reader = Reader::new(body, "batch streams");
     let count = reader.count()?;
     let format = batch.layout.format;
     let streams =

@@ -1,5 +1,5 @@
-//! Definitions: resources, scopes and lists of series, named by a hash of their bytes. A batch need not carry one that
-//! its receiver knows.
+//! Definitions: resources, scopes and series lists, identified by a content hash. A batch can omit the
+//! definitions that its receiver has cached.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,7 @@ use crate::column::{FormatError, Reader, Selection, TableFormat};
 use crate::entities::{self, collect};
 use crate::model::{Resource, Scope, Series, SeriesList};
 
-/// The type of what a definition defines.
+/// The type of entity that a definition encodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Resource = 1,
@@ -19,8 +19,8 @@ pub(crate) enum Subject {
     SeriesList = 3,
 }
 
-/// The subject of a definition and the format of its bytes. Each definition has both, since it travels and is stored
-/// apart from the batches that name it.
+/// Entity type and encoding format of a definition. Each definition records both, because it is sent and
+/// stored separately from the batches that reference it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub(crate) subject: Subject,
@@ -32,12 +32,12 @@ impl Kind {
         Kind { subject, format: format.min(TableFormat::LAST_OF_BATCHES) }
     }
 
-    /// The number that formats store.
+    /// Returns the byte that represents this kind on disk and on the wire.
     pub(crate) fn code(self) -> u8 {
         self.subject as u8 + 3 * self.format as u8
     }
 
-    /// The kind of a stored number.
+    /// Inverse of [`Kind::code`]; `None` for an unknown code.
     pub(crate) fn from_code(code: u8) -> Option<Self> {
         let subjects = [Subject::Resource, Subject::Scope, Subject::SeriesList];
         let mut kinds = TableFormat::ALL
@@ -46,8 +46,9 @@ impl Kind {
         kinds.find(|kind| kind.code() == code)
     }
 
-    /// The name of a definition with these bytes: the first half of a BLAKE3 hash. To make two definitions with one
-    /// name takes some 2^64 hashes, and then both are the sender's own; to make one with the name of another's, 2^128.
+    /// Computes the hash that identifies a definition: BLAKE3 truncated to 128 bits (XXH3 in older formats).
+    /// With BLAKE3, a sender needs about 2^64 hashes to make two of its own definitions collide, and 2^128 to
+    /// collide with another sender's.
     fn name_of(self, bytes: &[u8]) -> u128 {
         if self.format < TableFormat::NamedByBlake3 {
             return xxh3_128_with_seed(bytes, self.code().into());
@@ -60,7 +61,8 @@ impl Kind {
     }
 }
 
-/// A resource, a scope, or the series of one metric of both. Batches that name a definition share it.
+/// An encoded resource, scope or series list, shared by all batches that reference it. A series list contains
+/// series of a single resource, scope and metric.
 #[derive(Debug)]
 pub(crate) struct Definition {
     pub(crate) kind: Kind,
@@ -83,26 +85,26 @@ enum Content {
 }
 
 impl Definition {
-    /// Makes a definition of `bytes`, which are named by their hash.
+    /// Creates a definition from its encoded bytes and computes its hash.
     pub(crate) fn new(kind: Kind, bytes: Bytes) -> Self {
         let hash = kind.name_of(&bytes);
         Definition { kind, hash, bytes, content: OnceLock::new() }
     }
 
-    /// The same definition under another's name: no sender can make one, and a bug could.
+    /// Returns a copy with the hash of `other`, to simulate a hash collision caused by a bug.
     #[cfg(test)]
     pub(crate) fn named_as(&self, other: &Definition) -> Self {
         Definition { kind: other.kind, hash: other.hash, bytes: self.bytes.clone(), content: OnceLock::new() }
     }
 
-    /// A copy whose bytes keep nothing else in memory.
+    /// Returns a copy with its own buffer, so that it does not keep the enclosing batch in memory.
     pub(crate) fn detached(&self) -> Self {
         let bytes = Bytes::copy_from_slice(&self.bytes);
         Definition { kind: self.kind, hash: self.hash, bytes, content: self.content.clone() }
     }
 
-    /// The decoded definition; all batches that share it decode it once. `before` has the definitions that it names,
-    /// which come before it in every batch.
+    /// Decodes the definition on first use and caches the result. `before` contains the preceding definitions
+    /// of the batch, which include every definition that this one references.
     fn content(&self, before: &Contents) -> Result<Content, FormatError> {
         match self.content.get() {
             Some(content) => Ok(content.clone()),
@@ -147,12 +149,12 @@ fn find<T>(definitions: &HashMap<u128, Arc<T>>, hash: u128) -> Result<Arc<T>, Fo
     definitions.get(&hash).cloned().ok_or(FormatError::Invalid { what: "reference to a definition" })
 }
 
-/// The decoded definitions of a batch by kind, each in the batch's order.
+/// The decoded definitions of a batch, grouped by type, in batch order.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) resources: Vec<Arc<Resource>>,
     pub(super) scopes: Vec<Arc<Scope>>,
-    /// The series of all lists, one after the other.
+    /// The concatenation of all series lists.
     pub(super) series: Vec<Arc<Series>>,
     pub(super) lists: Vec<SeriesList>,
     resource_of: HashMap<u128, Arc<Resource>>,

@@ -1,39 +1,40 @@
-//! A cache of definitions, so that batches may name them without carrying them.
+//! A cache of definitions, which lets batches reference them by hash instead of including them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::batch::{Batch, Definition, FormatError};
 
-/// Memory that a definition takes beside its bytes.
+/// Estimated memory overhead per cached definition, in addition to its encoded bytes.
 const OVERHEAD_BYTES: usize = 128;
 
-/// Definitions that batches named lately, by hash. Senders are asked again for those that were evicted; batches that
-/// wait for their flush keep their own.
+/// Two-generation LRU cache of definitions, keyed by hash. After an eviction, the sender must resend the
+/// definition. Unflushed batches are unaffected, because they hold their own references.
 #[derive(Debug)]
 pub(crate) struct Definitions {
     bytes_max: usize,
-    /// Definitions that were named since `older` was set aside.
+    /// The current generation: definitions used since the last rotation into `older`.
     recent: HashMap<u128, Arc<Definition>>,
     recent_bytes: usize,
     older: HashMap<u128, Arc<Definition>>,
 }
 
 impl Definitions {
-    /// An empty cache for `bytes_max` of definitions.
+    /// Creates an empty cache with a capacity of `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Definitions { bytes_max, recent: HashMap::new(), recent_bytes: 0, older: HashMap::new() }
     }
 
-    /// The batch with the definitions that it names and lacks; those that it carries are remembered.
+    /// Returns `batch` with its omitted definitions resolved from the cache, and caches the definitions that
+    /// it includes.
     ///
     /// # Errors
-    /// `MissingDefinitions` with those that are neither carried nor known.
+    /// `MissingDefinitions` with the hashes that are in neither the batch nor the cache.
     pub(crate) fn resolve(&mut self, batch: &Batch) -> Result<Batch, FormatError> {
         batch.resolve(|hash, carried| self.find(hash).or_else(|| carried.map(|carried| self.learn(carried))))
     }
 
-    /// Finds a definition that was named lately.
+    /// Looks up a definition by hash and marks it as recently used.
     pub(crate) fn find(&mut self, hash: u128) -> Option<Arc<Definition>> {
         if let Some(known) = self.recent.get(&hash) {
             return Some(known.clone());
@@ -43,7 +44,7 @@ impl Definitions {
         Some(known)
     }
 
-    /// Remembers a definition, in bytes of its own.
+    /// Inserts a deep copy of `definition` into the cache and returns the copy.
     pub(crate) fn learn(&mut self, definition: &Definition) -> Arc<Definition> {
         let own = Arc::new(definition.detached());
         self.insert(own.clone());
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_again_stays_and_the_rest_is_forgotten() {
+    fn recently_used_definitions_survive_eviction() {
         let mut definitions = Definitions::new(4 * (100 + OVERHEAD_BYTES));
         let first = definition(0);
         definitions.learn(&first);

@@ -1,4 +1,4 @@
-//! Encoding of batches: definitions once a batch, then columns over the rows of all parts.
+//! Batch encoding: deduplicated definitions, followed by the rows of all parts in columnar form.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRow
     let mut names = Vec::new();
     let mut all = Rows::new(signal);
     for part in parts {
-        assert_eq!(part.rows.signal(), signal, "all parts of a batch are of its signal");
+        assert_eq!(part.rows.signal(), signal, "all parts of a batch must have the same signal");
         let times = (0..part.rows.len()).map(|row| part.rows.event_time_unix_nano(row));
         headers.push(Part {
             request: requests.index(&part),
@@ -61,7 +61,7 @@ pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRow
     Batch::build(layout, encoder.definitions.into_iter().map(Some).collect(), &body)
 }
 
-/// The requests so far.
+/// The distinct requests of the batch being encoded.
 #[derive(Default)]
 struct Requests {
     items: Vec<Request>,
@@ -78,16 +78,16 @@ impl Requests {
     }
 }
 
-/// The definitions and streams so far.
+/// Collects the distinct definitions and streams of the batch being encoded.
 struct Encoder {
     format: TableFormat,
     entities: Entities,
     definitions: Vec<Arc<Definition>>,
     by_hash: HashMap<u128, u32>,
-    /// The definition of each resource and scope of `entities`, as far as there is one.
+    /// Maps a resource index in `entities` to its index in `definitions`; `scopes` does the same for scopes.
     resources: HashMap<u32, u32>,
     scopes: HashMap<u32, u32>,
-    /// Number of series in all lists so far, and the number of the first series of each list.
+    /// Total number of series in the lists added so far. `list_starts` has the start index of each list.
     series: u32,
     list_starts: HashMap<u32, u32>,
     streams: StreamSet,
@@ -101,7 +101,7 @@ impl Encoder {
         Encoder { format, entities, definitions, by_hash, resources, scopes, series, list_starts, streams }
     }
 
-    /// Adds a definition where there is no equal one; returns its index.
+    /// Adds a definition unless an identical one exists, and returns its index.
     fn define(&mut self, subject: Subject, bytes: Vec<u8>) -> u32 {
         let definition = Definition::new(Kind::new(subject, self.format), bytes.into());
         *self.by_hash.entry(definition.hash).or_insert_with(|| {
@@ -110,9 +110,9 @@ impl Encoder {
         })
     }
 
-    /// Names the series of a part's rows by their place in the series lists, one after the other. A list has the
-    /// part's series of one metric by id, so that an instrument that reports the same series again, in whatever
-    /// order, names a list that the replicas know.
+    /// Appends to `names` each row's series index in the concatenated series lists. There is one list per
+    /// metric, sorted by series id, so reporting the same series again in any order produces a list that the
+    /// replicas have already cached.
     fn name_series(&mut self, rows: &[MetricRow], names: &mut Vec<u32>) {
         let mut series = SeriesSet::default();
         let of_rows: Vec<u32> =
@@ -138,7 +138,7 @@ impl Encoder {
         names.extend(of_rows.into_iter().map(|index| place[index as usize]));
     }
 
-    /// Adds a list of series where there is no equal one; returns the number of its first series.
+    /// Adds a series list unless an identical one exists, and returns the index of its first series.
     fn define_list(&mut self, owner: Owner, items: &[&Series]) -> u32 {
         let (resource, scope) = self.define_owner(owner);
         let mut bytes = Vec::new();
@@ -158,8 +158,8 @@ impl Encoder {
         self.streams.index(stream, &mut self.entities)
     }
 
-    /// Writes the streams that rows were named by. They name resources and scopes by their place among the
-    /// definitions of that kind.
+    /// Appends the stream table to `body`. Each stream references its resource and scope by index among the
+    /// definitions of that type.
     fn put_streams(&mut self, body: &mut Vec<u8>) {
         let streams = std::mem::take(&mut self.streams.items);
         for (_, owner) in &streams {
@@ -183,7 +183,7 @@ impl Encoder {
         entities::encode_streams(body, Effort::Fast, self.format, &table);
     }
 
-    /// Adds the definitions of a resource and a scope where they are not there; returns their indices.
+    /// Adds definitions for the resource and scope of `owner` if missing, and returns their indices.
     fn define_owner(&mut self, owner: Owner) -> (u32, u32) {
         let resource = match self.resources.get(&owner.resource) {
             Some(known) => *known,

@@ -12,27 +12,27 @@ use crate::entities::collect;
 use crate::model::{RequestId, Shard, Signal, Tenant};
 
 const MAGIC: [u8; 4] = *b"OTLB";
-/// The version of a batch says how the columns of its tables are found.
+/// Maps the version byte of a batch to its table format.
 const VERSIONS: [(u8, TableFormat); 3] =
     [(2, TableFormat::ByPlace), (3, TableFormat::ById), (4, TableFormat::NamedByBlake3)];
-/// Bytes before the checksum.
+/// Length in bytes of the header fields that precede the checksum.
 const PREFIX: usize = 16;
-/// Bytes before the header's variable part.
+/// Length in bytes of the fixed-size part of the header.
 const FIXED: usize = PREFIX + 8;
-/// The fewest bytes that a definition and a request take in the header.
+/// Minimum size in bytes of a definition entry and of a request entry in the header.
 const DEFINITION_MIN: usize = 18;
 const REQUEST_MIN: usize = 25;
 
-/// A definition that the batch needs.
+/// Header entry for a definition that the batch references.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reference {
     pub(super) kind: Kind,
     pub(super) hash: u128,
-    /// Bytes in the batch; `None` when they are not in it.
+    /// Length of the encoded definition in bytes; `None` if the batch omits it.
     pub(super) len: Option<usize>,
 }
 
-/// A request with parts in the batch.
+/// Header entry for a write request that has rows in the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) id: RequestId,
@@ -42,7 +42,7 @@ pub(super) struct Request {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
-    /// Index of its request.
+    /// Index of the part's request in `Layout::requests`.
     pub(super) request: u32,
     pub(super) shard: Shard,
     pub(super) epoch: u64,
@@ -51,7 +51,7 @@ pub(super) struct Part {
     pub(super) max_time_unix_nano: u64,
 }
 
-/// The fields of a header.
+/// A decoded batch header.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     pub(super) format: TableFormat,
@@ -64,7 +64,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Number of bytes after the header; `None` when there cannot be so many.
+    /// Returns the number of bytes that follow the header; `None` on overflow.
     pub(super) fn payload_len(&self) -> Option<usize> {
         let lengths = self.definitions.iter().filter_map(|definition| definition.len);
         lengths.chain([self.body_len]).try_fold(0, usize::checked_add)
@@ -125,7 +125,7 @@ impl Layout {
         });
     }
 
-    /// Reads a header; returns its length too.
+    /// Parses a batch header and returns it with its encoded length in bytes.
     pub(super) fn parse(bytes: &[u8]) -> Result<(Self, usize), FormatError> {
         let mut reader = Reader::new(bytes, "batch");
         let prefix = reader.take(PREFIX)?;
@@ -136,7 +136,7 @@ impl Layout {
         let (_, format) = known.ok_or(FormatError::Version { what: "batch", version: prefix[4] })?;
         let signal = Signal::from_code(prefix[5]).ok_or(FormatError::Invalid { what: "signal" })?;
         if prefix[6..8] != [0; 2] || prefix[12..16] != [0; 4] {
-            return Err(FormatError::Invalid { what: "reserved bytes of a batch" });
+            return Err(FormatError::Invalid { what: "reserved bytes in batch header" });
         }
         let checksum = reader.u64()?;
         let len = u32::from_le_bytes([prefix[8], prefix[9], prefix[10], prefix[11]]) as usize;
@@ -185,17 +185,17 @@ impl Layout {
     }
 }
 
-/// Columns of parts.
+/// Column ids of the part table in a batch header.
 mod part {
     use crate::column::Column;
 
-    /// Index of its request.
+    /// Index of the part's request in the header's request list.
     pub(super) const REQUEST: Column = Column::first(1);
     pub(super) const SHARD: Column = Column::first(2);
     pub(super) const EPOCH: Column = Column::first(3);
     pub(super) const ROWS: Column = Column::first(4);
     pub(super) const FIRST_TIME: Column = Column::first(5);
-    /// Time from the first to the last event.
+    /// Nanoseconds between the earliest and the latest event of the part.
     pub(super) const TIME_SPAN: Column = Column::first(6);
 }
 
@@ -227,7 +227,7 @@ fn parse_parts(
     })
 }
 
-/// Reads a number of items that each take at least `bytes_min`.
+/// Reads an item count and checks that the remaining input has at least `bytes_min` bytes per item.
 fn items(reader: &mut Reader<'_>, bytes_min: usize) -> Result<usize, FormatError> {
     let count = reader.varint()?;
     if count > (reader.remaining() / bytes_min) as u64 {

@@ -1,5 +1,5 @@
-//! A batch: the parts of one or more requests in the bytes that travel, land in the WAL and sit in the memtable.
-//! docs/format/batch.md has it byte by byte.
+//! A batch contains the encoded parts of one or more requests. The same bytes are sent to replicas, written
+//! to the WAL and held in the memtable. `docs/format/batch.md` specifies the format.
 
 mod definition;
 pub(crate) mod definition_cache;
@@ -25,20 +25,20 @@ pub(crate) use definition::Subject;
 pub(crate) use definition::{Definition, Kind};
 use layout::Layout;
 
-/// Rows of one request that fall in one shard, before encoding.
+/// The rows of one request that belong to one shard, before encoding.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartRows {
     pub request: RequestId,
-    /// xxh3 of the request's body, to detect two bodies under one id.
+    /// XXH3 hash of the request body, used to detect different bodies with the same request id.
     pub digest: u64,
     pub tenant: Tenant,
     pub shard: Shard,
-    /// The shard's epoch that the front saw.
+    /// The shard's epoch according to the shard map of the front node that routed the rows.
     pub epoch: u64,
     pub rows: Rows,
 }
 
-/// The header of a part, which is read without decoding the batch.
+/// Metadata of a part (the rows of one request in one shard), available without decoding rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartHeader {
     pub request: RequestId,
@@ -46,11 +46,11 @@ pub struct PartHeader {
     pub tenant: Tenant,
     pub shard: Shard,
     pub epoch: u64,
-    /// The part's rows among those of the batch.
+    /// The part's range of row indices within the batch.
     pub rows: Range<u32>,
-    /// Least event time; 0 when there are no rows.
+    /// Earliest event time; 0 if there are no rows.
     pub min_time_unix_nano: u64,
-    /// Greatest event time; 0 when there are no rows.
+    /// Latest event time; 0 if there are no rows.
     pub max_time_unix_nano: u64,
 }
 
@@ -61,12 +61,12 @@ pub struct Batch(Arc<Inner>);
 struct Inner {
     bytes: Bytes,
     layout: Layout,
-    /// The definition of each reference in the layout; `None` where it is not known.
+    /// One entry per definition reference in `layout`; `None` if the reference is unresolved.
     definitions: Vec<Option<Arc<Definition>>>,
-    /// The place of the streams and rows in `bytes`.
+    /// Byte range of the streams and rows within `bytes`.
     body: Range<usize>,
     headers: Vec<PartHeader>,
-    /// The series or streams that rows name, decoded once.
+    /// The series or streams that the rows reference, decoded on first use.
     names: OnceLock<Names>,
 }
 
@@ -77,29 +77,30 @@ impl Inner {
 }
 
 impl Batch {
-    /// Encodes parts, sorted by (shard, request).
+    /// Sorts `parts` by (shard, request) and encodes them as a batch.
     ///
     /// # Panics
-    /// When the rows of a part are of another signal, or the batch would be 4 GiB: the front bounds both.
+    /// If a part has rows of a different signal, or the batch reaches 4 GiB. The front prevents both.
     pub fn encode(signal: Signal, parts: Vec<PartRows>) -> Batch {
         Batch::encode_as(TableFormat::default(), signal, parts)
     }
 
-    /// Encodes parts in the given table format, which all readers of the batch have to know.
+    /// Encodes `parts` in the given table format, which every reader of the batch must support.
     ///
     /// # Panics
-    /// As [`Batch::encode`].
+    /// Same as [`Batch::encode`].
     pub fn encode_as(format: TableFormat, signal: Signal, parts: Vec<PartRows>) -> Batch {
         encode::encode(format, signal, parts)
     }
 
-    /// The format of its tables.
+    /// Returns the table format that the batch is encoded in.
     pub(crate) fn table_format(&self) -> TableFormat {
         self.0.layout.format
     }
 
-    /// Reads a batch from bytes that may be hostile: magic, version, every checksum and the header's bounds are
-    /// checked, rows are not decoded. Allocates no more than a small multiple of the header. Definitions may be absent.
+    /// Parses a batch from untrusted bytes. Validates the magic number, version, checksums and header bounds,
+    /// but does not decode rows or resolve omitted definitions. Allocates at most a small multiple of the
+    /// header size.
     pub fn parse(bytes: Bytes) -> Result<Batch, FormatError> {
         let (layout, header_len) = Layout::parse(&bytes)?;
         let payload = layout.payload_len().and_then(|len| header_len.checked_add(len));
@@ -122,10 +123,10 @@ impl Batch {
         }
         let body = &bytes[at..];
         if xxh3_64(body) != layout.body_checksum && !oteld_env::mutant("torn-tail-taken-as-valid") {
-            return Err(FormatError::Checksum { what: "rows of a batch" });
+            return Err(FormatError::Checksum { what: "batch rows" });
         }
         let batch = Batch::assemble(bytes.clone(), layout, definitions);
-        Reader::new(body, "rows of a batch").check_count(u64::from(batch.row_count()))?;
+        Reader::new(body, "batch rows").check_count(u64::from(batch.row_count()))?;
         Ok(batch)
     }
 
@@ -151,12 +152,12 @@ impl Batch {
         self.0.row_count()
     }
 
-    /// Hashes of the definitions that the rows need.
+    /// Returns the hashes of all definitions that the batch references.
     pub fn definition_hashes(&self) -> impl Iterator<Item = u128> {
         self.0.layout.definitions.iter().map(|definition| definition.hash)
     }
 
-    /// The bytes of this batch for a receiver that knows some of the definitions: without those.
+    /// Returns the encoded batch, omitting each definition whose hash the receiver already `knows`.
     pub fn bytes_for(&self, knows: &dyn Fn(u128) -> bool) -> Bytes {
         let inner = &*self.0;
         let mut layout = inner.layout.clone();
@@ -167,11 +168,11 @@ impl Batch {
         Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()]).bytes().clone()
     }
 
-    /// This batch with the definitions that `find` gives, in the place of its own and of those that are absent. Its
-    /// bytes stay as they are.
+    /// Returns this batch with its definitions resolved through `find`. Included definitions are replaced by
+    /// identical shared copies from `find`. The encoded bytes do not change.
     ///
     /// # Errors
-    /// `MissingDefinitions` where one is neither in the bytes nor found.
+    /// `MissingDefinitions` if a definition is neither included nor returned by `find`.
     pub(crate) fn resolve(
         &self,
         mut find: impl FnMut(u128, Option<&Arc<Definition>>) -> Option<Arc<Definition>>,
@@ -181,7 +182,7 @@ impl Batch {
         let mut definitions = Vec::with_capacity(inner.definitions.len());
         for (reference, own) in inner.layout.definitions.iter().zip(&inner.definitions) {
             let found = find(reference.hash, own.as_ref());
-            // A batch knows what it means by a name that it defines itself.
+            // On a hash collision, the definition included in the batch takes precedence.
             let is_same = |found: &Arc<Definition>| own.as_ref().is_none_or(|own| own.bytes == found.bytes);
             let found = found.filter(is_same).or_else(|| own.clone());
             let found = found.filter(|found| (found.kind, found.hash) == (reference.kind, reference.hash));
@@ -196,51 +197,51 @@ impl Batch {
         Ok(Batch::assemble(inner.bytes.clone(), inner.layout.clone(), definitions))
     }
 
-    /// Definitions that are known, but whose bytes are not in the batch.
+    /// Returns the resolved definitions that the batch references by hash without including their bytes.
     pub(crate) fn named(&self) -> impl Iterator<Item = &Arc<Definition>> {
         let references = self.0.layout.definitions.iter().zip(&self.0.definitions);
         references.filter_map(|(reference, known)| known.as_ref().filter(|_| reference.len.is_none()))
     }
 
-    /// Rows of one part, in the order in which they were encoded. Rows of a batch share their resources, scopes
-    /// and metrics.
+    /// Decodes the rows of one part, in their original order. Rows of the same batch share their resources,
+    /// scopes and metrics.
     ///
     /// # Panics
-    /// When there is no such part.
+    /// If `part` is out of range.
     pub fn decode(&self, part: usize) -> Result<Rows, FormatError> {
         self.decode_parts(&[part])
     }
 
-    /// Rows of some parts, one after the other; the others are passed over at little cost.
+    /// Decodes and concatenates the rows of the given parts. Other parts are skipped cheaply.
     ///
     /// # Panics
-    /// When there is no such part, or they are not in order.
+    /// If an index is out of range or `parts` is not ascending.
     pub fn decode_parts(&self, parts: &[usize]) -> Result<Rows, FormatError> {
         let page = self.open(parts)?;
         page.read(&page.rows, &RowParts::ALL)
     }
 
-    /// The rows of these parts, whose columns can be read alone.
+    /// Opens the rows of the given parts as a page, for reading individual columns.
     ///
     /// # Panics
-    /// When there is no such part, or they are not in order.
+    /// If an index is out of range or `parts` is not ascending.
     pub(crate) fn open(&self, parts: &[usize]) -> Result<OpenPage<'_>, FormatError> {
         let rows = parts.iter().map(|part| self.0.headers[*part].rows.clone());
         decode::open(&self.0, rows.map(|rows| rows.start as usize..rows.end as usize))
     }
 
-    /// The series that points name: by their place in these lists, one after the other.
+    /// Returns the series lists of the batch. Points reference series by index into the concatenated lists.
     pub(crate) fn series_lists(&self) -> Result<&[SeriesList], FormatError> {
         decode::series_lists(&self.0)
     }
 
-    /// A batch of only these parts, in their order in this one, with all definitions in its bytes.
+    /// Returns a batch with only the given parts, in their original order, and all definitions included.
     ///
     /// # Errors
-    /// `Invalid` when there is no such part, and those of decoding.
+    /// `Invalid` if an index is out of range, or any decoding error.
     pub fn select(&self, parts: &[usize]) -> Result<Batch, FormatError> {
         if parts.iter().any(|part| *part >= self.parts().len()) {
-            return Err(FormatError::Invalid { what: "number of a part" });
+            return Err(FormatError::Invalid { what: "part index" });
         }
         let chosen: BTreeSet<usize> = parts.iter().copied().collect();
         if chosen.len() == self.parts().len() {
@@ -253,7 +254,7 @@ impl Batch {
         Ok(Batch::encode_as(self.0.layout.format, self.signal(), rows.collect::<Result<_, FormatError>>()?))
     }
 
-    /// This batch with all definitions in its bytes.
+    /// Returns a self-contained copy of the batch that includes every definition it references.
     pub(crate) fn with_definitions(&self) -> Result<Batch, FormatError> {
         let inner = &*self.0;
         let mut layout = inner.layout.clone();
@@ -273,7 +274,8 @@ impl Batch {
         Ok(Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()]))
     }
 
-    /// This batch with other epochs. Definitions and rows stay as they are.
+    /// Returns a copy with the epoch of each part set to `epoch_of(shard)`. Definitions and rows are
+    /// unchanged.
     pub fn with_epoch(&self, epoch_of: &dyn Fn(Shard) -> u64) -> Batch {
         let inner = &*self.0;
         let mut layout = inner.layout.clone();
@@ -283,13 +285,13 @@ impl Batch {
         Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()])
     }
 
-    /// Writes the definitions that `layout` gives a length, and the body, behind the header.
+    /// Serializes a batch: the header, each definition that has a length in `layout`, then `body`.
     fn build(layout: Layout, definitions: Vec<Option<Arc<Definition>>>, body: &[u8]) -> Batch {
         let mut bytes = layout.encode();
         bytes.reserve_exact(layout.payload_len().expect("a batch is below 4 GiB"));
         for (reference, definition) in layout.definitions.iter().zip(&definitions) {
             if reference.len.is_some() {
-                let definition = definition.as_ref().expect("what the header gives a length is known");
+                let definition = definition.as_ref().expect("included definitions are resolved");
                 bytes.extend_from_slice(&definition.bytes);
             }
         }
@@ -298,7 +300,7 @@ impl Batch {
         Batch::assemble(bytes.into(), layout, definitions)
     }
 
-    /// Makes a batch of `bytes`, which `layout` must describe.
+    /// Wraps already encoded `bytes` in a `Batch`. `layout` must match the bytes.
     fn assemble(bytes: Bytes, layout: Layout, definitions: Vec<Option<Arc<Definition>>>) -> Batch {
         let body = bytes.len() - layout.body_len..bytes.len();
         let mut row = 0;

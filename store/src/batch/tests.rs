@@ -1,4 +1,4 @@
-//! A batch gives back what it was given, or an error.
+//! Tests that batches round-trip and that corrupt input is rejected.
 
 use oteld_env::Random;
 use proptest::prelude::*;
@@ -25,7 +25,7 @@ fn parts(seed: u64, signal: Signal, sizes: &[usize]) -> Vec<PartRows> {
         .collect()
 }
 
-/// Every row, bit for bit.
+/// Returns the canonical encoding of each row, for bit-exact comparison.
 fn bits(rows: &Rows) -> Vec<Vec<u8>> {
     match rows {
         Rows::Metrics(rows) => rows.iter().map(row_bytes).collect(),
@@ -48,7 +48,7 @@ fn assert_holds(batch: &Batch, parts: &[PartRows]) {
     assert_eq!(bits(&batch.decode_parts(&every_other).unwrap()), expected);
 }
 
-/// The places of the definitions that the batch carries.
+/// Returns the byte ranges of the definitions included in the batch.
 fn carried(batch: &Batch) -> Vec<Range<usize>> {
     let lengths: Vec<usize> =
         batch.0.layout.definitions.iter().filter_map(|reference| reference.len).collect();
@@ -73,7 +73,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn every_field_of_every_row_comes_back(seed: u64, sizes in proptest::collection::vec(0_usize..40, 0..6)) {
+    fn every_field_of_every_row_round_trips(seed: u64, sizes in proptest::collection::vec(0_usize..40, 0..6)) {
         for (signal, format) in Signal::ALL.into_iter().flat_map(|signal| FORMATS.map(|format| (signal, format))) {
             let parts = sorted(parts(seed, signal, &sizes));
             let batch = Batch::encode_as(format, signal, parts.clone());
@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn any_damage_is_found(seed: u64) {
+    fn any_corruption_is_detected(seed: u64) {
         let random = Random::from_seed(seed);
         for signal in Signal::ALL {
             let bytes = Batch::encode(signal, parts(seed, signal, &[3, 4])).bytes().clone();
@@ -144,7 +144,7 @@ proptest! {
         }
     }
 
-    /// An attacker can make the checksums right.
+    /// Decoding must not panic on malformed input with valid checksums, which an attacker can produce.
     #[test]
     fn hostile_bytes_with_good_checksums_are_an_error_or_rows(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
@@ -190,7 +190,7 @@ fn rows_of_a_batch_share_their_definitions() {
 }
 
 #[test]
-fn a_batch_for_somebody_who_knows_its_definitions_needs_them_to_be_read() {
+fn omitted_definitions_must_be_resolved_before_decoding() {
     for signal in Signal::ALL {
         let parts = sorted(parts(1, signal, &[20, 30]));
         let batch = Batch::encode(signal, parts.clone());
@@ -214,7 +214,7 @@ fn a_batch_for_somebody_who_knows_its_definitions_needs_them_to_be_read() {
     }
 }
 
-/// An instrument that reports its series in another order names the same list.
+/// Reporting the same series in a different order yields the same series list hash.
 #[test]
 fn a_list_of_series_does_not_depend_on_the_order_of_its_points() {
     let parts = parts(3, Signal::Metrics, &[50]);
@@ -229,7 +229,7 @@ fn a_list_of_series_does_not_depend_on_the_order_of_its_points() {
     assert_eq!(hashes(parts), hashes(turned));
 }
 
-/// The example in docs/format/batch.md.
+/// The encoder's output matches the example in `docs/format/batch.md`.
 #[test]
 fn the_documented_example_is_what_is_written() {
     let resource = Arc::new(Resource {

@@ -1,9 +1,12 @@
-//! Byte strings, of any or of one length, plain or through a dictionary.
+//! Columns of byte strings, with plain, dictionary or template encoding.
 //!
-//! A column is a flags byte (1: dictionary, 2: lz4; or 4: templates, their length (varint) and [`super::templates`]), with a dictionary the number of its entries (varint), the
-//! lengths of the strings or entries (integers), their bytes one after the other, and with a dictionary an index
-//! a row (integers). Compressed bytes have their stored length (varint) before them. Entries are in the order of
-//! their first row.
+//! Layout: a flags byte (1: dictionary, 2: lz4), the entry count (varint, dictionary only), the lengths of
+//! the strings or entries (integers), their concatenated bytes, and one entry index per row (integers,
+//! dictionary only). Compressed bytes are prefixed with their stored length (varint). Dictionary entries are
+//! in order of first occurrence.
+//!
+//! If the flags byte is 4, it is followed by a length (varint) and a column in the encoding of the
+//! `templates` module.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,26 +20,27 @@ use super::{Effort, FormatError, Reader, Selection, integers, packed, put_varint
 
 const DICTIONARY: u8 = 1;
 const LZ4: u8 = 2;
-/// Stands alone: the strings are in [`super::templates`].
+/// Flag for template encoding (see [`super::templates`]). Never combined with other flags.
 const TEMPLATES: u8 = 4;
-/// The fewest strings that are worth templates, and the part of their bytes that these may take without a look at lz4.
+/// Minimum number of strings for trying template encoding. If the result is smaller than
+/// `1 / TEMPLATES_SHARE` of the raw size, it is used without comparing it to lz4.
 const TEMPLATES_MIN: usize = 64;
 const TEMPLATES_SHARE: usize = 4;
-/// The most bytes that one stored byte becomes, by lz4 or by a template.
+/// Maximum ratio of decoded to stored size, for both lz4 and template encoding.
 const EXPANSION_MAX: usize = 255;
-/// The most bytes of a column, compressed or not.
+/// Maximum total size in bytes of the strings in a column.
 const BYTES_MAX: u64 = 1 << 30;
-/// The fewest bytes that are worth compressing.
+/// Minimum input size in bytes for trying lz4 compression.
 const COMPRESS_MIN: usize = 64;
 
-/// Appends a column.
+/// Encodes `values` as a byte string column and appends it to `out`.
 pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     let has_templates = matches!(effort, Effort::Smallest | Effort::Packed) && values.len() >= TEMPLATES_MIN;
     let without = if has_templates { put_by_templates } else { put_without_dictionary };
     put_by_dictionary(out, effort, values, without);
 }
 
-/// Appends a column that has no templates.
+/// Same as [`encode`], but never uses template encoding.
 pub(super) fn encode_values(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     put_by_dictionary(out, effort, values, put_without_dictionary);
 }
@@ -60,7 +64,7 @@ fn put_without_dictionary(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     put_strings(out, effort, 0, values);
 }
 
-/// Appends a column with templates, where it takes fewer bytes with them.
+/// Appends a column with template encoding if that is smaller, and with plain encoding otherwise.
 fn put_by_templates(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     let len: usize = values.iter().map(|value| value.len()).sum();
     let templates = templates::encode(values, effort).filter(|found| len / EXPANSION_MAX < found.len());
@@ -78,8 +82,8 @@ fn put_by_templates(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     }
 }
 
-/// Appends a column without a dictionary: for strings that decode to more than a reference, which a dictionary
-/// would let few bytes repeat without bound.
+/// Appends a column without dictionary encoding. Use it for values that are deep-copied when decoded: a
+/// dictionary would let a small input expand without bound.
 pub fn encode_plain(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     if !values.is_empty() {
         put_strings(out, effort, 0, values);
@@ -88,7 +92,7 @@ pub fn encode_plain(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
 
 fn put_strings(out: &mut Vec<u8>, effort: Effort, flags: u8, values: &[&[u8]]) {
     let len: usize = values.iter().map(|value| value.len()).sum();
-    assert!(len as u64 <= BYTES_MAX, "what one request carries is far below a column's limit");
+    assert!(len as u64 <= BYTES_MAX, "column exceeds the maximum size of 1 GiB");
     let compressed = (matches!(effort, Effort::Small | Effort::Smallest) && len >= COMPRESS_MIN)
         .then(|| lz4_flex::block::compress(&values.concat()))
         .filter(|compressed| compressed.len() + len / 16 < len);
@@ -106,16 +110,17 @@ fn put_strings(out: &mut Vec<u8>, effort: Effort, flags: u8, values: &[&[u8]]) {
     }
 }
 
-/// The distinct values of a column, found with an open-addressing table that is given up as soon as it does not pay.
+/// The distinct values of a column. Built with an open-addressing hash table and abandoned early if too many
+/// values are distinct.
 struct Dictionary {
-    /// Rows with the first appearance of each entry.
+    /// For each dictionary entry, the row in which it first occurs.
     entries: Vec<u32>,
-    /// The entry of each row.
+    /// For each row, the index of its dictionary entry.
     indices: Vec<u32>,
 }
 
 impl Dictionary {
-    /// Finds the distinct values; `None` when they are more than half of all.
+    /// Builds the dictionary; `None` if more than half of the values are distinct.
     fn of(values: &[&[u8]]) -> Option<Self> {
         const FREE: u32 = u32::MAX;
         let mut table = vec![FREE; 64];
@@ -166,23 +171,23 @@ impl Dictionary {
     }
 }
 
-/// A column that was read: its byte strings, and the string of each selected row.
+/// A decoded column: the concatenated strings, and the mapping from selected rows to strings.
 struct Decoded<'a, 's> {
     bytes: std::borrow::Cow<'a, [u8]>,
-    /// Lengths of all strings.
+    /// Length in bytes of each string in `bytes`.
     lengths: Vec<usize>,
     rows: Rows<'s>,
 }
 
 enum Rows<'s> {
-    /// The entry of each selected row.
+    /// For each selected row, the index of its string.
     Entries(Vec<usize>),
-    /// One string for each row of the column.
+    /// No dictionary: string `i` belongs to row `i`.
     Plain(&'s Selection),
 }
 
 impl<'a, 's> Decoded<'a, 's> {
-    /// Reads a column; passes over one of which nothing is selected.
+    /// Decodes a column, or skips it and returns `None` if no row is selected.
     fn read_wanted(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Option<Self>, FormatError> {
         match selection.count() {
             0 => Ok(None),
@@ -199,7 +204,7 @@ impl<'a, 's> Decoded<'a, 's> {
         Ok(Decoded { bytes: bytes.into(), rows: Rows::Entries((0..lengths.len()).collect()), lengths })
     }
 
-    /// Reads a column without templates.
+    /// Decodes a plain or dictionary-encoded column.
     fn read_strings(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Self, FormatError> {
         let flags = reader.byte()?;
         if flags > DICTIONARY | LZ4 {
@@ -225,7 +230,8 @@ impl<'a, 's> Decoded<'a, 's> {
         Ok(Decoded { bytes, lengths, rows })
     }
 
-    /// Makes a value of each string that a selected row has; rows of one entry share its value.
+    /// Converts the string of each selected row with `make`, which is called at most once per dictionary
+    /// entry.
     fn values<T: Clone>(
         &self,
         mut make: impl FnMut(&[u8]) -> Result<T, FormatError>,
@@ -266,7 +272,8 @@ impl<'a, 's> Decoded<'a, 's> {
     }
 }
 
-/// The bytes of a column with templates; `None` for another one, of which nothing was read.
+/// Consumes a template-encoded column and returns a reader over it. For any other encoding, returns `None`
+/// and consumes nothing.
 fn by_templates<'a>(reader: &mut Reader<'a>) -> Result<Option<Reader<'a>>, FormatError> {
     if reader.clone().byte()? != TEMPLATES {
         return Ok(None);
@@ -276,12 +283,12 @@ fn by_templates<'a>(reader: &mut Reader<'a>) -> Result<Option<Reader<'a>>, Forma
     reader.part(stored).map(Some)
 }
 
-/// The most bytes that the texts of a column with templates may have.
+/// Returns the maximum allowed decoded size, in bytes, of a template-encoded column.
 fn expanded_max(stored: &Reader<'_>) -> usize {
     stored.remaining().saturating_mul(EXPANSION_MAX).min(BYTES_MAX as usize)
 }
 
-/// Strings of a column without templates.
+/// Random access to the strings of a plain or dictionary-encoded column.
 pub(super) struct Texts<'a> {
     bytes: std::borrow::Cow<'a, [u8]>,
     places: Vec<Range<usize>>,
@@ -309,15 +316,17 @@ impl<'a> Texts<'a> {
         Ok(Texts { bytes, places })
     }
 
+    /// Returns the string in row `index`.
+    ///
     /// # Panics
-    /// When there is no such string.
+    /// If `index` is out of range.
     pub(super) fn get(&self, index: usize) -> &[u8] {
         &self.bytes[self.places[index].clone()]
     }
 }
 
-/// Decompresses lz4 to `len` bytes; `None` when they are not so many. lz4 makes at most 255 bytes of one, so that a
-/// length that lies is found before it is allocated.
+/// Decompresses an lz4 block; `None` unless it yields exactly `len` bytes. lz4 expands at most 255-fold, so a
+/// larger `len` is rejected before allocating.
 fn decompress(stored: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > stored.len().saturating_mul(EXPANSION_MAX) {
         return None;
@@ -327,7 +336,7 @@ fn decompress(stored: &[u8], len: usize) -> Option<Vec<u8>> {
     (written == len).then_some(bytes)
 }
 
-/// Reads a column and makes a value of each distinct byte string of the selected rows.
+/// Decodes the selected strings and converts them with `make`, at most once per dictionary entry.
 pub fn decode_with<T: Clone>(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -339,7 +348,7 @@ pub fn decode_with<T: Clone>(
     }
 }
 
-/// Reads a column of texts and tells of each selected one whether it is wanted. All texts are searched in one pass.
+/// Returns, for each selected string, whether it matches the filter. Searches the whole column in one pass.
 pub fn find(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -359,7 +368,7 @@ pub fn find(
     };
     let mut found = vec![false; decoded.lengths.len()];
     let mut at = (0, 0);
-    // The string that an offset lies in; offsets come in order.
+    // Maps a byte offset to the index and start of its string. Offsets must be ascending.
     let mut string_at = |offset: usize| {
         let (mut string, mut start) = at;
         while start + decoded.lengths[string] <= offset {
@@ -379,7 +388,7 @@ pub fn find(
                     found[string] = takes(start, end)?;
                     from = end;
                 } else {
-                    // It begins in one string and ends in another.
+                    // The match crosses a string boundary.
                     from += next + 1;
                 }
             }
@@ -398,7 +407,7 @@ pub fn find(
     })
 }
 
-/// As [`find`], in a column with templates.
+/// Implements [`find`] for a template-encoded column.
 fn find_by_templates(
     stored: &Reader<'_>,
     selection: &Selection,
@@ -424,7 +433,7 @@ fn find_by_templates(
     Ok(found)
 }
 
-/// Passes over a column of `count` strings.
+/// Skips a column of `count` strings.
 fn skip(reader: &mut Reader<'_>, count: usize) -> Result<(), FormatError> {
     if by_templates(reader)?.is_some() {
         return Ok(());
@@ -451,7 +460,7 @@ fn skip(reader: &mut Reader<'_>, count: usize) -> Result<(), FormatError> {
     Ok(())
 }
 
-/// Reads a column that must not have a dictionary.
+/// Decodes a column written by [`encode_plain`]. Fails if the column is dictionary-encoded.
 pub fn decode_plain<T: Clone>(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -467,7 +476,7 @@ pub fn decode_plain<T: Clone>(
     decoded.values(make)
 }
 
-/// Reads a column of UTF-8 strings; rows with the same dictionary entry share it.
+/// Decodes a column of UTF-8 strings. Rows with the same dictionary entry share one allocation.
 pub fn decode_strings(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Arc<str>>, FormatError> {
     decode_with(reader, selection, |bytes| {
         std::str::from_utf8(bytes).map(Arc::from).map_err(|_| FormatError::Invalid { what: "UTF-8" })
@@ -480,7 +489,7 @@ pub fn decode_arrays<const N: usize>(
     selection: &Selection,
 ) -> Result<Vec<[u8; N]>, FormatError> {
     decode_with(reader, selection, |bytes| {
-        bytes.try_into().map_err(|_| FormatError::Invalid { what: "length of an id" })
+        bytes.try_into().map_err(|_| FormatError::Invalid { what: "id length" })
     })
 }
 
@@ -493,7 +502,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_strings_come_back(
+        fn any_strings_round_trip(
             values in prop_oneof![
                 proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..20), 0..200),
                 proptest::collection::vec("[ab]{0,2}", 0..200)
@@ -546,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lying_length_is_refused_before_it_is_allocated() {
+    fn an_impossible_length_is_rejected_before_it_is_allocated() {
         assert_eq!(decompress(&[0x10, b'a'], 1 << 29), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Canonical bytes of values: one value, one byte string, on every machine and in every version.
+//! Canonical encoding: each value maps to exactly one byte string, on every machine and in every version.
 //!
-//! They decide which of two rows with one key stays (the greatest byte string), and they are how formats store
-//! values that have values within. Integers are big-endian, doubles are their bits, strings and lists have
-//! their length (32 bits) before them; so two different values never have the same bytes. Attributes keep the
+//! It resolves conflicts between rows with the same key (the greatest byte string wins), and it is the
+//! storage format of nested values. Integers are big-endian, doubles are stored as their bits, and strings
+//! and lists have a 32-bit length prefix, so different values never encode identically. Attributes keep the
 //! order in which they were sent.
 
 use bytes::Bytes;
@@ -14,8 +14,8 @@ use crate::model::{
     SpanRow, Stream,
 };
 
-/// The depth to which arrays and key-value lists may nest so that formats can read them back. What receives telemetry
-/// must refuse deeper values.
+/// Maximum nesting depth of arrays and key-value lists that can be decoded. Ingestion must reject deeper
+/// values.
 pub const DEPTH_MAX: usize = 128;
 
 /// A row of any signal.
@@ -44,9 +44,9 @@ impl<'r> From<&'r SpanRow> for RowRef<'r> {
     }
 }
 
-/// The canonical bytes of all of a row that is not its key. Of rows with equal keys the one with the greatest
-/// bytes is what is stored and shown (PROTOCOL, failure 14): for a point its value, start time, flags and
-/// exemplars, for spans and log records everything, with the resource and the scope.
+/// Returns the canonical encoding of a row's value. Among rows with the same key, the greatest encoding wins
+/// in both storage and query results (PROTOCOL, failure 14). For a point it covers the value, start time,
+/// flags and exemplars; for a span or log record, all fields plus the resource and scope.
 pub fn value_bytes<'r>(row: impl Into<RowRef<'r>>) -> Vec<u8> {
     let mut out = Vec::new();
     match row.into() {
@@ -63,8 +63,8 @@ pub fn value_bytes<'r>(row: impl Into<RowRef<'r>>) -> Vec<u8> {
     out
 }
 
-/// The canonical bytes of a whole row: its key, what it belongs to, its value. Two rows have the same bytes only
-/// when every field is the same bit for bit, which `==` does not say of doubles.
+/// Returns the canonical encoding of an entire row: key, series or stream, and value. Two rows encode
+/// identically only if all fields are bitwise equal, which `==` does not guarantee for doubles.
 pub fn row_bytes<'r>(row: impl Into<RowRef<'r>>) -> Vec<u8> {
     let row = row.into();
     let mut out = value_bytes(row);
@@ -91,7 +91,7 @@ pub fn row_bytes<'r>(row: impl Into<RowRef<'r>>) -> Vec<u8> {
     out
 }
 
-/// The canonical bytes of attributes, in their own order.
+/// Returns the canonical encoding of `attributes`, preserving their order.
 pub fn attributes_bytes(attributes: &Attributes) -> Vec<u8> {
     let mut out = Vec::new();
     put_attributes(&mut out, attributes);
@@ -113,7 +113,7 @@ pub(crate) fn put_value(out: &mut Vec<u8>, value: &AnyValue) {
     }
 }
 
-/// Reads what [`put_value`] wrote.
+/// Decodes a value written by [`put_value`].
 pub(crate) fn read_value(reader: &mut Reader<'_>) -> Result<AnyValue, FormatError> {
     read_value_at(reader, 0)
 }
@@ -162,7 +162,7 @@ fn read_str<'a>(reader: &mut Reader<'a>) -> Result<&'a str, FormatError> {
 }
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
-    let len = u32::try_from(len).expect("what one request carries is far below 4 GiB");
+    let len = u32::try_from(len).expect("requests are far smaller than 4 GiB");
     out.extend(len.to_be_bytes());
 }
 
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn values_nest_as_deep_as_promised_and_no_deeper() {
+    fn values_nest_up_to_the_limit_and_no_deeper() {
         assert_eq!(read(&nested(DEPTH_MAX)).unwrap(), nested(DEPTH_MAX));
         assert!(read(&nested(DEPTH_MAX + 1)).is_err());
     }
@@ -357,7 +357,7 @@ mod tests {
         assert_ne!(one, other);
     }
 
-    /// The winner of two values may never change: replicas of two versions would not agree.
+    /// The encoding must never change, or replicas on different versions would resolve conflicts differently.
     #[test]
     fn canonical_bytes_of_a_point_are_pinned() {
         let point = Point {

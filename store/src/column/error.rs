@@ -1,24 +1,24 @@
-//! The error of bytes that cannot be decoded.
+//! Decoding errors.
 
 use thiserror::Error;
 
-/// The reason why bytes are not a batch or a segment.
+/// An error in decoding a batch or a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FormatError {
-    #[error("the bytes end within {what}")]
+    #[error("cannot decode {what}: unexpected end of data")]
     Truncated { what: &'static str },
-    #[error("not {what}: wrong magic")]
+    #[error("data is not {what}: wrong magic number")]
     Magic { what: &'static str },
-    #[error("{what} has version {version}, which this program does not know")]
+    #[error("{what} has format version {version}, which this oteld release does not support")]
     Version { what: &'static str, version: u8 },
-    #[error("the checksum of {what} does not match its bytes")]
+    #[error("checksum mismatch in {what}")]
     Checksum { what: &'static str },
     #[error("invalid {what}")]
     Invalid { what: &'static str },
-    /// The bytes could not be had; the text says why.
+    /// Reading the bytes from storage failed. Contains the underlying error message.
     #[error("{0}")]
     Unread(String),
-    /// The batch names definitions by hash without their bytes, and they are not known here.
-    #[error("{} definitions are absent", .0.len())]
+    /// Hashes of definitions that the batch references but does not include, and that are not cached locally.
+    #[error("cannot decode batch: {} referenced resource, scope or series definitions are missing", .0.len())]
     MissingDefinitions(Vec<u128>),
 }

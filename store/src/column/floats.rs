@@ -1,17 +1,18 @@
-//! Floating-point numbers in blocks, every bit pattern kept.
+//! Lossless block encoding of floating-point numbers.
 //!
-//! A block is an exponent byte and an integer block: exponent 255 means the bits of the numbers, `e` below 10
-//! means integers that give the numbers when divided by 10^e. The same idea as the decimal encoding of ALP
-//! (Afroozeh et al., 2023), without its exceptions: a block is decimal or it is not.
+//! A block is an exponent byte followed by an integer block. With exponent 255, the integers are the raw bits
+//! of the values. With an exponent `e` below 10, each value is its integer divided by 10^e. This is the
+//! decimal encoding of ALP (Afroozeh et al., 2023) without exceptions: it applies to a whole block or not at
+//! all.
 
 use super::{Effort, FormatError, Reader, Selection, integers};
 
 const BITS: u8 = 255;
 const POWERS: [f64; 10] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
-/// Integers up to here are exact in a double.
+/// 2^53: every integer up to this magnitude is exactly representable as an `f64`.
 const EXACT: f64 = 9_007_199_254_740_992.0;
 
-/// Appends a column.
+/// Encodes `values` as a float column and appends it to `out`.
 pub fn encode(out: &mut Vec<u8>, effort: Effort, values: impl IntoIterator<Item = f64>) {
     let mut block = [0.0; integers::BLOCK];
     let mut len = 0;
@@ -90,7 +91,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_bit_pattern_comes_back(
+        fn every_bit_pattern_round_trips(
             values in prop_oneof![
                 proptest::collection::vec(any::<u64>(), 0..300),
                 proptest::collection::vec((0_i32..100_000).prop_map(|n| (f64::from(n) / 100.0).to_bits()), 0..300),

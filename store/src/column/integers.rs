@@ -1,25 +1,24 @@
-//! Integers in blocks of [`BLOCK`], each with the encoding that suits it.
+//! Integer columns, in blocks of [`BLOCK`] values. The encoding is selected per block.
 //!
-//! A block is a mode byte and then:
-//! - 0 constant: the value (signed varint).
-//! - 1 packed: base (signed varint), width in bits (byte), the distances from the base, bit-packed.
-//! - 2 packed with exceptions: base, width, number of exceptions (byte), the low bits of the distances, then for
-//!   each exception its position (byte) and the bits above the width (varint).
-//! - 3 delta, 4 delta with exceptions: the first value (signed varint), then modes 1 and 2 over the differences
-//!   from value to value.
-//! - 5 scaled: an exponent (byte), then a block of the values divided by ten to its power: times are in nanoseconds, and many
-//!   clocks tick in milliseconds.
+//! A block is a mode byte followed by:
+//! - 0, constant: the value (signed varint).
+//! - 1, bit-packed: base (signed varint), bit width (byte), and the bit-packed offsets from the base.
+//! - 2, bit-packed with exceptions: base, width, exception count (byte), the low bits of the offsets, then
+//!   for each exception its position (byte) and its high bits (varint).
+//! - 3, delta, and 4, delta with exceptions: the first value (signed varint), then the differences between
+//!   consecutive values in mode 1 or 2.
+//! - 5, scaled: an exponent `e` (byte), then a block of the values divided by 10^e. Timestamps are in
+//!   nanoseconds, but many clocks have millisecond resolution.
 //!
-//! Bits are packed from the lowest bit of the first byte; arithmetic wraps, so that any 64-bit number, signed or
-//! unsigned, is kept. Exceptions are those of PFOR (Zukowski et al., "Super-Scalar RAM-CPU Cache Compression",
-//! 2006).
+//! Bits are packed least significant first. Arithmetic wraps, so every signed or unsigned 64-bit value
+//! round-trips. Exceptions work as in PFOR (Zukowski et al., "Super-Scalar RAM-CPU Cache Compression", 2006).
 
 use super::{Effort, FormatError, Reader, Selection, put_signed, put_varint};
 
-/// Values in a block; the last one of a column may have fewer.
+/// Number of values per block. The last block of a column may be shorter.
 pub const BLOCK: usize = 128;
 
-/// False when a column of `count` values takes more than `bytes`: every block takes at least two.
+/// Returns whether `count` values can possibly fit in `bytes` bytes, given at least two bytes per block.
 pub(crate) fn may_hold(bytes: u64, count: u64) -> bool {
     count.div_ceil(BLOCK as u64).saturating_mul(2) <= bytes
 }
@@ -30,11 +29,11 @@ const PACKED_EXCEPTIONS: u8 = 2;
 const DELTA: u8 = 3;
 const DELTA_EXCEPTIONS: u8 = 4;
 const SCALED: u8 = 5;
-/// The exponents that are tried, the greatest first.
+/// Powers of ten to try for scaled blocks, largest first.
 const EXPONENTS: [u8; 3] = [9, 6, 3];
 const EXPONENT_MAX: u8 = 18;
 
-/// Appends a column.
+/// Encodes `values` as an integer column and appends it to `out`.
 pub fn encode(out: &mut Vec<u8>, effort: Effort, values: impl IntoIterator<Item = i64>) {
     let mut block = [0; BLOCK];
     let mut len = 0;
@@ -64,8 +63,8 @@ pub fn decode(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<i64>
     })
 }
 
-/// Reads the selected values of a column, which `take` adds to the result one by one, up to a block at a time; false where
-/// one of them is not valid.
+/// Decodes the selected values in runs of at most one block. `take` appends each run to the result and
+/// returns false if it contains an invalid value.
 fn decode_runs<T: Copy>(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -104,13 +103,13 @@ pub fn decode_u64(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<
     })
 }
 
-/// A type that some integers fit in.
+/// An integer type that decoded `i64` values can be narrowed to.
 pub trait Narrow: Copy {
     const MIN: i64;
     const MAX: i64;
 
-    /// The value where it fits; else any.
-    fn cut(value: i64) -> Self;
+    /// Casts `value` to this type. The result is unspecified if `value` is out of range.
+    fn truncate_from(value: i64) -> Self;
 }
 
 macro_rules! narrow {
@@ -119,7 +118,7 @@ macro_rules! narrow {
             const MIN: i64 = $min;
             const MAX: i64 = $max;
 
-            fn cut(value: i64) -> Self {
+            fn truncate_from(value: i64) -> Self {
                 value as $type
             }
         })*
@@ -132,7 +131,7 @@ narrow! {
     usize: 0, i64::MAX;
 }
 
-/// Reads a column whose values must be of a smaller type.
+/// Decodes the selected values as `T`. Fails if a value does not fit.
 pub fn decode_as<T: Narrow>(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<T>, FormatError> {
     decode_between(reader, selection, T::MIN, T::MAX)
 }
@@ -150,8 +149,7 @@ pub fn decode_indices(
     }
 }
 
-/// Reads a column whose values must be at least `min` and at most `max`. All of a run are looked at together, without a
-/// branch for each.
+/// Decodes the selected values and fails if one is outside `min..=max`. The range check is branch-free.
 fn decode_between<T: Narrow>(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -159,13 +157,13 @@ fn decode_between<T: Narrow>(
     max: i64,
 ) -> Result<Vec<T>, FormatError> {
     decode_runs(reader, selection, |values, run| {
-        values.extend(run.iter().map(|value| T::cut(*value)));
+        values.extend(run.iter().map(|value| T::truncate_from(*value)));
         run.iter().fold(true, |fits, value| fits & (*value >= min) & (*value <= max))
     })
 }
 
-/// Reads a column of list lengths. Returns the lengths of the selected rows, and selects their items in the columns
-/// that have the items of all rows: no more than the rest of the bytes can hold.
+/// Decodes a column of list lengths. Returns the lengths of the selected rows and the corresponding selection
+/// in the flattened item columns. Fails if the remaining input is too short for the items.
 pub fn decode_counts(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -197,7 +195,7 @@ pub(super) fn encode_block(out: &mut Vec<u8>, effort: Effort, values: &[i64]) {
     encode_varied(out, effort, values, (min, max));
 }
 
-/// The greatest exponent with which all values are multiples of that power of ten.
+/// Returns the largest `e` in `EXPONENTS` such that all values are multiples of 10^e.
 fn exponent_of(values: &[i64]) -> Option<u8> {
     let is_power = |exponent: &u8| {
         let power = 10_i64.pow(u32::from(*exponent));
@@ -206,7 +204,7 @@ fn exponent_of(values: &[i64]) -> Option<u8> {
     EXPONENTS.into_iter().find(is_power)
 }
 
-/// Appends a block of mode 1 to 4; `min` and `max` are not the same.
+/// Appends a bit-packed or delta block (modes 1 to 4). Requires `min != max`.
 fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): (i64, i64)) {
     let widest = bits(max.wrapping_sub(min) as u64);
     if effort == Effort::Fast {
@@ -224,7 +222,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     let widest_delta = bits(max_delta.wrapping_sub(min_delta) as u64);
     let mut delta = Plan::of(effort, deltas.iter().copied(), min_delta, widest_delta);
     let mut base = min_delta;
-    // Where one series ends and the next begins, time jumps back: a base above the jumps makes them exceptions.
+    // Timestamps jump back at series boundaries. A base above these deltas turns them into exceptions.
     let mut ordered = [0; BLOCK];
     let ordered = &mut ordered[..deltas.len()];
     ordered.copy_from_slice(deltas);
@@ -235,7 +233,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
             (delta, base) = (plan, above);
         }
     }
-    // The first value costs delta up to ten bytes; a rough five decides well enough.
+    // Delta encoding spends up to ten bytes on the first value; five is a good enough estimate.
     if delta.bytes + 5 < plain.bytes {
         out.push(if delta.exceptions > 0 { DELTA_EXCEPTIONS } else { DELTA });
         put_signed(out, values[0]);
@@ -246,7 +244,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     }
 }
 
-/// The power of ten of a scaled block, whose values follow. There is one around a block at most.
+/// Reads the exponent `e` of a scaled block and returns 10^e. Rejects nested scaled blocks.
 fn read_power(reader: &mut Reader<'_>) -> Result<i64, FormatError> {
     let exponent = reader.byte()?;
     if exponent > EXPONENT_MAX || reader.peek() == Some(SCALED) {
@@ -293,7 +291,7 @@ pub(super) fn decode_block(
     Ok(())
 }
 
-/// Passes over a block.
+/// Skips a block of `len` values without decoding it.
 pub(super) fn skip_block(reader: &mut Reader<'_>, len: usize) -> Result<(), FormatError> {
     let mode = reader.byte()?;
     if mode == SCALED {
@@ -329,7 +327,7 @@ fn bits(value: u64) -> u32 {
     u64::BITS - value.leading_zeros()
 }
 
-/// A width for the values of a block, and the bytes that the block takes with it.
+/// A candidate bit width for a block, with the resulting exception count and encoded size.
 struct Plan {
     width: u32,
     exceptions: usize,
@@ -337,10 +335,11 @@ struct Plan {
 }
 
 impl Plan {
-    /// The cheapest width for the distances from `base`, the widest of which has `widest` bits.
+    /// Finds the bit width that minimizes the encoded size. `widest` is the width of the largest offset from
+    /// `base`.
     fn of(effort: Effort, values: impl ExactSizeIterator<Item = i64>, base: i64, widest: u32) -> Self {
         let len = values.len();
-        // What is packed afterwards repeats only where it stands in whole bytes.
+        // zstd only finds repetitions in byte-aligned values.
         let step = if effort == Effort::Packed { 8 } else { 1 };
         let widest = widest.next_multiple_of(step);
         let mut of_width = [0_usize; 65];
@@ -412,7 +411,7 @@ fn put_bits(out: &mut Vec<u8>, values: impl Iterator<Item = u64>, width: u32) {
     }
 }
 
-/// Reads the base and the distances of modes 1 to 4, which are unsigned. Returns the base.
+/// Decodes the unsigned offsets of a bit-packed or delta block into `offsets` and returns their base.
 fn read_offsets(reader: &mut Reader<'_>, exceptions: bool, offsets: &mut [i64]) -> Result<i64, FormatError> {
     let base = reader.signed()?;
     let width = u32::from(reader.byte()?);
@@ -428,13 +427,13 @@ fn read_offsets(reader: &mut Reader<'_>, exceptions: bool, offsets: &mut [i64]) 
         if position >= offsets.len() || width + bits(high) > u64::BITS {
             return Err(reader.invalid());
         }
-        // With a width of 64 there is nothing above it, and `high` is 0.
+        // With a width of 64 there are no high bits, and `high` is 0.
         offsets[position] |= high.checked_shl(width).unwrap_or(0) as i64;
     }
     Ok(base)
 }
 
-/// Bytes of a word that is loaded wherever a value begins.
+/// Size in bytes of the unaligned load that extracts one bit-packed value.
 const WORD: usize = size_of::<u64>();
 
 fn unpack(packed: &[u8], width: u32, offsets: &mut [i64]) {
@@ -444,10 +443,10 @@ fn unpack(packed: &[u8], width: u32, offsets: &mut [i64]) {
         return;
     }
     if width > u64::BITS - 7 {
-        // Such a value may reach into a ninth byte.
+        // A value this wide can span nine bytes.
         return unpack_wide(packed, width, offsets);
     }
-    // Words reach beyond the last value: they are loaded from a copy with room behind it.
+    // Word loads extend past the last value, so read from a padded copy.
     let mut room = [0; BLOCK * WORD + WORD];
     room[..packed.len()].copy_from_slice(packed);
     let (mask, width) = ((1_u64 << width) - 1, width as usize);
@@ -505,7 +504,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_integers_come_back(
+        fn any_integers_round_trip(
             values in prop_oneof![
                 proptest::collection::vec(any::<i64>(), 0..300),
                 proptest::collection::vec(-5_i64..5, 0..300),

@@ -1,8 +1,8 @@
-//! Columns: the bytes of many values of one type, the one layer under batches and segments.
+//! Column encodings, shared by batches and segments.
 //!
-//! A column of no values has no bytes. A column does not have the number of its values: whoever reads it knows that.
-//! Every block of [`integers::BLOCK`] values takes at least two bytes, which bounds what a decoder allocates by the
-//! length of its input (see [`Reader::check_count`]).
+//! An empty column is encoded as zero bytes. A column does not store its value count; the caller supplies it.
+//! Every block of [`integers::BLOCK`] values occupies at least two bytes, so the input length bounds a
+//! decoder's allocations (see [`Reader::check_count`]).
 
 mod error;
 pub(crate) mod packed;
@@ -24,16 +24,16 @@ pub(crate) use selection::keep;
 pub(crate) use table::ColumnSource;
 pub use table::{Column, Table, TableFormat, TableWriter};
 
-/// The effort that an encoder makes to save bytes. Decoders read all.
+/// Trade-off between encoding speed and encoded size. The same decoders read every level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// For batches: whole bytes an integer, no compression.
+    /// For batches: byte-aligned integers, no compression.
     Fast,
-    /// For segments: bits an integer, deltas, decimals, lz4.
+    /// For segments: bit packing, delta and decimal encoding, lz4.
     Small,
-    /// As `Small`, with templates of texts, which the first stores do not read.
+    /// Same as `Small`, plus template encoding of strings, which the oldest releases cannot read.
     Smallest,
-    /// For columns that are packed as a whole afterwards: as `Smallest`, without lz4.
+    /// For columns that will be compressed with zstd: like `Smallest`, but byte-aligned and without lz4.
     Packed,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends a signed number as LEB128, with its sign in the lowest bit.
+/// Appends a signed integer as zigzag-encoded LEB128.
 pub(crate) fn put_signed(out: &mut Vec<u8>, value: i64) {
     put_varint(out, zigzag(value));
 }

@@ -1,5 +1,5 @@
-//! Encoded columns that are compressed as a whole, for segments that are kept: zstd finds what repeats from block to block and
-//! from string to string, where the encodings see one at a time.
+//! zstd compression of encoded columns, for long-lived segments. zstd exploits repetition across blocks and
+//! strings, which the column encodings handle one at a time.
 
 use std::fmt;
 
@@ -7,14 +7,15 @@ use zstd::bulk::{Compressor, compress, decompress};
 
 use super::FormatError;
 
-/// Beyond this level each further byte saved costs more time than the merge that it is a part of.
+/// zstd compression level. Higher levels would take longer than the rest of the compaction.
 const LEVEL: i32 = 3;
-/// For a comparison of two encodings.
+/// zstd level for estimating compressed sizes when comparing two encodings.
 const QUICK_LEVEL: i32 = 1;
-/// The fewest bytes that are worth it, and the part of them that must be saved.
+/// Minimum column size in bytes for compression, which must also save `1 / SAVED_MIN` of the size.
 const BYTES_MIN: usize = 48;
 const SAVED_MIN: usize = 16;
-/// What is unpacked has at most so many bytes, or so many for each packed one, so that a small file cannot fill the memory.
+/// Guards against decompression bombs: the output is limited to this many bytes or `EXPANSION_MAX` times the
+/// compressed size, whichever is larger.
 const SMALL_BYTES: usize = 16 << 20;
 const EXPANSION_MAX: usize = 256;
 
@@ -22,21 +23,21 @@ fn may_unpack_to(packed: usize, len: usize) -> bool {
     len <= SMALL_BYTES.max(packed.saturating_mul(EXPANSION_MAX))
 }
 
-/// Packs columns. It has memory of its own, so that one serves for a whole segment.
+/// Compresses columns with zstd. Owns a compression context that is reused for a whole segment.
 pub(crate) struct Packer(Compressor<'static>);
 
 impl fmt::Debug for Packer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Packer")
+        f.write_str("ColumnCompressor")
     }
 }
 
 impl Packer {
     pub(crate) fn new() -> Self {
-        Packer(Compressor::new(LEVEL).expect("the level is one of zstd"))
+        Packer(Compressor::new(LEVEL).expect("LEVEL is a valid zstd level"))
     }
 
-    /// The packed bytes; `None` where they are hardly fewer.
+    /// Compresses `bytes`; `None` if the savings are too small or the ratio exceeds the decompression limit.
     pub(crate) fn pack(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         if bytes.len() < BYTES_MIN {
             return None;
@@ -47,16 +48,16 @@ impl Packer {
     }
 }
 
-/// Length of the packed bytes, roughly.
+/// Estimates the size of `bytes` after zstd compression.
 pub(super) fn packed_len(bytes: &[u8]) -> usize {
     compress(bytes, QUICK_LEVEL).map_or(bytes.len(), |packed| packed.len())
 }
 
-/// The bytes that were packed, which were `len`.
+/// Decompresses a column. Fails unless the result has exactly `len` bytes.
 pub(crate) fn unpack(packed: &[u8], len: u64) -> Result<Vec<u8>, FormatError> {
     let len = usize::try_from(len).ok().filter(|len| may_unpack_to(packed.len(), *len));
     let bytes = len.and_then(|len| decompress(packed, len).ok().filter(|bytes| bytes.len() == len));
-    bytes.ok_or(FormatError::Invalid { what: "packed column" })
+    bytes.ok_or(FormatError::Invalid { what: "compressed column" })
 }
 
 #[cfg(test)]
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_repeats_is_packed_and_comes_back() {
+    fn repetitive_data_is_compressed_and_round_trips() {
         let mut packer = Packer::new();
         let bytes = b"GET /api/orders 200 ".repeat(50);
         let packed = packer.pack(&bytes).unwrap();
@@ -77,6 +78,6 @@ mod tests {
         }
         assert!(unpack(&packed[..packed.len() - 1], 1000).is_err());
         let zeros = vec![0; SMALL_BYTES + 1];
-        assert_eq!(packer.pack(&zeros), None, "a small file with much in it");
+        assert_eq!(packer.pack(&zeros), None, "exceeds the decompression limit");
     }
 }

@@ -1,8 +1,8 @@
-//! A reader of bytes that may be hostile.
+//! A bounds-checked reader for untrusted bytes.
 
 use super::{FormatError, integers, unzigzag};
 
-/// Reads bytes forward; every read is checked against the bytes that are left.
+/// A forward-only cursor over a byte slice. Every read is bounds-checked.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
@@ -10,12 +10,12 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// `what` names the bytes in errors.
+    /// Creates a reader. `what` describes the input in error messages.
     pub fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Reader { bytes, what }
     }
 
-    /// An error about these bytes.
+    /// Returns a [`FormatError::Invalid`] labeled with this reader's description.
     pub fn invalid(&self) -> FormatError {
         FormatError::Invalid { what: self.what }
     }
@@ -24,7 +24,7 @@ impl<'a> Reader<'a> {
         self.bytes.len()
     }
 
-    /// Checks that everything was read.
+    /// Fails if any input is left unread.
     pub fn finish(self) -> Result<(), FormatError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(self.invalid()) }
     }
@@ -37,21 +37,21 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The next `len` bytes, as a reader of their own.
+    /// Consumes the next `len` bytes and returns a separate reader over them.
     pub fn part(&mut self, len: usize) -> Result<Reader<'a>, FormatError> {
         Ok(Reader { bytes: self.take(len)?, what: self.what })
     }
 
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], FormatError> {
         let taken = self.take(N)?;
-        Ok(taken.try_into().expect("take returned as many bytes as were asked for"))
+        Ok(taken.try_into().expect("take(N) returns N bytes"))
     }
 
     pub fn byte(&mut self) -> Result<u8, FormatError> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// The next byte, which stays.
+    /// Returns the next byte without consuming it.
     pub fn peek(&self) -> Option<u8> {
         self.bytes.first().copied()
     }
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         Ok(unzigzag(self.varint()?))
     }
 
-    /// Reads a length, and checks that so many bytes are left.
+    /// Reads a varint length and checks that at least that many bytes remain.
     pub fn length(&mut self) -> Result<usize, FormatError> {
         let length = self.varint()?;
         if length > self.bytes.len() as u64 {
@@ -93,14 +93,14 @@ impl<'a> Reader<'a> {
         Ok(length as usize)
     }
 
-    /// Reads a number of values, and checks it as [`Reader::check_count`] does.
+    /// Reads a varint value count and validates it with [`Reader::check_count`].
     pub fn count(&mut self) -> Result<usize, FormatError> {
         let count = self.varint()?;
         self.check_count(count)
     }
 
-    /// Checks that the bytes that are left can hold a column of `count` values: a block takes two bytes at least. So
-    /// the length of the input bounds what is allocated for them.
+    /// Checks that the remaining input is long enough for a column of `count` values, at a minimum of two
+    /// bytes per block. This prevents a corrupt count from causing a huge allocation.
     pub fn check_count(&self, count: u64) -> Result<usize, FormatError> {
         match integers::may_hold(self.bytes.len() as u64, count) {
             true => Ok(count as usize),

@@ -1,25 +1,25 @@
-//! A selection of the values of a column.
+//! Row selections, which tell decoders which values of a column to read.
 
 use std::ops::Range;
 
-/// Some of the values of a column, in order. Decoders skip the others as cheaply as their encoding allows.
+/// A subset of the positions in a column. Decoders skip unselected values as cheaply as the encoding allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
     /// Number of values in the column.
     count: usize,
-    /// Sorted, not empty, not touching each other.
+    /// Selected positions, as sorted, non-empty, non-adjacent ranges.
     ranges: Vec<Range<usize>>,
     /// Number of values in the ranges.
     len: usize,
 }
 
-/// Leaves out the values that are not marked. `is_kept` has a mark for each.
+/// Retains the elements of `values` whose entry in the mask `is_kept` is true.
 pub(crate) fn keep<T>(values: &mut Vec<T>, is_kept: &[bool]) {
     let mut is_kept = is_kept.iter();
     values.retain(|_| is_kept.next() == Some(&true));
 }
 
-/// A block of a column, and the ranges that reach into it.
+/// A block of a column, with the selected ranges that overlap it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Block<'a> {
     start: usize,
@@ -32,7 +32,7 @@ impl<'a> Block<'a> {
         self.ranges.is_empty()
     }
 
-    /// The wanted part of each range, counted from the start of the block.
+    /// Returns the selected ranges, clipped to this block and relative to its start.
     pub(super) fn wanted(&self) -> impl Iterator<Item = Range<usize>> + use<'a> {
         let (start, end) = (self.start, self.start + self.len);
         self.ranges.iter().map(move |range| range.start.max(start) - start..range.end.min(end) - start)
@@ -45,14 +45,14 @@ impl Selection {
         Selection::of(count, std::iter::once(0..count))
     }
 
-    /// Selects the values in `ranges` of a column that has `count` values.
+    /// Selects `ranges` in a column of `count` values.
     ///
     /// # Panics
-    /// When the ranges are not in order, or reach beyond `count`.
+    /// If the ranges are unsorted, overlap or extend past `count`.
     pub fn of(count: usize, ranges: impl IntoIterator<Item = Range<usize>>) -> Self {
         let mut selection = Selection { count, ranges: Vec::new(), len: 0 };
         ranges.into_iter().for_each(|range| selection.push(range));
-        assert!(selection.ranges.last().is_none_or(|last| last.end <= count), "values that are not there");
+        assert!(selection.ranges.last().is_none_or(|last| last.end <= count), "selection is out of bounds");
         selection
     }
 
@@ -70,7 +70,7 @@ impl Selection {
         }
     }
 
-    /// Runs of one and of many, with gaps that are longer than a block.
+    /// Returns a sparse test selection: runs of various lengths, with some gaps longer than a block.
     #[cfg(test)]
     pub(crate) fn patchy(count: usize) -> Self {
         let mut at = 0;
@@ -83,7 +83,8 @@ impl Selection {
         Selection::of(count, ranges)
     }
 
-    /// Selects those of the selected values for which `keep` is true, which is asked with their places among them.
+    /// Returns the subset of this selection for which `keep` is true. `keep` receives each value's index
+    /// among the selected values, not its position in the column.
     #[must_use]
     pub fn narrow(&self, mut keep: impl FnMut(usize) -> bool) -> Self {
         let mut kept = Selection { count: self.count, ranges: Vec::new(), len: 0 };
@@ -125,7 +126,7 @@ impl Selection {
         &self.ranges
     }
 
-    /// Takes the selected ones of `values`, which are those of the whole column.
+    /// Returns the selected elements of `values`, which must contain the whole column.
     pub fn take<T>(&self, mut values: Vec<T>) -> Vec<T> {
         debug_assert_eq!(values.len(), self.count, "all values of the column");
         if self.is_all() {
@@ -140,7 +141,7 @@ impl Selection {
         kept
     }
 
-    /// Selects the items of the selected rows in a column of items that has `lengths` items for each row of this one.
+    /// Maps this row selection onto a flattened list column, in which row `i` has `lengths[i]` items.
     pub fn nested(&self, lengths: impl IntoIterator<Item = usize>) -> Selection {
         let mut nested = Selection { count: 0, ranges: Vec::new(), len: 0 };
         let mut lengths = lengths.into_iter();
@@ -156,11 +157,11 @@ impl Selection {
         nested
     }
 
-    /// Selects the selected rows in a column that has values of only those rows of this one whose kind is `kind`.
+    /// Maps this row selection onto a sparse column that has values only for rows with `kinds[row] == kind`.
     pub fn nested_equal(&self, kinds: &[u8], kind: u8) -> Selection {
         let mut nested = Selection { count: 0, ranges: Vec::new(), len: 0 };
         let mut row = 0;
-        // Counted in bytes, as many at once as a register holds.
+        // Sum in `u8` so that the loop vectorizes with as many lanes as possible.
         let in_run = |run: &[u8]| usize::from(run.iter().map(|found| u8::from(*found == kind)).sum::<u8>());
         let count = |kinds: &[u8]| kinds.chunks(usize::from(u8::MAX)).map(in_run).sum::<usize>();
         for range in &self.ranges {
@@ -174,7 +175,7 @@ impl Selection {
         nested
     }
 
-    /// Cuts the column into blocks of `size` values.
+    /// Splits the column into blocks of `size` values, each with its selected ranges.
     pub(super) fn blocks(&self, size: usize) -> impl Iterator<Item = Block<'_>> {
         let mut ranges = self.ranges.as_slice();
         (0..self.count).step_by(size).map(move |start| {
@@ -193,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    /// A selection, and for each value true when it is selected.
+    /// Generates an arbitrary selection and the equivalent boolean mask.
     fn any_selection() -> impl Strategy<Value = (Selection, Vec<bool>)> {
         proptest::collection::vec(any::<bool>(), 0..400).prop_map(|wanted| {
             let ranges = wanted.iter().enumerate().filter(|(_, wanted)| **wanted).map(|(at, _)| at..at + 1);
@@ -203,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn wanted_values_are_taken_whole_and_by_block((selection, wanted) in any_selection(), size in 1_usize..50) {
+        fn selected_values_are_taken_whole_and_by_block((selection, wanted) in any_selection(), size in 1_usize..50) {
             let numbers: Vec<usize> = (0..wanted.len()).collect();
             let expected: Vec<usize> = numbers.iter().copied().filter(|at| wanted[*at]).collect();
             prop_assert_eq!(selection.len(), expected.len());
@@ -219,14 +220,14 @@ mod tests {
         }
 
         #[test]
-        fn a_selection_is_narrowed_by_places((selection, wanted) in any_selection(), every in 1_usize..5) {
+        fn a_selection_is_narrowed_by_index((selection, wanted) in any_selection(), every in 1_usize..5) {
             let numbers: Vec<usize> = (0..wanted.len()).collect();
             let expected: Vec<usize> = selection.take(numbers.clone()).into_iter().step_by(every).collect();
             prop_assert_eq!(selection.narrow(|place| place % every == 0).take(numbers), expected);
         }
 
         #[test]
-        fn values_of_wanted_rows_are_wanted((selection, wanted) in any_selection(), seed in any::<u8>()) {
+        fn items_of_selected_rows_are_selected((selection, wanted) in any_selection(), seed in any::<u8>()) {
             let lengths: Vec<usize> = (0..wanted.len()).map(|row| (row * 7 + usize::from(seed)) % 4).collect();
             let owners: Vec<usize> =
                 lengths.iter().enumerate().flat_map(|(row, len)| std::iter::repeat_n(row, *len)).collect();

@@ -1,10 +1,10 @@
-//! Tables: columns of the same rows, each found by its id, so that a format can get one more.
+//! Tables: sets of columns over the same rows. Columns are addressed by id, so that a format can add new
+//! ones.
 //!
-//! A table is the number of its columns (varint), the id and the length of each (varints), and their bytes in that
-//! order. A reader passes over columns that it does not know, and gives the default of a type for one that is not
-//! there.
+//! Layout: column count (varint), id and length of each column (varints), then the column data in the same
+//! order. Readers skip unknown columns and return default values for missing ones.
 //!
-//! The first formats had no ids: their columns follow each other, and each is found by having read those before it.
+//! The legacy positional format has no ids: its columns are concatenated and must be read in order.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -12,26 +12,26 @@ use std::ops::Range;
 
 use super::{Effort, FormatError, Reader, Selection, integers, put_varint};
 
-/// The way in which the columns of a table are found, and which ones it can have. A column that is added begins with a
-/// format of its own, whose versions older nodes refuse: they would leave it out of the segments that they write.
+/// Table format version: determines how columns are located and which columns can exist. A new column needs a
+/// new version that older nodes reject, because they would drop the column when writing segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableFormat {
-    /// By their order, as in the first formats.
+    /// Legacy format: columns have no ids and are identified by their position.
     ByPlace,
     ById,
-    /// As `ById`; batches name their definitions by BLAKE3 instead of XXH3, for which collisions can be made.
+    /// Same as `ById`, but batches hash definitions with BLAKE3, because XXH3 is not collision-resistant.
     NamedByBlake3,
-    /// As `NamedByBlake3`; columns of texts in segments can have templates.
+    /// Same as `NamedByBlake3`, plus template encoding of string columns in segments.
     Templates,
-    /// As `Templates`; points in segments are in the order of their metrics.
+    /// Same as `Templates`, but segments cluster points by metric name.
     ByMetric,
-    /// As `ByMetric`; columns in segments can be packed.
+    /// Same as `ByMetric`, plus optional zstd compression of segment columns.
     #[default]
     Packed,
 }
 
 impl TableFormat {
-    /// The last format of batches, which are written too fast for what later ones have.
+    /// The newest format used for batches. Later formats only add encodings that are too slow for ingestion.
     pub const LAST_OF_BATCHES: TableFormat = TableFormat::NamedByBlake3;
     /// All formats, the oldest first.
     pub const ALL: [TableFormat; 6] = [
@@ -44,7 +44,7 @@ impl TableFormat {
     ];
 }
 
-/// The id of a column in its table, which never gets another meaning.
+/// Identifies a column within a table. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     id: u32,
@@ -52,7 +52,8 @@ pub struct Column {
 }
 
 impl Column {
-    /// A column that the first formats have. Such columns are written and read in the order of those formats.
+    /// Declares a column that exists in every format. Such columns must be written and read in the order of
+    /// the positional format.
     pub const fn first(id: u32) -> Self {
         Column { id, since: TableFormat::ByPlace }
     }
@@ -61,13 +62,13 @@ impl Column {
         self.id
     }
 
-    /// A column that came with a later format: tables without it give defaults.
+    /// Declares a column introduced in format `since`. Tables without the column yield default values.
     pub const fn added(id: u32, since: TableFormat) -> Self {
         Column { id, since }
     }
 }
 
-/// Appends a table, whose columns `write` puts into it.
+/// Appends a table to `out`. The `write` callback adds its columns.
 pub fn write(
     out: &mut Vec<u8>,
     effort: Effort,
@@ -83,8 +84,8 @@ pub fn write(
     write(&mut table);
     let (columns, count) = (table.columns, table.count);
     if format != TableFormat::ByPlace {
-        // Written behind the columns and moved before them: a batch has thousands of small tables, and none of them
-        // allocates for its directory.
+        // Append the directory and rotate it to the front. A batch has thousands of small tables, and this
+        // avoids an allocation for each.
         let end = out.len();
         put_varint(out, count as u64);
         for (id, len) in &columns[..count] {
@@ -96,7 +97,7 @@ pub fn write(
     }
 }
 
-/// Most columns that a table is written with.
+/// Maximum number of columns that can be written to one table.
 const COLUMNS_MAX: usize = 32;
 
 /// A table that is being written.
@@ -105,18 +106,18 @@ pub struct TableWriter<'o> {
     out: &'o mut Vec<u8>,
     effort: Effort,
     format: TableFormat,
-    /// Ids and lengths of the columns that have bytes, `count` of them.
+    /// Id and byte length of each non-empty column. Only the first `count` entries are valid.
     columns: [(u32, usize); COLUMNS_MAX],
     count: usize,
 }
 
 impl TableWriter<'_> {
-    /// True when its columns are packed afterwards.
+    /// Returns whether the columns will be compressed with zstd after encoding.
     pub(crate) fn is_packed(&self) -> bool {
         self.effort == Effort::Packed
     }
 
-    /// Adds a column: the bytes that `write` appends.
+    /// Adds a column whose data `write` appends. Does nothing if the table format predates the column.
     pub fn column(&mut self, column: Column, write: impl FnOnce(&mut Vec<u8>, Effort)) {
         if self.format < column.since {
             return;
@@ -126,7 +127,7 @@ impl TableWriter<'_> {
         self.note(column, start);
     }
 
-    /// Adds a column that is a table itself, of `rows` rows.
+    /// Adds a column that contains a nested table of `rows` rows.
     pub fn table(&mut self, column: Column, rows: usize, write_columns: impl FnOnce(&mut TableWriter<'_>)) {
         let start = self.out.len();
         if rows > 0 {
@@ -138,7 +139,7 @@ impl TableWriter<'_> {
     fn note(&mut self, column: Column, start: usize) {
         debug_assert!(
             self.columns[..self.count].iter().all(|(id, _)| *id != column.id),
-            "column {} comes twice",
+            "duplicate column {}",
             column.id
         );
         let len = self.out.len() - start;
@@ -149,7 +150,7 @@ impl TableWriter<'_> {
     }
 }
 
-/// Appends a table of columns that are encoded already, by their ids.
+/// Appends a table built from (column id, encoded data) pairs.
 pub(crate) fn write_encoded(out: &mut Vec<u8>, columns: &[(u32, Cow<'_, [u8]>)]) {
     put_varint(out, columns.len() as u64);
     for (id, bytes) in columns {
@@ -159,7 +160,7 @@ pub(crate) fn write_encoded(out: &mut Vec<u8>, columns: &[(u32, Cow<'_, [u8]>)])
     columns.iter().for_each(|(_, bytes)| out.extend_from_slice(bytes));
 }
 
-/// The columns of a table that was written by id: the id of each and its place in `bytes`.
+/// Returns the id and byte range of each column of an encoded table. Not valid for the positional format.
 pub(crate) fn places(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, FormatError> {
     let mut reader = Reader::new(bytes, "table");
     let count = reader.varint()?;
@@ -177,12 +178,12 @@ pub(crate) fn places(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, FormatErr
     Ok(columns.into_iter().map(place).collect())
 }
 
-/// The columns of a table, each read from where it is kept when it is first asked for.
+/// Loads the columns of a table lazily, each on first access.
 pub(crate) trait ColumnSource: Debug {
-    /// The ids of the columns that are there.
+    /// Returns the ids of the available columns.
     fn ids(&self) -> &[u32];
 
-    /// The bytes of a column, by its place in [`ColumnSource::ids`].
+    /// Returns the data of the column at the given index in [`ColumnSource::ids`].
     fn bytes(&self, place: usize) -> Result<&[u8], FormatError>;
 }
 
@@ -190,7 +191,7 @@ pub(crate) trait ColumnSource: Debug {
 #[derive(Debug)]
 pub struct Table<'r, 'a> {
     columns: Columns<'r, 'a>,
-    /// Number of bytes behind a table whose columns are found by their ids.
+    /// Number of input bytes after the end of the table. Unused in the positional format.
     rest: usize,
     what: FormatError,
 }
@@ -201,16 +202,16 @@ enum Columns<'r, 'a> {
     ById(Vec<(u32, ColumnBytes<'a>)>),
 }
 
-/// Where the bytes of a column are.
+/// The data of a column, either in memory or not loaded yet.
 #[derive(Debug)]
 enum ColumnBytes<'a> {
     Here(Reader<'a>),
-    /// In a source, at this place.
+    /// Not loaded yet: the source to load from, and the column's index in that source.
     Apart(&'a dyn ColumnSource, usize),
 }
 
 impl<'a> ColumnBytes<'a> {
-    /// The bytes that are left to read. They are there from now on.
+    /// Returns a reader over the column's unread bytes, loading the column if needed.
     fn reader(&mut self) -> Result<&mut Reader<'a>, FormatError> {
         if let ColumnBytes::Apart(source, place) = self {
             *self = ColumnBytes::Here(Reader::new(source.bytes(*place)?, "column"));
@@ -223,8 +224,8 @@ impl<'a> ColumnBytes<'a> {
 }
 
 impl<'r, 'a> Table<'r, 'a> {
-    /// Reads which columns the table has, and their lengths. Once all columns were read, `reader` stands behind the
-    /// table.
+    /// Parses the column directory of a table. Once all columns have been read, `reader` is positioned after
+    /// the table.
     pub fn open(reader: &'r mut Reader<'a>, format: TableFormat) -> Result<Self, FormatError> {
         let what = reader.invalid();
         if format == TableFormat::ByPlace {
@@ -247,14 +248,14 @@ impl<'r, 'a> Table<'r, 'a> {
         Ok(Table { columns: Columns::ById(columns), rest: reader.remaining(), what })
     }
 
-    /// A table whose columns are read one by one. `what` names it in errors.
+    /// Creates a table that loads columns from `source` on demand. `what` describes it in error messages.
     pub(crate) fn apart(source: &'a dyn ColumnSource, what: &'static str) -> Self {
         let columns = source.ids().iter().enumerate();
         let columns = columns.map(|(place, id)| (*id, ColumnBytes::Apart(source, place))).collect();
         Table { columns: Columns::ById(columns), rest: 0, what: FormatError::Invalid { what } }
     }
 
-    /// Checks that nothing follows the table, once all of its columns were read.
+    /// Fails if there are trailing bytes after the table. Call after reading all columns.
     pub(crate) fn finish(&self) -> Result<(), FormatError> {
         let rest = match &self.columns {
             Columns::ByPlace(reader) => reader.remaining(),
@@ -263,14 +264,14 @@ impl<'r, 'a> Table<'r, 'a> {
         if rest == 0 { Ok(()) } else { Err(self.invalid()) }
     }
 
-    /// Leaves out columns, which then have defaults. Where columns are found by their place, all are read.
+    /// Excludes columns, so that reading them yields default values. Has no effect in the positional format.
     pub fn leave_out(&mut self, unwanted: &[Column]) {
         if let Columns::ById(columns) = &mut self.columns {
             columns.retain(|(id, _)| unwanted.iter().all(|column| column.id != *id));
         }
     }
 
-    /// True when the table says that it has a column; never where columns are found by their place.
+    /// Returns whether the table's directory lists `column`. Always false in the positional format.
     pub fn has(&self, column: Column) -> bool {
         match &self.columns {
             Columns::ByPlace(_) => false,
@@ -278,12 +279,12 @@ impl<'r, 'a> Table<'r, 'a> {
         }
     }
 
-    /// The error of a table whose columns do not fit each other.
+    /// Returns the error to report if the table's columns are inconsistent.
     pub fn invalid(&self) -> FormatError {
         self.what.clone()
     }
 
-    /// The selected values of a column; defaults where the table has none.
+    /// Decodes the selected values of a column, or returns default values if the column is missing.
     pub fn read<T: Clone + Default>(
         &mut self,
         column: Column,
@@ -294,7 +295,7 @@ impl<'r, 'a> Table<'r, 'a> {
         Ok(values.unwrap_or_else(|| vec![T::default(); selection.len()]))
     }
 
-    /// The selected values of a column without which its table means nothing.
+    /// Decodes the selected values of a required column. Fails if a non-empty table lacks the column.
     pub fn read_needed<T>(
         &mut self,
         column: Column,
@@ -325,14 +326,14 @@ impl<'r, 'a> Table<'r, 'a> {
                 };
                 let reader = bytes.reader()?;
                 let values = decode(reader, selection)?;
-                // Read twice, or longer than its values: the bytes are not what the directory says.
+                // Leftover bytes mean that the data does not match the length in the directory.
                 if reader.remaining() > 0 { Err(reader.invalid()) } else { Ok(Some(values)) }
             }
         }
     }
 
-    /// Reads a column of list lengths. Returns the lengths of the selected rows, and selects their items in `items`,
-    /// the column of the items of all rows: no more than its bytes can hold.
+    /// Decodes a column of list lengths. Returns the lengths of the selected rows and the corresponding
+    /// selection in the flattened column `items`. Fails if `items` is too short for that many values.
     pub fn counts(
         &mut self,
         column: Column,
@@ -345,15 +346,15 @@ impl<'r, 'a> Table<'r, 'a> {
                 let items = columns.iter_mut().find(|(id, _)| *id == items.id);
                 Some(match items {
                     Some((_, bytes)) => bytes.reader()?.clone(),
-                    None => Reader::new(&[], "items of a list"),
+                    None => Reader::new(&[], "list items"),
                 })
             }
         };
         let all = Selection::all(selection.count());
         let counts: Vec<u32> = match room {
-            // What follows the lengths holds the items, and `decode_counts` looks at that itself.
+            // The items follow the lengths, and `decode_counts` does the size check.
             None => {
-                let Columns::ByPlace(reader) = &mut self.columns else { unreachable!("looked at above") };
+                let Columns::ByPlace(reader) = &mut self.columns else { unreachable!("matched above") };
                 return integers::decode_counts(reader, selection);
             }
             Some(room) => {
@@ -366,7 +367,7 @@ impl<'r, 'a> Table<'r, 'a> {
         Ok((selection.take(counts.into_iter().map(|count| count as usize).collect()), items))
     }
 
-    /// Reads a column that is a table itself, of `rows` rows. Only a table without rows may be absent.
+    /// Decodes a column that contains a nested table of `rows` rows. It may be missing only if `rows` is 0.
     pub fn table<T>(
         &mut self,
         column: Column,
@@ -409,7 +410,7 @@ mod tests {
         bytes::encode(out, effort, &[b"a", b"b", b"c"]);
     }
 
-    /// Numbers, names and what came later.
+    /// The decoded `NUMBERS`, `NAMES` and `MORE` columns.
     type Values = (Vec<i64>, Vec<u8>, Vec<i64>);
 
     fn read(bytes: &[u8], format: TableFormat) -> Result<Values, FormatError> {

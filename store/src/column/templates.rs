@@ -1,12 +1,14 @@
-//! Texts that a program writes from few formats: each as the number of its template and the values that stand in it.
+//! Template encoding for strings generated from a few format strings, such as log lines. Each string is
+//! stored as a template index plus the values of its variables.
 //!
-//! A variable is a run of letters and digits with a digit in it; what is between variables is the template, in which a
-//! zero byte stands for each. The column is the number of templates (varint), the templates (byte column), the template of
-//! each text (integers), the kind of each variable of each template (integers), and the values: those that are numbers
-//! (integers), the others (byte column). Values stand by template, then variable, then text, so that those of one kind are
-//! together.
+//! A variable is an alphanumeric run that contains a digit. The template is the string with each variable
+//! replaced by a zero byte. Layout: template count (varint), templates (byte column), template index of each
+//! string (integers), kind of each variable of each template (integers), numeric values (integers), other
+//! values (byte column). Values are ordered by template, variable and string, so that similar values are
+//! adjacent.
 //!
-//! A word is looked for in the templates first, and in the values only where it can be one: mostly no text is read.
+//! Substring search checks the templates first and decodes values only if they could match, so it rarely
+//! reconstructs a string.
 
 mod search;
 
@@ -17,30 +19,31 @@ use foldhash::{HashMap, HashMapExt};
 use super::bytes::{self, Texts};
 use super::{Effort, FormatError, Reader, Selection, integers, put_varint};
 
-/// Stands for a variable in a template.
+/// Placeholder byte for a variable in a template.
 const HOLE: u8 = 0;
 
-/// Kinds of variables: texts, decimal numbers as they are usually written, and from here on lowercase hexadecimal digits, as
-/// many as the kind is greater than [`NUMBER`].
+/// Variable kinds: `TEXT` is an arbitrary string, `NUMBER` a decimal integer without leading zeros, and
+/// `NUMBER + n` a lowercase hexadecimal integer of exactly `n` digits.
 const TEXT: u8 = 0;
 const NUMBER: u8 = 1;
-/// Digits of a number, of either base, that always fit.
+/// Maximum number of decimal digits (hexadecimal for `DIGITS_MAX`) that always fit in 64 bits.
 const DECIMALS_MAX: usize = 18;
 const DIGITS_MAX: usize = 16;
 
-/// Texts of a page are given up as soon as there are more templates than this, and one for so many texts.
+/// Template encoding is abandoned once the template count exceeds this value plus one per
+/// `TEXTS_PER_TEMPLATE` strings seen.
 const TEMPLATES_MIN: usize = 16;
 const TEXTS_PER_TEMPLATE: usize = 8;
 
-/// The texts of one template, while they are written.
+/// Encoder state for the strings that share one template.
 #[derive(Default)]
 struct Group<'a> {
-    /// Values of the variables of each text.
+    /// Variable values of all strings in the group, string by string.
     values: Vec<&'a [u8]>,
     texts: usize,
 }
 
-/// The column of these texts; `None` where they have no few templates.
+/// Template-encodes `texts`; `None` if they need too many templates or contain a zero byte.
 pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
     let mut places: HashMap<Vec<u8>, usize> = HashMap::new();
     let mut groups: Vec<Group<'_>> = Vec::new();
@@ -91,7 +94,7 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Splits a text into its template and the values of its variables. `None` for a text with a [`HOLE`] of its own.
+/// Splits `text` into its template and variable values; `None` if it contains the placeholder byte [`HOLE`].
 fn split<'a>(text: &'a [u8], template: &mut Vec<u8>, values: &mut Vec<&'a [u8]>) -> Option<()> {
     for run in runs(text) {
         if is_variable(run) {
@@ -106,7 +109,7 @@ fn split<'a>(text: &'a [u8], template: &mut Vec<u8>, values: &mut Vec<&'a [u8]>)
     Some(())
 }
 
-/// The runs of letters and digits, and what is between them.
+/// Splits `text` into alternating alphanumeric and non-alphanumeric runs.
 fn runs(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric())
 }
@@ -115,7 +118,7 @@ fn is_variable(run: &[u8]) -> bool {
     run[0].is_ascii_alphanumeric() && run.iter().any(u8::is_ascii_digit)
 }
 
-/// The kind of a variable that has these values.
+/// Returns the variable kind (decimal, hexadecimal or text) that can represent all `values`.
 fn kind_of<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> u8 {
     let is_decimal = |value: &[u8]| {
         value.len() <= DECIMALS_MAX
@@ -139,7 +142,7 @@ fn number_of(kind: u8, value: &[u8]) -> i64 {
         as i64
 }
 
-/// Appends a value as it stood in its text.
+/// Formats a numeric variable exactly as in the original string and appends it to `out`.
 fn write(kind: u8, number: i64, out: &mut Vec<u8>) {
     if kind == NUMBER {
         out.extend_from_slice(itoa::Buffer::new().format(number as u64).as_bytes());
@@ -149,19 +152,19 @@ fn write(kind: u8, number: i64, out: &mut Vec<u8>) {
     out.extend((0..kind - NUMBER).rev().map(digit));
 }
 
-/// The templates of a column, and the bytes behind them.
+/// The decoded templates of a column, and a reader over the rest of the column.
 pub(super) struct Templates<'a> {
-    /// Each with its holes.
+    /// The template strings, with a `HOLE` byte in place of each variable.
     texts: Vec<Vec<u8>>,
     rest: Reader<'a>,
 }
 
-/// A column that was read, but for its values.
+/// A template-encoded column, decoded except for its variable values.
 pub(super) struct Templated<'a> {
     templates: Vec<Template>,
-    /// Template of each text, and the place of the text among those of its template.
+    /// For each string: its template index, and its index among the strings that use that template.
     texts: Vec<(u32, u32)>,
-    /// How many values are numbers, and how many are not.
+    /// Number of numeric and of non-numeric variable values.
     counts: (usize, usize),
     values: Reader<'a>,
 }
@@ -169,11 +172,11 @@ pub(super) struct Templated<'a> {
 struct Template {
     text: Vec<u8>,
     variables: Vec<Variable>,
-    /// Number of its texts.
+    /// Number of strings that use this template.
     count: usize,
 }
 
-/// The kind of a variable, and the place of its first value among those of its kind.
+/// A template variable: its kind, and the index of its first value in the numeric or the text value column.
 #[derive(Clone, Copy)]
 struct Variable {
     kind: u8,
@@ -181,13 +184,13 @@ struct Variable {
 }
 
 impl Variable {
-    /// The places of its values in `count` texts.
+    /// Returns the index range of this variable's values, given that `count` strings use its template.
     fn places(self, count: usize) -> Range<usize> {
         self.start..self.start + count
     }
 }
 
-/// Values that were read: numbers where they were asked for, and all others.
+/// Decoded variable values: the requested numeric values and all text values.
 struct Values<'a> {
     numbers: Vec<i64>,
     others: Texts<'a>,
@@ -200,7 +203,7 @@ impl<'a> Templates<'a> {
         Ok(Templates { texts, rest: reader })
     }
 
-    /// Reads which template each of `count` texts has.
+    /// Decodes the template index of each of the `count` strings, and the variable kinds.
     pub(super) fn with_texts(self, count: usize) -> Result<Templated<'a>, FormatError> {
         let Templates { texts, rest: mut reader } = self;
         let of_texts: Vec<u32> = integers::decode_as(&mut reader, &Selection::all(count))?;
@@ -235,7 +238,7 @@ impl<'a> Templates<'a> {
 }
 
 impl<'a> Templated<'a> {
-    /// Reads the values, of numbers only those in `ranges`: the others are 0.
+    /// Decodes the variable values. Numeric values outside `ranges` are skipped and set to 0.
     fn values(&self, ranges: impl IntoIterator<Item = Range<usize>>) -> Result<Values<'a>, FormatError> {
         let (mut reader, (numbers, others)) = (self.values.clone(), self.counts);
         let selection = Selection::of(numbers, ranges);
@@ -254,7 +257,8 @@ impl<'a> Templated<'a> {
         Ok(Values { numbers, others })
     }
 
-    /// Writes the selected texts, one after the other, and gives the length of each. Together they may have `bytes_max`.
+    /// Reconstructs the selected strings and returns their concatenation and their lengths. Fails if the
+    /// output grows beyond `bytes_max`.
     pub(super) fn write(
         &self,
         selection: &Selection,
@@ -312,7 +316,7 @@ mod tests {
 
     use super::*;
 
-    /// Lines of few formats, with what their variables can be.
+    /// Generates log lines from a few templates, covering every variable kind.
     fn texts() -> impl Strategy<Value = Vec<String>> {
         let value = prop_oneof![
             "[0-9]{1,3}",
@@ -334,7 +338,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_come_back_and_words_are_found_in_them(texts in texts(), at: usize, len in 1_usize..12, word in "[ a-f0-9-]{1,4}", is_packed: bool) {
+        fn texts_round_trip_and_words_are_found_in_them(texts in texts(), at: usize, len in 1_usize..12, word in "[ a-f0-9-]{1,4}", is_packed: bool) {
             let effort = if is_packed { Effort::Packed } else { Effort::Small };
             let slices: Vec<&[u8]> = texts.iter().map(String::as_bytes).collect();
             let Some(bytes) = encode(&slices, effort) else { return Ok(()) };

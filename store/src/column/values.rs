@@ -1,8 +1,8 @@
-//! Attribute values of one type in a column, and of mixed types behind a column of type codes.
+//! Columns of attribute values, either of a single type or of mixed types preceded by a column of type codes.
 //!
-//! Strings and bytes are byte columns; booleans, integers and doubles are numbers; arrays and key-value lists are byte
-//! columns, without a dictionary, of their canonical bytes (see [`crate::canonical`]). A value that was sent with
-//! nothing set is a zero in an integer column, so that no value is free.
+//! Strings and bytes use byte columns; booleans, integers and doubles use numeric columns. Arrays and
+//! key-value lists are stored in their canonical encoding (see [`crate::canonical`]), without a dictionary.
+//! An empty value is stored as an integer zero, so that the input size bounds the value count for every type.
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
@@ -14,10 +14,10 @@ use crate::model::AnyValue;
 /// The number of types, which are coded 0 to 7 in the order of [`AnyValue`]'s variants.
 pub const TYPES: u8 = 8;
 
-/// The code of texts.
+/// Type code of string values.
 const TEXT: u8 = 1;
 
-/// The code of a value's type; part of the format.
+/// Returns the type code of `value`. The codes are part of the storage format.
 pub fn type_code(value: &AnyValue) -> u8 {
     match value {
         AnyValue::Empty => 0,
@@ -109,24 +109,24 @@ pub fn decode(
     })
 }
 
-/// Passes over a column of `count` values of the type `code`.
+/// Skips a column of `count` values with type code `code`.
 pub fn skip(reader: &mut Reader<'_>, code: u8, count: usize) -> Result<(), FormatError> {
     decode(reader, code, &Selection::of(count, [])).map(drop)
 }
 
-/// A value that is looked at without being made.
+/// A borrowed attribute value, passed to predicates to avoid allocating an [`AnyValue`].
 #[derive(Clone, Copy, Debug)]
 pub enum Scalar<'a> {
     Text(&'a str),
     Bool(bool),
     Int(i64),
     Double(f64),
-    /// A value of another type.
+    /// An empty value, byte string, array or key-value list.
     Other(&'a AnyValue),
 }
 
-/// Tells of each selected value of a column of the type `code` what `test` says. Equal texts are mostly asked for once, and
-/// those without `needle` not at all: no text passes without it.
+/// Evaluates `test` on each selected value of a column with type code `code`. Dictionary entries are tested
+/// only once, and strings that do not contain `needle` are rejected without calling `test`.
 pub fn test(
     reader: &mut Reader<'_>,
     code: u8,
@@ -154,18 +154,19 @@ pub fn test(
     })
 }
 
-/// The texts that are wanted.
+/// A filter on string values, such as log lines.
 #[derive(Clone, Copy)]
 pub struct LineChoice<'a> {
-    /// Finds what each wanted text has in it; `takes` is asked only of those that have it.
+    /// A substring that every match must contain. The `matches` callback runs only on strings that contain
+    /// it.
     pub needle: Option<&'a Finder<'a>>,
-    /// True where `takes` wants all texts that have the needle.
+    /// True if containing `needle` is sufficient for a match, so the `matches` callback can be skipped.
     pub needle_decides: bool,
     pub takes: &'a dyn Fn(&str) -> bool,
 }
 
-/// Reads a column of any types and tells of each selected text whether it is wanted, without making values of them. All
-/// others are.
+/// Evaluates a text filter on the selected values of a mixed-type column without materializing them.
+/// Non-string values always pass.
 pub fn decode_texts(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -175,7 +176,7 @@ pub fn decode_texts(
     if codes.iter().all(|code| *code == TEXT) {
         return byte_column::find(reader, selection, choice);
     }
-    // Values without anything set stand before the texts.
+    // Skip the column of empty values, which precedes the strings.
     decode(reader, 0, &selection.nested_equal(&codes, 0))?;
     let texts = byte_column::find(reader, &selection.nested_equal(&codes, TEXT), choice)?;
     reader.take(reader.remaining())?;
@@ -186,14 +187,14 @@ pub fn decode_texts(
         .collect()
 }
 
-/// Reads of a column of any types which of the selected values are texts.
+/// Returns, for each selected value of a mixed-type column, whether it is a string.
 pub fn decode_are_texts(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<bool>, FormatError> {
     let codes: Vec<u8> = integers::decode_as(reader, selection)?;
     reader.take(reader.remaining())?;
     Ok(codes.into_iter().map(|code| code == TEXT).collect())
 }
 
-/// Appends a column of values of any types: the type codes (integers), then a column for each type.
+/// Appends a mixed-type column: the type codes (integers), then one column per type.
 pub fn encode_mixed(out: &mut Vec<u8>, effort: Effort, values: &[&AnyValue]) {
     integers::encode(out, effort, values.iter().map(|value| i64::from(type_code(value))));
     for code in 0..TYPES {
@@ -203,7 +204,7 @@ pub fn encode_mixed(out: &mut Vec<u8>, effort: Effort, values: &[&AnyValue]) {
     }
 }
 
-/// Reads the selected values of a column of any types.
+/// Decodes the selected values of a mixed-type column.
 pub fn decode_mixed(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<AnyValue>, FormatError> {
     let codes = integers::decode_indices(reader, &Selection::all(selection.count()), usize::from(TYPES))?;
     let mut columns = Vec::with_capacity(usize::from(TYPES));

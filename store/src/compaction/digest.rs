@@ -1,5 +1,5 @@
-//! Digests of the rows of a shard: equal ones mean equal rows, in whatever order they came, and however they were flushed and
-//! merged.
+//! Per-shard digests of stored rows. Equal digests mean equal rows, regardless of arrival order, flushes and
+//! compactions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +15,17 @@ use crate::model::{Shard, Signal, Tenant};
 use crate::segment::RowKey;
 use crate::segment::open::OpenSegment;
 
-/// The digest of the rows that a store has of a shard.
+/// An order-independent digest of a store's rows in one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardDigest {
-    /// Number of rows; each key counts once.
+    /// Number of rows with distinct keys.
     pub rows: u64,
-    /// The sum of the hashes of all rows, so that it is the same in any order.
+    /// Wrapping sum of the row hashes, which is independent of row order.
     pub hash: u128,
 }
 
-/// Adds the rows of one window that exist and whose event time `take` wants. Blocks; `take` may end it.
+/// Adds one window's unexpired rows to `digests`, filtered on event time by `take`. Blocking; an error from
+/// `take` aborts the scan.
 pub(crate) fn add_window(
     engine: &Engine,
     inputs: &[Arc<OpenSegment>],
@@ -37,7 +38,8 @@ pub(crate) fn add_window(
     let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
     each_row(engine, format, taken, &inputs, floors, |shard, tenant, key, row| {
         if take(key.time_unix_nano)? {
-            // The kind of a span is in its value. Versions in whose keys it was not have the same digests.
+            // The span kind is already hashed as part of the value. Omit it from the key, so that digests
+            // match older versions whose keys did not include it.
             let is_span = inputs[0].info().signal == Signal::Traces;
             let key = RowKey { ordinal: if is_span { 0 } else { key.ordinal }, ..key };
             let digest = digests.entry(shard).or_default();
@@ -48,7 +50,7 @@ pub(crate) fn add_window(
     })
 }
 
-/// The hash of what tells a row from others: its key, and the value that decides between two rows with the same key.
+/// Hashes a row's tenant, key and canonical value (`bytes`).
 fn hash(tenant: &Tenant, key: RowKey, mut bytes: Vec<u8>) -> u128 {
     bytes.extend(key.id.to_be_bytes());
     bytes.extend(key.time_unix_nano.to_be_bytes());

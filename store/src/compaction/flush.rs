@@ -1,4 +1,4 @@
-//! Flushing memtables to level-0 segments: one for each (signal, window), sorted and merged as a set.
+//! Flushes memtables to sorted, deduplicated level-0 segments, one per signal and window.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -22,13 +22,13 @@ use crate::segment::open::{OpenSegment, Uncommitted, Unfinished, empty_trash, se
 use crate::segment::{AppliedId, SegmentMeta, SegmentWriter};
 use crate::wal::file;
 
-/// Encoded bytes whose rows are decoded and sorted at once, so that a flush needs a few times as much memory and
-/// reads each batch a few times.
+/// Maximum encoded bytes that a flush decodes and sorts at once. A lower limit uses less memory but decodes
+/// each batch more often.
 const RUN_BYTES_MAX: u64 = 16 << 20;
 
 impl Engine {
-    /// True when a memtable is large, wide, cut up, old or read often, an earlier flush failed, or one can make the room that appends
-    /// lack.
+    /// Returns true if a flush is needed: the memtable is full, old or frequently read, an earlier flush
+    /// failed, or flushing would free disk space that appends need.
     pub(crate) fn is_flush_due(&self) -> bool {
         let now = self.env.clock.now_unix_nanos();
         let state = self.state.lock();
@@ -38,20 +38,20 @@ impl Engine {
             .since_unix_nano()
             .is_some_and(|since| u128::from(now.saturating_sub(since)) >= age_max);
         let makes_room = state.is_lacking() && state.log.file_count() > 1;
-        // Small ones are read fast as they are.
+        // Small memtables are fast enough to query without a flush.
         let is_small = state.memtable.bytes() < self.options.memtable_bytes_max / 16;
         let is_read_often = !is_small && state.memtable.is_read_often();
         is_old || makes_room || is_read_often || !state.frozen.is_empty() || self.is_memtable_full(&state)
     }
 
-    /// Flushes all memtables to segments, then removes WAL files that are not needed any more.
+    /// Flushes all memtables to segments, then deletes obsolete WAL files.
     pub(crate) async fn flush(self: &Arc<Self>) -> Result<(), StoreError> {
         let _flushing = self.flushing.lock().await;
         self.is_not_closed()?;
         if self.state.lock().is_lacking() {
             self.give_up_kept_files().await?;
         }
-        // What an earlier flush left comes first: where that fails again, no further WAL file is started.
+        // Retry earlier failed flushes first, so that repeated failures do not each start a new WAL file.
         self.flush_all_frozen().await?;
         let bytes = {
             let state = self.state.lock();
@@ -72,7 +72,8 @@ impl Engine {
         }
     }
 
-    /// Checks that there is space for segments. They take no more than their batches, roughly.
+    /// Checks that the disk has `needed` bytes free for a flush. Segments are roughly no larger than their
+    /// source batches.
     async fn check_flush_space(self: &Arc<Self>, needed: u64) -> Result<(), StoreError> {
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.check_space("flush memtables", needed)).await
@@ -87,13 +88,14 @@ impl Engine {
         self.commit_frozen(frozen, written).await
     }
 
-    /// Writes the segments of a memtable, and keeps them until a manifest names them.
+    /// Writes the segments of a frozen memtable and stores them in `frozen.written` until they are committed.
     async fn write_frozen(
         self: &Arc<Self>,
         frozen: &Arc<Frozen>,
     ) -> Result<Vec<Arc<OpenSegment>>, StoreError> {
         self.check_flush_space(frozen.memtable.bytes()).await?;
-        // Held by the work, which goes on when the caller goes away: the next flush waits, and finds what it wrote.
+        // The blocking task owns the lock and outlives a cancelled caller. The next flush waits for it and
+        // reuses its output.
         let writing = self.writing.clone().lock_owned().await;
         let engine = self.clone();
         let input = frozen.clone();
@@ -114,7 +116,7 @@ impl Engine {
                     }
                     Err(failed) => failed,
                 };
-                // They give the space back at once.
+                // Delete the partial output now to free its space.
                 drop(written);
                 empty_trash(&*engine.env.disk, &engine.home.trash);
                 match failed {
@@ -138,8 +140,9 @@ impl Engine {
         let (engine, committed) = (self.clone(), frozen.clone());
         self.commit(
             move |manifest| {
-                // A commit goes on when its caller goes away, and the next flush finds the same memtable. Its segments
-                // may be merged and gone when this one comes: a manifest must not name them again.
+                // A commit completes even if its caller is cancelled, so the next flush may retry the same
+                // memtable. Its segments may have been compacted away by then and must not be added to the
+                // manifest again.
                 let state = engine.state.lock();
                 if !state.frozen.iter().any(|other| Arc::ptr_eq(other, &committed)) {
                     return false;
@@ -148,19 +151,20 @@ impl Engine {
                     metas.iter().map(|meta| meta.id + 1).max().unwrap_or(0).max(manifest.next_segment);
                 manifest.segments.extend(metas);
                 manifest.wal_floor = wal_floor.max(manifest.wal_floor);
-                // Files go only once the gaps that they leave in the log are durable.
+                // WAL files may be deleted only after the resulting log gaps are durable.
                 engine.keep_files(&state, manifest);
                 true
             },
             move |state| {
-                // Those of earlier flushes. What this one moved stays: peers may be about to ask for it.
+                // Unload only the entries of earlier flushes: peers may be about to request the ones just
+                // flushed.
                 let unloaded = state.log.unload(state.wal_floor);
                 state.wal_floor = wal_floor.max(state.wal_floor);
                 state.segments = Arc::new(state.segments.replace(&BTreeSet::new(), written));
                 state.frozen.retain(|other| !Arc::ptr_eq(other, &frozen));
                 state.counters.flushes += 1;
                 state.segments.trim_filters(id_filter_bytes_max);
-                // Given back, so that their memory is not freed under the lock.
+                // Returned so that their memory is freed outside the lock.
                 (frozen, unloaded)
             },
         )
@@ -170,8 +174,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Says which flushed WAL files stay for peers: none where appends lack room, since peers can catch up by a snapshot.
-    /// True when more of them go than before.
+    /// Records in `manifest` which flushed WAL files are retained for peers. If the disk is full none are,
+    /// since peers can catch up from a snapshot. Returns true if more files became deletable.
     fn keep_files(&self, state: &State, manifest: &mut Manifest) -> bool {
         let (bytes, files) = match state.is_lacking() {
             true => (0, 0),
@@ -185,17 +189,17 @@ impl Engine {
         is_more
     }
 
-    /// Makes room at once: a flush needs some itself.
+    /// Deletes the WAL files retained for peers, to free the disk space that a flush needs.
     async fn give_up_kept_files(self: &Arc<Self>) -> Result<(), StoreError> {
         let engine = self.clone();
         let change = move |manifest: &mut Manifest| engine.keep_files(&engine.state.lock(), manifest);
         if self.commit(change, |_| ()).await?.is_some() {
-            tracing::info!("the disk is full: files of the log that were kept for peers are given up");
+            tracing::info!("the disk is full; deleting the WAL files retained for peers");
         }
         self.drop_wal_files().await
     }
 
-    /// Removes WAL files that are flushed and not kept for peers.
+    /// Deletes WAL files that are flushed and no longer retained for peers.
     async fn drop_wal_files(self: &Arc<Self>) -> Result<(), StoreError> {
         let kept = self.manifest.lock().await.current().wal_kept;
         self.state.lock().log.drop_files(kept);
@@ -208,7 +212,7 @@ impl Engine {
                 .filter_map(|path| Some((file::seq_of(&path)?, path)))
                 .filter(|(seq, _)| *seq < kept)
                 .collect();
-            // Oldest first, so that those that are left are connected.
+            // Oldest first, so that the remaining files stay contiguous.
             files.sort();
             files.iter().try_for_each(|(_, path)| disk.remove_file(path))
         };
@@ -218,30 +222,31 @@ impl Engine {
         })
     }
 
-    /// A number for a new segment.
+    /// Allocates a segment id.
     pub(crate) fn new_segment_id(&self) -> u64 {
         self.next_segment.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Opens a segment that was just written. The caller makes its name durable and commits it.
+    /// Opens a newly written segment. The caller must sync the directory and commit the segment to the
+    /// manifest.
     pub(crate) fn adopt(&self, meta: SegmentMeta, path: &Path) -> Result<Arc<OpenSegment>, StoreError> {
         let adopted = OpenSegment::adopt(meta, path, self.home.clone());
         adopted.map(Arc::new).map_err(|error| write_error(&error))
     }
 
-    /// Makes the names of new segments durable.
+    /// Syncs the segment directory, making new file names durable.
     pub(crate) fn sync_segments_dir(&self) -> Result<(), StoreError> {
         if oteld_env::mutant("no-dir-sync-of-segments") {
             return Ok(());
         }
         self.env.disk.sync_dir(&segments_dir(&self.options)).map_err(|error| StoreError::Io {
-            what: "sync the directory of segments".to_owned(),
+            what: "sync the segment directory".to_owned(),
             reason: error.to_string(),
         })
     }
 }
 
-/// The reason why a memtable was not written.
+/// An error writing a memtable to segments.
 enum FlushError {
     Undecodable(Undecodable),
     Store(StoreError),
@@ -259,8 +264,8 @@ impl From<StoreError> for FlushError {
     }
 }
 
-/// Writes the segments of a memtable, without the parts in `aside`. Those that were written before an error are in
-/// `written` too.
+/// Writes the segments of a memtable into `written`, skipping the quarantined parts in `aside`. On error,
+/// `written` contains the segments completed so far.
 fn write_segments(
     engine: &Engine,
     memtable: &Memtable,
@@ -269,7 +274,7 @@ fn write_segments(
     written: &mut Uncommitted,
 ) -> Result<(), FlushError> {
     for ((signal, window), parts) in parts_by_window(memtable, aside)? {
-        // A store that is closed does not wait for the rest: the log has it.
+        // Stop early if the store is closing: the remaining rows are in the WAL.
         engine.is_not_closed()?;
         let ids = ids_of(&parts);
         if let Some(segment) = write_segment(engine, signal, window, &parts, floors, &ids)? {
@@ -283,10 +288,10 @@ fn write_segments(
     Ok(())
 }
 
-/// Parts by (shard, tenant): the order of a segment's groups.
+/// Memtable parts keyed by shard and tenant, which is the order of row groups in a segment.
 type Groups = BTreeMap<(Shard, Tenant), Vec<MemPart>>;
 
-/// The parts that have rows in each window.
+/// Groups a memtable's parts by signal and window. A part appears under every window in which it has rows.
 fn parts_by_window(
     memtable: &Memtable,
     aside: &SetAside,
@@ -308,8 +313,8 @@ fn parts_by_window(
     Ok(windows)
 }
 
-/// Groups in order, cut so that the rows of each run may be in memory at once. A batch has rows of many shards: it is
-/// decoded once for each run, and not once for each group.
+/// Splits `groups` into consecutive runs that each fit in memory. A batch spans many shards, so decoding it
+/// once per run is cheaper than once per group.
 fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     let mut runs = Vec::new();
     let mut run = Vec::new();
@@ -326,13 +331,13 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     runs
 }
 
-/// Decodes the rows of a run whose event time `take` wants, by group.
+/// Decodes a run's rows, filtered on tenant and event time by `take`. Returns one row buffer per group.
 fn sorted_rows(
     run: &[(&Shard, &Tenant, &Vec<MemPart>)],
     format: TableFormat,
     take: impl Fn(&Tenant, u64) -> bool,
 ) -> Result<Vec<SortedRows>, Undecodable> {
-    // By batch, in the order of its parts.
+    // Group the parts by batch, so that each batch is decoded once.
     let mut batches: HashMap<*const u8, Vec<(usize, &Batch, usize)>> = HashMap::new();
     for (group, (_, _, parts)) in run.iter().enumerate() {
         for part in *parts {
@@ -354,9 +359,9 @@ fn sorted_rows(
     Ok(sorted)
 }
 
-/// The requests that have rows in a window, for its segment's footer. A part whose rows lie in several windows is
-/// in each of them, so that a replica that compares the ids of one segment with its own learns whether it lacks
-/// rows of that very segment (PROTOCOL, T2).
+/// Collects the ids of the requests with rows in a window, for the segment index. A part that spans several
+/// windows is listed in each, so a replica can tell from one segment's ids whether it lacks rows of that
+/// segment (PROTOCOL, T2).
 fn ids_of(groups: &Groups) -> Vec<AppliedId> {
     let mut requests: BTreeMap<(RequestId, u64), BTreeSet<Shard>> = BTreeMap::new();
     for part in groups.values().flatten() {
@@ -371,7 +376,7 @@ fn ids_of(groups: &Groups) -> Vec<AppliedId> {
     ids.collect()
 }
 
-/// Writes one segment, or none where every row is below its floor.
+/// Writes the segment of one signal and window. Returns `None` if every row has expired.
 fn write_segment(
     engine: &Engine,
     signal: Signal,

@@ -1,4 +1,5 @@
-//! The background tasks of a store. Flushes have one of their own, so that a long merge does not hold them up.
+//! A store's background tasks: flush, compaction and tiering. Each runs separately, so a long compaction
+//! cannot delay a flush.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -12,23 +13,24 @@ use super::sharing::Sharing;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 
-/// Interval at which age and retention are looked at.
+/// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);
-/// Pause after a first failure; it doubles with each further one in a row, up to the longest. Appends wake these tasks,
-/// so without it a full disk would be asked for space hundreds of times a second.
+/// Initial backoff after a failure; doubles with each consecutive failure, up to `BACKOFF_MAX`. Appends wake
+/// the background tasks, which would otherwise retry hundreds of times a second on a full disk.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// Interval at which a failure that goes on is logged again.
+/// Interval at which a persistent failure is logged again.
 const REMIND: Duration = Duration::from_secs(600);
 
-/// Records the first loss of synced data, whoever finds it. Runs until then, or until `stop` says so.
+/// Waits until a loss of synced data is detected and records it in the manifest. Returns early if `stop` is
+/// set.
 pub(crate) async fn record_loss(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut loss = engine.home.loss.subscribe();
     let record = async {
         // The sender lives as long as the engine.
         let _ = loss.wait_for(Option::is_some).await;
         while let Err(error) = engine.record_loss().await {
-            tracing::error!(%error, "cannot record that this store lost data; trying again");
+            tracing::error!(%error, "cannot record the data loss in the manifest; retrying");
             tokio::time::sleep(PAUSE_MAX).await;
         }
     };
@@ -39,7 +41,7 @@ pub(crate) async fn record_loss(engine: Arc<Engine>, mut stop: watch::Receiver<b
     }
 }
 
-/// Flushes memtables that are large or old. Runs until `stop` says so or the store takes no writes for good.
+/// Runs the background flush loop until `stop` is set or the store has failed or closed.
 pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
     loop {
@@ -62,7 +64,7 @@ pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<b
     }
 }
 
-/// Merges and deletes segments. Runs until `stop` says so or the store takes no writes for good.
+/// Runs the background compaction and retention loop until `stop` is set or the store has failed or closed.
 pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
     loop {
@@ -75,14 +77,14 @@ pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiv
         if engine.refuses().is_err() {
             return;
         }
-        let outcome = caught("merge and delete segments", engine.compact()).await;
+        let outcome = caught("compact segments", engine.compact()).await;
         if pause_after(&engine, "compaction", outcome, &mut failures, &mut stop).await {
             return;
         }
     }
 }
 
-/// Moves segments into the object store. Runs until `stop` says so or the store takes no writes for good.
+/// Runs the background tiering loop until `stop` is set or the store has failed or closed.
 pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
     let mut sharing = Sharing::default();
@@ -100,7 +102,7 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
                 None => Ok(()),
             }
         };
-        let outcome = caught("move segments into the object store", moved).await;
+        let outcome = caught("tier segments to the object store", moved).await;
         if pause_after(&engine, "tiering", outcome, &mut failures, &mut stop).await {
             return;
         }
@@ -112,12 +114,12 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
     }
 }
 
-/// Makes a panic the error of the work, so that the task goes on and says that something is wrong.
+/// Converts a panic in `work` into an error, so that the background task survives and reports it.
 async fn caught(what: &str, work: impl Future<Output = Result<(), StoreError>>) -> Result<(), StoreError> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(panicked(what)))
 }
 
-/// Records the outcome of an attempt, and waits after a failure. Returns true when the task is to end.
+/// Records the outcome of an attempt and backs off if it failed. Returns true if the task should stop.
 async fn pause_after(
     engine: &Engine,
     task: &'static str,
@@ -135,7 +137,7 @@ async fn pause_after(
     }
     let Some(error) = error else {
         if failures.end() {
-            tracing::info!(task, "maintenance works again");
+            tracing::info!(task, "background task recovered");
         }
         return false;
     };
@@ -144,25 +146,25 @@ async fn pause_after(
     }
     let (pause, is_news) = failures.add(&error, Instant::now());
     if is_news {
-        tracing::warn!(task, error, "maintenance failed and will be tried again");
+        tracing::warn!(task, error, "background task failed; retrying");
     }
     tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok()
 }
 
-/// Failures in a row.
+/// Tracks a task's consecutive failures, for backoff and log rate limiting.
 #[derive(Debug, Default)]
 struct Failures {
     count: u32,
-    /// The failure that was logged last, and when.
+    /// The most recently logged error and when it was logged.
     said: Option<(String, Instant)>,
 }
 
 impl Failures {
-    /// Counts a failure. Returns the pause before the next attempt, and true when the failure is to be logged.
+    /// Records a failure. Returns the backoff before the next attempt and whether to log the error.
     fn add(&mut self, error: &str, now: Instant) -> (Duration, bool) {
         let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.count)).min(PAUSE_MAX);
         self.count += 1;
-        // Bytes and names of files differ each time.
+        // Ignore digits: byte counts and file names differ between attempts.
         let gist: String = error.chars().filter(|c| !c.is_ascii_digit()).collect();
         let is_news = self.said.as_ref().is_none_or(|(said, at)| *said != gist || now - *at >= REMIND);
         if is_news {
@@ -171,7 +173,7 @@ impl Failures {
         (pause, is_news)
     }
 
-    /// Starts counting anew; returns true when there were failures.
+    /// Resets the failure count. Returns true if there were failures.
     fn end(&mut self) -> bool {
         std::mem::take(self).count > 0
     }
@@ -182,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_that_goes_on_is_tried_seldom_and_said_rarely() {
+    fn a_persistent_failure_backs_off_and_is_logged_rarely() {
         let mut failures = Failures::default();
         let mut now = Instant::now();
         let end = now + Duration::from_secs(3600);
@@ -195,8 +197,8 @@ mod tests {
         }
         assert!(attempts < 3600 / 15 + 10, "{attempts} attempts in an hour");
         assert_eq!(lines, 6, "one every ten minutes");
-        assert!(failures.add("another reason", now).1, "what changes is said at once");
+        assert!(failures.add("another reason", now).1, "a different error is logged immediately");
         assert!(failures.end() && !failures.end());
-        assert_eq!(failures.add("another reason", now), (PAUSE, true), "and begins anew after a success");
+        assert_eq!(failures.add("another reason", now), (PAUSE, true), "a success resets the backoff");
     }
 }

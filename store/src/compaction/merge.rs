@@ -1,4 +1,4 @@
-//! The union of sorted rows: each key once, with the greatest canonical value (PROTOCOL, failure 14).
+//! Merges sorted rows and deduplicates them by key; the greatest canonical value wins (PROTOCOL, failure 14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,7 +22,7 @@ pub(crate) fn row_ref(row: &SegmentRow) -> RowRef<'_> {
     }
 }
 
-/// Rows with their keys in a segment of this format.
+/// Pairs each row with its sort key in the given table format.
 fn keyed(rows: Rows, format: TableFormat) -> Vec<(RowKey, SegmentRow)> {
     let rows: Vec<SegmentRow> = match rows {
         Rows::Metrics(rows) => rows.into_iter().map(SegmentRow::Metric).collect(),
@@ -32,13 +32,13 @@ fn keyed(rows: Rows, format: TableFormat) -> Vec<(RowKey, SegmentRow)> {
     rows.into_iter().map(|row| (RowKey::of(row_ref(&row), format), row)).collect()
 }
 
-/// Picks the row that stays of two with the same key.
+/// Resolves two rows with the same key by returning the one with the greater canonical value.
 fn greatest(one: SegmentRow, other: SegmentRow) -> SegmentRow {
     let (kept, new) = (value_bytes(row_ref(&one)), value_bytes(row_ref(&other)));
     if new > kept || new != kept && oteld_env::mutant("equal-keys-by-arrival") { other } else { one }
 }
 
-/// Rows of one shard and tenant, which are added in any order.
+/// A buffer that sorts and deduplicates the rows of one shard and tenant.
 #[derive(Debug)]
 pub(crate) struct SortedRows {
     format: TableFormat,
@@ -46,18 +46,18 @@ pub(crate) struct SortedRows {
 }
 
 impl SortedRows {
-    /// `format` is that of the segment that they are for.
+    /// Creates an empty buffer that sorts in the key order of `format`.
     pub(crate) fn new(format: TableFormat) -> Self {
         SortedRows { format, rows: Vec::new() }
     }
 
-    /// Adds the rows whose event time `take` wants.
+    /// Adds the rows whose event time satisfies `take`.
     pub(crate) fn add(&mut self, rows: Rows, take: impl Fn(u64) -> bool) {
         let rows = keyed(rows, self.format);
         self.rows.extend(rows.into_iter().filter(|(key, _)| take(key.time_unix_nano)));
     }
 
-    /// The rows in the order of their keys, each key once.
+    /// Returns the rows sorted and deduplicated by key.
     pub(crate) fn into_set(mut self) -> impl Iterator<Item = SegmentRow> {
         self.rows.sort_by_key(|(key, _)| *key);
         let mut rows = self.rows.into_iter().peekable();
@@ -71,10 +71,10 @@ impl SortedRows {
     }
 }
 
-/// Rows of one shard and tenant of one segment, a page in memory at a time.
+/// A merge input: iterates over one shard's and tenant's rows in a segment, loading one page at a time.
 struct Source<'a> {
     segment: &'a Reading<'a>,
-    /// The format that says the order.
+    /// The table format that defines the key order.
     format: TableFormat,
     pages: std::ops::Range<usize>,
     page: std::vec::IntoIter<(RowKey, SegmentRow)>,
@@ -82,7 +82,7 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Moves to the next row; returns the one that it was at.
+    /// Returns the current row and advances to the next.
     fn advance(&mut self) -> Result<Option<SegmentRow>, StoreError> {
         let current = self.next.take().map(|(_, row)| row);
         self.next = self.page.next();
@@ -99,7 +99,7 @@ impl Source<'_> {
         Ok(keyed(rows, self.format))
     }
 
-    /// Reads all pages at once and sorts their rows, where the segment has them in an order of older formats.
+    /// Loads and re-sorts all rows if the segment uses a different key order than the output format.
     fn sort(&mut self) -> Result<(), StoreError> {
         let signal = self.segment.info().signal;
         let is_by_metric = |format| signal == Signal::Metrics && format >= TableFormat::ByMetric;
@@ -115,7 +115,7 @@ impl Source<'_> {
     }
 }
 
-/// The next row of the union of the sources.
+/// Returns the next row in key order across all sources, deduplicated.
 fn next_of(sources: &mut [Source<'_>]) -> Result<Option<(RowKey, SegmentRow)>, StoreError> {
     let least = sources.iter().filter_map(|source| Some(source.next.as_ref()?.0)).min();
     let Some(key) = least else { return Ok(None) };
@@ -133,7 +133,7 @@ fn next_of(sources: &mut [Source<'_>]) -> Result<Option<(RowKey, SegmentRow)>, S
     Ok(row.map(|row| (key, row)))
 }
 
-/// The segment that a merge makes.
+/// Describes the output segment of a merge.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target<'a> {
     pub id: u64,
@@ -141,12 +141,12 @@ pub(crate) struct Target<'a> {
     pub taken: Taken<'a>,
 }
 
-/// The rows and ids that a union takes of its inputs.
+/// Selects which shards' rows and request ids a merge reads from its inputs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Taken<'a> {
-    /// Only rows and ids of these shards are taken; `None` takes all.
+    /// The shards to include; `None` includes all.
     pub shards: Option<&'a BTreeSet<Shard>>,
-    /// Rows and ids of dropped shards are not taken.
+    /// Tombstones of dropped shards, whose rows and request ids are excluded.
     pub dropped: &'a DroppedShards,
 }
 
@@ -156,8 +156,8 @@ impl Taken<'_> {
     }
 }
 
-/// Writes the union of segments of one window, without rows below the floors; nothing where no row is left. The
-/// caller syncs the directory.
+/// Merges segments of one window into a new segment, omitting expired rows. Returns `None` if no rows remain.
+/// The caller must sync the directory.
 pub(crate) fn write(
     engine: &Engine,
     target: &Target<'_>,
@@ -186,7 +186,7 @@ fn write_file(
     let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
     let mut writer = SegmentWriter::create(&*engine.env.disk, path, format, signal, window)
         .map_err(|error| write_error(&error))?;
-    // What comes late does not unpack what was packed.
+    // Compressed data stays compressed when it is merged with late data.
     if is_settled || inputs.iter().any(|input| input.is_packed()) {
         writer.pack();
     }
@@ -209,15 +209,15 @@ fn write_file(
     engine.adopt(SegmentMeta::new(target.id, target.level, info, added), path).map(Some)
 }
 
-/// Segments of one window, which are in memory until they are merged.
+/// Loads the metadata of each input segment and keeps it in memory for the merge.
 pub(crate) fn read_all(inputs: &[Arc<OpenSegment>]) -> Result<Vec<Reading<'_>>, StoreError> {
     inputs.iter().map(|segment| segment.read().map_err(|error| damaged(segment, &error))).collect()
 }
 
-/// The error of a segment that cannot be read.
+/// Converts a segment read error into a `StoreError`.
 pub(crate) fn damaged(segment: &OpenSegment, error: &SegmentError) -> StoreError {
     match error {
-        // It may be whole, and its disk or the object store not be there.
+        // Not corruption: the segment may be intact while the disk or object store is unavailable.
         SegmentError::Io { doing, path, source } => {
             StoreError::Io { what: format!("{doing} segment {}", path.display()), reason: source.to_string() }
         }
@@ -227,7 +227,8 @@ pub(crate) fn damaged(segment: &OpenSegment, error: &SegmentError) -> StoreError
     }
 }
 
-/// Visits the union of segments of one window in the order of `format`, without rows below the floors.
+/// Visits the merged, deduplicated rows of one window's segments in the key order of `format`, skipping
+/// expired rows.
 pub(crate) fn each_row(
     engine: &Engine,
     format: TableFormat,

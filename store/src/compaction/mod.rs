@@ -1,5 +1,5 @@
-//! Compaction: merging the segments of a window, as a set union, so that neither order nor repetition matters. Flushes,
-//! retention, the way into the object store and the tasks that run all of it are beside it.
+//! Compaction: merges the segments of a window as a set union, so order and duplicates do not affect the
+//! result. Submodules implement flushing, retention and the background tasks.
 
 pub(crate) mod digest;
 pub(crate) mod flush;
@@ -28,10 +28,10 @@ use crate::segment::open::{OpenSegment, Reading, SegmentSet, Uncommitted, empty_
 use merge::{Taken, Target};
 use pick::Candidate;
 
-/// Who waits for work on another thread. When this is dropped, the work ends.
+/// Cancels work on another thread when dropped. Held by the caller that awaits the work.
 pub(crate) struct Caller(IsOver);
 
-/// Says that nobody waits for some work any more.
+/// A flag that tells blocking work that its caller has been cancelled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IsOver(Arc<AtomicBool>);
 
@@ -49,30 +49,32 @@ impl Drop for Caller {
 }
 
 impl IsOver {
-    /// Fails when nobody waits any more.
+    /// Returns an error if the work has been cancelled.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         if self.0.load(Ordering::Relaxed) { Err(StoreError::Closed) } else { Ok(()) }
     }
 }
 
-/// Time for which merges leave out a segment that cannot be read.
+/// How long an unreadable segment is excluded from compaction.
 const POSTPONED_FOR: Duration = Duration::from_secs(3600);
 
 impl Engine {
-    /// Deletes expired segments, merges others until no merge is due and dropped shards are gone, and removes files
-    /// that nothing shows. A merge that lacks space is tried again the next time, and a segment that cannot be read is
-    /// left out for a while. Neither holds anything else up.
+    /// Deletes expired segments, runs all due compactions, purges dropped shards and deletes unreferenced
+    /// files.
+    ///
+    /// A compaction without enough disk space is retried on the next call, and an unreadable segment is
+    /// skipped for a while. Neither blocks other compactions.
     pub(crate) async fn compact(self: &Arc<Self>) -> Result<(), StoreError> {
         let _compacting = self.compacting.lock().await;
         self.is_not_closed()?;
-        // The trash comes first, since that needs no space: a deletion needs some for its manifest.
+        // Empty the trash first: that needs no free space, whereas expiring segments writes a manifest.
         self.empty_trash().await;
         self.delete_expired().await?;
         let mut postponed = self.postponed();
         let mut outcome = Ok(());
         let mut may_read_objects = true;
         loop {
-            // Each merge and deletion makes space for the next.
+            // Reclaim the space freed by the previous compaction or deletion.
             self.empty_trash().await;
             let (mut segments, dropped) = {
                 let state = self.state.lock();
@@ -82,13 +84,13 @@ impl Engine {
                 !postponed.contains(&segment.meta.id) && (may_read_objects || !segment.is_tiered())
             });
             let gone = || segments.0.iter().find(|segment| dropped.is_rewrite_due(&segment.meta));
-            // The oldest window first, and what waits for the object store last.
+            // Oldest window first; compactions that read from the object store last.
             let due = segments.windows().filter_map(|window| self.next_merge_in(window));
             let merge = due.min_by_key(|inputs| (inputs[0].is_tiered(), inputs[0].meta.info.window));
             let Some(inputs) = merge.or_else(|| gone().map(|segment| vec![segment.clone()])) else {
                 return outcome;
             };
-            // The pin of all others ends before their files can go.
+            // Release the other segments, so that their files can be deleted.
             drop(segments);
             if let Err(error) = self.check_merge_space(&inputs, &dropped) {
                 let waiting = inputs.iter().filter(|segment| has_rows(segment, &dropped));
@@ -97,19 +99,19 @@ impl Engine {
                 continue;
             }
             let merged = AssertUnwindSafe(self.merge(inputs.clone(), &dropped)).catch_unwind().await;
-            let merged = merged.unwrap_or_else(|_| Err(panicked("merge segments")));
+            let merged = merged.unwrap_or_else(|_| Err(panicked("compact segments")));
             if let Err(error) = merged {
                 self.is_not_closed()?;
                 self.refuses().map_err(|_| error.clone())?;
                 if inputs[0].is_tiered() {
-                    // The store is probably away, and each try takes long.
+                    // The object store is probably unreachable, and each attempt is slow.
                     may_read_objects = false;
                     self.postpone(inputs.iter().map(|segment| segment.meta.id));
                     outcome = outcome.and(Err(error));
                     continue;
                 }
                 let unreadable = self.postpone_unreadable(inputs.clone()).await;
-                // Where all can be read, something else is wrong with them together.
+                // If every input is readable, the failure has another cause: skip them all for this run.
                 let all = || inputs.iter().map(|segment| segment.meta.id).collect();
                 postponed.extend(if unreadable.is_empty() { all() } else { unreadable });
                 outcome = outcome.and(Err(error));
@@ -117,14 +119,15 @@ impl Engine {
         }
     }
 
-    /// Segments that no merge is to take now.
+    /// Returns the ids of the segments currently excluded from compaction.
     fn postponed(&self) -> BTreeSet<u64> {
         let mut postponed = self.postponed.lock();
         postponed.retain(|_, until| *until > Instant::now());
         postponed.keys().copied().collect()
     }
 
-    /// Reads segments through, and leaves those that cannot be read out of merges for a while.
+    /// Reads each segment in full and temporarily excludes unreadable ones from compaction. Returns their
+    /// ids.
     async fn postpone_unreadable(self: &Arc<Self>, segments: Vec<Arc<OpenSegment>>) -> BTreeSet<u64> {
         let read = move || {
             let is_unreadable = |segment: &&Arc<OpenSegment>| {
@@ -140,16 +143,13 @@ impl Engine {
         };
         let unreadable: Vec<(u64, String)> = self.env.tasks.blocking(read).await;
         for (_, path) in &unreadable {
-            tracing::error!(
-                path,
-                "a segment cannot be read: merges go on without it, and try it again in an hour"
-            );
+            tracing::error!(path, "cannot read segment; excluding it from compaction for an hour");
         }
         self.postpone(unreadable.iter().map(|(id, _)| *id));
         unreadable.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Leaves segments out of merges for a while.
+    /// Excludes segments from compaction for `POSTPONED_FOR`.
     fn postpone(&self, segments: impl Iterator<Item = u64>) {
         let until = Instant::now() + POSTPONED_FOR;
         self.postponed.lock().extend(segments.map(|id| (id, until)));
@@ -160,21 +160,22 @@ impl Engine {
         self.env.tasks.blocking(move || empty_trash(&*engine.env.disk, &engine.home.trash)).await;
     }
 
-    /// The inputs of the next merge of one signal and window; `None` where none is due.
+    /// Picks the inputs of the next compaction in one signal and window, or `None` if none is due.
     fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
         let (fan_in, bytes_max) = (self.options.compact_fan_in, self.options.compact_bytes_max);
         let candidate = |segment: &Arc<OpenSegment>| {
             let SegmentMeta { id, level, info, outline, .. } = &segment.meta;
-            // Else those that were too large together before they were packed would be merged after it.
+            // Use the uncompressed size. Otherwise segments too large to merge would become eligible once
+            // compressed.
             let unpacked = outline.as_ref().and_then(|outline| outline.unpacked_bytes);
             Candidate { id: *id, level: *level, bytes: info.bytes.max(unpacked.unwrap_or_default()) }
         };
-        // What is in the object store would have to come from there, and is merged only with others there. What replicas share
-        // stays as it is.
+        // Tiered segments must be downloaded, so they are merged only with each other. Shared objects are
+        // never compacted.
         let own = window.iter().filter(|segment| !segment.meta.is_shared());
         let (tiered, local): (Vec<_>, Vec<_>) = own.partition(|segment| segment.is_tiered());
         let [tiered, local] = [tiered, local].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
-        // One that has no others to be merged with is packed by itself.
+        // A segment with no merge partner is rewritten alone to compress it.
         let can_be_packed = |segment: &&Arc<OpenSegment>| {
             let outline = segment.meta.outline.as_ref();
             !segment.is_tiered() && outline.is_some_and(|outline| outline.unpacked_bytes == Some(0))
@@ -187,7 +188,8 @@ impl Engine {
         Some(window.iter().filter(|segment| picked.contains(&segment.meta.id)).cloned().collect())
     }
 
-    /// True when no rows were added to a window for a while, so that what is done with it now is rarely done again.
+    /// Returns true if a window has received no rows recently, so that a full compaction is unlikely to be
+    /// repeated.
     pub(crate) fn is_settled(&self, window: &[Arc<OpenSegment>]) -> bool {
         self.is_quiet_for(window, self.options.settled_after)
     }
@@ -195,12 +197,12 @@ impl Engine {
     fn is_quiet_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
         let settled_after = time.as_nanos() as u64;
         let now = self.env.clock.now_unix_nanos();
-        // A time far ahead was that of a wrong clock.
+        // `abs_diff`, because a timestamp far in the future came from a wrong clock.
         window.iter().all(|segment| now.abs_diff(segment.meta.added_unix_nano) >= settled_after)
     }
 
-    /// Checks that there is space for a merge: it may need as much as its inputs have, and appends come first. A merge
-    /// of inputs that have no rows left writes nothing and gives space back.
+    /// Checks that the disk can hold an output as large as `inputs`, on top of the space reserved for
+    /// appends. Inputs without live rows need no space.
     fn check_merge_space(
         &self,
         inputs: &[Arc<OpenSegment>],
@@ -209,7 +211,7 @@ impl Engine {
         let inputs = inputs.iter().filter(|segment| has_rows(segment, dropped));
         match inputs.map(|segment| segment.meta.info.bytes).sum() {
             0 => Ok(()),
-            bytes => self.check_space("merge segments", self.options.min_free_bytes.saturating_add(bytes)),
+            bytes => self.check_space("compact segments", self.options.min_free_bytes.saturating_add(bytes)),
         }
     }
 
@@ -222,7 +224,7 @@ impl Engine {
         let sources = inputs.clone();
         let (floors, dropped) = (self.state.lock().floors.clone(), dropped.clone());
         let write = move || {
-            // Nothing is read of what would leave no row.
+            // Skip reading the inputs if they have no live rows.
             if !sources.iter().any(|segment| has_rows(segment, &dropped)) {
                 return Ok(Vec::new());
             }
@@ -251,8 +253,8 @@ impl Engine {
             state.counters.compactions += 1;
         });
         if let Err(error) = committed.await {
-            // The disk was full, and the manifest is as it was: the next merge needs the space. After any other failure
-            // the manifest may name the output, and the next start finds out.
+            // If the disk was full, the manifest is unchanged: delete the output to free space. After any
+            // other failure the manifest may reference the output, so leave it to recovery.
             if self.refuses().is_ok() {
                 output.iter().for_each(|segment| segment.retire());
             }
@@ -290,7 +292,7 @@ impl Engine {
     }
 }
 
-/// True when a segment has rows of shards that were not dropped.
+/// Returns true if a segment has rows in any shard that has not been dropped.
 fn has_rows(segment: &OpenSegment, dropped: &DroppedShards) -> bool {
     dropped.of(&segment.meta).len() < segment.meta.info.shards.len()
 }

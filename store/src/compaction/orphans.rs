@@ -1,4 +1,5 @@
-//! Objects of replicas that are gone for good: they deleted their own, and nobody else does unless somebody says so.
+//! Lists and deletes the objects of permanently lost replicas. Each replica normally deletes its own objects,
+//! so orphaned objects remain until their removal is requested.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::segment::place::objects_folder;
 
-/// Calls of the object store at a time.
+/// Maximum number of concurrent delete requests to the object store.
 const AT_A_TIME: usize = 16;
 
-/// What a replica has in the object store.
+/// Number and total size of one replica's objects in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaObjects {
     pub replica: ReplicaId,
@@ -29,7 +30,7 @@ impl Engine {
             let of_cluster = folder.split('/').next().unwrap_or_default();
             let mut replicas: BTreeMap<u128, ReplicaObjects> = BTreeMap::new();
             for object in objects.list(of_cluster).map_err(|error| failed(LOOK, &error))? {
-                // Whatever else is there is nobody's segment, and is not removed either.
+                // Objects that are not a replica's segments are neither counted nor deleted.
                 let Some(replica) = replica_of(&object.name) else { continue };
                 let none = ReplicaObjects { replica: ReplicaId(replica), objects: 0, bytes: 0 };
                 let known = replicas.entry(replica).or_insert(none);
@@ -50,7 +51,7 @@ impl Engine {
         let cluster = self.state.lock().cluster;
         let Some((objects, cluster)) = self.home.objects.clone().zip(cluster) else { return Ok(removed) };
         if replica == self.replica {
-            return Err(failed("remove what this replica has in the object store", &"it is in use"));
+            return Err(failed("delete the objects of this replica", &"the replica is in use"));
         }
         let (listed, folder) = (objects.clone(), objects_folder(cluster, replica));
         let found = self.env.tasks.blocking(move || listed.list(&folder)).await;
@@ -64,7 +65,7 @@ impl Engine {
             });
             try_join_all(removals)
                 .await
-                .map_err(|error| failed("remove objects of a replica that is gone", &error))?;
+                .map_err(|error| failed("delete the objects of a lost replica", &error))?;
         }
         (removed.objects, removed.bytes) =
             (found.len() as u64, found.iter().map(|object| object.bytes).sum());
@@ -72,7 +73,8 @@ impl Engine {
     }
 }
 
-/// The replica that wrote a segment into the object store; `None` for names of others.
+/// Parses the owning replica's id from an object name. Returns `None` if the object is not a replica's
+/// segment.
 fn replica_of(name: &str) -> Option<u128> {
     let mut parts = name.split('/').skip(1);
     let replica = parts.next().filter(|replica| replica.len() == 32)?;

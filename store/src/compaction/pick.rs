@@ -1,13 +1,13 @@
-//! The choice of the segments of a window that are merged next. Pure.
+//! The compaction picker: pure functions that select which segments of a window to merge next.
 
 use std::collections::BTreeMap;
 
 use oteld_env::bound;
 
-/// The most segments that are merged at once: each needs a page in memory.
+/// Maximum number of inputs per compaction. Each input keeps one page in memory.
 const INPUTS_MAX: usize = 16;
 
-/// A segment of one window.
+/// A segment that is eligible for compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub id: u64,
@@ -15,8 +15,8 @@ pub(crate) struct Candidate {
     pub bytes: u64,
 }
 
-/// The ids to merge: the smallest segments of the lowest level that has `fan_in` of them which together stay
-/// within `bytes_max`. `None` where no merge is due.
+/// Picks the smallest segments of the lowest level in which at least `fan_in` segments fit in `bytes_max`.
+/// Returns their ids, or `None` if no compaction is due.
 pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Option<Vec<u64>> {
     let mut levels: BTreeMap<u32, Vec<Candidate>> = BTreeMap::new();
     for segment in segments {
@@ -36,11 +36,12 @@ pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Opt
     })
 }
 
-/// One segment may be so many times as large as all smaller ones together, to be merged with them.
+/// A full compaction includes a segment only if it is at most this many times the total size of the smaller
+/// inputs.
 const SETTLED_RATIO: u64 = 8;
 
-/// The ids to merge in a window that nothing is added to any more, which is to become one segment. A large one is not written
-/// anew for a little that came late. `None` where no merge is due.
+/// Picks the inputs for a full compaction of an idle window, or `None` if none is due. A large segment is not
+/// rewritten just to absorb a little late data.
 pub(crate) fn pick_settled(segments: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
     let mut segments = segments.to_vec();
     segments.sort_by_key(|segment| (segment.bytes, segment.id));
@@ -50,7 +51,7 @@ pub(crate) fn pick_settled(segments: &[Candidate], bytes_max: u64) -> Option<Vec
             if ids.len() >= 2 {
                 break;
             }
-            // One alone is left as it is, and larger ones may still become one.
+            // Skip the lone small segment; the larger ones may still be merged.
             (ids, total) = (Vec::new(), 0);
         }
         total = total.saturating_add(segment.bytes);
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_settled_window_becomes_one_segment_unless_little_came_late() {
+    fn an_idle_window_is_fully_compacted_except_for_small_late_segments() {
         let due = |bytes: &[u64]| {
             let candidate =
                 |(id, bytes): (usize, &u64)| Candidate { id: id as u64, level: id as u32, bytes: *bytes };
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn at_most_so_many_are_merged_at_once() {
+    fn the_number_of_inputs_is_bounded() {
         let segments: Vec<_> = (0..40).map(|id| Candidate { id, level: 0, bytes: 1 }).collect();
         assert_eq!(pick(&segments, 3, 100).unwrap().len(), INPUTS_MAX);
     }

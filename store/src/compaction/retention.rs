@@ -1,5 +1,5 @@
-//! Retention: deletes segments below the retention floors. Rows there are invisible from the moment that the floor is
-//! raised; this only frees their space.
+//! Retention: deletes expired segments. Rows become invisible as soon as the retention floor passes them;
+//! this module only reclaims their space.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use crate::error::StoreError;
 use crate::manifest::floors::floor_of;
 use crate::segment::open::OpenSegment;
 
-/// Time for which shared objects stay after the retention of their rows: for queries that began before, and replicas that have
-/// not heard of the new floor yet.
+/// Grace period before an expired shared object is deleted. It protects running queries and replicas that
+/// have not yet seen the new retention floor.
 pub(super) const READERS_NANOS: u64 = 3_600_000_000_000;
 
 impl Engine {
-    /// Deletes segments of windows that are below the floors of all tenants that have rows there.
+    /// Deletes segments whose window is below the retention floor of every tenant in the segment.
     pub(crate) async fn delete_expired(self: &Arc<Self>) -> Result<(), StoreError> {
         let (segments, floors) = {
             let state = self.state.lock();
@@ -32,7 +32,7 @@ impl Engine {
             let mut expired = BTreeSet::new();
             for segment in segments {
                 let signal = segment.meta.info.signal;
-                // Other replicas may still read what they share with this one.
+                // Other replicas may still be reading a shared object.
                 let grace = if segment.meta.is_shared() { READERS_NANOS } else { 0 };
                 let is_expired =
                     segment.is_expired(|tenant| floor_of(&floors, signal, tenant).saturating_sub(grace));
@@ -42,8 +42,8 @@ impl Engine {
                         expired.insert(segment.meta.id);
                     }
                     Ok(false) => {}
-                    // Others go, and merges go on.
-                    Err(error) => tracing::warn!(%error, "cannot tell whether a segment has expired"),
+                    // One unreadable segment must not block retention or compaction.
+                    Err(error) => tracing::warn!(%error, "cannot determine whether a segment has expired"),
                 }
             }
             expired

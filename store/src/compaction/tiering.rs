@@ -1,8 +1,9 @@
-//! What a store does with an object store: writing, looking whether all is there, and removing.
+//! Object store operations: uploading segments, verifying that referenced objects exist, and deleting
+//! obsolete objects.
 //!
-//! # Whose objects
-//! Rows of old windows are in objects that all replicas share, see [`super::sharing`]. Those that a replica received while it
-//! caught up are its own at first, below a folder named after it, where nobody else writes or removes.
+//! # Ownership
+//! Cold windows are stored in objects shared by all replicas. Segments that a replica receives during
+//! catch-up start out as private objects, in a per-replica folder that no other replica modifies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,24 +24,27 @@ use crate::model::Window;
 use crate::segment::open::{OpenSegment, note_loss};
 use crate::segment::place::{objects_folder, shared_folder, window_of};
 
-/// Time after which all objects are looked for again: there may be years of them.
+/// Interval between checks that all referenced objects exist. It is long because the listing may cover years
+/// of data.
 const LOOK_EVERY: Duration = Duration::from_secs(3600);
-/// The same where some were missing that were there before: a listing may lag behind, and so may the retention floors here.
+/// Delay before rechecking newly missing objects. They may be false alarms caused by a stale listing or stale
+/// retention floors.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// The disk is short of space below so many times the free bytes that appends need.
+/// Disk space is considered low below this multiple of `min_free_bytes`.
 const SHORT: u64 = 4;
 
-/// A segment whose bytes are in the object store too. When this is dropped, they go from there again.
+/// A segment that has been uploaded but not committed. Dropping this value schedules the object for deletion.
 pub(crate) struct Uploaded {
     pub segment: Arc<OpenSegment>,
     pub object: Object,
-    /// Number of the file with its end.
+    /// File number of the segment's local index file.
     pub file: u64,
     pub guard: UploadGuard,
 }
 
-/// Puts what came of an upload into the trash. Who writes the object holds it: nothing may come after its removal.
+/// Schedules an uploaded object for deletion on drop. The uploading task owns the guard, so the deletion
+/// cannot overtake the upload.
 pub(crate) struct UploadGuard {
     engine: Arc<Engine>,
     name: String,
@@ -48,7 +52,7 @@ pub(crate) struct UploadGuard {
 }
 
 impl UploadGuard {
-    /// Notes that something names the object.
+    /// Disarms the guard, once the object is referenced.
     pub(crate) fn keep(&mut self) {
         self.is_kept = true;
     }
@@ -63,8 +67,8 @@ impl Drop for UploadGuard {
 }
 
 impl Engine {
-    /// Writes a segment into the object store, as an object of this replica. It has a name that never was, so that a removal
-    /// that arrives late cannot meet another one (PROTOCOL, failure 9).
+    /// Uploads a segment as a private object of this replica. Object names are never reused, so a delayed
+    /// delete cannot hit a newer object (PROTOCOL, failure 9).
     pub(crate) async fn upload(
         self: &Arc<Self>,
         segment: Arc<OpenSegment>,
@@ -86,19 +90,19 @@ impl Engine {
         Ok(Uploaded { segment, object, file, guard })
     }
 
-    /// The last part of the name of an object.
+    /// Returns the last path component of an object name, made of the boot counter and the file number.
     pub(super) fn object_name(&self, file: u64) -> String {
         format!("{:010}-{file:020}.seg", self.boot.counter)
     }
 
-    /// The object store and the folder of this replica there, once its cluster is known.
+    /// Returns the object store and this replica's folder in it, or `None` if no object store is configured
+    /// or the cluster id is unknown.
     pub(crate) fn object_store(&self) -> Option<(Arc<dyn Objects>, String)> {
         let cluster = self.state.lock().cluster?;
         Some((self.home.objects.clone()?, objects_folder(cluster, self.replica)))
     }
 
-    /// True when a window is so old that its segments belong into the object store. While the disk is short of space, all belong
-    /// there that nothing comes for any more.
+    /// Returns true if `window` is old enough to be tiered. While disk space is low, every window qualifies.
     pub(crate) fn is_for_objects(&self, window: Window) -> bool {
         let after = self.options.tiering.as_ref().map(|tiering| tiering.after.as_nanos() as u64);
         let now = self.env.clock.now_unix_nanos();
@@ -106,18 +110,18 @@ impl Engine {
         after.is_some_and(|after| is_old(after) || self.is_disk_short.load(Ordering::Relaxed))
     }
 
-    /// Finds out whether the disk is short of space. Blocks.
+    /// Updates the flag that indicates low disk space. Blocking.
     pub(super) fn look_at_disk(&self) {
         let free = self.env.disk.free_bytes(&self.options.dir);
         let is_short = free.is_ok_and(|free| free < self.options.min_free_bytes.saturating_mul(SHORT));
         if is_short && !self.is_disk_short.swap(is_short, Ordering::Relaxed) {
-            tracing::warn!("the disk is short of space: all but the last windows go into the object store");
+            tracing::warn!("disk space is low; tiering all idle windows regardless of their age");
         }
         self.is_disk_short.store(is_short, Ordering::Relaxed);
     }
 
-    /// Compares what the object store has with what the manifest names, now and then. An upload must not go to a store that is
-    /// not the one of those before: a directory whose file system is not mounted looks like an empty one.
+    /// Verifies that the objects in the manifest exist, unless they were checked recently. This prevents
+    /// uploads to the wrong object store: an unmounted directory looks like an empty one.
     pub(crate) async fn look_for_objects(
         self: &Arc<Self>,
         objects: &Arc<dyn Objects>,
@@ -147,7 +151,7 @@ impl Engine {
         self.env.tasks.blocking(look).await
     }
 
-    /// Fails where none of the objects is there that the manifest names.
+    /// Fails if every object referenced by the manifest is missing from the object store.
     fn check_store(
         &self,
         objects: &dyn Objects,
@@ -164,24 +168,26 @@ impl Engine {
             && others.is_some_and(|others| others.is_ok_and(|others| !others.is_empty()))
             && own.missing.first().is_some_and(|first| self.is_gone(objects, first))
         {
-            // It is the right store. What is left here would count as held, and is not.
+            // This is the right object store, so the rows are lost, although the local indexes still claim
+            // them.
             note_loss(&self.home.loss, || {
-                "its objects were deleted from the object store, as those of a replica that is gone"
-                    .to_owned()
+                "this replica's objects were deleted from the object store, probably as orphans".to_owned()
             });
         }
-        let reason = format!("none of {named} segments is there: is it another one, or not mounted?");
+        let reason =
+            format!("all {named} tiered segments are missing: wrong object_store.url, or not mounted?");
         Err(failed("use the object store", &reason))
     }
 
-    /// Puts objects into the trash that nobody names: what earlier processes of this replica left, and shared ones, such as an upload
-    /// whose answer was lost, once no row of their window exists.
+    /// Schedules unreferenced objects for deletion: private objects left by this replica's earlier processes,
+    /// and shared objects of expired windows (such as uploads whose response was lost).
     fn discard_left(&self, own: &Looked, shared: &Looked) {
-        // Before the lock of the trash: segments that go under the state's lock put their objects there.
+        // Lock order: state before trash, because segments dropped under the state lock add their objects to
+        // the trash.
         let floors = self.state.lock().floors.clone();
         let mut trash = self.home.object_trash.lock();
         if !self.has_seen_objects.swap(true, Ordering::Relaxed) {
-            // A process that comes after this one may upload while this one still looks.
+            // Only earlier boots: a successor process may already be uploading during this check.
             let is_earlier = |name: &&String| boot_of(name).is_some_and(|boot| boot < self.boot.counter);
             trash.extend(own.found.difference(&own.before).filter(is_earlier).cloned());
         }
@@ -206,13 +212,13 @@ impl Engine {
         };
         let found = found.map_err(|error| failed(LOOK, &error))?;
         let found: BTreeSet<String> = found.into_iter().map(|object| object.name).collect();
-        // Some may have been retired, and removed, since.
+        // Ignore objects that were retired and deleted during the listing.
         let named: BTreeSet<String> = self.named_objects(whose).intersection(&before).cloned().collect();
         let missing = named.difference(&found).cloned().collect();
         Ok(Looked { before, found, named: named.len(), missing })
     }
 
-    /// True where an object of the manifest is gone for certain: a listing may lag behind.
+    /// Confirms with a direct read that an object in the manifest is missing, since listings may be stale.
     fn is_gone(&self, objects: &dyn Objects, name: &str) -> bool {
         let segments = self.state.lock().segments.clone();
         let mut objects_here =
@@ -223,15 +229,15 @@ impl Engine {
         read.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Names of the objects that the manifest names, and of those that wait to be in one.
+    /// Returns the names of the objects referenced by the manifest or the staging area.
     fn named_objects(&self, whose: Whose) -> BTreeSet<String> {
-        // In this order: one that is installed meanwhile is in both.
-        let shelved = if whose == Whose::Own { self.home.shelf.objects() } else { Vec::new() };
+        // Read the staging area first, so that a concurrently installed object is not missed.
+        let staged = if whose == Whose::Own { self.home.shelf.objects() } else { Vec::new() };
         let (segments, floors) = {
             let state = self.state.lock();
             (state.segments.clone(), state.floors.clone())
         };
-        // Another replica may have deleted it already.
+        // Another replica may already have deleted an expired shared object.
         let is_over = |segment: &OpenSegment| {
             let signal = segment.meta.info.signal;
             segment.is_expired(|tenant| floor_of(&floors, signal, tenant)).unwrap_or(false)
@@ -241,10 +247,11 @@ impl Engine {
             Whose::Shared => segment.meta.is_shared() && !is_over(segment),
         });
         let tiered = segments.filter_map(|segment| segment.meta.tiered.as_ref());
-        tiered.map(|tiered| tiered.object.name.clone()).chain(shelved).collect()
+        tiered.map(|tiered| tiered.object.name.clone()).chain(staged).collect()
     }
 
-    /// Lets queries know at once what they cannot have, and what is there again.
+    /// Flags the segments whose object is missing, and clears the flag on all others, so that queries know
+    /// without a read.
     fn mark_missing_objects(&self, missing: &BTreeSet<String>) {
         let segments = self.state.lock().segments.clone();
         for segment in &segments.0 {
@@ -256,8 +263,8 @@ impl Engine {
 
     fn note_missing_objects(&self, whose: Whose, missing: &[&String]) {
         let (place, rows) = match whose {
-            Whose::Own => ("objects", "their rows come from other replicas"),
-            Whose::Shared => ("shared objects", "no replica has their rows elsewhere"),
+            Whose::Own => ("objects", "their rows are read from other replicas"),
+            Whose::Shared => ("shared objects", "no replica has another copy"),
         };
         let errors = &mut self.state.lock().counters.maintenance_errors;
         let Some(first) = missing.first() else {
@@ -271,7 +278,7 @@ impl Engine {
         }
     }
 
-    /// Removes objects that nothing shows any more.
+    /// Deletes the objects that are scheduled for deletion.
     pub(super) async fn remove_objects(
         self: &Arc<Self>,
         objects: &Arc<dyn Objects>,
@@ -285,12 +292,12 @@ impl Engine {
             let mut outcome = Ok(());
             for name in names {
                 engine.is_not_closed()?;
-                // It became a segment that was not installed in the end.
+                // The object may still be staged, if its install failed.
                 engine.home.shelf.forget_object(&name);
                 match objects.remove(&name) {
                     Ok(()) => drop(engine.home.object_trash.lock().remove(&name)),
                     Err(error) => {
-                        outcome = Err(failed("remove old segments from the object store", &error));
+                        outcome = Err(failed("delete obsolete segments from the object store", &error));
                     }
                 }
             }
@@ -300,44 +307,44 @@ impl Engine {
     }
 }
 
-/// Objects that belong to this replica, or to all of its cluster.
+/// Whether an object is private to this replica or shared by the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Whose {
     Own,
     Shared,
 }
 
-/// What the manifest names and what is there.
+/// The result of comparing an object store listing with the manifest.
 struct Looked {
-    /// Names in the manifest before the look.
+    /// Names of the objects referenced before the listing.
     before: BTreeSet<String>,
     found: BTreeSet<String>,
-    /// The number of those that were named all the time.
+    /// Number of objects referenced both before and after the listing.
     named: usize,
-    /// Those of them that are not there.
+    /// Referenced objects that are absent from the listing.
     missing: BTreeSet<String>,
 }
 
-/// The boot of the replica that wrote an object. With the number of its file it makes a name that never was.
+/// Parses the uploader's boot counter from an object name.
 fn boot_of(name: &str) -> Option<u64> {
     name.rsplit('/').next()?.split('-').next()?.parse().ok()
 }
 
-/// What a listing does, for errors.
-pub(crate) const LOOK: &str = "look into the object store";
+/// Operation name for errors from listing the object store.
+pub(crate) const LOOK: &str = "list the object store";
 
 pub(crate) fn failed(what: &str, error: &dyn std::fmt::Display) -> StoreError {
     StoreError::Io { what: what.to_owned(), reason: error.to_string() }
 }
 
-/// Writes a segment into an object store. Blocks.
+/// Verifies a segment's checksums and uploads it to the object store. Blocking.
 pub(super) fn write(
     source: &OpenSegment,
     objects: &dyn Objects,
     object: &Object,
     is_over: &IsOver,
 ) -> Result<(), StoreError> {
-    // The object store would keep damage for ever.
+    // Corruption would become permanent once uploaded.
     source.verify().map_err(|error| damaged(source, &error))?;
     let mut read = |offset, into: &mut [u8]| {
         is_over.check().map_err(io::Error::other)?;
@@ -346,5 +353,5 @@ pub(super) fn write(
         Ok(())
     };
     let put = objects.put(object, &mut read);
-    put.map_err(|error| failed("write a segment into the object store", &error))
+    put.map_err(|error| failed("upload a segment to the object store", &error))
 }

@@ -1,5 +1,5 @@
-//! The index of the replication log: published parts by position, and the places of their batches in the WAL. Peers
-//! tail it.
+//! The index of the replication log that peers tail. Maps each log position to a published part and its
+//! location in the WAL.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::memtable::{MemPart, PartId};
 use crate::model::{RequestId, Shard, Signal, Window};
 use crate::wal::writer::WalFile;
 
-/// Entries that one call may look at, so that a reader of few shards does not hold the lock for long.
+/// Maximum number of log entries scanned per call, which bounds the lock hold time when few entries match.
 const LOOKED_AT_MAX: usize = 64 << 10;
 
-/// An entry of the log: one published part.
+/// A replication log entry, which identifies one published part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TailEntry {
     pub position: LogPosition,
@@ -43,20 +43,20 @@ impl TailEntry {
     }
 }
 
-/// A page of the log, for a peer that tails it.
+/// A page of the replication log, returned to a tailing peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailPage {
-    /// Entries of the asked shards, by position.
+    /// Log entries of the requested shards, in position order.
     pub entries: Vec<TailEntry>,
-    /// Installs of the asked shards between `after` and `covered`, by position.
+    /// Snapshot installs of the requested shards in this page's range, in position order.
     pub installs: Vec<TailInstall>,
-    /// Everything of the asked shards up to here is in this page or before it.
+    /// The log prefix covered by this page and earlier pages. The next request resumes here.
     pub covered: LogPrefix,
-    /// True when the log goes on after `covered`.
+    /// True if the log continues after `covered`.
     pub has_more: bool,
 }
 
-/// A page before the boots of its positions are looked up.
+/// The internal form of a [`TailPage`], before boot nonces are added to its positions.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     pub entries: Vec<TailEntry>,
@@ -65,28 +65,28 @@ pub(crate) struct Page {
     pub has_more: bool,
 }
 
-/// The place of a part's batch in the WAL.
+/// The location of a part's batch in the WAL.
 #[derive(Clone, Debug)]
 pub(crate) struct LogLocation {
     pub wal: WalFile,
     pub batch_offset: u64,
     pub batch_len: u32,
-    /// Index of the part in that batch.
+    /// Index of the part within the batch.
     pub part: u32,
 }
 
-/// An entry as the index keeps it. Its position follows from its place in the file's list.
+/// The in-memory form of a log entry. Its log position is implied by its index in the file's entry list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexEntry {
     id: PartId,
     batch_offset: u64,
     batch_len: u32,
     part: u32,
-    /// True when all of the part's rows are in the window of the first.
+    /// True if all of the part's rows fall in the same window.
     is_in_one_window: bool,
 }
 
-/// A file of the log whose entries are not in memory: they have to be read back before the log can answer.
+/// A WAL file whose entries must be loaded from disk before a lookup can proceed.
 #[derive(Debug)]
 pub(crate) struct Unread {
     pub wal: WalFile,
@@ -94,7 +94,7 @@ pub(crate) struct Unread {
     pub bytes: u64,
 }
 
-/// The reason why there is no page.
+/// The reason a log page could not be returned.
 #[derive(Debug)]
 pub(crate) enum NoPage {
     For(TailError),
@@ -107,13 +107,14 @@ impl From<TailError> for NoPage {
     }
 }
 
-/// The entries of all WAL files that are kept. Those of flushed files are in memory only while peers ask for them.
+/// Indexes the entries of all retained WAL files. Entries of flushed files are loaded only when peers request
+/// them.
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
     files: VecDeque<IndexedFile>,
-    /// Rows that are missing from the log. A file starts at each install.
+    /// Truncations and snapshot installs, whose rows have no log entries. Each install starts a new WAL file.
     gaps: LogGaps,
-    /// True when the log begins anew with the next file.
+    /// True if the index was cleared, so that the log restarts at the next file.
     is_forgotten: bool,
 }
 
@@ -121,7 +122,7 @@ pub(crate) struct LogIndex {
 struct IndexedFile {
     wal: WalFile,
     summary: FileSummary,
-    /// `None` where they are not in memory; then the file's definitions are not either.
+    /// The file's log entries, or `None` if they (and the file's definitions) are not loaded.
     entries: Option<Arc<Vec<IndexEntry>>>,
 }
 
@@ -143,7 +144,7 @@ impl IndexedFile {
 }
 
 impl LogIndex {
-    /// Starts a file: the entries that follow are in `wal`.
+    /// Adds `wal` as the newest file, to which subsequent entries belong.
     pub(crate) fn start_file(&mut self, wal: WalFile) {
         if std::mem::take(&mut self.is_forgotten) {
             self.gaps.truncate_all(wal.start);
@@ -155,7 +156,7 @@ impl LogIndex {
         });
     }
 
-    /// Adds a file that gets no more entries, and whose entries stay on disk.
+    /// Adds a flushed WAL file without loading its entries.
     pub(crate) fn add_flushed(&mut self, wal: WalFile, summary: FileSummary) {
         self.start_file(wal);
         let file = self.files.back_mut().expect("it was just added");
@@ -167,10 +168,10 @@ impl LogIndex {
         let file = self.files.back_mut().expect("a WAL file is started before a part is written to it");
         entry.add_to(&mut file.summary);
         let entries = file.entries.as_mut().and_then(Arc::get_mut);
-        entries.expect("only files that get no more entries are read back").push(entry);
+        entries.expect("the active WAL file's entries are loaded and not shared").push(entry);
     }
 
-    /// Takes the entries of a file that were read back.
+    /// Caches the entries loaded from WAL file `seq`.
     pub(crate) fn fill(&mut self, seq: u64, read: &ReadBack) {
         let unread = self.files.iter_mut().find(|file| file.wal.seq == seq && file.entries.is_none());
         if let Some(file) = unread {
@@ -179,7 +180,8 @@ impl LogIndex {
         }
     }
 
-    /// Leaves the entries of files below the number `floor` to the disk. Returns them: they may be many to free under the lock.
+    /// Evicts the entries of WAL files numbered below `floor`. Returns them so that the caller can free them
+    /// outside the lock.
     pub(crate) fn unload(&mut self, floor: u64) -> Vec<ReadBack> {
         let flushed = self.files.iter_mut().take_while(|file| file.wal.seq < floor);
         let unloaded = flushed.filter_map(|file| {
@@ -189,15 +191,16 @@ impl LogIndex {
         unloaded.collect()
     }
 
-    /// What is known of the files below the number `floor`, from `kept` on.
+    /// Returns the summaries of the WAL files numbered `kept..floor`.
     pub(crate) fn summaries(&self, kept: u64, floor: u64) -> BTreeMap<u64, FileSummary> {
         let flushed = self.files.iter().filter(|file| (kept..floor).contains(&file.wal.seq));
         flushed.map(|file| (file.wal.seq, file.summary.clone())).collect()
     }
 
-    /// Takes over the gaps that the manifest knows, after a log was read back and its newest file started. Files from
-    /// `kept` on should be there: where some are missing, nobody can tail from before the others. Older versions
-    /// recorded no gaps: then nobody can tail from before the newest file.
+    /// Restores the log gaps from the manifest. Call after WAL replay, once the new file is started.
+    ///
+    /// If files numbered `kept` or higher are missing, the log is truncated to the oldest remaining file. If
+    /// the manifest predates gap tracking (`known` is `None`), it is truncated to the newest file.
     pub(crate) fn recover(&mut self, known: Option<LogGaps>, kept: u64) {
         let gone = self.gaps.gone;
         let newest = self.files.back().map(|file| file.wal.start).unwrap_or_default();
@@ -212,49 +215,51 @@ impl LogIndex {
         &self.gaps
     }
 
-    /// Records an install, of which peers learn at its position. A file starts there.
+    /// Records a snapshot install, which peers see when they tail past its position. A new WAL file starts at
+    /// that position.
     pub(crate) fn install(&mut self, install: Installed) {
         self.gaps.installs.push(install);
     }
 
-    /// Removes the gaps of dropped shards.
+    /// Removes the log gaps recorded for dropped shards.
     pub(crate) fn drop_shards(&mut self, shards: &BTreeSet<Shard>) {
         self.gaps.drop_shards(shards);
     }
 
-    /// Ids of the entries after [`LogIndex::start`] whose rows are in one window.
+    /// Returns the ids of the parts logged after [`LogIndex::start`] whose rows all fall in one window.
     pub(crate) fn ids_in_one_window(&self) -> Result<Vec<PartId>, Unread> {
         let start = self.start();
         let counted = self.files.iter().filter(|file| file.wal.start >= start);
-        // Before anything is collected.
+        // Check that every file is loaded before collecting any ids.
         let files: Vec<&[IndexEntry]> = counted.map(IndexedFile::entries).collect::<Result<_, _>>()?;
         let entries = files.into_iter().flatten();
         Ok(entries.filter(|entry| entry.is_in_one_window).map(|entry| entry.id).collect())
     }
 
-    /// Number of the newest file.
+    /// Sequence number of the newest WAL file.
     pub(crate) fn newest_seq(&self) -> Option<u64> {
         self.files.back().map(|file| file.wal.seq)
     }
 
-    /// Position of the newest entry, or else the start of the newest file.
+    /// Position of the newest entry, or the start of the newest file if that file is empty.
     pub(crate) fn end(&self) -> LogPosition {
         self.files.back().map(IndexedFile::end).unwrap_or_default()
     }
 
-    /// The position after which everything published has an entry here.
+    /// The position after which every published part has a log entry.
     pub(crate) fn start(&self) -> LogPosition {
         let install = self.gaps.installs.last().map(|install| install.position).unwrap_or_default();
         self.first().max(install)
     }
 
-    /// The start of the oldest file.
+    /// The log position at which the oldest WAL file starts.
     fn first(&self) -> LogPosition {
         self.files.front().map(|file| file.wal.start).unwrap_or_default()
     }
 
-    /// Entries of `shards` after `after`, at most `entries_max`, and the installs on the way. Ends before a file that is not
-    /// in memory, unless that is the first.
+    /// Returns up to `entries_max` entries of `shards` after `after`, with the snapshot installs in that
+    /// range. The page stops before an unloaded file; if that file comes first, it is returned as an error
+    /// for the caller to load.
     pub(crate) fn page(
         &self,
         after: LogPosition,
@@ -301,7 +306,7 @@ impl LogIndex {
         Ok(page)
     }
 
-    /// The place of the part at a position; `None` where the log does not have it.
+    /// Returns the WAL location of the part at `position`, or `None` if it is not in the log.
     pub(crate) fn locate(&self, position: LogPosition) -> Result<Option<LogLocation>, Unread> {
         let file = self.files.iter().rev().find(|file| file.wal.start < position);
         let Some(file) = file.filter(|file| file.wal.start.boot == position.boot) else { return Ok(None) };
@@ -314,15 +319,15 @@ impl LogIndex {
         }))
     }
 
-    /// True when entries of files from `floor` on were written before the last install: the log does not count them,
-    /// and no segment has them.
+    /// Returns true if unflushed entries (in files from `floor` on) precede the last install. A snapshot
+    /// would miss them: they are neither in a segment nor after [`LogIndex::start`].
     pub(crate) fn hides_unflushed(&self, floor: u64) -> bool {
         let unflushed = self.files.iter().find(|file| file.wal.seq >= floor);
         let install = self.gaps.installs.last();
         unflushed.zip(install).is_some_and(|(file, install)| install.position > file.wal.start)
     }
 
-    /// True when the file is kept.
+    /// Returns true if WAL file `seq` is still in the index.
     pub(crate) fn has_file(&self, seq: u64) -> bool {
         self.files.iter().any(|file| file.wal.seq == seq)
     }
@@ -331,8 +336,8 @@ impl LogIndex {
         self.files.len()
     }
 
-    /// The number below which WAL files can go once those below `floor` are flushed, where `keep_bytes` in at most
-    /// `keep_files` of these stay for peers. Returns the gaps of the log without them too.
+    /// Applies the retention limits `keep_bytes` and `keep_files` to the flushed WAL files (numbered below
+    /// `floor`). Returns the first file number to retain, and the log gaps after deleting the older files.
     pub(crate) fn without_flushed(&self, floor: u64, keep_bytes: u64, keep_files: usize) -> (u64, LogGaps) {
         let flushed = || self.files.iter().filter(|file| file.wal.seq < floor);
         let mut left: u64 = flushed().map(|file| file.summary.bytes).sum();
@@ -349,14 +354,15 @@ impl LogIndex {
         (floor, gaps)
     }
 
-    /// Removes the files below the number `kept`. That they go, and the gaps that they leave, is durable already.
+    /// Removes the files numbered below `kept`. The manifest must already record the truncation.
     pub(crate) fn drop_files(&mut self, kept: u64) {
         while let Some(file) = self.files.pop_front_if(|file| file.wal.seq < kept) {
             self.gaps.truncate_to(file.end(), &file.summary.shards);
         }
     }
 
-    /// Removes the files up to `seq`, but for the newest. Nobody can tail from before the others any more.
+    /// Removes the files up to and including `seq`, except the newest file, and truncates the log for all
+    /// shards.
     pub(crate) fn abandon(&mut self, seq: u64) {
         while self.files.len() > 1 && self.files.front().is_some_and(|file| file.wal.seq <= seq) {
             self.files.pop_front();
@@ -364,20 +370,20 @@ impl LogIndex {
         self.gaps.truncate_all(self.first());
     }
 
-    /// Removes all files. Nobody can tail from before the next one any more.
+    /// Removes all files. Peers can then tail only from the next file added.
     pub(crate) fn forget(&mut self) {
         self.files.clear();
         self.is_forgotten = true;
     }
 
-    /// Bytes of groups in the files.
+    /// Total bytes written to the indexed WAL files.
     pub(crate) fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.summary.bytes).sum()
     }
 }
 
 impl IndexEntry {
-    /// The entries of parts of a batch that begins at `batch_offset` of its WAL file.
+    /// Creates index entries for `parts` of a batch stored at `batch_offset` in a WAL file.
     pub(crate) fn of(
         batch: &Batch,
         parts: impl Iterator<Item = usize>,
@@ -396,7 +402,7 @@ impl IndexEntry {
         }
     }
 
-    /// Counts the entry in its file's summary.
+    /// Adds this entry to its WAL file's summary.
     pub(crate) fn add_to(&self, summary: &mut FileSummary) {
         summary.positions += 1;
         summary.bytes = summary.bytes.max(self.batch_offset + u64::from(self.batch_len));
@@ -500,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_looked_at_enough_says_that_there_is_more() {
+    fn a_page_that_reaches_the_scan_limit_sets_has_more() {
         let index = index(&[(1, 1, 0, LOOKED_AT_MAX as u64 + 1)]);
         let none = BTreeSet::from([Shard(2)]);
         let first = index.page(at(1, 0), &none, 9).unwrap();
@@ -510,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_goes_over_installs_and_names_them() {
+    fn a_page_reports_the_installs_in_its_range() {
         let mut index = index(&[(1, 1, 0, 2), (2, 1, 2, 2)]);
         let wal = WalFile { seq: 3, start: at(1, 5), ..index.files[0].wal.clone() };
         index.start_file(wal);
@@ -546,18 +552,18 @@ mod tests {
         assert!(locate(&index, at(1, 5)).is_none() && locate(&index, at(2, 3)).is_none());
         assert_eq!(index.without_flushed(3, 0, 9).0, 3);
         index.abandon(2);
-        assert!(index.page(at(1, 2), &BTreeSet::from([Shard(2)]), 9).is_err(), "nobody knows what was there");
+        assert!(index.page(at(1, 2), &BTreeSet::from([Shard(2)]), 9).is_err(), "truncated for all shards");
     }
 
     #[test]
-    fn what_is_known_of_a_log_that_was_read_back_counts_again() {
+    fn recovery_restores_log_gaps() {
         let known = LogGaps { gone_of: [(Shard(0), at(1, 2))].into(), ..LogGaps::default() };
         let all = BTreeSet::from([Shard(0), Shard(1)]);
         for (known, kept, forgets, after, is_there) in [
             (Some(known.clone()), 2, false, at(1, 1), false),
             (Some(known.clone()), 2, false, at(1, 2), true),
             (Some(known.clone()), 2, true, at(1, 2), false),
-            // Without a file that was to be kept.
+            // A file that should have been retained is missing.
             (Some(known.clone()), 1, false, at(1, 3), false),
             (Some(known), 1, false, at(1, 4), true),
             (None, 2, false, at(1, 4), false),

@@ -1,4 +1,5 @@
-//! The engine of an open store: the state that its parts share, under one lock, and the one way to change the manifest.
+//! The core of an open store: the state shared by its components, its locks, and the single path for manifest
+//! commits.
 
 pub(crate) mod log_index;
 pub(crate) mod queue;
@@ -44,58 +45,57 @@ pub(crate) struct Engine {
     pub queue: mpsc::Sender<Command>,
     pub queue_bytes: Arc<Semaphore>,
     pub position: watch::Sender<LogPosition>,
-    /// True once the manifest has the loss.
+    /// True once a detected data loss is recorded in the manifest.
     pub loss_recorded: watch::Sender<bool>,
-    /// Held while the loss is recorded.
+    /// Held while a data loss is being recorded in the manifest.
     pub recording_loss: tokio::sync::Mutex<()>,
-    /// Segments that no merge takes before a time, since reading them failed.
+    /// Ids of unreadable segments, each with the time until which compaction skips it.
     pub postponed: Mutex<BTreeMap<u64, Instant>>,
-    /// Wakes the task that flushes.
+    /// Wakes the flush task.
     pub wake_flush: Notify,
-    /// Wakes the task that merges and deletes.
+    /// Wakes the compaction task.
     pub wake_compaction: Notify,
     /// Held while memtables are flushed.
     pub flushing: tokio::sync::Mutex<()>,
-    /// Held while segments are merged or deleted.
+    /// Held while segments are compacted or deleted.
     pub compacting: tokio::sync::Mutex<()>,
-    /// Held while the segments of a memtable are written, by the work itself.
+    /// Held by the blocking task that writes a memtable's segments, even if its caller is cancelled.
     pub writing: Arc<tokio::sync::Mutex<()>>,
-    /// Held while received segments get their names, by the work itself.
+    /// Held by the blocking task that creates, renames or deletes segment files received from a peer.
     pub naming: Arc<tokio::sync::Mutex<()>>,
-    /// Held while segments are cut for a peer, by the work itself.
+    /// Held by the blocking task that exports selected shards for a peer.
     pub cutting: Arc<tokio::sync::Mutex<()>>,
-    /// Held while shards are dropped, and by what has to be over before: reading ids, and installing segments. Taken
-    /// before `manifest`.
+    /// Serializes dropping shards with request id lookups and snapshot installs. Lock before `manifest`.
     pub loading: Arc<tokio::sync::Mutex<()>>,
-    /// Format of the segments that are written.
+    /// Table format for new segments.
     pub table_format: Mutex<TableFormat>,
-    /// The next segment's number.
+    /// The next segment id to allocate.
     pub next_segment: AtomicU64,
     pub home: SegmentHome,
-    /// True once what earlier processes left in the object store was looked for.
+    /// True once the object store has been checked for objects left by earlier processes.
     pub has_seen_objects: AtomicBool,
     pub object_looks: Mutex<ObjectLooks>,
-    /// True while the disk is so full that younger segments go into the object store too.
+    /// True while disk space is low, so that idle windows are tiered regardless of age.
     pub is_disk_short: AtomicBool,
-    /// True when all replicas know objects that they share.
+    /// True once all replicas run a version that supports shared objects.
     pub may_share: AtomicBool,
-    /// Held while files are written for objects that replicas share, by the work itself, which may wait for the object store before
-    /// and after.
+    /// Held by tiering while it writes local files, so that closing the store waits for these writes but not
+    /// for uploads.
     pub sharing_files: Mutex<()>,
-    /// Released when the store is closed, whoever still holds the engine.
+    /// The data directory lock. Released on close, even if other references to the engine remain.
     pub lock: Mutex<Option<DirectoryLock>>,
 }
 
-/// Looks for the objects that the manifest names.
+/// State of the periodic check that the manifest's objects exist in the object store.
 #[derive(Debug, Default)]
 pub(crate) struct ObjectLooks {
-    /// When to look again; `None` before the first look.
+    /// When the next check is due; `None` before the first check.
     pub next: Option<Instant>,
-    /// Names of those that the last look missed.
+    /// Names of the objects found missing by the last check.
     pub missed: BTreeSet<String>,
 }
 
-/// Keeps a second process out of the data directory.
+/// An exclusive lock that prevents another process from opening the data directory.
 pub(crate) struct DirectoryLock(#[allow(dead_code, reason = "held, not used")] pub Box<dyn Send + Sync>);
 
 impl std::fmt::Debug for DirectoryLock {
@@ -104,7 +104,7 @@ impl std::fmt::Debug for DirectoryLock {
     }
 }
 
-/// Subdirectories of the data directory.
+/// Returns the WAL subdirectory of the data directory.
 pub(crate) fn wal_dir(options: &StoreOptions) -> PathBuf {
     options.dir.join("wal")
 }
@@ -114,7 +114,7 @@ pub(crate) fn segments_dir(options: &StoreOptions) -> PathBuf {
 }
 
 impl Engine {
-    /// Fails when the store is closed, or takes no writes until a restart.
+    /// Fails if the store is closed, or read-only until a restart.
     pub(crate) fn refuses(&self) -> Result<(), AppendError> {
         match &*self.state.lock().writes.borrow() {
             WriteState::Open | WriteState::Lacking(_) => Ok(()),
@@ -123,28 +123,29 @@ impl Engine {
         }
     }
 
-    /// True when the active memtable is large, wide or cut up enough to be flushed.
+    /// Returns true if the active memtable exceeds its limit on bytes, windows or parts.
     pub(crate) fn is_memtable_full(&self, state: &State) -> bool {
         state.memtable.bytes() > self.options.memtable_bytes_max
             || state.memtable.window_count() > self.options.memtable_windows_max
             || state.memtable.part_count() > self.options.memtable_parts_max
     }
 
-    /// The reason why parts cannot be taken before a flush has made room; `None` where they can.
+    /// Returns the reason appends must be rejected until a flush completes, or `None` if there is no write
+    /// stall.
     pub(crate) fn is_behind(&self, state: &State) -> Option<String> {
         let (bytes_max, windows_max) =
             (self.options.memtable_bytes_max.saturating_mul(2), self.options.memtable_windows_max * 2);
         if state.memtable_bytes() > bytes_max {
-            return Some(format!("unflushed data takes more than {bytes_max} bytes"));
+            return Some(format!("unflushed data exceeds {bytes_max} bytes"));
         }
         let windows = state.memtable_windows();
         (windows > windows_max).then(|| {
-            format!("unflushed data lies in {windows} windows of event time, more than {windows_max}")
+            format!("unflushed data spans {windows} windows of event time; the limit is {windows_max}")
         })
     }
 
-    /// Fails when the store is closed. To be called before anything in the directory is changed, under the lock for
-    /// that kind of change, so that a closed store leaves the directory to the next one.
+    /// Fails if the store is closed. Call this under the relevant lock before modifying the data directory,
+    /// which another store may open after the close.
     pub(crate) fn is_not_closed(&self) -> Result<(), StoreError> {
         if *self.state.lock().writes.borrow() == WriteState::Closed {
             Err(StoreError::Closed)
@@ -153,7 +154,8 @@ impl Engine {
         }
     }
 
-    /// Fails when the disk has fewer than `needed` bytes free, so that `what` is not begun. Blocks.
+    /// Fails if fewer than `needed` bytes are free on disk. `what` names the operation in the error.
+    /// Blocking.
     pub(crate) fn check_space(&self, what: &str, needed: u64) -> Result<(), StoreError> {
         let error = |reason: String| StoreError::Io { what: what.to_owned(), reason };
         let free = self.env.disk.free_bytes(&self.options.dir).map_err(|source| error(source.to_string()))?;
@@ -163,27 +165,27 @@ impl Engine {
         Ok(())
     }
 
-    /// The format of a segment that is made of these formats: the newest of them and the cluster's, which a store that
-    /// just started does not know yet. An older one would leave out the columns that it lacks.
+    /// Returns the table format for a new segment: the newest of the input formats and the configured format.
+    /// The configured format may be stale after startup, and an older format would lose columns.
     pub(crate) fn table_format_over(&self, inputs: impl Iterator<Item = TableFormat>) -> TableFormat {
         inputs.fold(*self.table_format.lock(), TableFormat::max)
     }
 
-    /// Freezes the active memtable, between two groups of the WAL.
+    /// Freezes the active memtable between two WAL group commits.
     pub(crate) async fn freeze(&self) -> Result<Arc<Frozen>, StoreError> {
         let (reply, frozen) = oneshot::channel();
         self.queue.send(Command::Freeze(reply)).await.map_err(|_| StoreError::Closed)?;
         frozen.await.map_err(|_| StoreError::Closed)?
     }
 
-    /// Lets files be written for objects that replicas share, until the guard goes; fails when the store is closed.
+    /// Acquires the lock that tiering needs to write local files. Fails if the store is closed.
     pub(crate) fn files_of_sharing(&self) -> Result<MutexGuard<'_, ()>, StoreError> {
         let guard = self.sharing_files.lock();
         self.is_not_closed()?;
         Ok(guard)
     }
 
-    /// Lets another store open the directory, once nothing here changes it any more.
+    /// Waits for all in-flight changes to the data directory, then releases the directory lock.
     pub(crate) async fn unlock(self: &Arc<Self>) {
         let _compacting = self.compacting.lock().await;
         let _flushing = self.flushing.lock().await;
@@ -203,7 +205,7 @@ impl Engine {
         self.record_loss().await
     }
 
-    /// Makes the loss that was found first durable, and ends writing.
+    /// Records the first detected data loss in the manifest and makes the store read-only.
     pub(crate) async fn record_loss(self: &Arc<Self>) -> Result<(), StoreError> {
         let _recording = self.recording_loss.lock().await;
         let found = self.home.loss.borrow().clone();
@@ -216,12 +218,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Commits a change of the manifest, then shows it in the published state: both or none, also when the caller goes
-    /// away meanwhile. `change` returns false where there is nothing to commit; then nothing is shown either, and the
-    /// outcome is `None`.
+    /// Commits `change` to the manifest, then applies `publish` to the in-memory state. Both happen or
+    /// neither, even if the caller is cancelled. If `change` returns false, nothing happens and the result is
+    /// `None`.
     ///
     /// # Errors
-    /// Those of the disk. One that leaves it open which manifest counts ends writing.
+    /// Fails on a disk error. If the error leaves the outcome of the commit unknown, the store becomes
+    /// read-only.
     pub(crate) async fn commit<T: Send + 'static>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Manifest) -> bool + Send + 'static,
@@ -231,7 +234,7 @@ impl Engine {
         self.commit_while(takes_writes, change, publish).await
     }
 
-    /// As [`Engine::commit`], while `may` says so.
+    /// Same as [`Engine::commit`], but `may` decides which write states allow the commit.
     async fn commit_while<T: Send + 'static>(
         self: &Arc<Self>,
         may: fn(&WriteState) -> bool,

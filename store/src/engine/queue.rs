@@ -1,4 +1,4 @@
-//! The queue between callers that change the store and the group commit task.
+//! The command queue that feeds the group commit task.
 
 use std::sync::Arc;
 
@@ -19,27 +19,27 @@ use crate::wal::record::CursorAdvance;
 pub(crate) enum Command {
     Append(QueuedAppend),
     Cursor(CursorAdvance),
-    /// Start a new WAL file and set the memtable aside, together.
+    /// Atomically rotate the WAL and freeze the active memtable.
     Freeze(oneshot::Sender<Result<Arc<Frozen>, StoreError>>),
-    /// Commit and show segments of a peer, at a position of their own.
+    /// Commit and publish segments received from a peer, at a dedicated log position.
     Install(Install),
-    /// Refuse what comes later, and end.
+    /// Reject further writes and stop the group commit task.
     Close(oneshot::Sender<()>),
 }
 
-/// Parts to append, whose ids are reserved.
+/// A queued append whose part ids are already reserved.
 #[derive(Debug)]
 pub(crate) struct QueuedAppend {
     pub batch: Batch,
     pub accepted: Vec<usize>,
     pub reservation: Reservation,
     pub reply: oneshot::Sender<Result<(), AppendError>>,
-    /// Room in the queue, given back when the parts are published.
+    /// The append's share of the queue's byte budget, released when its parts are published.
     #[expect(dead_code, reason = "held, not used")]
     pub room: OwnedSemaphorePermit,
 }
 
-/// Reserved ids. When this is dropped before it is published, others may take them.
+/// A reservation of part ids for an in-flight append. Dropping it unpublished lets a retry reserve them.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     state: Arc<Mutex<State>>,
@@ -57,7 +57,8 @@ impl Reservation {
         self.ids.push(id);
     }
 
-    /// Ends the reservation in the critical section that publishes the parts: the memtable knows them now.
+    /// Releases the reserved ids and wakes waiting duplicates. Call under the same lock that inserts the
+    /// parts into the memtable.
     pub(crate) fn publish(&mut self, state: &mut State) {
         for id in self.ids.drain(..) {
             state.ids.release(&id);
@@ -78,28 +79,28 @@ impl Drop for Reservation {
     }
 }
 
-/// Received segments with their final names.
+/// Segments received from a peer, renamed to their final paths and ready to commit.
 #[derive(Debug)]
 pub(crate) struct Arrived {
     pub segments: Uncommitted,
     pub source: Source,
 }
 
-/// Segments that the group commit task is to commit and show between two groups.
+/// A request to the group commit task to commit and publish received segments.
 #[derive(Debug)]
 pub(crate) struct Install {
     pub arrived: Arrived,
-    /// Held until they are shown, also where the caller goes away: no shard is dropped meanwhile.
+    /// Prevents shards from being dropped until the segments are published, even if the caller is cancelled.
     pub loading: OwnedMutexGuard<()>,
     pub reply: oneshot::Sender<Result<LogPosition, StoreError>>,
 }
 
-/// Room of the whole queue, in KiB.
+/// Returns the capacity of the WAL queue in KiB.
 pub(crate) fn queue_units_max(bytes_max: u64) -> u64 {
     (bytes_max / 1024).clamp(1, u64::from(u32::MAX >> 4))
 }
 
-/// Makes the queue.
+/// Creates the bounded command queue of the group commit task.
 pub(crate) fn queue(appends_max: usize) -> (mpsc::Sender<Command>, mpsc::Receiver<Command>) {
     mpsc::channel(appends_max.max(1))
 }

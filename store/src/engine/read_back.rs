@@ -1,5 +1,5 @@
-//! Reading back which entries a flushed WAL file has. Only peers that lag want them, so that neither a running store nor a
-//! start keeps them in memory.
+//! Loads the log entries of flushed WAL files on demand. Only lagging peers need them, so they are neither
+//! kept in memory nor read at startup.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::wal::group::HEADER_BYTES;
 use crate::wal::record::Record;
 use crate::wal::writer::WalFile;
 
-/// The entries of a flushed WAL file, and the definitions that their batches may name. Cheap to clone.
+/// The log entries loaded from a flushed WAL file, with the definitions that its batches reference. Cheap to
+/// clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadBack {
     pub entries: Arc<Vec<IndexEntry>>,
@@ -35,10 +36,10 @@ impl ReadBack {
     }
 }
 
-/// Reads the groups of a WAL file up to `end`; `None` where one before that is damaged. Blocks.
+/// Loads the log entries of a WAL file up to offset `end`. Returns `None` if the file is corrupt. Blocking.
 ///
 /// # Errors
-/// Those of the disk.
+/// Fails on a disk error.
 pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<Option<ReadBack>> {
     let file = disk.open(&wal.path, false)?;
     let Some(header) = file::read_header(&*file, wal.seq)? else { return Ok(None) };
@@ -68,7 +69,7 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
             Ok(())
         });
         if let Err(reason) = read {
-            tracing::error!(file = wal.seq, reason, "a group of the WAL cannot be read");
+            tracing::error!(file = wal.seq, reason, "cannot decode a WAL group");
             return Ok(None);
         }
         spare = payload.try_into_mut().unwrap_or_default();
@@ -77,10 +78,11 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
 }
 
 impl Engine {
-    /// Shows the state to `look`, once the files of the log are read back that it needs.
+    /// Calls `look` with the locked state, loading each WAL file that it reports as unloaded and retrying.
     ///
     /// # Errors
-    /// What the machine lacks for the moment. A file that is gone or damaged is none: the log ends after it then.
+    /// Fails on temporary resource exhaustion. A missing or corrupt file is not an error: the log is
+    /// truncated past it.
     pub(crate) async fn with_log<T>(
         self: &Arc<Self>,
         mut look: impl FnMut(&State) -> Result<T, Unread>,
@@ -89,7 +91,7 @@ impl Engine {
         loop {
             let unread = {
                 let mut state = self.state.lock();
-                // A flush may have let go of them meanwhile.
+                // A flush may have evicted the loaded entries in the meantime.
                 files.iter().for_each(|(seq, read)| state.log.fill(*seq, read));
                 match look(&state) {
                     Ok(found) => return Ok(found),
@@ -107,11 +109,11 @@ impl Engine {
                 }
                 Ok(_) | Err(_) => {
                     let mut state = self.state.lock();
-                    // A flush may have removed it, which is no damage.
+                    // A flush may have deleted the file, which is not corruption.
                     if state.log.has_file(seq) {
                         tracing::error!(
                             file = seq,
-                            "a flushed file of the WAL is damaged; peers copy segments instead"
+                            "a flushed WAL file is corrupt; peers will catch up from a snapshot instead"
                         );
                         state.log.abandon(seq);
                     }

@@ -1,10 +1,10 @@
-//! Request ids: which parts are on their way to the WAL, and what was read of the requests in segments
+//! Request deduplication: tracks in-flight parts and caches request id lookups in segments
 //! (PROTOCOL, A1 to A3).
 //!
-//! Ids belong to the (signal, window) of their part's first row, and are durable through the WAL, then through the
-//! footers of that window's segments. Memtables know their own exactly. Segments know by a filter which requests they
-//! do not have, and are read where they may have one, which is at most when a request is repeated after its flush. What
-//! is stored would be right without all this too, since equal rows are one row.
+//! A part's id belongs to the signal and window of its first row. It is persisted in the WAL, and later in
+//! the indexes of that window's segments. Memtables track their ids exactly. Each segment has a probabilistic
+//! filter and is read only on a hit, typically when a request is retried after its flush. Stored data would
+//! be correct without this module, since identical rows are deduplicated.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,49 +13,50 @@ use tokio::sync::watch;
 use crate::memtable::PartId;
 use crate::model::{AppliedBodies, RequestId, Shard, Signal, Window};
 
-/// Requests that were read from segments and are kept: so many repeats are answered without reading again.
+/// Maximum number of cached request id lookups in segments.
 const LOOKED_UP_MAX: usize = 64 << 10;
 
-/// The sender of a part.
+/// The kind of sender that a part came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A front: another body under a known request id is a conflict (PROTOCOL, A2).
+    /// A client write, sent by a front. A different body under a known request id is a conflict
+    /// (PROTOCOL, A2).
     Client,
-    /// A peer that accepted it: it is stored beside other bodies, and items with equal keys are one
-    /// (PROTOCOL, failure 14).
+    /// A replica that already accepted the part. It is stored even if its request id is known with a
+    /// different body, and rows are deduplicated by key (PROTOCOL, failure 14).
     Peer,
 }
 
-/// The answer to whether a part is new.
+/// The result of checking whether a part is a duplicate.
 #[derive(Debug)]
 pub(crate) enum Check {
-    /// Nobody has it: reserve it in the same critical section.
+    /// The part is new. The caller must reserve it in the same critical section.
     New,
-    /// Published and durable.
+    /// The part is already durable and published.
     Applied,
-    /// The request id is known with another body, and this one comes from a client.
+    /// A client reused a known request id with a different body.
     Conflict,
-    /// Another append has it on its way. Ask again when that has ended, either way.
+    /// An append with the same request id is in flight. Check again once it succeeds or fails.
     Wait(watch::Receiver<bool>),
-    /// Segments may have the request, and have to be read first.
+    /// Segments may contain the request and must be read before checking again.
     Unread(RequestKey),
 }
 
-/// A request in one window: segments are looked through once for all of its parts there.
+/// Identifies a request within one window, so that all of its parts share one segment lookup.
 pub(crate) type RequestKey = (Signal, Window, RequestId);
 
-/// Requests that no segment has, noted while the state stays locked.
+/// Requests known to be absent from all segments. Valid only while the state lock is held.
 pub(crate) type InNoSegment = HashSet<RequestKey>;
 
-/// Reserved ids, and those that were read from segments.
+/// The ids of in-flight parts, and a cache of request id lookups in segments.
 #[derive(Debug, Default)]
 pub(crate) struct RequestIds {
     reserved: HashMap<(Signal, RequestId), Vec<Reserved>>,
-    /// By the number of the segment.
+    /// Cached lookup results, keyed by segment id and request id.
     looked_up: HashMap<(u64, RequestId), AppliedBodies>,
 }
 
-/// A part that is on its way; `true` is sent when it is published.
+/// An in-flight part. `outcome` becomes true when the part is published.
 #[derive(Debug)]
 struct Reserved {
     digest: u64,
@@ -64,7 +65,8 @@ struct Reserved {
 }
 
 impl RequestIds {
-    /// The outcome that a part has to wait for: of the same part, and for a client's of any other body.
+    /// Returns the outcome of an in-flight append that `part` must wait for: the same part or, for client
+    /// writes, a different body under the same request id.
     pub(crate) fn in_the_way(&self, part: &PartId, origin: Origin) -> Option<watch::Receiver<bool>> {
         let reserved = self.reserved.get(&(part.signal, part.request)).map_or(&[][..], Vec::as_slice);
         let in_the_way = reserved.iter().find(|other| match other.digest == part.digest {
@@ -74,14 +76,14 @@ impl RequestIds {
         in_the_way.map(|other| other.outcome.clone())
     }
 
-    /// Marks a part as on its way, after [`Check::New`].
+    /// Marks a part as in flight. Call after [`Check::New`].
     pub(crate) fn reserve(&mut self, part: &PartId, outcome: watch::Receiver<bool>) {
         let reserved = self.reserved.entry((part.signal, part.request)).or_default();
-        assert!(!reserved.iter().any(|other| other.is(part)), "a repeat waits");
+        assert!(!reserved.iter().any(|other| other.is(part)), "a part is reserved only once");
         reserved.push(Reserved { digest: part.digest, shard: part.shard, outcome });
     }
 
-    /// Ends a reservation, whether or not the part was published.
+    /// Releases a part's reservation, whether or not the part was published.
     pub(crate) fn release(&mut self, part: &PartId) {
         let key = (part.signal, part.request);
         if let Some(reserved) = self.reserved.get_mut(&key) {
@@ -92,12 +94,12 @@ impl RequestIds {
         }
     }
 
-    /// What a segment has of a request; `None` where it was not read.
+    /// Returns the cached result of looking up `request` in `segment`, or `None` on a cache miss.
     pub(crate) fn looked_up(&self, segment: u64, request: RequestId) -> Option<&AppliedBodies> {
         self.looked_up.get(&(segment, request))
     }
 
-    /// Keeps what was read of requests in segments.
+    /// Caches lookup results, first clearing the cache if it would overflow.
     pub(crate) fn keep(&mut self, read: HashMap<(u64, RequestId), AppliedBodies>) {
         if self.looked_up.len() + read.len() > LOOKED_UP_MAX {
             self.looked_up.clear();
@@ -105,7 +107,7 @@ impl RequestIds {
         self.looked_up.extend(read);
     }
 
-    /// Forgets what was read: shards were dropped, and their ids with them.
+    /// Clears the lookup cache. Required after dropping shards, which deletes their request ids.
     pub(crate) fn forget_looked_up(&mut self) {
         self.looked_up.clear();
     }

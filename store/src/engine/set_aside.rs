@@ -1,5 +1,7 @@
-//! Batches in memory whose rows cannot be decoded. Their checksums are right, so that this is a fault of the program, which every replica has alike: were they kept in the memtable, no flush would end well any more, and all
-//! replicas would stop together. So their bytes go to files of their own, for a version that can read them.
+//! Quarantines batches that pass their checksum but cannot be decoded.
+//!
+//! Such a batch indicates a bug that affects every replica. Left in the memtable, it would fail every flush
+//! and stop all replicas at once. It is saved to a separate file instead, for a later version to read.
 
 use std::collections::HashSet;
 use std::io;
@@ -16,21 +18,21 @@ use crate::memtable::{MemPart, Memtable};
 use crate::model::Rows;
 use crate::options::StoreOptions;
 
-/// Extension of the files.
+/// File extension of quarantined batches.
 const EXTENSION: &str = "batch";
 
-/// The parts of a memtable that its segments do without.
+/// The quarantined parts of a memtable, which a flush skips.
 #[derive(Debug, Default)]
 pub(crate) struct SetAside(HashSet<(*const u8, usize)>);
 
-/// A batch of which some parts cannot be decoded, and why.
+/// A batch with parts that cannot be decoded, and the decoding error.
 #[derive(Debug)]
 pub(crate) struct Undecodable {
     pub batch: Batch,
     pub reason: String,
 }
 
-/// Decodes rows of parts; a panic counts as an error.
+/// Decodes the rows of `parts`, converting a decoder panic into an error.
 pub(crate) fn decode(batch: &Batch, parts: &[usize]) -> Result<Rows, Undecodable> {
     let failed = |reason| Undecodable { batch: batch.clone(), reason };
     match catch_unwind(AssertUnwindSafe(|| batch.decode_parts(parts))) {
@@ -44,10 +46,10 @@ impl SetAside {
         self.0.contains(&(part.batch.bytes().as_ptr(), part.index))
     }
 
-    /// Keeps a batch in a file, and leaves those of its parts in the memtable out that cannot be decoded. Blocks.
+    /// Saves a batch to the quarantine directory and excludes its undecodable parts from the flush. Blocking.
     ///
     /// # Errors
-    /// Those of the disk: then the parts stay in the memtable.
+    /// Fails on a disk error or if the batch was corrupted in memory. The parts then stay in the memtable.
     pub(crate) fn add(
         &mut self,
         engine: &Engine,
@@ -55,9 +57,8 @@ impl SetAside {
         Undecodable { batch, reason }: Undecodable,
     ) -> Result<(), StoreError> {
         if let Err(error) = Batch::parse(batch.bytes().clone()) {
-            // It was whole when it came, and is in the log: the memory of this machine is at fault.
-            let reason =
-                format!("a batch in memory is damaged, and a restart reads it back from the log: {error}");
+            // The batch was intact on arrival and is in the WAL, so this machine's memory is faulty.
+            let reason = format!("a batch in memory is corrupt: {error}; restart to recover it from the WAL");
             engine.state.lock().fail(&reason);
             return Err(StoreError::Damaged {
                 what: "a batch in memory".to_owned(),
@@ -74,12 +75,12 @@ impl SetAside {
         let dir = engine.options.aside_dir();
         let name = format!("{}-{:016x}.{EXTENSION}", batch.signal().name(), xxh3_64(batch.bytes()));
         let io = |error: io::Error| StoreError::Io {
-            what: "set a batch aside that cannot be decoded".to_owned(),
+            what: "quarantine an undecodable batch".to_owned(),
             reason: error.to_string(),
         };
         let disk = &engine.env.disk;
         disk.create_dir_all(&dir).map_err(io)?;
-        // With the definitions that it names, where they are known.
+        // Include the definitions that the batch references, if they are available.
         let whole = batch.with_definitions().unwrap_or_else(|_| batch.clone());
         disk.replace(&dir.join(&name), whole.bytes()).map_err(io)?;
         engine.state.lock().counters.set_aside = count(&**disk, &engine.options).map_err(io)?;
@@ -87,7 +88,7 @@ impl SetAside {
             file = %dir.join(name).display(),
             rows,
             reason,
-            "rows that were acknowledged cannot be decoded, and are in no answer: their batch is set aside for a version \
+            "cannot decode acknowledged rows, so queries will omit them; their batch is quarantined for a version \
              of oteld that can read it. Please report this"
         );
         self.0.extend(broken.into_iter().map(|part| (batch.bytes().as_ptr(), part.index)));
@@ -95,7 +96,7 @@ impl SetAside {
     }
 }
 
-/// The number of batches that were set aside. Blocks.
+/// Counts the batch files in the quarantine directory. Blocking.
 pub(crate) fn count(disk: &dyn Disk, options: &StoreOptions) -> io::Result<u64> {
     let dir = options.aside_dir();
     let is_batch = |file: &&std::path::PathBuf| Path::extension(file).is_some_and(|name| name == EXTENSION);
@@ -124,7 +125,8 @@ mod tests {
         )
     }
 
-    /// Makes the store take other definitions for those that a batch names, as a collision of names would.
+    /// Makes `batch` undecodable by registering wrong definitions under its hashes, as a hash collision
+    /// would.
     fn plant(store: &Store, batch: &Batch) -> Batch {
         let planted = batch.resolve(|_, carried| {
             let real = carried?;
@@ -168,7 +170,7 @@ mod tests {
             assert_eq!(
                 store.append(&bad, &[0]).await.unwrap(),
                 [Appended::Applied],
-                "a whole one is welcome"
+                "an intact copy is accepted"
             );
             store.flush().await.unwrap();
         }

@@ -1,4 +1,4 @@
-//! The published state of a store: what is in memory, which segments count, and whether appends are taken.
+//! The published state of a store: its memtables, its live segments, and whether it accepts writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use crate::model::Shard;
 use crate::segment::open::{OpenSegment, SegmentSet};
 use crate::wal::WalEnd;
 
-/// The state of writing: appends are taken, or refused for a reason.
+/// Whether the store accepts writes and, if not, why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WriteState {
     Open,
-    /// The last attempt lacked space, or file descriptors; the next append tries again.
+    /// The last write ran out of disk space or file descriptors. The next append tries again.
     Lacking(String),
-    /// A write or fsync failed: nothing is taken until a restart.
+    /// A write or fsync failed. The store is read-only until a restart.
     Failed(String),
     Closed,
 }
 
 impl WriteState {
-    /// The reason why no writes are taken; `None` while they are.
+    /// Returns the reason the store is read-only, or `None` if it accepts writes.
     pub(crate) fn read_only(&self) -> Option<String> {
         match self {
             WriteState::Open => None,
@@ -40,38 +40,38 @@ impl WriteState {
     }
 }
 
-/// A memtable that takes no more parts and waits for its segments.
+/// An immutable memtable waiting to be flushed.
 #[derive(Debug)]
 pub(crate) struct Frozen {
     pub memtable: Memtable,
-    /// WAL files below this number hold nothing that is not in this memtable or in segments.
+    /// WAL files numbered below this are fully flushed once this memtable is.
     pub wal_floor: u64,
-    /// Its segments, durable and in no manifest yet: a commit that failed is tried again with them.
+    /// The memtable's segments, once written but not yet committed. Reused if the commit is retried.
     pub written: Mutex<Option<Vec<Arc<OpenSegment>>>>,
 }
 
-/// Everything that is published. One lock, so that a part, its id and its position appear in one step
-/// (PROTOCOL, A4).
+/// The store's published in-memory state. One lock guards it, so a part, its id and its log position become
+/// visible atomically (PROTOCOL, A4).
 #[derive(Debug)]
 pub(crate) struct State {
     pub ids: RequestIds,
     pub memtable: Memtable,
-    /// Memtables that wait for their segments, oldest first.
+    /// Immutable memtables waiting to be flushed, oldest first.
     pub frozen: Vec<Arc<Frozen>>,
     pub segments: Arc<SegmentSet>,
     pub log: LogIndex,
-    /// The position up to which everything is published.
+    /// The latest published log position.
     pub position: LogPosition,
     pub floors: Arc<Floors>,
     pub dropped: Arc<DroppedShards>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
     pub cluster: Option<u128>,
-    /// The last sequence number of each boot that is over.
+    /// The final sequence number of each earlier boot, keyed by boot counter.
     pub ends: BTreeMap<u64, u64>,
-    /// The nonce of every boot, the running one included.
+    /// The nonce of every boot including the current one, keyed by boot counter.
     pub nonces: BTreeMap<u64, u64>,
-    /// Whether appends are taken, also for those who wait until they are not.
+    /// Whether writes are accepted. A watch channel, so that tasks can wait for a change.
     pub writes: watch::Sender<WriteState>,
     pub wal_end: WalEnd,
     /// WAL files below this number are flushed.
@@ -79,7 +79,7 @@ pub(crate) struct State {
     pub counters: Counters,
 }
 
-/// Counters since the start.
+/// Store statistics since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
     pub flushes: u64,
@@ -88,26 +88,27 @@ pub(crate) struct Counters {
     pub shards_dropped: u64,
     pub wal_groups: u64,
     pub torn_bytes: u64,
-    /// For each task whose last attempt failed, the reason.
+    /// The error of each background task whose last attempt failed, keyed by task name.
     pub maintenance_errors: BTreeMap<&'static str, String>,
-    /// Segments that were moved into the object store.
+    /// Number of segments tiered to the object store.
     pub tierings: u64,
-    /// Files of batches that could not be decoded.
+    /// Number of undecodable batches in the quarantine directory.
     pub set_aside: u64,
 }
 
 impl State {
-    /// True while appends lack room on the disk, or file descriptors.
+    /// Returns true while appends fail for lack of disk space or file descriptors.
     pub(crate) fn is_lacking(&self) -> bool {
         matches!(*self.writes.borrow(), WriteState::Lacking(_))
     }
 
-    /// All memtables, those that wait for their segments first.
+    /// Iterates over the frozen memtables, then the active one.
     pub(crate) fn memtables(&self) -> impl Iterator<Item = &Memtable> {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain([&self.memtable])
     }
 
-    /// Looks up whether a part is new. `in_no_segment` has what was found since the state was locked.
+    /// Checks whether a part is a duplicate. `in_no_segment` caches negative lookups while the state stays
+    /// locked.
     pub(crate) fn check(&self, part: &PartId, origin: Origin, in_no_segment: &mut InNoSegment) -> Check {
         let mut has_other_body = false;
         for bodies in self.memtables().filter_map(|memtable| memtable.bodies(part)) {
@@ -141,7 +142,8 @@ impl State {
         self.ids.in_the_way(part, origin).map_or(Check::New, Check::Wait)
     }
 
-    /// The prefix of this store's own log that ends at a position; `None` where the store never had its boot.
+    /// Returns the prefix of this store's log that ends at `position`, or `None` if the position's boot is
+    /// unknown.
     pub(crate) fn prefix(&self, position: LogPosition) -> Option<LogPrefix> {
         match position.boot {
             0 => Some(LogPrefix::default()),
@@ -155,7 +157,7 @@ impl State {
         cursor.filter(|cursor| cursor.since == since).map(|cursor| cursor.held).unwrap_or_default()
     }
 
-    /// True when a prefix is one of this store's own log and does not go beyond its end.
+    /// Returns true if `prefix` belongs to this store's log and does not extend past its end.
     pub(crate) fn has_published(&self, prefix: &LogPrefix) -> bool {
         let end = self.ends.get(&prefix.boot).copied();
         let end = end.or((prefix.boot == self.position.boot).then_some(self.position.sequence));
@@ -163,21 +165,21 @@ impl State {
         prefix.boot == 0 || is_own && end.is_some_and(|end| prefix.sequence <= end)
     }
 
-    /// Bytes of all memtables.
+    /// Approximate total size of all memtables in bytes.
     pub(crate) fn memtable_bytes(&self) -> u64 {
         self.memtables().map(Memtable::bytes).sum()
     }
 
-    /// Windows of event time with rows in memtables, roughly.
+    /// Approximate number of event-time windows with rows in memtables.
     pub(crate) fn memtable_windows(&self) -> usize {
         self.memtables().map(Memtable::window_count).sum()
     }
 
-    /// Ends writing until a restart; the first reason stays.
+    /// Makes the store read-only until a restart. Only the first reason is kept.
     pub(crate) fn fail(&mut self, reason: &str) {
         let is_over = matches!(*self.writes.borrow(), WriteState::Failed(_) | WriteState::Closed);
         if !is_over {
-            tracing::error!(reason, "the store takes no writes until it is restarted");
+            tracing::error!(reason, "the store is read-only until it is restarted");
             self.writes.send_replace(WriteState::Failed(reason.to_owned()));
         }
     }

@@ -9,45 +9,46 @@ use crate::engine::state::State;
 use crate::model::Signal;
 use crate::segment::cache::SegmentCache;
 
-/// Sizes, counts and health of a store, at one moment.
+/// A point-in-time report of a store's sizes, counters and health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StoreStatus {
     pub position: LogPosition,
-    /// Bytes of segments on this machine's disk.
+    /// Total size of the segment files on local disk, in bytes.
     pub segment_bytes: u64,
-    /// Bytes of the objects that its segments are in. What replicas share counts for each of them.
+    /// Total size of this store's tiered objects, in bytes. Each replica counts a shared object in full.
     pub tiered_bytes: u64,
-    /// Segments that were moved there.
+    /// Number of segments tiered to the object store since startup.
     pub tierings: u64,
     pub segments: u64,
-    /// Bytes of groups in WAL files, flushed ones that are kept for peers included.
+    /// Bytes written to WAL files, including flushed files retained for peers.
     pub wal_bytes: u64,
-    /// Bytes in all memtables, roughly.
+    /// Approximate total size of all memtables in bytes.
     pub memtable_bytes: u64,
-    /// Memtables that wait for their segments.
+    /// Number of immutable memtables waiting to be flushed.
     pub memtables_frozen: u64,
-    /// Stored rows of each signal; a row that several segments hold counts in each.
+    /// Stored rows per signal. A row duplicated across segments is counted in each.
     pub rows: BTreeMap<Signal, u64>,
-    /// Requests in memtables, whose ids are known exactly.
+    /// Number of request ids tracked in memtables.
     pub ids: u64,
-    /// Memory of the filters that know the requests in segments.
+    /// Memory used by the segments' request id filters, in bytes.
     pub id_filter_bytes: u64,
-    /// Memory of the directories and definitions of segments. What all stores of a process share is in it.
+    /// Memory used by the segment metadata cache, in bytes. Includes data shared by all stores in the
+    /// process.
     pub segment_cache_bytes: u64,
     pub flushes: u64,
     pub compactions: u64,
-    /// Segments that came from peers.
+    /// Number of segments installed from peers' snapshots since startup.
     pub segments_installed: u64,
-    /// Shards that this store dropped, since they are other stores' now.
+    /// Number of shards dropped since startup because they moved to other stores.
     pub shards_dropped: u64,
     pub wal_groups: u64,
-    /// Bytes of a torn group that the start cut off the WAL.
+    /// Bytes of a torn write truncated from the WAL at startup.
     pub torn_bytes: u64,
-    /// The reason why no writes are taken.
+    /// The reason the store is read-only, or `None` if it accepts writes.
     pub read_only: Option<String>,
-    /// The reason why the last flush failed, or the last merge or deletion; `None` when both went well.
+    /// The current error of a failing background task (flush, compaction or tiering), if any.
     pub maintenance_error: Option<String>,
-    /// Batches whose rows could not be decoded and are in files of their own, see [`crate::StoreOptions::aside_dir`].
+    /// Number of undecodable batches quarantined in [`crate::StoreOptions::quarantine_dir`].
     pub set_aside: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The entities that the rows of one batch or segment name, each once.
+//! Deduplicates the resources, scopes, metrics, series and streams that a batch or segment references.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use crate::column::canonical::attributes_bytes;
 use crate::column::{Effort, TableFormat};
 use crate::model::{Metric, Resource, Scope, Series, SeriesId, Stream, StreamId};
 
-/// The resource, scope and metric of a series, or the resource and scope of a stream (whose metric is 0), by
-/// index in [`Entities`].
+/// Indices into [`Entities`] of the resource, scope and metric of a series or stream. `metric` is 0 for
+/// streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Owner {
     pub(crate) resource: u32,
@@ -19,8 +19,8 @@ pub(crate) struct Owner {
     pub(crate) metric: u32,
 }
 
-/// Entities by content, in the order in which they were first named. Two are one only when every bit is equal:
-/// what identities leave out (schema URLs, descriptions, the order of attributes) is kept apart.
+/// Distinct resources, scopes and metrics, in order of first use. They are compared by their full encoding,
+/// so differences that ids ignore (schema URLs, descriptions, attribute order) are preserved.
 #[derive(Debug)]
 pub(crate) struct Entities {
     format: TableFormat,
@@ -30,7 +30,7 @@ pub(crate) struct Entities {
 }
 
 impl Entities {
-    /// No entities yet, to be encoded as tables of `format`.
+    /// Creates an empty set whose entities will be encoded in `format`.
     pub(crate) fn new(format: TableFormat) -> Self {
         let (resources, scopes, metrics) = Default::default();
         Entities { format, resources, scopes, metrics }
@@ -65,17 +65,17 @@ impl Entities {
     }
 }
 
-/// Items of one kind with their encoded bytes.
+/// Distinct resources, scopes or metrics, each with its encoding.
 #[derive(Debug)]
 pub(crate) struct Interned<T> {
     pub(crate) items: Vec<Arc<T>>,
-    /// Each item as a table of one, as batches store it.
+    /// Each item encoded as a single-row table, the form used in batches.
     pub(crate) encoded: Vec<Vec<u8>>,
     by_pointer: HashMap<*const T, u32>,
     by_content: HashMap<u128, u32>,
-    /// Keeps every item of `by_pointer` alive, so that no pointer comes to mean another.
+    /// Keeps the keys of `by_pointer` alive, so that their addresses cannot be reused.
     held: Vec<Arc<T>>,
-    /// The last answer: rows that follow each other mostly name the same.
+    /// The most recent lookup, cached because consecutive rows usually reference the same item.
     last: Option<(Arc<T>, u32)>,
 }
 
@@ -121,15 +121,16 @@ impl<T> Interned<T> {
     }
 }
 
-/// Series of a part or a shard, each once.
+/// The distinct series of a batch part or of a shard in a segment.
 #[derive(Debug, Default)]
 pub(crate) struct SeriesSet {
     pub(crate) items: Vec<(Arc<Series>, Owner)>,
-    /// The first series of each id.
+    /// Index in `items` of the first series with each id.
     by_id: HashMap<SeriesId, u32>,
-    /// Further series of an id: those that differ in what the id leaves out.
+    /// Indices of additional series with the same id that differ in other fields, such as the description.
     further: HashMap<SeriesId, Vec<u32>>,
-    /// Series that are equal to an item without being it, and are kept alive here.
+    /// Lookup by address for copies of a series in `items`. Holds each `Arc` so that its address is not
+    /// reused.
     equal: HashMap<*const Series, (Arc<Series>, u32)>,
 }
 
@@ -166,7 +167,7 @@ impl SeriesSet {
     }
 }
 
-/// Streams of a part or a shard, each once.
+/// The distinct streams of a batch or of a shard in a segment.
 #[derive(Debug, Default)]
 pub(crate) struct StreamSet {
     pub(crate) items: Vec<(Arc<Stream>, Owner)>,

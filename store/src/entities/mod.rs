@@ -1,5 +1,5 @@
-//! Tables of the entities that rows belong to: resources, scopes, metrics, series and streams. A batch has a table of
-//! one for each definition, a segment one table of each kind.
+//! Table encodings of resources, scopes, metrics, series and streams. A batch stores a separate table per
+//! definition; a segment stores one table per entity type.
 
 mod group;
 
@@ -12,7 +12,7 @@ use crate::column::{Effort, FormatError, Reader, Selection, Table, TableFormat, 
 use crate::model::identity::{kind_code, kind_from_code};
 use crate::model::{Attributes, Metric, Resource, Scope, Series, SeriesId, Stream, StreamId};
 
-/// Columns of resources.
+/// Column ids of the resource table.
 mod resource {
     use crate::column::Column;
 
@@ -70,7 +70,7 @@ pub(crate) fn decode_some_resources(
     })
 }
 
-/// Columns of scopes.
+/// Column ids of the scope table.
 mod scope {
     use crate::column::Column;
 
@@ -122,14 +122,14 @@ pub(crate) fn decode_scopes(
     })
 }
 
-/// Columns of metrics.
+/// Column ids of the metric table.
 mod metric {
     use crate::column::Column;
 
     pub(super) const NAME: Column = Column::first(1);
     pub(super) const UNIT: Column = Column::first(2);
     pub(super) const DESCRIPTION: Column = Column::first(3);
-    /// The three bytes of `kind_code`, the first the highest.
+    /// The metric kind: the three bytes of `kind_code` as a big-endian integer.
     pub(super) const KIND: Column = Column::first(4);
     pub(super) const METADATA: Column = Column::first(5);
 }
@@ -179,7 +179,7 @@ pub(crate) fn decode_metrics(
     })
 }
 
-/// Columns of series and of streams. Ids are 16 bytes, big-endian.
+/// Column ids of the series and stream tables. Series and stream ids are 16 bytes, big-endian.
 mod named {
     use crate::column::Column;
 
@@ -191,8 +191,7 @@ mod named {
     pub(super) const SCOPE: Column = Column::first(4);
 }
 
-/// Appends a table of series: their ids and attributes. The table does not say to which resource, scope and metric they
-/// belong.
+/// Appends a table of series ids and attributes. Their resources, scopes and metrics are stored separately.
 pub(crate) fn encode_series(out: &mut Vec<u8>, effort: Effort, format: TableFormat, series: &[&Series]) {
     table::write(out, effort, format, |table| {
         table.column(named::ID, |out, effort| ids(out, effort, series.iter().map(|series| series.id.0)));
@@ -213,7 +212,7 @@ pub(crate) fn decode_series(
     Ok(ids.into_iter().zip(table.read(named::ATTRIBUTES, selection, attributes::decode)?).collect())
 }
 
-/// Reads the ids of `count` series alone.
+/// Decodes only the ids from a table of `count` series.
 pub(crate) fn decode_series_ids(
     reader: &mut Reader<'_>,
     format: TableFormat,
@@ -227,7 +226,7 @@ fn series_ids(table: &mut Table<'_, '_>, selection: &Selection) -> Result<Vec<Se
     Ok(ids.into_iter().map(|id| SeriesId(u128::from_be_bytes(id))).collect())
 }
 
-/// Appends a table of streams, with the index of the resource and of the scope of each.
+/// Appends a table of streams: id, resource index and scope index.
 pub(crate) fn encode_streams(
     out: &mut Vec<u8>,
     effort: Effort,
@@ -246,7 +245,7 @@ pub(crate) fn encode_streams(
     });
 }
 
-/// Reads `count` streams of these resources and scopes.
+/// Decodes a table of `count` streams, resolving their indices against `resources` and `scopes`.
 pub(crate) fn decode_streams(
     reader: &mut Reader<'_>,
     format: TableFormat,
@@ -285,10 +284,10 @@ fn strings<T>(out: &mut Vec<u8>, effort: Effort, items: &[&T], text: impl Fn(&T)
     bytes::encode(out, effort, &slices);
 }
 
-/// Makes `count` items, each from the next values of its columns.
+/// Builds a vector by calling `item` `count` times, typically to assemble rows from decoded columns.
 ///
 /// # Errors
-/// `error` where the columns have fewer.
+/// Returns `error` if `item` returns `None`.
 pub(crate) fn collect<T>(
     error: FormatError,
     count: usize,

@@ -1,20 +1,21 @@
-//! Cursors: the prefixes of its peers' logs that this replica holds (PROTOCOL, STATE).
+//! Replication cursors: how much of each peer's log this replica has stored (PROTOCOL, STATE).
 
 use oteld_ids::LogPrefix;
 use serde::{Deserialize, Serialize};
 
-/// The prefix of a peer's log that is durably held here, for one shard.
+/// How much of a peer's log this store has durably replicated for one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cursor {
-    /// The epoch at which this store came into the shard's set. What a store pulled before it dropped a shard says
-    /// nothing once it is a replica again (PROTOCOL, M5).
+    /// The epoch at which this store became a replica of the shard. A cursor from an earlier membership is
+    /// invalid, because that data was dropped (PROTOCOL, M5).
     pub since: u64,
     pub held: LogPrefix,
 }
 
 impl Cursor {
-    /// Takes `to` where that is further, or of a later membership; returns true then.
+    /// Advances to `to` if it is further ahead or from a later membership. Returns true if the cursor
+    /// changed.
     pub(crate) fn advance(&mut self, to: Cursor) -> bool {
         let further = to.since > self.since
             || to.since == self.since && to.held != self.held && to.held.covers(&self.held);

@@ -9,25 +9,25 @@ use crate::model::Shard;
 use crate::segment::open::OpenSegment;
 use crate::segment::{AppliedId, SegmentMeta};
 
-/// A segment is rewritten when at least one in so many of its shards is deleted.
+/// A segment is rewritten once at least 1/N of its shards are dropped.
 const REWRITE_SHARE: usize = 4;
 
-/// Tombstones of dropped shards: rows and ids of the shard in segments with a lower number are deleted.
+/// Tombstones of dropped shards. Maps each shard to a segment id; the shard's rows and request ids are
+/// deleted in all segments with a lower id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct DroppedShards(pub BTreeMap<Shard, u64>);
 
-/// The tombstones of some shards at one moment. What was compared before a shard was dropped does not count in its next
-/// membership.
+/// A point-in-time copy of some shards' tombstones, used to detect that a shard was dropped during catch-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedBefore(BTreeMap<Shard, u64>);
 
 impl DroppedBefore {
-    /// Checks that what was compared still counts. Of a part's segments only some may have been chosen, because the
-    /// rows in the others were here.
+    /// Checks that the tombstones of `shards` are unchanged. Catch-up skips segments whose rows are already
+    /// stored, so a concurrent drop could leave parts incomplete.
     ///
     /// # Errors
-    /// Where one of the shards was dropped since.
+    /// Fails if one of the shards has since been dropped.
     pub(crate) fn still_holds(
         &self,
         dropped: &DroppedShards,
@@ -38,24 +38,26 @@ impl DroppedBefore {
 }
 
 impl DroppedShards {
-    /// The tombstones of `shards` as they are now.
+    /// Returns a copy of the current tombstones of `shards`.
     pub(crate) fn before(&self, shards: &BTreeSet<Shard>) -> DroppedBefore {
         DroppedBefore(
             self.0.iter().filter(|(shard, _)| shards.contains(shard)).map(|(s, n)| (*s, *n)).collect(),
         )
     }
 
-    /// True when the rows and ids that a segment has of a shard are deleted, or never counted.
+    /// Returns true if `shard` must be ignored in `segment`: it was dropped, or this replica never adopted it
+    /// from the shared object.
     pub(crate) fn has(&self, segment: &SegmentMeta, shard: Shard) -> bool {
         !segment.counts_for(shard) || self.0.get(&shard).is_some_and(|below| segment.id < *below)
     }
 
-    /// The shards of a segment that are deleted in it.
+    /// Returns the shards in `segment` that are dropped or were never adopted.
     pub(crate) fn of(&self, segment: &SegmentMeta) -> BTreeSet<Shard> {
         segment.info.shards.iter().filter(|shard| self.has(segment, **shard)).copied().collect()
     }
 
-    /// The part of a segment's rows that count, by their bytes. All that a store has to itself counts until it is merged.
+    /// Returns the fraction of a segment's bytes attributed to this store: the live shards' share of a shared
+    /// object, or 1 for any other segment.
     pub(crate) fn share_of(&self, segment: &OpenSegment) -> f64 {
         if !segment.meta.is_shared() {
             return 1.0;
@@ -68,7 +70,7 @@ impl DroppedShards {
         own as f64 / all.max(1) as f64
     }
 
-    /// The ids of a segment's footer without those that are deleted.
+    /// Removes dropped shards from a segment's request ids.
     pub(crate) fn ids(&self, segment: &SegmentMeta, ids: Vec<AppliedId>) -> Vec<AppliedId> {
         if !segment.is_shared() && !self.0.values().any(|below| segment.id < *below) {
             return ids;
@@ -79,10 +81,11 @@ impl DroppedShards {
         ids
     }
 
-    /// True when so much of a segment is deleted that it is worth rewriting.
+    /// Returns true if enough of a segment's shards are dropped to justify rewriting it.
     pub(crate) fn is_rewrite_due(&self, segment: &SegmentMeta) -> bool {
         let (gone, all) = (self.of(segment).len(), segment.info.shards.len());
-        // What is in the object store would have to come from there, and its space costs little.
+        // Rewriting a tiered segment needs a download, and its storage is cheap, so wait until all shards are
+        // dropped.
         let enough = if segment.tiered.is_some() { all } else { all.div_ceil(REWRITE_SHARE) };
         gone > 0 && gone >= enough
     }

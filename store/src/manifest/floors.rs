@@ -1,4 +1,5 @@
-//! Retention floors: event time below which rows do not exist. They come from the cluster's metadata and never fall.
+//! Retention floors: the event times before which rows are expired. They come from the cluster metadata and
+//! never decrease.
 
 use std::collections::BTreeMap;
 
@@ -6,39 +7,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Signal, Tenant};
 
-/// Floors in nanoseconds of event time; an absent one is 0.
+/// Retention floors per signal and tenant, in Unix nanoseconds of event time. A missing floor is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Floors {
-    /// Floors of every tenant that is not in `own`.
+    /// Default retention floors, for tenants without an entry in `own`.
     pub everyone: BTreeMap<Signal, u64>,
-    /// Floors of single tenants. They count instead of `everyone`, higher or lower.
+    /// Per-tenant retention floors. They override `everyone`, whether higher or lower.
     pub own: BTreeMap<Signal, BTreeMap<Tenant, u64>>,
-    /// The state of the metadata that the floors are of: floors of an older one are ignored.
+    /// The cluster metadata version that these floors come from. Updates with an older version are ignored.
     pub version: u64,
 }
 
 impl Floors {
-    /// Event time below which rows of a tenant do not exist.
+    /// Returns the event time, in Unix nanoseconds, before which a tenant's rows are expired.
     pub fn of(&self, signal: Signal, tenant: &Tenant) -> u64 {
         let own = self.own.get(&signal).and_then(|tenants| tenants.get(tenant));
         own.or(self.everyone.get(&signal)).copied().unwrap_or(0)
     }
 
-    /// The highest floor of any tenant: rows above exist.
+    /// Returns the highest floor across tenants. No row at or after it has expired.
     pub(crate) fn highest(&self, signal: Signal) -> u64 {
         let own = self.own.get(&signal).into_iter().flat_map(BTreeMap::values);
         own.chain(self.everyone.get(&signal)).copied().max().unwrap_or(0)
     }
 
-    /// The lowest floor of any tenant: no row below exists.
+    /// Returns the lowest floor across tenants. Every row before it has expired.
     pub(crate) fn lowest(&self, signal: Signal) -> u64 {
         let own = self.own.get(&signal).into_iter().flat_map(BTreeMap::values).copied().min();
         let everyone = self.everyone.get(&signal).copied().unwrap_or(0);
         own.map_or(everyone, |own| own.min(everyone))
     }
 
-    /// Takes newer floors; a tenant whose floor would fall keeps the one it has. Returns true when a floor changed.
+    /// Applies `newer` without lowering any tenant's floor. Returns true if a floor changed.
     pub(crate) fn raise(&mut self, newer: &Floors) -> bool {
         if newer.version < self.version {
             return false;
@@ -93,9 +94,9 @@ mod tests {
         assert!(!known.raise(&floors(2, 10, &[("long", 4), ("short", 20)])), "a floor does not fall");
         assert!(known.raise(&floors(3, 30, &[("long", 5)])));
         assert_eq!(["long", "short", "x"].map(|tenant| of(&known, tenant)), [5, 30, 30]);
-        assert!(!known.raise(&floors(2, 40, &[])), "an older state says nothing");
+        assert!(!known.raise(&floors(2, 40, &[])), "an older version is ignored");
         assert!(known.raise(&floors(4, 30, &[])));
-        assert_eq!(of(&known, "long"), 30, "it has no retention of its own any more");
+        assert_eq!(of(&known, "long"), 30, "the tenant's override was removed");
         assert!(known.raise(&floors(5, 31, &[("long", 30)])));
         assert_eq!(of(&known, "long"), 30);
     }

@@ -1,4 +1,4 @@
-//! The checksummed frame around the manifest's fields.
+//! The manifest file format: header, serialized fields and checksum.
 
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -7,17 +7,19 @@ use super::Manifest;
 use crate::segment::SegmentMeta;
 
 const MAGIC: &[u8; 8] = b"OTELDMF1";
-/// Version of the format. It grows when a reader of the old version would misread the new one.
+/// The newest manifest format version. Increment it when an older reader would misinterpret the new format.
 const VERSION: u32 = 6;
-/// The version where no object is shared: one that does not know them would delete what others need.
+/// Format version written if segments are tiered but none is shared. Its readers must not see shared objects,
+/// which they would delete while other replicas need them.
 const VERSION_OWN_OBJECTS: u32 = 5;
-/// The version where no segment is in an object store: one that does not know them would take them for lost.
+/// Format version written if no segment is tiered. Its readers must not see tiered segments, which they would
+/// report as lost.
 const VERSION_ALL_LOCAL: u32 = 4;
-/// Length of magic, version, reserved bytes, number and payload length.
+/// Size of the header: magic, version, reserved bytes, sequence number and payload length.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 8 + 8;
 const CHECKSUM_BYTES: usize = 8;
 
-/// The reason why a manifest cannot be used.
+/// An error decoding a manifest file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FrameError {
     Damaged(String),
@@ -48,15 +50,15 @@ pub(crate) fn encode(seq: u64, manifest: &Manifest) -> Vec<u8> {
 pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     let damaged = |what: &str| FrameError::Damaged(what.to_owned());
     if bytes.len() < HEADER_BYTES + CHECKSUM_BYTES {
-        return Err(damaged("it is too short"));
+        return Err(damaged("the file is truncated"));
     }
     let (framed, mut checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
     let (mut header, payload) = framed.split_at(HEADER_BYTES);
     if !header.starts_with(MAGIC) {
-        return Err(damaged("it does not start as a manifest"));
+        return Err(damaged("bad magic number"));
     }
     if checksum.get_u64_le() != xxh3_64(framed) {
-        return Err(damaged("its checksum is wrong"));
+        return Err(damaged("checksum mismatch"));
     }
     header.advance(MAGIC.len());
     let version = header.get_u32_le();
@@ -65,7 +67,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     }
     header.advance(4);
     if header.get_u64_le() != seq || header.get_u64_le() != payload.len() as u64 {
-        return Err(damaged("its header does not fit its name or its length"));
+        return Err(damaged("the header does not match the file name or length"));
     }
     rmp_serde::from_slice(payload).map_err(|error| FrameError::Damaged(error.to_string()))
 }
@@ -107,12 +109,12 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_comes_back_as_it_was_written() {
+    fn a_manifest_round_trips() {
         assert_eq!(decode(6, &encode(6, &manifest())), Ok(manifest()));
     }
 
     #[test]
-    fn damage_and_a_wrong_name_are_seen() {
+    fn corruption_and_a_wrong_name_are_detected() {
         let bytes = encode(6, &manifest());
         assert!(decode(7, &bytes).is_err());
         for at in 0..bytes.len() {
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn floors_come_back_and_are_raised_once() {
+    fn floors_round_trip_and_are_raised_once() {
         let mut manifest = manifest();
         assert_eq!(manifest.all_floors(), floors());
         assert!(!manifest.raise_floors(&floors()));

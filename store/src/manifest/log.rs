@@ -1,4 +1,4 @@
-//! The manifest files of a data directory: finding the newest, writing the next.
+//! Loads the newest manifest file of a data directory and writes its successors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,22 +10,23 @@ use super::Manifest;
 use super::frame::{self, FrameError};
 use crate::error::OpenError;
 
-/// The newest manifest and the writer of the next. Blocks: use it on the blocking pool.
+/// Holds the current manifest and commits new versions. Its methods block, so call them on the blocking pool.
 #[derive(Debug)]
 pub(crate) struct ManifestLog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     seq: u64,
-    /// Numbers whose files may be there: the newest, and older ones that could not be removed yet.
+    /// Sequence numbers of the manifest files that may exist: the newest, and older ones not yet deleted.
     files: Vec<u64>,
     manifest: Manifest,
 }
 
 impl ManifestLog {
-    /// Opens the newest manifest in `dir`; `None` in a directory that never had one. Older ones are removed.
+    /// Opens the newest manifest in `dir` and deletes older ones. Returns `None` if there is no manifest.
     ///
     /// # Errors
-    /// Where the newest one is damaged: an older one may promise less.
+    /// Fails if the newest manifest is unreadable or corrupt. Falling back to an older one could lose
+    /// committed state.
     pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<ManifestLog>, OpenError> {
         let listed = disk.list(dir).map_err(OpenError::io(format!("cannot list {}", dir.display())))?;
         let mut files: Vec<_> = listed.into_iter().filter_map(|path| Some((seq_of(&path)?, path))).collect();
@@ -55,19 +56,19 @@ impl ManifestLog {
         Ok(log)
     }
 
-    /// The manifest that was committed last.
+    /// Returns the most recently committed manifest.
     pub(crate) fn current(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Replaces the manifest; durable when this returns.
+    /// Durably replaces the manifest.
     ///
     /// # Errors
-    /// Those of the disk. After one it is not known whether the old or the new manifest is on disk; each commit
-    /// takes a number of its own, so that the next one wins over both.
+    /// Fails on a disk error, after which either the old or the new manifest may be on disk. Every attempt
+    /// uses a new sequence number, so the next commit supersedes both.
     pub(crate) fn commit(&mut self, manifest: Manifest) -> io::Result<()> {
         self.seq += 1;
-        // The file may be there also where writing it fails.
+        // The file may exist even if the write fails.
         self.files.push(self.seq);
         self.disk.replace(&path(&self.dir, self.seq), &frame::encode(self.seq, &manifest))?;
         self.manifest = manifest;
@@ -82,7 +83,7 @@ fn is_removed(disk: &dyn Disk, path: &Path) -> bool {
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
         Err(error) => {
-            tracing::warn!(%error, path = %path.display(), "cannot remove an old manifest; the next one tries again");
+            tracing::warn!(%error, path = %path.display(), "cannot remove an old manifest; the next commit will retry");
             false
         }
     }

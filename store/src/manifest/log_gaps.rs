@@ -1,32 +1,33 @@
-//! Log gaps: rows of this store that are missing from its replication log, and how peers still get them
+//! Log gaps: stored rows that have no entry in the replication log, and how peers still get them
 //! (PROTOCOL, T1 and T2).
 //!
-//! A peer's cursor says: of this shard, the peer durably holds **everything that this store held when its log ended
-//! there**. Most of that has entries in the log, which the peer pulls. Two kinds of rows have none.
+//! A peer's cursor asserts that, for one shard, the peer durably holds **everything this store held at that
+//! log position**. The peer pulls most of that data from the log, but two kinds of rows have no entries.
 //!
-//! # Rows whose entries were truncated
-//! Such rows are in segments. A peer takes a snapshot when its cursor is before the truncated entries of a shard that
-//! it asks about. Those of other shards do not matter: a shard that this store came to hold a minute ago is in the log
-//! from its beginning, however long ago the log began.
+//! # Truncated entries
+//! These rows are in segments. A peer needs a snapshot if its cursor precedes the truncation point of a shard
+//! that it requests. Truncation is tracked per shard, so a recently acquired shard can be tailed from its
+//! beginning, however old the log is.
 //!
-//! # Rows that were installed
-//! Such rows came in a snapshot of a third replica `o`, taken when `o`'s log ended at `held`. An install takes a
-//! position `m` of its own, and records where its rows are from. A peer may pass `m` when its own cursor for `o` is at
-//! `held` or later: then it holds all that `o` held at `held`, and so all that was installed. So may `o` itself.
-//! Neither may when `o` dropped the shard after `held` and came back: its log now speaks of what it holds now. So the
-//! record names the epoch since which `o` was a replica, and a peer compares it. A peer that cannot show that it holds
-//! the rows takes a snapshot of this store.
+//! # Installed rows
+//! These rows came from a snapshot of a third replica `o`, taken when `o`'s log ended at `held`. An install
+//! gets a dedicated position `m` and records its source. A peer may advance past `m` once its cursor for `o`
+//! has reached `held`, because it then has everything that was installed. So may `o` itself.
 //!
-//! Rows, `m` as the published position and the record appear in one step, and one manifest has them, so that
-//! - a scan that shows the rows is pinned at `m` or later, and making it durable on a quorum (PROTOCOL, R3) makes peers
-//!   reach `m`;
-//! - after a crash all of it is there or nothing. Nobody saw a position that was taken and not committed.
+//! That does not hold if `o` dropped the shard after `held` and rejoined, since its log then describes only
+//! its new data. The record therefore includes the epoch at which `o` became a replica, which the peer
+//! checks. A peer that cannot prove that it has the rows takes a snapshot of this store.
 //!
-//! No two peers wait for each other: what a record names was there before the record.
+//! The rows, position `m` and the record are committed in one manifest and published atomically, so:
+//! - a scan that sees the rows is pinned at `m` or later, and making it durable on a quorum (PROTOCOL, R3)
+//!   makes peers reach `m`;
+//! - a crash preserves all of them or none, and an uncommitted position is never visible.
+//!
+//! Peers cannot deadlock, because a record refers only to data older than itself.
 //!
 //! # Why not a snapshot for every peer
-//! Moving one shard of a store with many would make all of its peers compare all that they share with it, and keep
-//! queries waiting meanwhile; with a few moves a minute they never come to an end.
+//! Moving one shard would make every peer compare all the shards it has in common with this store, while
+//! queries wait. At a few moves per minute, the peers would never catch up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,50 +36,50 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::Shard;
 
-/// The snapshot that installed rows are from.
+/// Identifies the snapshot that installed rows came from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub replica: ReplicaId,
-    /// End of the replica's log when the snapshot was taken.
+    /// End of the source replica's log when the snapshot was taken.
     pub held: LogPrefix,
-    /// Shards that the rows may be of, each with the epoch since which the replica held it.
+    /// The installed shards, each with the epoch at which the source became its replica.
     pub shards: BTreeMap<Shard, u64>,
 }
 
-/// An install: rows that came without log entries, at a position of their own.
+/// The record of a snapshot install, which adds rows at one log position without log entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Installed {
     pub position: LogPosition,
     pub source: Source,
 }
 
-/// An install, as a peer that tails the log learns of it: only with shards that it asked about.
+/// A snapshot install as reported to a tailing peer, restricted to the shards that the peer requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailInstall {
-    /// The log before the install.
+    /// The log prefix just before the install.
     pub before: LogPrefix,
     pub source: Source,
 }
 
-/// Rows that are missing from the log.
+/// Tracks the stored rows that have no replication log entries, because of truncation or snapshot installs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogGaps {
-    /// Nothing before this position is in the log, of any shard.
+    /// The position up to which the log is truncated for all shards.
     pub gone: LogPosition,
-    /// Later positions before which nothing of a single shard is in the log.
+    /// The position up to which the log is truncated for each individual shard.
     pub gone_of: BTreeMap<Shard, LogPosition>,
-    /// Installs, by position.
+    /// Snapshot installs, in position order.
     pub installs: Vec<Installed>,
 }
 
 impl LogGaps {
-    /// True when entries of `shards` after `after` were truncated.
+    /// Returns true if any entries of `shards` after position `after` have been truncated.
     pub(crate) fn is_gone(&self, after: LogPosition, shards: &BTreeSet<Shard>) -> bool {
         after < self.gone
             || shards.iter().any(|shard| self.gone_of.get(shard).is_some_and(|gone| after < *gone))
     }
 
-    /// Installs of `shards` after `after`, up to `to`.
+    /// Returns the snapshot installs of `shards` with positions in `(after, to]`.
     pub(crate) fn passed(
         &self,
         after: LogPosition,
@@ -95,7 +96,7 @@ impl LogGaps {
         asked.filter(|install| !install.source.shards.is_empty()).collect()
     }
 
-    /// Truncates the log up to `end`, where it had entries of `shards`.
+    /// Records a truncation up to `end` that removed entries of `shards`.
     pub(crate) fn truncate_to(&mut self, end: LogPosition, shards: &BTreeSet<Shard>) {
         let mut raise = |shard: &Shard| {
             let gone = self.gone_of.entry(*shard).or_default();
@@ -107,13 +108,13 @@ impl LogGaps {
         self.installs.retain(|install| install.position > end);
     }
 
-    /// Truncates the log up to `start`; nobody knows which entries it had.
+    /// Records a truncation up to `start` for all shards. Used when the affected shards are unknown.
     pub(crate) fn truncate_all(&mut self, start: LogPosition) {
         self.gone = start.max(self.gone);
         self.installs.retain(|install| install.position > start);
     }
 
-    /// Removes the gaps of `shards`, which this store drops: it has nothing of them that a peer could lack.
+    /// Removes the gaps of dropped `shards`, since peers can no longer need their rows from this store.
     pub(crate) fn drop_shards(&mut self, shards: &BTreeSet<Shard>) {
         self.gone_of.retain(|shard, _| !shards.contains(shard));
         self.installs
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_had_nothing_in_what_went_is_there_from_its_beginning() {
+    fn truncation_affects_only_shards_with_truncated_entries() {
         let mut gaps =
             LogGaps { installs: vec![install(3, &[1, 2]), install(6, &[2])], ..LogGaps::default() };
         assert!(!gaps.is_gone(at(0), &shards(&[1, 2, 3])));
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_learns_of_installs_on_its_way_and_of_its_shards_only() {
+    fn installs_are_filtered_by_range_and_shard() {
         let installs = vec![install(3, &[1, 2]), install(6, &[2]), install(8, &[1])];
         let gaps = LogGaps { installs, ..LogGaps::default() };
         assert_eq!(gaps.passed(at(2), at(6), &shards(&[2, 3])), [install(3, &[2]), install(6, &[2])]);

@@ -1,6 +1,6 @@
-//! The manifest: what a node's data directory holds, and what the node may not forget. Rewritten whole at every
-//! change, into a file of the next number; the newest one counts and an older one never stands in for it. The
-//! bytes are described in docs/format/manifest.md.
+//! The manifest: the list of a store's files, and its other durable metadata. Each change writes a complete
+//! new file with the next sequence number. Only the newest file is valid; there is no fallback to an older
+//! one. The format is specified in `docs/format/manifest.md`.
 
 pub(crate) mod cursor;
 pub(crate) mod dropped_shards;
@@ -23,34 +23,35 @@ use crate::model::{Shard, Signal, Tenant};
 use crate::segment::SegmentMeta;
 use crate::wal::WalEnd;
 
-/// The highest entry of the shard map that was ever learnt for a shard: the fence (PROTOCOL, STATE).
+/// A shard's fence: the shard configuration with the highest epoch that this store has seen
+/// (PROTOCOL, STATE).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceEntry {
     pub epoch: u64,
-    /// The whole entry, as the cluster encodes it; the store does not look inside.
+    /// The encoded shard configuration, opaque to the store.
     pub encoded: Bytes,
 }
 
-/// The record of one boot.
+/// The manifest's record of one boot (one run of the store).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootRecord {
     pub nonce: u64,
-    /// The last position, once the boot is over.
+    /// The boot's final sequence number, or `None` until the next boot records it.
     pub end: Option<u64>,
 }
 
-/// What is known of a WAL file without reading it.
+/// Summary of a WAL file, available without reading the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileSummary {
-    /// Number of its parts, each of which has a position.
+    /// Number of log positions in the file, one per part.
     pub positions: u64,
-    /// The offset at which its last batch ends.
+    /// The offset at which the file's last batch ends.
     pub bytes: u64,
-    /// Shards of the parts.
+    /// Shards with at least one part in the file.
     pub shards: BTreeSet<Shard>,
 }
 
-/// The fields of the manifest.
+/// The durable metadata of a store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub replica: ReplicaId,
@@ -58,34 +59,35 @@ pub(crate) struct Manifest {
     pub boots: BTreeMap<u64, BootRecord>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
-    /// Retention floors of single tenants, in nanoseconds of event time; rows below do not exist.
+    /// Per-tenant retention floors, in Unix nanoseconds of event time. Older rows are expired.
     pub floors: BTreeMap<Signal, BTreeMap<Tenant, u64>>,
-    /// Retention floors of every tenant that is not in `floors`.
+    /// Default retention floors, for tenants without an entry in `floors`.
     #[serde(default)]
     pub floors_of_everyone: BTreeMap<Signal, u64>,
-    /// The state of the metadata that the floors are of.
+    /// The cluster metadata version that the retention floors come from.
     #[serde(default)]
     pub floors_version: u64,
-    /// The segments that count, in no order.
+    /// The live segments, unordered.
     pub segments: Vec<SegmentMeta>,
     pub next_segment: u64,
     /// WAL files below this number are flushed.
     pub wal_floor: u64,
-    /// WAL files below this number are not kept for peers any more either.
+    /// WAL files numbered below this are no longer retained for peers and can be deleted.
     #[serde(default)]
     pub wal_kept: u64,
-    /// The flushed WAL files that are kept for peers, by number. A start reads none of them.
+    /// Summaries of the flushed WAL files retained for peers, keyed by file number, so that startup need not
+    /// read them.
     #[serde(default)]
     pub wal_flushed: BTreeMap<u64, FileSummary>,
-    /// The place up to which the WAL was synced.
+    /// How far the WAL was synced when this manifest was written.
     pub wal_end: WalEnd,
-    /// Rows that are missing from the log; `None` where an older version wrote the manifest.
+    /// Gaps in the replication log; `None` if the manifest predates gap tracking.
     #[serde(default, rename = "unlisted")]
     pub gaps: Option<LogGaps>,
     /// Tombstones of dropped shards.
     #[serde(default, rename = "left")]
     pub dropped: DroppedShards,
-    /// The first loss of synced data that was found (PROTOCOL, LOSS).
+    /// Description of the first detected loss of synced data, if any (PROTOCOL, LOSS).
     #[serde(default)]
     pub lost: Option<String>,
 }
@@ -114,17 +116,17 @@ impl Manifest {
         }
     }
 
-    /// The newest boot.
+    /// Returns the most recent boot, or `None` for a new store.
     pub(crate) fn last_boot(&self) -> Option<Boot> {
         self.boots.last_key_value().map(|(counter, record)| Boot { counter: *counter, nonce: record.nonce })
     }
 
-    /// The last sequence number of each boot that is over.
+    /// Returns the final sequence number of each finished boot, keyed by boot counter.
     pub(crate) fn ends(&self) -> BTreeMap<u64, u64> {
         self.boots.iter().filter_map(|(counter, record)| Some((*counter, record.end?))).collect()
     }
 
-    /// The nonce of each boot, which tells it from others with its number.
+    /// Returns the nonce of each boot, keyed by boot counter.
     pub(crate) fn nonces(&self) -> BTreeMap<u64, u64> {
         self.boots.iter().map(|(counter, record)| (*counter, record.nonce)).collect()
     }
@@ -138,7 +140,7 @@ impl Manifest {
         }
     }
 
-    /// Raises retention floors; none falls. Returns true when one changed.
+    /// Raises the retention floors to `newer`, never lowering one. Returns true if a floor changed.
     pub(crate) fn raise_floors(&mut self, newer: &Floors) -> bool {
         let mut floors = self.all_floors();
         let changed = floors.raise(newer);

@@ -1,15 +1,15 @@
-//! The parts of a request that were applied, by body and shard.
+//! Tracks which parts of a request have been applied, by body digest and shard.
 
 use std::collections::BTreeSet;
 
 use oteld_ids::Shard;
 
-/// The bodies that were applied under one request id, mostly one. Replicas may each have accepted another body under a
-/// key that a client used twice, and a pull brings all of them together.
+/// The request bodies applied under one request id, usually just one. If a client reuses an idempotency key,
+/// replicas may accept different bodies, and replication then copies all of them to each replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedBodies(Vec<(u64, ShardSet)>);
 
-/// A set of shards: a mask for the first 64, a tree for those of larger clusters.
+/// A set of shards: a bitmask for shards 0 to 63, and a `BTreeSet` for the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ShardSet {
     mask: u64,
@@ -17,7 +17,7 @@ struct ShardSet {
 }
 
 impl AppliedBodies {
-    /// Adds the part that a body, by its digest, has in a shard.
+    /// Records that the request body with `digest` has been applied to `shard`.
     pub fn insert(&mut self, digest: u64, shard: Shard) {
         let place = self.0.iter().position(|(known, _)| *known == digest).unwrap_or_else(|| {
             self.0.push((digest, ShardSet::default()));
@@ -26,12 +26,12 @@ impl AppliedBodies {
         self.0[place].1.insert(shard);
     }
 
-    /// True when the body's part in the shard was applied.
+    /// Returns whether the request body with `digest` has been applied to `shard`.
     pub fn has(&self, digest: u64, shard: Shard) -> bool {
         self.0.iter().any(|(known, shards)| *known == digest && shards.contains(shard))
     }
 
-    /// True when another body was applied.
+    /// Returns whether a body with a different digest has been applied under this request id.
     pub fn has_other(&self, digest: u64) -> bool {
         self.0.iter().any(|(known, _)| *known != digest)
     }

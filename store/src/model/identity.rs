@@ -1,4 +1,5 @@
-//! Identities, all of them stable across machines and versions: they decide placement and deduplication.
+//! Ids and shard assignment. They determine placement and deduplication, so they must be stable across
+//! machines and versions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use super::metric::{Metric, MetricKind, Temporality};
 use super::resource::{Resource, Scope};
 use super::value::{AnyValue, Attributes};
 
-/// An owner of telemetry, by name.
+/// The name of a tenant. All telemetry belongs to exactly one tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Tenant(pub Arc<str>);
@@ -50,58 +51,59 @@ macro_rules! id128 {
 }
 
 id128!(
-    /// A write request: the client's idempotency key, else a hash of its bytes.
+    /// Identifies a write request: a hash of the client's idempotency key or, without a key, of the body.
     RequestId
 );
 id128!(
-    /// A metric series: hash of tenant, resource, scope, metric identity and point attributes.
+    /// Identifies a metric series: a hash of tenant, resource, scope, metric identity and point attributes.
     SeriesId
 );
 id128!(
-    /// A log or span stream: hash of tenant, resource and scope.
+    /// Identifies a log or span stream: a hash of tenant, resource and scope.
     StreamId
 );
 
-/// The number of shards that a resource's metrics, and a stream's logs, spread over. Part of split version 1: changing
-/// it is a new split version, because a retry must be split as its original was.
+/// Maximum number of shards that one resource's metrics or one stream's logs are spread over. Changing it
+/// requires a new `Split::version`, because a retry must map to the same shards as the original request.
 const SPREAD: u64 = 4;
 
-/// The rule that assigns rows to shards: a pure function of the rows, this value and nothing else.
+/// A sharding rule: deterministically hashes rows to a contiguous range of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Split {
-    /// Version of the rule; only 1 exists.
+    /// Version of the sharding algorithm; always 1.
     pub version: u32,
-    /// The first of the shards, whose numbers follow each other.
+    /// First shard of the contiguous range.
     pub first: Shard,
     /// The number of shards.
     pub shards: u32,
 }
 
-/// Which rule holds for which rows: the number of shards may change for windows to come. So the shards of a request's rows
-/// are the same whenever it is sent again, also after a change.
+/// Sharding rules by event time. A change of the shard count applies only to future windows, so a retried
+/// request maps to the same shards before and after the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Splits {
     pub first: Split,
-    /// Those after the first, each with the window from which on it holds, in their order.
+    /// Subsequent sharding rules in chronological order, each with the first window that it applies to.
     pub later: Vec<(Window, Split)>,
 }
 
 impl Splits {
-    /// The rule for rows with this event time.
+    /// Returns the sharding rule for rows with the given event time.
     pub fn at(&self, time_unix_nano: u64) -> Split {
         let mut later = self.later.iter().rev();
         let holds = later.find(|(from, _)| from.start_unix_nano() <= time_unix_nano);
         holds.map_or(self.first, |(_, split)| *split)
     }
 
-    /// All rules that hold at some time.
+    /// Returns all sharding rules, oldest first.
     pub fn all(&self) -> impl Iterator<Item = Split> {
         std::iter::once(self.first).chain(self.later.iter().map(|(_, split)| *split))
     }
 }
 
 impl Split {
-    /// Metrics of one resource stay together, spread a little by metric name.
+    /// Returns the shard of a series. The metrics of one resource are spread over a few shards by metric
+    /// name.
     pub fn shard_of_series(self, tenant: &Tenant, resource: &Resource, metric_name: &str) -> Shard {
         let mut hash = CanonicalHash::new(b"shard/metrics");
         hash.string(&tenant.0);
@@ -110,7 +112,8 @@ impl Split {
         self.shard(hash)
     }
 
-    /// Logs of one stream, spread a little by request so that a hot stream is not a hot shard.
+    /// Returns the shard of a log record. Each stream is spread over a few shards by request id, to avoid hot
+    /// shards.
     pub fn shard_of_log(self, stream: StreamId, request: RequestId) -> Shard {
         let mut hash = CanonicalHash::new(b"shard/logs");
         hash.raw(&stream.0.to_le_bytes());
@@ -118,7 +121,8 @@ impl Split {
         self.shard(hash)
     }
 
-    /// A whole trace lives in one shard, unless it is under way when another rule begins.
+    /// Returns the shard of a trace. All its spans map to one shard, unless the sharding rule changes
+    /// mid-trace.
     pub fn shard_of_trace(self, tenant: &Tenant, trace_id: &[u8; 16]) -> Shard {
         let mut hash = CanonicalHash::new(b"shard/traces");
         hash.string(&tenant.0);
@@ -131,7 +135,7 @@ impl Split {
     }
 }
 
-/// The id of a request that brought no idempotency key: the same bytes are the same request.
+/// Computes the id of a request without an idempotency key. Identical bodies get the same id.
 pub fn request_id_of(tenant: &Tenant, signal: Signal, uncompressed: &[u8]) -> RequestId {
     let mut hash = CanonicalHash::new(b"request");
     hash.string(&tenant.0);
@@ -140,7 +144,7 @@ pub fn request_id_of(tenant: &Tenant, signal: Signal, uncompressed: &[u8]) -> Re
     RequestId(hash.finish_128())
 }
 
-/// The id of a request that brought an idempotency key.
+/// Computes the id of a request from its idempotency key.
 pub fn request_id_of_key(tenant: &Tenant, signal: Signal, idempotency_key: &str) -> RequestId {
     let mut hash = CanonicalHash::new(b"request-key");
     hash.string(&tenant.0);
@@ -149,8 +153,9 @@ pub fn request_id_of_key(tenant: &Tenant, signal: Signal, idempotency_key: &str)
     RequestId(hash.finish_128())
 }
 
-/// The id under which the log records of a request with an idempotency key are stored, beside their ordinals. A replica
-/// that missed the key's first use may take another body under it: neither body's records may pass for the other's.
+/// Computes the id under which log records are stored if their request has an idempotency key. It includes
+/// the body digest: a replica that missed the key's first use may accept a different body, whose records must
+/// not be mistaken for duplicates.
 pub fn records_id_of(request: RequestId, digest: u64) -> RequestId {
     let mut hash = CanonicalHash::new(b"request-records");
     hash.raw(&request.0.to_be_bytes());
@@ -175,8 +180,8 @@ pub fn stream_id(tenant: &Tenant, resource: &Resource, scope: &Scope) -> StreamI
     ResourceIds::new(tenant, resource).scope(scope).stream()
 }
 
-/// [`stream_id`] and [`series_id`] for everything of one resource. Resource and scope are hashed once, so that a large
-/// resource with many scopes and metrics costs no more than its bytes.
+/// Computes [`stream_id`] and [`series_id`] incrementally for one resource. The resource and each scope are
+/// hashed only once, so the cost stays linear in the request size.
 pub struct ResourceIds {
     stream: CanonicalHash,
     series: CanonicalHash,
@@ -193,7 +198,7 @@ impl ResourceIds {
         ResourceIds { stream: start(b"stream"), series: start(b"series") }
     }
 
-    /// The ids of a scope of the resource.
+    /// Extends the resource's hash state with `scope`.
     pub fn scope(&self, scope: &Scope) -> ScopeIds {
         let (mut stream, mut series) = (self.stream.clone(), self.series.clone());
         stream.scope(scope);
@@ -202,7 +207,7 @@ impl ResourceIds {
     }
 }
 
-/// The ids of everything of one resource and scope.
+/// The stream id of one resource and scope, and the hash state for computing their series ids.
 pub struct ScopeIds {
     stream: StreamId,
     series: CanonicalHash,
@@ -213,7 +218,7 @@ impl ScopeIds {
         self.stream
     }
 
-    /// The ids of the series of a metric.
+    /// Extends the hash state with `metric`, for computing the ids of its series.
     pub fn metric(&self, metric: &Metric) -> SeriesIds {
         let mut hash = self.series.clone();
         hash.string(&metric.name);
@@ -223,7 +228,7 @@ impl ScopeIds {
     }
 }
 
-/// The ids of the series of one metric.
+/// Hash state for computing the series ids of one metric.
 pub struct SeriesIds(CanonicalHash);
 
 impl SeriesIds {
@@ -235,7 +240,7 @@ impl SeriesIds {
     }
 }
 
-/// Kind, monotonicity and temporality in three bytes, for identities and formats.
+/// Encodes kind, monotonicity and temporality as three bytes, used in series ids and storage formats.
 pub fn kind_code(kind: MetricKind) -> [u8; 3] {
     let temporality = |t: Temporality| match t {
         Temporality::Unspecified => 0,
@@ -251,7 +256,7 @@ pub fn kind_code(kind: MetricKind) -> [u8; 3] {
     }
 }
 
-/// The kind of a stored code.
+/// Inverse of [`kind_code`]; `None` for an invalid code.
 pub fn kind_from_code(code: [u8; 3]) -> Option<MetricKind> {
     let temporality = match code[2] {
         0 => Temporality::Unspecified,
@@ -269,8 +274,8 @@ pub fn kind_from_code(code: [u8; 3]) -> Option<MetricKind> {
     }
 }
 
-/// xxh3 over a framed canonical form: lengths before bytes, a type byte before each value, attributes sorted by
-/// key. The framing is what makes two different inputs differ, so it may never change.
+/// XXH3 over an unambiguous encoding: length-prefixed bytes, a type byte before each value, and attributes
+/// sorted by key. Ids depend on this encoding, so it must never change.
 #[derive(Clone)]
 struct CanonicalHash(Xxh3);
 

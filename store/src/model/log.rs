@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::value::{AnyValue, Attributes};
 
-/// OTLP's `LogRecord`. Ids are zero where absent.
+/// OTLP's `LogRecord`. Trace and span ids are all zeros if absent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogRecord {
-    /// Time of the event; 0 where the sender does not know.
+    /// Time of the event; 0 if unknown.
     pub time_unix_nano: u64,
     pub observed_time_unix_nano: u64,
     /// OTLP's `SeverityNumber`, 0 to 24.
@@ -23,7 +23,8 @@ pub struct LogRecord {
 }
 
 impl LogRecord {
-    /// The time that the record is stored and found under: its own, else when it was observed.
+    /// Returns the timestamp used for storage and queries: the event time if set, otherwise the observed
+    /// time.
     pub fn effective_time_unix_nano(&self) -> u64 {
         if self.time_unix_nano != 0 { self.time_unix_nano } else { self.observed_time_unix_nano }
     }

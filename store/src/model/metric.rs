@@ -8,7 +8,8 @@ use super::identity::SeriesId;
 use super::resource::{Resource, Scope};
 use super::value::Attributes;
 
-/// The time that a point reports on: since the last point (delta), or since the start (cumulative).
+/// Aggregation temporality: a point covers the time since the previous point (delta) or the start
+/// (cumulative).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Temporality {
     #[default]
@@ -28,7 +29,7 @@ pub enum MetricKind {
 }
 
 impl MetricKind {
-    /// True where points are single numbers.
+    /// Returns true for gauges and sums, whose points are scalar samples.
     pub fn has_numbers(self) -> bool {
         matches!(self, MetricKind::Gauge | MetricKind::Sum { .. })
     }
@@ -54,24 +55,24 @@ pub struct Series {
     pub attributes: Attributes,
 }
 
-/// Series of one metric of a resource and scope.
+/// A list of series that share the same resource, scope and metric.
 pub(crate) type SeriesList = Arc<[Arc<Series>]>;
 
-/// `DataPointFlags` bit 0: the point says that there is no value (staleness).
+/// `DataPointFlags` bit 0: the point is a staleness marker and has no value.
 pub const FLAG_NO_RECORDED_VALUE: u32 = 1;
 
 /// One data point of a series.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Point {
     pub time_unix_nano: u64,
-    /// 0 where the sender gave none.
+    /// Start of the aggregation interval; 0 if unset.
     pub start_time_unix_nano: u64,
     pub flags: u32,
     pub value: PointValue,
     pub exemplars: Vec<Exemplar>,
 }
 
-/// The value of a point, by the kind of its metric.
+/// The value of a data point. The variant depends on the metric kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PointValue {
     /// A number point that was sent without a value (as with [`FLAG_NO_RECORDED_VALUE`]).
@@ -89,7 +90,7 @@ pub struct Histogram {
     pub sum: Option<f64>,
     pub min: Option<f64>,
     pub max: Option<f64>,
-    /// The counts of the buckets: one more than `explicit_bounds`, or none of both.
+    /// Count per bucket. Has one more element than `explicit_bounds`, unless both are empty.
     pub bucket_counts: Vec<u64>,
     pub explicit_bounds: Vec<f64>,
 }
@@ -126,11 +127,11 @@ pub struct Quantile {
     pub value: f64,
 }
 
-/// A sampled measurement that links a point to a trace. Ids are zero where absent.
+/// A sampled measurement that links a point to a trace. Trace and span ids are all zeros if absent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exemplar {
     pub time_unix_nano: u64,
-    /// `None`, `Int` or `Double`.
+    /// The measured value: always `None`, `Int` or `Double`.
     pub value: PointValue,
     pub trace_id: [u8; 16],
     pub span_id: [u8; 8],

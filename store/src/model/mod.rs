@@ -1,7 +1,6 @@
-//! The telemetry data model as the store sees it: OpenTelemetry's, independent of OTLP's wire format.
+//! The store's representation of the OpenTelemetry data model, independent of the OTLP wire format.
 //!
-//! Names and meanings follow the OpenTelemetry protocol definitions (opentelemetry-proto 1.x). Times are
-//! nanoseconds since the Unix epoch.
+//! Names and semantics follow opentelemetry-proto 1.x. Times are nanoseconds since the Unix epoch.
 
 pub mod applied;
 pub mod identity;

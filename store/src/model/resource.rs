@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::identity::StreamId;
 use super::value::Attributes;
 
-/// OTLP's `Resource`, with the schema URL of the group that it came in.
+/// OTLP's `Resource`, plus the schema URL of the enclosing message, such as `ResourceLogs`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Resource {
     pub attributes: Attributes,
@@ -15,7 +15,7 @@ pub struct Resource {
     pub schema_url: Arc<str>,
 }
 
-/// OTLP's `InstrumentationScope`, with the schema URL of the group that it came in.
+/// OTLP's `InstrumentationScope`, plus the schema URL of the enclosing message, such as `ScopeLogs`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scope {
     pub name: Arc<str>,

@@ -1,4 +1,4 @@
-//! Rows: one item each, with the key that makes it one.
+//! Rows: a single point, log record or span, together with its deduplication key.
 
 use std::sync::Arc;
 
@@ -10,14 +10,15 @@ use super::metric::{Point, Series};
 use super::resource::Stream;
 use super::span::Span;
 
-/// A point. Its key is (series id, time).
+/// A metric data point and its series. The deduplication key is (series id, time).
 #[derive(Clone, Debug, PartialEq)]
 pub struct MetricRow {
     pub series: Arc<Series>,
     pub point: Point,
 }
 
-/// A log record. Its key is (request id, ordinal in the request): equal records of two requests are two rows.
+/// A log record and its stream. The deduplication key is (request id, ordinal in the request), so identical
+/// records from different requests are distinct rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogRow {
     pub stream: Arc<Stream>,
@@ -26,7 +27,8 @@ pub struct LogRow {
     pub record: LogRecord,
 }
 
-/// A span. Its key is (trace id, span id, kind): client and server of a call may share a span id.
+/// A span and its stream. The deduplication key is (trace id, span id, kind), because the client and server
+/// sides of a call may share a span id.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SpanRow {
     pub stream: Arc<Stream>,
@@ -71,20 +73,20 @@ impl Rows {
         self.len() == 0
     }
 
-    /// Adds the rows of `others` at the end.
+    /// Appends the rows of `others`.
     ///
     /// # Panics
-    /// When they are of another signal.
+    /// If `others` has a different signal.
     pub fn append(&mut self, others: Rows) {
         match (self, others) {
             (Rows::Metrics(rows), Rows::Metrics(others)) => extend(rows, others),
             (Rows::Logs(rows), Rows::Logs(others)) => extend(rows, others),
             (Rows::Traces(rows), Rows::Traces(others)) => extend(rows, others),
-            _ => panic!("rows of another signal"),
+            _ => panic!("cannot append rows of a different signal"),
         }
     }
 
-    /// Cuts the rows into pieces of these lengths, which add up to all rows.
+    /// Splits the rows into consecutive chunks of the given lengths, which must sum to the row count.
     pub fn split(self, lengths: impl Iterator<Item = usize>) -> Vec<Rows> {
         fn cut<R>(rows: Vec<R>, lengths: impl Iterator<Item = usize>) -> impl Iterator<Item = Vec<R>> {
             let mut rows = rows.into_iter();
@@ -107,7 +109,7 @@ impl Rows {
         }
     }
 
-    /// The last moment of row `index`: that of a span, of others their event time.
+    /// Returns the end time of row `index` if it is a span, and its event time otherwise.
     pub fn last_time_unix_nano(&self, index: usize) -> u64 {
         match self {
             Rows::Metrics(_) | Rows::Logs(_) => self.event_time_unix_nano(index),

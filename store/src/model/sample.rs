@@ -1,4 +1,4 @@
-//! Rows made up from a seed, of every shape that the model allows: for tests, the simulation and load.
+//! Generates seeded random rows that cover the whole data model, for tests, simulation and load generation.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,18 +13,19 @@ use super::{
     Signal, Span, SpanEvent, SpanLink, SpanRow, Stream, Summary, Temporality, Tenant,
 };
 
-/// The tenant, the time range and the request of made-up rows.
+/// Parameters for generating random rows: tenant, time range and request id.
 #[derive(Clone, Debug)]
 pub struct Sample {
     pub tenant: Tenant,
-    /// Event times, start included, end excluded; must not be empty and not start at 0.
+    /// Half-open range of event times. Must be non-empty and must not start at 0.
     pub time_unix_nano: Range<u64>,
-    /// The request of log rows, whose ordinals count from 0.
+    /// Request id of the generated log rows. Their ordinals start at 0.
     pub request: RequestId,
 }
 
 impl Sample {
-    /// `count` rows of a few series or streams, in no order. Keys may repeat among points and spans.
+    /// Generates `count` unsorted rows over a few series or streams. Points and spans may have duplicate
+    /// keys.
     pub fn rows(&self, random: &Random, signal: Signal, count: usize) -> Rows {
         match signal {
             Signal::Metrics => {
@@ -224,7 +225,7 @@ fn point_value(random: &Random, kind: MetricKind) -> PointValue {
     }
 }
 
-/// Up to five pairs, out of few keys, so that keys repeat within and across rows.
+/// Generates up to five attributes from a small key set, so that keys repeat within and across rows.
 fn attributes(random: &Random, depth: u32) -> Attributes {
     const KEYS: [&str; 8] =
         ["", "a", "host.name", "http.route", "k8s.pod.name", "service.name", "schlüssel", "user.id"];
@@ -282,7 +283,7 @@ fn small(random: &Random) -> u64 {
     random.in_range(0..200)
 }
 
-/// All zero, one of a few, or any.
+/// Generates a trace or span id: all zeros, one of three fixed values, or random bytes.
 fn id<const N: usize>(random: &Random) -> [u8; N] {
     match random.in_range(0..4) {
         0 => [0; N],

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::value::Attributes;
 
-/// OTLP's `Span`. `parent_span_id` is zero in a root.
+/// OTLP's `Span`. `parent_span_id` is all zeros for a root span.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Span {
     pub trace_id: [u8; 16],
@@ -31,7 +31,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The last moment of the span: its start where it ends before that, or not at all.
+    /// Returns the span's end time, or its start time if the end is unset or precedes the start.
     pub fn last_time_unix_nano(&self) -> u64 {
         self.end_time_unix_nano.max(self.start_time_unix_nano)
     }

@@ -29,7 +29,7 @@ impl Attributes {
         self.0.iter().find(|(k, _)| &**k == key).map(|(_, value)| value)
     }
 
-    /// The first value of `key`, when it is a string.
+    /// Returns the first value of `key` if it is a string.
     pub fn get_str(&self, key: &str) -> Option<&str> {
         match self.get(key) {
             Some(AnyValue::String(value)) => Some(value),

@@ -1,4 +1,4 @@
-//! Bytes that values take in memory, roughly. Whatever a sender can make large counts.
+//! Estimates the in-memory size of values, counting the fields that a client can make large.
 
 use super::{
     AnyValue, Attributes, Exemplar, LogRecord, Point, PointValue, Series, Span, SpanEvent, SpanLink,
@@ -9,7 +9,8 @@ pub(crate) fn of_point(point: &Point) -> usize {
     64 + of_point_value(&point.value) + point.exemplars.iter().map(exemplar).sum::<usize>()
 }
 
-/// With its share of the resource, which those of one read have together.
+/// Estimates the size of a series in bytes. The size of the resource is divided among the series that share
+/// it.
 pub(crate) fn of_series(series: &Series) -> usize {
     let resource = 256 + of_attributes(&series.resource.attributes) + 64 * series.resource.attributes.0.len();
     let resource = resource / std::sync::Arc::strong_count(&series.resource);

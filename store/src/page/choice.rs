@@ -1,4 +1,4 @@
-//! The choice of rows: decided on a few columns, before the others are read.
+//! Row filtering: evaluates a filter on a few columns before the remaining columns are read.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -9,28 +9,28 @@ use crate::column::values::LineChoice;
 use crate::column::{Column, FormatError, Selection, Table, TableFormat, bytes, integers, values};
 use crate::model::{Signal, Span, Stream};
 
-/// The rows of a page that are wanted. Tables whose columns cannot be read alone give all of them: who chooses looks at
-/// the rows once more.
+/// A filter on the rows of a page. Pages in the legacy positional format cannot be filtered and return all
+/// rows, so the caller must check the results again.
 pub(crate) struct Choice<'a> {
     pub names: Wanted<'a>,
-    /// Event times, which are the starts of spans.
+    /// Range of event times to select. The event time of a span is its start.
     pub time_unix_nano: Range<u64>,
-    /// Spans that end before this are not wanted.
+    /// Spans that end before this time are excluded.
     pub end_min_unix_nano: u64,
     pub trace_ids: Option<&'a BTreeSet<[u8; 16]>>,
     pub condition: &'a RowCondition<'a>,
-    /// Asked of the bodies of log records that are text.
+    /// Filter on log bodies. Applies only to bodies that are strings.
     pub line: Option<LineChoice<'a>>,
 }
 
-/// True for the streams that are wanted.
+/// Selects streams, either by a predicate or all of them.
 pub(crate) enum Wanted<'a> {
     Streams(&'a mut dyn FnMut(&Stream) -> bool),
     All,
 }
 
 impl Choice<'_> {
-    /// All rows.
+    /// Returns a filter that matches all rows.
     pub(crate) fn all() -> Self {
         Choice {
             names: Wanted::All,
@@ -42,7 +42,7 @@ impl Choice<'_> {
         }
     }
 
-    /// True for a span whose times are wanted.
+    /// Returns whether `span` is within the filter's time bounds.
     pub(super) fn takes_span(&self, span: &Span) -> bool {
         self.time_unix_nano.contains(&span.start_time_unix_nano)
             && span.last_time_unix_nano() >= self.end_min_unix_nano
@@ -57,7 +57,7 @@ impl Choice<'_> {
 }
 
 impl OpenPage<'_> {
-    /// The rows that are wanted.
+    /// Returns the selection of rows that match the filter.
     pub(crate) fn choose(&self, choice: &mut Choice<'_>) -> Result<Selection, FormatError> {
         if self.format == TableFormat::ByPlace {
             return Ok(self.rows.clone());
@@ -147,8 +147,8 @@ impl OpenPage<'_> {
         Ok(selection)
     }
 
-    /// Of log records that were chosen the first `count` in an order of time, and all others of the last one's time. All of
-    /// them where columns cannot be read alone.
+    /// Narrows `rows` to the `count` oldest (or `newest`) log records, including ties. Returns `rows`
+    /// unchanged for the positional format.
     pub(crate) fn first_in_time(
         &self,
         rows: Selection,
@@ -166,7 +166,8 @@ impl OpenPage<'_> {
         Ok(rows.narrow(|row| rank(times[row]) <= last))
     }
 
-    /// The series or streams that the wanted rows name, by index; `None` where columns cannot be read alone.
+    /// Returns the dictionary indices of the series or streams with a matching row; `None` for the positional
+    /// format.
     pub(crate) fn names_chosen(
         &self,
         choice: &mut Choice<'_>,
@@ -181,7 +182,7 @@ impl OpenPage<'_> {
     }
 }
 
-/// Event times; those of records without a time of their own are in the column `other`.
+/// Decodes event times from `column`, falling back to the column `other` for rows whose time is 0.
 pub(super) fn times(
     table: &mut Table<'_, '_>,
     selection: &Selection,
@@ -198,7 +199,8 @@ pub(super) fn times(
     Ok(times)
 }
 
-/// Answers by index, each asked for once. The indices of a page are close to each other.
+/// Memoizes predicate results by dictionary index. Uses a vector, because a page's indices are close
+/// together.
 struct Asked {
     first: usize,
     answers: Vec<Option<bool>>,

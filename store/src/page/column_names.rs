@@ -1,8 +1,8 @@
-//! The names of a page's columns, for people.
+//! Human-readable names of page columns.
 
 use crate::model::Signal;
 
-/// By id, which begin with 1. The files of the signals beside this one have the ids.
+/// Column names, indexed by column id minus one. The ids are defined in the sibling module of each signal.
 const METRICS: [&str; 7] = ["series", "time", "start time", "flags", "value", "exemplar counts", "exemplars"];
 const LOGS: [&str; 14] = [
     "stream",
@@ -41,10 +41,10 @@ const SPANS: [&str; 21] = [
     "dropped links",
     "events",
     "links",
-    "place of parent",
+    "parent offset",
 ];
 
-/// The name of a column; one that this version does not know has a number.
+/// Returns the display name of a column, or `column <id>` for an unknown id.
 pub(crate) fn column_name(signal: Signal, id: u32) -> String {
     let names: &[&str] = match signal {
         Signal::Metrics => &METRICS,

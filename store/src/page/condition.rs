@@ -1,4 +1,4 @@
-//! Conditions on rows, decided on the columns that they are about.
+//! Predicate pushdown: evaluates row predicates directly on the columns that they reference.
 
 use memchr::memmem::Finder;
 
@@ -8,42 +8,43 @@ use crate::column::values::Scalar;
 use crate::column::{Column, FormatError, Selection, Table, TableFormat, bytes, integers};
 use crate::model::{Signal, Stream};
 
-/// A test of an attribute, by its key and its value.
+/// A predicate on the key and value of an attribute.
 pub type ValueTest<'a> = Box<dyn Fn(&str, Scalar<'_>) -> bool + 'a>;
 
-/// A test of the id of a trace.
+/// A predicate on a trace id.
 pub type IdTest<'a> = Box<dyn Fn(&[u8; 16]) -> bool + 'a>;
 
-/// A condition on one log record or span. Rows that it is false for are certainly not wanted; others may not be either. What
-/// is about the other signal is true.
+/// A pushdown predicate on a log record or span. False excludes the row; true means only that the row may
+/// match. Span predicates are true for log records, and vice versa.
 pub enum RowCondition<'a> {
     /// True for every row.
     Any,
     Stream(Box<dyn Fn(&Stream) -> bool + 'a>),
-    /// True when one of the row's own attributes has a key that `keys` takes, and a value that `takes` does.
+    /// True if the row has an attribute whose key and value satisfy the callbacks. Ignores resource and scope
+    /// attributes.
     Attribute {
         keys: Box<dyn Fn(&str) -> bool + 'a>,
-        /// What every text that passes has in it.
+        /// A substring that every matching string value contains, used as a prefilter.
         needle: Option<&'a str>,
         takes: ValueTest<'a>,
     },
-    /// The trace of a log record.
+    /// Tests the trace id of a log record.
     TraceId(IdTest<'a>),
     SeverityNumber(Box<dyn Fn(u8) -> bool + 'a>),
     SeverityText(Box<dyn Fn(&str) -> bool + 'a>),
-    /// The name of a span.
+    /// Tests the name of a span.
     Name(Box<dyn Fn(&str) -> bool + 'a>),
     Kind(Box<dyn Fn(u8) -> bool + 'a>),
     StatusCode(Box<dyn Fn(u8) -> bool + 'a>),
-    /// End of a span minus its start in nanoseconds, wrapping.
+    /// Tests the duration of a span in nanoseconds (end minus start, with wrapping).
     Duration(Box<dyn Fn(u64) -> bool + 'a>),
     All(Vec<RowCondition<'a>>),
-    /// False where there is none.
+    /// True if any operand is true; false if there are no operands.
     Either(Vec<RowCondition<'a>>),
 }
 
 impl RowCondition<'_> {
-    /// For each row of `rows`, false when the condition is false. Tables whose columns cannot be read alone give true.
+    /// Evaluates the predicate for each of `rows`. The positional format has no pushdown and yields all true.
     pub(super) fn holds(&self, page: &OpenPage<'_>, rows: &Selection) -> Result<Vec<bool>, FormatError> {
         let other = if page.signal == Signal::Logs { Signal::Traces } else { Signal::Logs };
         if page.format == TableFormat::ByPlace || rows.is_empty() || self.signal() == Some(other) {
@@ -66,7 +67,8 @@ impl RowCondition<'_> {
         }
     }
 
-    /// Asks about those rows whose answer is still `open`.
+    /// Short-circuit step of AND and OR: evaluates the predicate only for rows whose result still equals
+    /// `open`.
     fn decide(
         &self,
         page: &OpenPage<'_>,
@@ -82,7 +84,7 @@ impl RowCondition<'_> {
         Ok(())
     }
 
-    /// The signal that the condition is about, where it is about one.
+    /// Returns the signal that the predicate is specific to, if any.
     fn signal(&self) -> Option<Signal> {
         match self {
             RowCondition::TraceId(_) | RowCondition::SeverityNumber(_) | RowCondition::SeverityText(_) => {
@@ -104,7 +106,7 @@ impl RowCondition<'_> {
     ) -> Result<Vec<bool>, FormatError> {
         match self {
             RowCondition::Any | RowCondition::All(_) | RowCondition::Either(_) => {
-                unreachable!("decided without a column of their own")
+                unreachable!("constant and compound predicates are handled by the caller")
             }
             RowCondition::Stream(takes) => {
                 let Named::Streams(streams) = page.named else { return Err(table.invalid()) };

@@ -1,34 +1,34 @@
-//! What a count looks at of log records.
+//! Reads the log columns that count queries need, without materializing rows.
 
 use super::choice::times;
 use super::{Choice, OpenPage, logs};
 use crate::column::{FormatError, Selection, TableFormat, bytes, integers, values};
 use crate::model::RequestId;
 
-/// The columns of log records that a count needs.
+/// Specifies which log columns a count query needs.
 pub(crate) struct LogKeysChoice<'a> {
     pub(crate) severity: bool,
-    /// Where a record has an attribute of such a key, only whole rows tell.
+    /// If any attribute key in the page matches this predicate, the caller must read full rows instead.
     pub(crate) unless_key: Option<&'a dyn Fn(&str) -> bool>,
-    /// True where records may come twice.
+    /// Whether to read record ids, which are needed to remove duplicates.
     pub(crate) ids: bool,
 }
 
-/// Columns of chosen log records, all of one length, or empty where they were not asked for.
+/// Columns of the selected log records. Requested columns have one value per record; the others are empty.
 pub(crate) struct LogKeys {
-    /// The records among those of the page.
+    /// The selected rows of the page.
     pub(crate) rows: Selection,
-    /// Index of the stream.
+    /// Stream dictionary index of each record.
     pub(crate) names: Vec<usize>,
     pub(crate) times: Vec<u64>,
     pub(crate) severities: Vec<u8>,
-    /// True for bodies that are text; of others the choice of lines takes all.
+    /// Whether each body is a string. Other bodies pass the line filter unchecked.
     pub(crate) are_texts: Vec<bool>,
     pub(crate) ids: Vec<(RequestId, u32)>,
 }
 
 impl LogKeys {
-    /// No records: `rows` has none.
+    /// Returns an empty result. `rows` must be an empty selection.
     fn none(rows: Selection) -> Self {
         let (names, times, severities, are_texts, ids) = Default::default();
         LogKeys { rows, names, times, severities, are_texts, ids }
@@ -36,7 +36,8 @@ impl LogKeys {
 }
 
 impl OpenPage<'_> {
-    /// Reads columns of the chosen log records. `None` where only whole rows tell.
+    /// Reads the requested columns of the matching log records; `None` if the caller must read full rows
+    /// instead.
     pub(crate) fn log_keys(
         &self,
         choice: &mut Choice<'_>,

@@ -1,4 +1,4 @@
-//! Columns of points, and of their exemplars.
+//! Page columns for metric points and their exemplars.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,22 +45,22 @@ pub(super) fn decode(
         .collect())
 }
 
-/// The points that a scan looks for.
+/// Selects metric points by series and time range.
 pub(crate) struct PointChoice<'a> {
-    /// For each series that rows can name its place in what the scan finds, or [`UNWANTED`].
+    /// Maps each series' dictionary index to its slot (index in the scan result), or to [`UNSELECTED`].
     pub places: &'a [u32],
     pub time_unix_nano: Range<u64>,
-    /// False where exemplars are not looked at: points come without them.
+    /// Whether to decode exemplars. If false, points are returned without them.
     pub exemplars: bool,
 }
 
-/// Stands for the place of a series that nobody looks for.
+/// Sentinel slot for a series that the scan does not select.
 pub(crate) const UNWANTED: u32 = u32::MAX;
 
-/// Rows of series that are looked for: ranges in order, each with the place of its series.
+/// Sorted row ranges of the selected series, each with the series' slot (index in the scan result).
 pub(crate) type PlacedRows = Vec<(Range<usize>, u32)>;
 
-/// The rows of a page that are wanted, with the place of the series and the time of each.
+/// The selected rows of a page, with the series slot and timestamp of each.
 struct WantedRows {
     rows: Selection,
     places: Vec<u32>,
@@ -68,8 +68,8 @@ struct WantedRows {
 }
 
 impl OpenPage<'_> {
-    /// Visits the wanted points, each with the place of its series. `placed` has the rows of wanted series, where these are
-    /// known.
+    /// Visits each matching point with the result slot of its series. `placed` gives the row ranges of the
+    /// selected series, if known.
     pub(crate) fn each_point(
         &self,
         placed: Option<&PlacedRows>,
@@ -86,7 +86,8 @@ impl OpenPage<'_> {
         })
     }
 
-    /// The wanted points as columns. `placed` is as of [`OpenPage::each_point`].
+    /// Returns the matching gauge and sum samples in columnar form. See [`OpenPage::each_point`] for
+    /// `placed`.
     pub(crate) fn numbers(
         &self,
         placed: Option<&PlacedRows>,
@@ -109,7 +110,8 @@ impl OpenPage<'_> {
     }
 }
 
-/// Reads columns in their order, so that the oldest formats can be read like this as well.
+/// Selects rows by series and time. Reads columns in storage order, so it also supports the positional
+/// format.
 fn wanted_rows(
     table: &mut Table<'_, '_>,
     all: &Selection,
@@ -140,7 +142,7 @@ fn wanted_rows(
     Ok(WantedRows { rows, places, times })
 }
 
-/// The rows that name a wanted series, and the place of each.
+/// Returns the rows that reference a selected series, and the series slot of each row.
 fn named_rows(
     table: &mut Table<'_, '_>,
     rows: &Selection,
@@ -188,7 +190,7 @@ fn decode_points(
     })
 }
 
-/// Columns of exemplars.
+/// Column ids of the exemplar table.
 mod exemplar {
     use crate::column::Column;
 

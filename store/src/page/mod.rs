@@ -1,5 +1,6 @@
-//! A page: rows of one signal in columns. A batch is one page, a segment has pages of a few thousand rows. Rows
-//! name their series or stream by its index in a table that stands elsewhere.
+//! A page stores rows of one signal in columnar form. A batch is a single page; a segment has pages of a few
+//! thousand rows each. Rows reference their series or stream by index into a dictionary stored outside the
+//! page.
 
 mod choice;
 mod column_names;
@@ -34,7 +35,7 @@ pub(crate) use seen_span::SeenSpan;
 pub(crate) use span_columns::FoundSpans;
 pub use span_columns::SpanColumns;
 
-/// The series or streams that rows name by index.
+/// The dictionary of series or streams that a page's rows reference by index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Named<'a> {
     Series(&'a [Arc<Series>]),
@@ -50,12 +51,12 @@ impl Named<'_> {
     }
 }
 
-/// The index of the series or stream of each row.
+/// Column with the dictionary index of each row's series or stream.
 const NAME: Column = Column::first(1);
 
-/// Appends a page. `names` has the index of the series or stream of each row.
+/// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
 pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, format: TableFormat, rows: &Rows, names: &[u32]) {
-    assert_eq!(rows.len(), names.len(), "every row names its series or stream");
+    assert_eq!(rows.len(), names.len(), "every row references a series or stream");
     table::write(out, effort, format, |table| {
         table.column(NAME, |out, effort| {
             integers::encode(out, effort, names.iter().map(|name| i64::from(*name)));
@@ -68,7 +69,7 @@ pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, format: TableFormat, row
     });
 }
 
-/// The column of the rows' own attributes.
+/// Returns the column of log record or span attributes; `None` for metrics.
 fn attributes_of(signal: Signal) -> Option<Column> {
     match signal {
         Signal::Metrics => None,
@@ -77,7 +78,8 @@ fn attributes_of(signal: Signal) -> Option<Column> {
     }
 }
 
-/// The keys of the rows' own attributes, each once. `columns` are those of a page's table.
+/// Returns the sorted, distinct row attribute keys of an encoded page. `columns` gives each column's id and
+/// byte range.
 pub(crate) fn attribute_keys(
     signal: Signal,
     columns: &[(u32, Range<usize>)],
@@ -91,17 +93,17 @@ pub(crate) fn attribute_keys(
     Ok(keys)
 }
 
-/// The parts of log records and spans that are read. Names, times and ids are there in any case; what is left out is empty,
-/// where a table's columns can be read alone.
+/// Specifies which fields of log records and spans to decode. Streams, timestamps and row keys are always
+/// decoded. Excluded fields are left empty, except that the positional format may still return them.
 #[derive(Clone, Copy)]
 pub struct RowParts<'a> {
-    /// Bodies of log records.
+    /// Whether to decode log bodies.
     pub body: bool,
-    /// Severity, ids of traces and the like of log records.
+    /// Whether to decode the other log record fields, such as severity, event name and trace id.
     pub fields: bool,
-    /// True for the keys of attributes that are read; `None` for all of them.
+    /// Selects the attributes to decode by key; `None` decodes all.
     pub attributes: Option<&'a dyn Fn(&str) -> bool>,
-    /// Events and links of spans.
+    /// Whether to decode span events and links.
     pub events: bool,
 }
 
@@ -121,32 +123,33 @@ impl RowParts<'_> {
     }
 }
 
-/// The columns of a page.
+/// The column data of a page, either in memory or loaded on demand.
 pub(crate) enum PageColumns<'a> {
-    /// All bytes of the page.
+    /// The whole encoded page, in memory.
     Here(Cow<'a, [u8]>),
-    /// Columns that are read when they are asked for.
+    /// Columns that are loaded on first access.
     Apart(Box<dyn ColumnSource + 'a>),
 }
 
-/// Rows of a page or of a batch, and what they name. Their columns can be read alone, but for the first formats.
+/// A segment page or a batch, opened for reading with its series or stream dictionary. Columns can be read
+/// individually, except in the positional format.
 pub(crate) struct OpenPage<'a> {
     pub(crate) columns: PageColumns<'a>,
     pub(crate) format: TableFormat,
     pub(crate) signal: Signal,
-    /// The keys of the rows' own attributes, where these are known without a look at the rows.
+    /// The distinct attribute keys of the rows, if the segment directory records them.
     pub(crate) keys: Option<&'a [Arc<str>]>,
-    /// Least and greatest event time, where that is known without a look at the rows.
+    /// Earliest and latest event time, if available from the segment directory.
     pub(crate) times: Option<RangeInclusive<u64>>,
     pub(crate) named: Named<'a>,
-    /// The series or stream of each row, where that is known without a look at the rows: runs of an index and the number of rows.
+    /// The rows as runs of (series or stream index, row count), if available from the segment directory.
     pub(crate) runs: Option<Vec<(usize, usize)>>,
-    /// The rows that are looked at, among all of the page.
+    /// The rows of the page that reads and filters operate on.
     pub(crate) rows: Selection,
 }
 
 impl OpenPage<'_> {
-    /// Reads from the table of columns.
+    /// Opens the page's column table and passes it to `read`.
     fn table<'p, T>(
         &'p self,
         read: impl FnOnce(&mut Table<'_, 'p>) -> Result<T, FormatError>,
@@ -157,7 +160,7 @@ impl OpenPage<'_> {
         }
     }
 
-    /// The index of the series or stream of each of these rows.
+    /// Returns the dictionary index of the series or stream of each of `rows`.
     fn names(&self, table: &mut Table<'_, '_>, rows: &Selection) -> Result<Vec<usize>, FormatError> {
         let Some(runs) = &self.runs else {
             return table.read_needed(NAME, rows, |reader, rows| {
@@ -181,12 +184,12 @@ impl OpenPage<'_> {
         Ok(names)
     }
 
-    /// True where no row has an attribute of its own with such a key, as far as that is known without a look at them.
+    /// Returns true if the page metadata proves that no row has an attribute key matching the predicate.
     fn lacks_keys(&self, is_it: &dyn Fn(&str) -> bool) -> bool {
         self.keys.is_some_and(|keys| !keys.iter().any(|key| is_it(key)))
     }
 
-    /// True where a row of the page has an attribute of its own with such a key.
+    /// Returns whether any row of the page has an attribute key matching the predicate.
     fn has_key(&self, is_it: &dyn Fn(&str) -> bool) -> Result<bool, FormatError> {
         let Some(column) = attributes_of(self.signal).filter(|_| !self.lacks_keys(is_it)) else {
             return Ok(false);
@@ -204,7 +207,7 @@ impl OpenPage<'_> {
         Ok(keys.iter().any(|key| is_it(key)))
     }
 
-    /// Reads some rows, and of these only `parts`.
+    /// Materializes the selected rows, decoding only the fields in the projection `parts`.
     pub(crate) fn read(&self, rows: &Selection, parts: &RowParts<'_>) -> Result<Rows, FormatError> {
         if rows.is_empty() {
             return Ok(Rows::new(self.signal));
@@ -268,7 +271,7 @@ fn put_numbers<T, N: Into<i64>>(out: &mut Vec<u8>, effort: Effort, items: &[T], 
     integers::encode(out, effort, items.iter().map(|item| number(item).into()));
 }
 
-/// Cuts `items` into lists of these lengths.
+/// Splits `items` into consecutive lists with the lengths in `counts`.
 fn lists<T>(
     error: FormatError,
     counts: Vec<usize>,

@@ -1,18 +1,18 @@
-//! Points of series of numbers, as columns.
+//! Scalar samples (gauge and sum points) in columnar form.
 
 use crate::model::{Point, PointValue};
 
 /// The value of a point of a gauge or a sum.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
-    /// Sent without a value.
+    /// The point was sent without a value.
     None,
     Int(i64),
     Double(f64),
 }
 
 impl Number {
-    /// `None` for the value of a histogram or a summary.
+    /// Converts a point value to a scalar; `None` for histograms and summaries.
     pub(crate) fn of(value: &PointValue) -> Option<Self> {
         match value {
             PointValue::None => Some(Number::None),
@@ -23,7 +23,8 @@ impl Number {
     }
 }
 
-/// Columns of one length: times in nanoseconds since the Unix epoch, starts (0 where the sender gave none), flags, values.
+/// Scalar samples as parallel columns: timestamps (Unix nanoseconds), start times (0 if unset), flags and
+/// values.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Numbers {
     pub(crate) times: Vec<u64>,
@@ -33,7 +34,7 @@ pub(crate) struct Numbers {
 }
 
 impl Numbers {
-    /// Bytes that a point takes.
+    /// Memory usage per sample in bytes.
     pub(crate) const POINT_BYTES: usize = 20 + size_of::<Number>();
 
     /// The point at `row`, without exemplars.
@@ -74,7 +75,7 @@ impl Numbers {
     }
 }
 
-/// Points of a page, each with the place of its series.
+/// The scalar samples of a page, each with the slot of its series in the scan result.
 #[derive(Debug, Default)]
 pub(crate) struct PlacedNumbers {
     pub(crate) places: Vec<u32>,

@@ -1,4 +1,4 @@
-//! Columns of point values: the kind of each, and the values of each kind in columns of their own.
+//! Encoding of point values: a column of value kinds, and separate columns for each kind.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ pub(super) fn decode(
     })
 }
 
-/// As [`decode`], for points that are numbers.
+/// Same as [`decode`], but for gauge and sum values only. Fails on histograms and summaries.
 pub(super) fn decode_numbers(
     mut table: Table<'_, '_>,
     selection: &Selection,
@@ -108,7 +108,7 @@ pub(super) fn decode_numbers(
     })
 }
 
-/// Columns of histograms, of both kinds.
+/// Column ids of the explicit-bucket and exponential histogram tables.
 mod histogram {
     use crate::column::Column;
 
@@ -117,8 +117,8 @@ mod histogram {
     pub(super) const MIN: Column = Column::first(3);
     pub(super) const MAX: Column = Column::first(4);
     pub(super) const BUCKETS: Column = Column::first(5);
-    /// Eight bytes for each bound. Without a dictionary where a histogram has more bounds than buckets, so that the
-    /// buckets bound what a dictionary can repeat.
+    /// Bucket bounds, eight bytes each. Not dictionary-encoded if any histogram has more bounds than buckets,
+    /// because the decoder uses the bucket count to limit dictionary expansion.
     pub(super) const BOUNDS: Column = Column::first(6);
 
     // Columns of exponential histograms only.
@@ -131,7 +131,8 @@ mod histogram {
     pub(super) const NEGATIVE_BUCKETS: Column = Column::first(13);
 }
 
-/// The columns that both kinds of histogram have; `totals` gives a count, and sum, least and greatest where it knows them.
+/// Encodes the columns common to both histogram kinds. `totals` returns the count and the optional sum, min
+/// and max.
 fn encode_totals<T>(
     table: &mut TableWriter<'_>,
     histograms: &[T],
@@ -198,7 +199,7 @@ fn decode_bounds(
     let bounds: Vec<Arc<[f64]>> = bytes::decode_with(reader, selection, |bytes| {
         let (bounds, rest) = bytes.as_chunks::<8>();
         if !rest.is_empty() {
-            return Err(FormatError::Invalid { what: "bounds of a histogram" });
+            return Err(FormatError::Invalid { what: "histogram bounds" });
         }
         Ok(bounds.iter().map(|bound| f64::from_le_bytes(*bound)).collect())
     })?;
@@ -275,13 +276,13 @@ fn decode_exponential(
     })
 }
 
-/// Columns of summaries.
+/// Column ids of the summary table.
 mod summary {
     use crate::column::Column;
 
     pub(super) const COUNT: Column = Column::first(1);
     pub(super) const SUM: Column = Column::first(2);
-    /// The number of quantiles of each summary, then the quantiles of all, then their values.
+    /// The quantile count of each summary, followed by all quantile ranks, then all quantile values.
     pub(super) const QUANTILES: Column = Column::first(3);
 }
 
@@ -317,7 +318,7 @@ fn read_quantiles(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<
     Ok(lists(reader.invalid(), lengths, quantiles)?.collect())
 }
 
-/// Appends optional numbers: for each item 0 or 1 (integers), then the numbers that are there (floats).
+/// Appends a nullable float column: a presence flag per item (integers), then the present values (floats).
 fn put_optional<T>(out: &mut Vec<u8>, effort: Effort, items: &[T], number: impl Fn(&T) -> Option<f64>) {
     put_numbers(out, effort, items, |item| number(item).is_some());
     floats::encode(out, effort, items.iter().filter_map(number));
@@ -330,7 +331,7 @@ fn read_optional(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<O
     Ok(present.map(|present| if present == 1 { numbers.next() } else { None }).collect())
 }
 
-/// Appends lists of buckets: the number of buckets of each (integers), then the counts of all buckets (integers).
+/// Appends bucket lists: the length of each list (integers), then all bucket counts (integers).
 fn put_buckets<T>(out: &mut Vec<u8>, effort: Effort, items: &[T], buckets: impl Fn(&T) -> &Vec<u64>) {
     put_numbers(out, effort, items, |item| buckets(item).len() as i64);
     integers::encode_u64(out, effort, items.iter().flat_map(buckets).copied());

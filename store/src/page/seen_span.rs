@@ -1,17 +1,18 @@
-//! What tells which traces are looked for: ids and times of spans, without rows.
+//! Reads trace ids and span start times for trace search, without materializing rows.
 
 use super::{Choice, OpenPage, RowCondition, RowParts, spans};
 use crate::column::{FormatError, TableFormat, bytes, integers};
 use crate::model::{Rows, Span};
 
-/// A span in scope: its trace and its start.
+/// The trace id and start time of a span.
 pub(crate) struct SeenSpan {
     pub(crate) trace_id: [u8; 16],
     pub(crate) start_time_unix_nano: u64,
 }
 
 impl OpenPage<'_> {
-    /// The traces of the chosen spans for which a condition may hold, some of them more than once.
+    /// Returns the trace ids of the spans that pass the filter and may match the predicate. May contain
+    /// duplicates.
     pub(crate) fn traces_with(
         &self,
         choice: &mut Choice<'_>,
@@ -29,7 +30,7 @@ impl OpenPage<'_> {
         self.table(|table| table.read(spans::TRACE_ID, &rows, bytes::decode_arrays))
     }
 
-    /// Visits the chosen spans.
+    /// Visits the trace id and start time of each span that matches the filter.
     pub(crate) fn each_span(
         &self,
         choice: &mut Choice<'_>,
@@ -50,7 +51,8 @@ impl OpenPage<'_> {
         Ok(())
     }
 
-    /// The same of tables whose columns cannot be read alone.
+    /// Fallback for the positional format: decodes full rows to get the trace id and start of each span in
+    /// the time range.
     fn seen_in_rows(&self, choice: &Choice<'_>) -> Result<Vec<SeenSpan>, FormatError> {
         let Rows::Traces(found) = self.read(&self.rows, &RowParts::ALL)? else { return Ok(Vec::new()) };
         let chosen = found.into_iter().map(|row| row.span).filter(|span| choice.takes_span(span));

@@ -1,4 +1,4 @@
-//! Spans as numbers over time look at them: a few columns, without rows.
+//! Reads the span columns that TraceQL metrics queries need, without materializing rows.
 
 use std::sync::Arc;
 
@@ -8,34 +8,34 @@ use super::{Choice, NAME, Named, OpenPage, RowCondition, spans};
 use crate::column::{FormatError, Table, TableFormat, bytes, integers, keep};
 use crate::model::Stream;
 
-/// Columns of some spans, all of one length.
+/// Spans in columnar form. Each vector has one element per span.
 #[derive(Debug)]
 pub struct SpanColumns<'a> {
     pub streams: &'a [Arc<Stream>],
-    /// Index of the stream.
+    /// For each span, the index of its stream in `streams`.
     pub stream: Vec<usize>,
     pub start_unix_nano: Vec<u64>,
-    /// End minus start, wrapping.
+    /// Span durations in nanoseconds (end minus start, with wrapping).
     pub duration_nanos: Vec<u64>,
-    /// Equal names of a page are one.
+    /// Span names. Equal names within a page usually share one allocation.
     pub name: Vec<Arc<str>>,
     pub kind: Vec<u8>,
     pub status_code: Vec<u8>,
-    /// The number of traces, roughly: one counts again where its spans do not stand together.
+    /// Approximate number of traces. A trace whose spans are not adjacent is counted more than once.
     pub trace_count: u64,
 }
 
-/// Columns of chosen spans, before it is known which of them other sources hold.
+/// Columns of the selected spans of one page, before deduplication.
 pub(crate) struct FoundSpans<'a> {
     pub(crate) columns: SpanColumns<'a>,
-    /// Of each span a hash of its key, and one of all columns here.
+    /// For each span, a hash of its key and a hash of its column values, used for deduplication.
     pub(crate) hashes: Vec<(u64, u64)>,
-    /// False for spans for which the condition does not hold.
+    /// For each span, whether it matches the predicate.
     pub(crate) is_wanted: Vec<bool>,
 }
 
 impl OpenPage<'_> {
-    /// Columns of the chosen spans. `None` where columns cannot be read alone.
+    /// Reads the columns of the spans that pass the filter; `None` for the positional format.
     pub(crate) fn span_columns(
         &self,
         choice: &mut Choice<'_>,
@@ -88,7 +88,7 @@ impl SpanColumns<'_> {
         xxh3_64(&value)
     }
 
-    /// Leaves out those rows for which `is_kept` is false.
+    /// Retains the spans whose entry in the mask `is_kept` is true.
     pub(crate) fn keep(&mut self, is_kept: &[bool]) {
         keep(&mut self.stream, is_kept);
         keep(&mut self.start_unix_nano, is_kept);

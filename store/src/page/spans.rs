@@ -1,4 +1,4 @@
-//! Columns of spans, of their events and of their links.
+//! Page columns for spans, span events and span links.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const FLAGS: Column = Column::first(6);
 pub(super) const NAME: Column = Column::first(7);
 pub(super) const KIND: Column = Column::first(8);
 pub(super) const START_TIME: Column = Column::first(9);
-/// End minus start, wrapping.
+/// Span duration in nanoseconds (end minus start, with wrapping).
 pub(super) const DURATION: Column = Column::first(10);
 pub(super) const ATTRIBUTES: Column = Column::first(11);
 const DROPPED_ATTRIBUTES: Column = Column::first(12);
@@ -30,8 +30,8 @@ const LINK_COUNT: Column = Column::first(17);
 const DROPPED_LINKS: Column = Column::first(18);
 const EVENTS: Column = Column::first(19);
 const LINKS: Column = Column::first(20);
-/// How many rows before a span its parent is, negative for one that follows; 0 where [`PARENT_SPAN_ID`] has the parent's id. Where
-/// this column is, that one has no others.
+/// A span's row index minus its parent's row index, or 0 if the parent is not in the page. If this column is
+/// present, [`PARENT_SPAN_ID`] has values only for rows with distance 0.
 const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Packed);
 
 pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &RowParts<'_>) {
@@ -78,7 +78,8 @@ pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
 
 type SpanId = [u8; 8];
 
-/// Parents are mostly in the same page: a trace is in one shard, and its spans follow each other.
+/// Encodes parent span ids. Compressed segments store row distances instead, because the spans of a trace are
+/// adjacent and the parent is usually in the same page.
 fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
     let mut orphans: Vec<&SpanRow> = rows.iter().collect();
     if table.is_packed() {
@@ -95,7 +96,7 @@ fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
         .column(PARENT_SPAN_ID, |out, effort| put_ids(out, effort, &orphans, |row| &row.span.parent_span_id));
 }
 
-/// The ids of spans and of their parents.
+/// Decodes the span ids and parent span ids of the selected rows.
 fn decode_ids(
     table: &mut Table<'_, '_>,
     selection: &Selection,
@@ -176,7 +177,7 @@ pub(super) fn decode(
     })
 }
 
-/// Columns of events.
+/// Column ids of the span event table.
 mod event {
     use crate::column::Column;
 
@@ -212,7 +213,7 @@ fn decode_events(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<
     })
 }
 
-/// Columns of links.
+/// Column ids of the span link table.
 mod link {
     use crate::column::Column;
 

@@ -1,4 +1,4 @@
-//! Digests of shards, by which replicas are compared without copying rows.
+//! Computes shard digests, which let replicas be compared without transferring rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ impl Engine {
         shards: BTreeSet<Shard>,
         before_unix_nano: u64,
     ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
-        // Segments are in order: a page of each is in memory at a time.
+        // Flush first: segments are sorted, so they can be merged one page at a time.
         self.flush().await?;
         let engine = self.clone();
         let (_caller, is_over) = Caller::new();

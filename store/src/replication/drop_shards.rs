@@ -1,19 +1,21 @@
-//! Dropping shards: a store deletes what it has of them once it is no replica of them any more (PROTOCOL, M5).
+//! Drops a shard's data once this store is no longer one of its replicas (PROTOCOL, M5).
 //!
-//! # Why nothing of a dropped shard counts when the store comes back to it
-//! A part that is known by its id is taken for held: it is acknowledged and not pulled again. So rows, ids and cursors
-//! of a shard go together. One manifest says, for the shard, that segments below a number have neither rows nor ids of
-//! it, and the state that scans, id look-ups, merges and snapshots use changes in the same step. Segments of a higher
-//! number came after it, each part with all of its rows: a flush is one commit, and none can be under way, since it
-//! needs a lock that is held while the number is taken. An install is one commit, too. Its segments may have lower
-//! numbers: it is refused where a shard that it has rows of was dropped meanwhile.
-//! - Parts that were in memory were flushed before. A pull that was cut off may still bring a part afterwards; it is
-//!   there whole, with its id. An install of segments that were compared before is refused.
-//! - The log read back at a start brings rows and ids of what was not flushed, and cursors. The cursors are of the
-//!   membership that ended, so none of them counts in the next one; see [`crate::manifest::cursor::Cursor`].
-//! - A scan that is pinned shows what it was pinned at.
+//! # Why stale data cannot affect a later membership
+//! A part with a known id is assumed to be stored: it is acknowledged and never pulled again. A shard's rows,
+//! ids and cursors must therefore be deleted together. One manifest commit writes a tombstone that hides the
+//! shard's rows and ids in all segments below a given id. The state used by scans, id lookups, compactions
+//! and snapshots changes in the same step.
 //!
-//! The bytes go when segments are merged, and at once when a quarter of a segment's shards are deleted.
+//! Segments with higher ids are newer and contain only complete parts: a flush is a single commit, and the
+//! flush lock is held while the tombstone's id is chosen. An install is also a single commit. Its segments
+//! may have lower ids, so it is rejected if one of its shards was dropped in the meantime.
+//! - Memtables are flushed first. A cancelled pull may still append a part afterwards, but that part is
+//!   complete and has its id.
+//! - WAL replay restores unflushed rows, ids and cursors. These cursors belong to the old membership and are
+//!   ignored in the next; see [`crate::manifest::cursor::Cursor`].
+//! - A scan pinned earlier still sees the dropped rows.
+//!
+//! Compaction reclaims the space. It rewrites a segment immediately once a quarter of its shards are dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::error::StoreError;
 use crate::memtable::Memtable;
 use crate::model::Shard;
 
-/// A store that is ready to drop shards: nothing is flushed or merged before it has, or before this value goes.
+/// A guard for dropping shards. Blocks flushes and compactions until it is consumed or dropped.
 #[derive(Debug)]
 pub struct ShardDrop<'a> {
     engine: &'a Arc<Engine>,
@@ -34,14 +36,15 @@ pub struct ShardDrop<'a> {
 }
 
 impl ShardDrop<'_> {
-    /// Deletes rows, ids and cursors of `shards`, in one step and durably. No part of them may be appended meanwhile.
+    /// Atomically and durably deletes the rows, request ids and cursors of `shards`. The caller must prevent
+    /// concurrent appends to these shards.
     ///
     /// # Errors
-    /// Those of the disk; all of it is still there then, or it is not known and the store takes no writes until a
-    /// restart.
+    /// Fails on a disk error. Either nothing was deleted, or the outcome is unknown and the store is
+    /// read-only until a restart.
     pub async fn drop_shards(self, shards: BTreeSet<Shard>) -> Result<(), StoreError> {
-        // This lock is taken only now: the caller keeps epochs from changing, which appends hold up, and an append may
-        // wait for the lock. Nobody who holds it waits for epochs.
+        // Taking this lock earlier could deadlock: the caller locks the epochs, which waits for appends, and
+        // an append may wait for this lock. No holder of this lock waits for the epochs.
         let loading = self.engine.loading.clone().lock_owned().await;
         let below = self.engine.next_segment.load(Ordering::Relaxed);
         let dropped: BTreeMap<Shard, u64> = shards.iter().map(|shard| (*shard, below)).collect();
@@ -82,12 +85,12 @@ impl ShardDrop<'_> {
 impl Engine {
     /// See [`crate::Store::prepare_drop`].
     pub(crate) async fn prepare_drop(self: &Arc<Self>) -> Result<ShardDrop<'_>, StoreError> {
-        // This lock comes first, so that nothing waits to be flushed while a long merge ends.
+        // Take this lock first, so that flushes are not blocked while a long compaction finishes.
         let compacting = self.compacting.lock().await;
         let flushing = loop {
             self.flush().await?;
             let flushing = self.flushing.lock().await;
-            // Segments that wait for their manifest have numbers already.
+            // A frozen memtable may have uncommitted segments whose ids are already allocated.
             if self.state.lock().frozen.is_empty() {
                 break flushing;
             }

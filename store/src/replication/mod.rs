@@ -1,5 +1,5 @@
-//! The calls by which replicas serve each other: logs to pull, snapshots to copy, digests to compare, and dropping
-//! shards that are others' now (PROTOCOL, T and M5).
+//! The store's replication API: log tailing, snapshots, digests, and dropping shards that have moved away
+//! (PROTOCOL, T and M5).
 
 pub(crate) mod digest;
 pub(crate) mod drop_shards;
@@ -24,21 +24,23 @@ use crate::manifest::log_gaps::Source;
 use crate::model::{Shard, Signal, Window};
 
 impl Store {
-    /// Takes a snapshot for a peer that this store's log does not reach back to (PROTOCOL, T2): flushes, and pins all
-    /// segments.
+    /// Takes a snapshot for a peer that is too far behind to tail the log (PROTOCOL, T2). Flushes if
+    /// necessary and pins all segments.
     ///
     /// # Errors
-    /// Those of the flush.
+    /// Fails if the flush fails or the WAL cannot be read.
     pub async fn snapshot(&self) -> Result<Snapshot, StoreError> {
         self.engine().snapshot().await
     }
 
-    /// Offers a peer the rows of `shards` in some segments of a snapshot. Where few of a window's shards are asked for, or with
-    /// `is_exact` not all, a segment with only these is written and offered instead; it is there until the next call, or as long
-    /// as the snapshot.
+    /// Offers a peer the rows of `shards` in the given snapshot segments.
+    ///
+    /// If at most half of a window's shards are requested (with `is_exact`, fewer than all), they are
+    /// exported to a temporary segment, which is offered instead. It lives until the next call or until the
+    /// snapshot is dropped.
     ///
     /// # Errors
-    /// Where there is no such segment, or it is damaged.
+    /// Fails if a segment is corrupt or not in the snapshot.
     pub async fn cut(
         &self,
         snapshot: Arc<Snapshot>,
@@ -55,16 +57,16 @@ impl Store {
         self.engine().env.tasks.blocking(cut).await
     }
 
-    /// True when a peer's segment may have rows of `shards` that exist and are not held here: there are rows of them
-    /// above the retention floor, and the very file is not here already. [`Store::held_ids`] tells it exactly.
+    /// Returns true if a peer's segment may be worth copying: it has unexpired rows of `shards`, and this
+    /// store has no identical file. Use [`Store::held_ids`] for an exact check.
     pub fn may_want(&self, offer: &SegmentOffer, shards: &BTreeSet<Shard>) -> bool {
         self.engine().may_want(offer, shards)
     }
 
-    /// The parts of `shards` with rows in a window that are held here.
+    /// Returns the ids of the stored parts of `shards` that have rows in `window`.
     ///
     /// # Errors
-    /// Where ids cannot be read.
+    /// Fails if a segment's request ids cannot be read.
     pub async fn held_ids(
         &self,
         signal: Signal,
@@ -74,10 +76,11 @@ impl Store {
         self.engine().held_ids(signal, window, shards.clone()).await
     }
 
-    /// Digests of all rows of `shards` with event times before `before_unix_nano`. Flushes, and reads all of them.
+    /// Computes a digest per shard over the rows with event times before `before_unix_nano`. Flushes, then
+    /// reads every row of `shards`.
     ///
     /// # Errors
-    /// Those of the flush, and where segments cannot be read.
+    /// Fails if the flush fails or a segment cannot be read.
     pub async fn digests(
         &self,
         shards: BTreeSet<Shard>,
@@ -86,19 +89,20 @@ impl Store {
         self.engine().digests(shards, before_unix_nano).await
     }
 
-    /// Begins to receive a peer's segment; `None` where it was received before and waits to be installed.
+    /// Starts receiving a peer's segment. Returns `None` if the segment was already received and awaits
+    /// installation.
     ///
     /// # Errors
-    /// Where it would leave too little space, and those of the disk.
+    /// Fails on a disk error or if there is not enough free space.
     pub async fn receive(&self, info: SegmentInfo) -> Result<Option<Incoming>, StoreError> {
         self.engine().receive(info).await
     }
 
-    /// Removes received segments that wait to be installed, but for the `offered` ones and those of windows whose offers come
-    /// `later`.
+    /// Deletes received segments that await installation, except the `offered` segments and segments of the
+    /// windows in `later`, which have yet to be offered.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error.
     pub async fn keep_received(
         &self,
         offered: &[SegmentInfo],
@@ -107,23 +111,23 @@ impl Store {
         self.engine().keep_received(offered, later).await
     }
 
-    /// True when segments of old windows belong into an object store.
+    /// Returns true if an object store is configured for tiering.
     pub fn has_object_store(&self) -> bool {
         self.engine().home.objects.is_some()
     }
 
-    /// What each replica of the cluster has in the object store; nothing without one.
+    /// Returns the object store usage of each replica in the cluster. Empty if no object store is configured.
     ///
     /// # Errors
-    /// Where it does not answer.
+    /// Fails if the object store cannot be listed.
     pub async fn objects_by_replica(&self) -> Result<Vec<ReplicaObjects>, StoreError> {
         self.engine().objects_by_replica().await
     }
 
-    /// Removes up to `objects_max` objects of a replica that is gone for good, and says what they were.
+    /// Deletes up to `objects_max` objects of a permanently lost replica. Returns their count and total size.
     ///
     /// # Errors
-    /// Where the object store does not answer, and for this very replica.
+    /// Fails on an object store error or if `replica` is this replica.
     pub async fn remove_objects_of(
         &self,
         replica: ReplicaId,
@@ -132,39 +136,43 @@ impl Store {
         self.engine().remove_objects_of(replica, objects_max).await
     }
 
-    /// True when this store's object store is the one that a peer shares segments in.
+    /// Returns true if this store uses the same object store as a peer, judged by a sample of the shared
+    /// objects in `offers`.
     ///
     /// # Errors
-    /// Where it does not answer.
+    /// Fails if the object store cannot be listed.
     pub async fn shares_with(&self, offers: &[SegmentOffer]) -> Result<bool, StoreError> {
         self.engine().shares_with(offers).await
     }
 
-    /// Takes a part in an object that a peer shares, by the end of its segment: as if the segment had been received.
+    /// Stages a peer's shared object for installation without copying its rows. `end` is the encoded segment
+    /// index.
     ///
     /// # Errors
-    /// Where the end is not that of the offered segment, and those of the disk.
+    /// Fails on a disk error or if the index does not match the offered segment.
     pub async fn receive_shared(&self, offer: &SegmentOffer, end: Vec<u8>) -> Result<(), StoreError> {
         self.engine().receive_shared(offer.clone(), end).await
     }
 
-    /// Moves a received segment into the object store, if segments of its window belong there, so that more can be received
-    /// than the disk has room for.
+    /// Stages a received segment in the object store if its window is cold, so that catch-up can receive more
+    /// data than fits on disk.
     ///
     /// # Errors
-    /// Those of the disk and of the object store. The segment is still there then, in one or the other.
+    /// Fails on a disk or object store error. The segment then remains in one of the two.
     pub async fn shelve_received(&self, info: &SegmentInfo) -> Result<(), StoreError> {
         self.engine().shelve_received(info).await
     }
 
-    /// Installs received segments, in one step with their ids of `shards`; rows of other shards are left out. Returns
-    /// the position at which peers learn of them; `None` where no row of the segments exists any more. A segment that
-    /// is installed twice is there twice, and its rows once. `compared` is what [`Store::dropped_before`] gave before
-    /// the segments were chosen, and `source` the snapshot that they are of.
+    /// Atomically installs the rows and request ids of `shards` from received segments. Returns the log
+    /// position of the install, or `None` if no live rows remain. If a segment is installed twice, its rows
+    /// are deduplicated on read.
+    ///
+    /// `compared` must come from a call to [`Store::dropped_before`] made before the segments were selected.
+    /// `source` identifies their snapshot.
     ///
     /// # Errors
-    /// Where a segment was not received or a shard was dropped since, and those of the disk. Nothing is installed then,
-    /// or it is not known and the store takes no writes until a restart.
+    /// Fails on a disk error, if a segment was not received, or if a shard has since been dropped. Either
+    /// nothing was installed, or the outcome is unknown and the store is read-only until a restart.
     pub async fn install_received(
         &self,
         offers: Vec<SegmentOffer>,
@@ -175,31 +183,33 @@ impl Store {
         self.engine().install_received(offers, shards.clone(), compared, source).await
     }
 
-    /// The tombstones of `shards`. To be taken before what this store holds of them is compared with what a peer has.
+    /// Returns the current tombstones of `shards`. Call before comparing data with a peer, so that the
+    /// install can detect a concurrent drop.
     pub fn dropped_before(&self, shards: &BTreeSet<Shard>) -> DroppedBefore {
         self.engine().state.lock().dropped.before(shards)
     }
 
-    /// Shards with rows here.
+    /// Returns the shards that have rows in this store.
     pub fn held_shards(&self) -> BTreeSet<Shard> {
         self.engine().held_shards()
     }
 
-    /// Gets ready to drop shards, which takes until a merge that is under way is done. [`ShardDrop::drop_shards`] is
-    /// then a single change of the manifest.
+    /// Prepares to drop shards: waits for any running compaction, then flushes. [`ShardDrop::drop_shards`]
+    /// then needs only one manifest commit.
     ///
     /// # Errors
-    /// Those of a flush.
+    /// Fails if the flush fails.
     pub async fn prepare_drop(&self) -> Result<ShardDrop<'_>, StoreError> {
         self.engine().prepare_drop().await
     }
 
-    /// True when this store durably holds all that `replica` held of `shards` when its log ended at `prefix`, and when
-    /// it is that replica itself. Each shard comes with the epoch since which this store is a replica of it.
+    /// Returns true if this store durably holds all data of `shards` that `replica` held at log prefix
+    /// `prefix`. `replica` may be this store. `shards` maps each shard to the epoch at which this store
+    /// became its replica.
     pub fn holds_log(&self, replica: ReplicaId, prefix: &LogPrefix, shards: &BTreeMap<Shard, u64>) -> bool {
         let state = self.engine().state.lock();
-        // Only a cursor in the same boot counts. A later boot may have begun with an older copy of the log without
-        // knowing it: that is found out only when a peer asks it for what it had.
+        // Only a cursor in the same boot is proof. A later boot may have started from an older copy of the
+        // log, which is detected only when a peer requests the lost entries.
         let is_held = |(shard, since): (&Shard, &u64)| {
             let cursor = state.cursor(replica, *shard, *since);
             cursor.boot == prefix.boot && cursor.covers(prefix)

@@ -1,4 +1,4 @@
-//! Pulling: the log of a store for its peers, and the cursors of what the store has pulled of theirs (PROTOCOL, T1).
+//! Pull replication: serves this store's log to peers and tracks its cursors into their logs (PROTOCOL, T1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,15 +23,17 @@ use crate::segment::is_absence;
 use crate::store::Store;
 use crate::wal::record::CursorAdvance;
 
-/// Parts that are looked up while the state is locked.
+/// Maximum number of parts looked up per acquisition of the state lock.
 const LOCKED_FOR_MAX: usize = 1024;
 
 impl Store {
-    /// Entries of `shards` after `after`, oldest first and at most `entries_max`, and the installs on the way. A page
-    /// with fewer may still not be the last: go on from its `covered` until that is the store's position.
+    /// Returns up to `entries_max` log entries of `shards` after `after`, oldest first, with the snapshot
+    /// installs in that range. A short page need not be the last: continue from its `covered` until that
+    /// reaches the store's position.
     ///
     /// # Errors
-    /// Where the log does not reach back that far, or `after` is no prefix of it.
+    /// Fails if the entries were truncated or are unreadable, `after` is not a prefix of this log, or the
+    /// store has lost data.
     pub async fn tail(
         &self,
         after: LogPrefix,
@@ -50,10 +52,11 @@ impl Store {
         page.map_err(|error| TailError::Unreadable { reason: error.to_string() })?
     }
 
-    /// Reads the parts of log entries: one batch for each stored one, with only the asked parts.
+    /// Reads the parts at the given log positions. Returns one batch per stored batch, reduced to the
+    /// requested parts.
     ///
     /// # Errors
-    /// Where a position is not in the log (any more), or its bytes cannot be read.
+    /// Fails if a position is not in the log or the WAL cannot be read.
     pub async fn read_parts(&self, positions: &[LogPosition]) -> Result<Vec<Batch>, StoreError> {
         let locate = |state: &State| {
             let mut by_batch: BTreeMap<(u64, u64), (LogLocation, Vec<usize>)> = BTreeMap::new();
@@ -77,7 +80,7 @@ impl Store {
         };
         match self.engine().env.tasks.blocking(read).await {
             Ok(batches) => Ok(batches),
-            // A flush removed the file meanwhile: the log says so to whoever asks again.
+            // A concurrent flush deleted the file. The peer's next tail request will report the truncation.
             Err((seq, _)) if !self.engine().state.lock().log.has_file(seq) => {
                 Err(StoreError::NoSuchPosition(positions.first().copied().unwrap_or_default()))
             }
@@ -90,10 +93,11 @@ impl Store {
         }
     }
 
-    /// True when a part with this body is published and durable here. `window` is that of its first row.
+    /// Returns true if the given part is durable and published in this store. `window` is the window of its
+    /// first row.
     ///
     /// # Errors
-    /// Where the ids of that window cannot be read.
+    /// Fails if the window's request ids cannot be read.
     pub async fn has_part(
         &self,
         signal: Signal,
@@ -106,7 +110,7 @@ impl Store {
         Ok(self.have_parts(&[part]).await? == [true])
     }
 
-    /// Whether each part is published and durable here.
+    /// Returns, for each part, whether it is durable and published in this store.
     async fn have_parts(&self, parts: &[PartId]) -> Result<Vec<bool>, StoreError> {
         loop {
             let (mut have, mut unread) = (Vec::with_capacity(parts.len()), BTreeSet::new());
@@ -127,27 +131,29 @@ impl Store {
         }
     }
 
-    /// The entries of a peer's log whose parts are not published and durable here.
+    /// Returns the entries of a peer's log whose parts this store does not have.
     ///
     /// # Errors
-    /// Where ids cannot be read.
+    /// Fails if request ids cannot be read from a segment.
     pub async fn missing_parts(&self, entries: &[TailEntry]) -> Result<Vec<TailEntry>, StoreError> {
         let have = self.have_parts(&entries.iter().map(TailEntry::id).collect::<Vec<_>>()).await?;
         Ok(entries.iter().zip(have).filter(|(_, has)| !has).map(|(entry, _)| *entry).collect())
     }
 
-    /// The prefix of `peer`'s log that is durably held here for `shard`, of which this store is a replica since the
-    /// epoch `since`.
+    /// Returns how much of `peer`'s log this store has durably replicated for `shard`. `since` is the epoch
+    /// at which this store became a replica of the shard.
     pub fn cursor(&self, peer: ReplicaId, shard: Shard, since: u64) -> LogPrefix {
         self.engine().state.lock().cursor(peer, shard, since)
     }
 
-    /// Records that everything of `shards` in `peer`'s log up to `to` was appended here (PROTOCOL, T1). Each shard
-    /// comes with the epoch since which this store is a replica of it. Cursors only grow within one membership. The
-    /// record becomes durable with a later group of the WAL; losing it means pulling again.
+    /// Records that `peer`'s log has been replicated up to `to` for `shards` (PROTOCOL, T1). `shards` maps
+    /// each shard to the epoch at which this store became its replica.
+    ///
+    /// Within one membership, cursors only advance. The update is persisted by a later group commit; if it is
+    /// lost, the entries are pulled again.
     ///
     /// # Errors
-    /// Where the store takes no writes.
+    /// Fails if the store is read-only or closed.
     pub async fn advance_cursor(
         &self,
         peer: ReplicaId,
@@ -179,10 +185,10 @@ impl Store {
 }
 
 impl Engine {
-    /// Removes a damaged WAL file, and those before it, from the log index, so that peers take a snapshot instead of
-    /// asking for it again and again. Its rows are in memory or in segments; after the flush they are in segments.
+    /// Flushes, then removes a corrupt WAL file and all earlier files from the log index. Peers then catch up
+    /// from a snapshot instead of requesting the file repeatedly.
     async fn abandon_log(self: &Arc<Self>, seq: u64) -> Result<(), StoreError> {
-        tracing::error!(file = seq, "a file of the WAL is damaged; peers that need it copy segments instead");
+        tracing::error!(file = seq, "a WAL file is corrupt; peers will catch up from a snapshot instead");
         self.flush().await?;
         self.state.lock().log.abandon(seq);
         Ok(())
@@ -210,7 +216,7 @@ fn page(
     }
     let page = state.log.page(after, shards, entries_max)?;
     let installs = page.installs.into_iter().map(|Installed { position, source }| {
-        // It is not the first of its boot's positions: an install takes the one after the last.
+        // Cannot underflow: an install takes the next sequence number, which is at least 1.
         let before = own(LogPosition { sequence: position.sequence - 1, ..position });
         TailInstall { before, source }
     });
@@ -218,9 +224,9 @@ fn page(
     Ok(TailPage { entries: page.entries, installs, covered: own(page.covered), has_more: page.has_more })
 }
 
-/// Reads one stored batch and selects the asked parts.
+/// Reads one batch from the WAL and selects the requested parts.
 fn read_parts(disk: &dyn Disk, location: &LogLocation, mut parts: Vec<usize>) -> Result<Batch, StoreError> {
-    let what = || format!("WAL file {} at {}", location.wal.seq, location.batch_offset);
+    let what = || format!("WAL file {} at offset {}", location.wal.seq, location.batch_offset);
     let io = |error: io::Error| match is_absence(&error) {
         true => StoreError::Damaged { what: what(), reason: error.to_string() },
         false => StoreError::Io { what: format!("read {}", what()), reason: error.to_string() },

@@ -1,15 +1,15 @@
-//! The budget of a scan: what it may use, and what it has used.
+//! Resource limits and usage accounting for scans.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::ScanError;
 
-/// Memory that all queries of a store, or of a front, hold together: what they have found, and what they keep of it until
-/// they end.
+/// Memory pool shared by all queries on a store or a front. Accounts for their intermediate and final
+/// results.
 #[derive(Debug)]
 pub struct QueryMemory {
-    /// The setting that says `bytes_max`, for errors.
+    /// Name of the configuration key that sets `bytes_max`, for error messages.
     setting: &'static str,
     bytes_max: u64,
     bytes: AtomicU64,
@@ -20,13 +20,13 @@ impl QueryMemory {
         QueryMemory { setting, bytes_max, bytes: AtomicU64::new(0) }
     }
 
-    /// Bytes held now, roughly.
+    /// Returns the number of bytes currently reserved by all queries.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 }
 
-/// Limits and counters of one query on one node. Shared by the threads that work for it.
+/// Resource limits and usage counters of one query on one node, shared by the query's threads.
 #[derive(Debug)]
 pub struct ScanBudget {
     rows_max: u64,
@@ -41,7 +41,7 @@ struct Used {
     bytes: AtomicU64,
     cancelled: Arc<AtomicBool>,
     memory: Arc<QueryMemory>,
-    /// Bytes of `memory` that are this query's.
+    /// Bytes that this query has reserved from `memory`.
     held: AtomicU64,
 }
 
@@ -51,26 +51,28 @@ impl Drop for Used {
     }
 }
 
-/// Memory of one scan or evaluation, which is given back with this.
+/// A reservation of query memory for one scan or evaluation, released on drop.
 pub struct Holding<'a> {
     budget: &'a ScanBudget,
     bytes: usize,
 }
 
 impl Holding<'_> {
-    /// Bytes held with this.
+    /// Returns the size of the reservation in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// Grows the reservation by `bytes`.
+    ///
     /// # Errors
-    /// As of [`ScanBudget::hold`].
+    /// Same as [`ScanBudget::reserve`].
     pub fn add(&mut self, bytes: usize) -> Result<(), ScanError> {
         self.bytes += bytes;
         self.budget.hold(bytes)
     }
 
-    /// Gives back a part.
+    /// Shrinks the reservation by `bytes`.
     pub fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.budget.used.held.fetch_sub(bytes as u64, Ordering::Relaxed);
@@ -91,12 +93,13 @@ impl Default for ScanBudget {
 }
 
 impl ScanBudget {
-    /// A budget of `rows_max` decoded rows and `bytes_max` stored bytes.
+    /// Creates a budget that allows scanning `rows_max` rows and `bytes_max` stored bytes, with unlimited
+    /// memory.
     pub fn new(rows_max: u64, bytes_max: u64) -> Self {
         ScanBudget::sharing(rows_max, bytes_max, Arc::new(QueryMemory::new("", u64::MAX)))
     }
 
-    /// As [`ScanBudget::new`], for a query that shares `memory` with others.
+    /// Same as [`ScanBudget::new`], but reserves memory from the shared pool `memory`.
     pub fn sharing(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
         let (rows, bytes, cancelled, held) = Default::default();
         let used = Arc::new(Used { rows, bytes, cancelled, memory, held });
@@ -108,7 +111,7 @@ impl ScanBudget {
         ScanBudget::new(u64::MAX, u64::MAX)
     }
 
-    /// This budget unspent, for another try: what cancels one cancels both.
+    /// Returns a budget for a retry, with the same limits and cancellation flag but zeroed counters.
     #[must_use]
     pub fn unspent(&self) -> Self {
         let Used { cancelled, memory, .. } = &*self.used;
@@ -117,14 +120,15 @@ impl ScanBudget {
         ScanBudget { used: Arc::new(Used { rows, bytes, cancelled, memory, held }), ..*self }
     }
 
-    /// This budget, for a scan that holds points of at most `series_max` series, which it gathers before it shows the
-    /// first.
+    /// Returns a budget with the same counters and a limit of `series_max` series. A metrics scan buffers all
+    /// its series before returning the first.
     #[must_use]
     pub fn with_series_max(&self, series_max: usize) -> Self {
         ScanBudget { series_max: series_max as u64, used: self.used.clone(), ..*self }
     }
 
-    /// Accounts for a block of `rows` in `bytes`, before it is decoded.
+    /// Charges `rows` and `bytes` before a block is decoded. Fails if a limit is exceeded or the query is
+    /// cancelled.
     pub fn spend(&self, rows: u64, bytes: u64) -> Result<(), ScanError> {
         let used = &self.used;
         if used.cancelled.load(Ordering::Relaxed) {
@@ -139,12 +143,13 @@ impl ScanBudget {
         Ok(())
     }
 
-    /// Stops what was cancelled. To be called between rows, since what is done with one can take longer than reading it.
+    /// Fails if the query was cancelled. Call between rows, because processing a row can take longer than
+    /// reading it.
     pub(super) fn check(&self) -> Result<(), ScanError> {
         if self.used.cancelled.load(Ordering::Relaxed) { Err(ScanError::Cancelled) } else { Ok(()) }
     }
 
-    /// Checks the number of series that a scan holds.
+    /// Fails with [`ScanError::Limit`] if `count` exceeds the series limit.
     pub fn hold_series(&self, count: usize) -> Result<(), ScanError> {
         if count as u64 > self.series_max {
             return Err(ScanError::Limit { what: "series", limit: self.series_max });
@@ -152,10 +157,11 @@ impl ScanBudget {
         Ok(())
     }
 
-    /// Accounts for `bytes` of memory that the query holds from now on.
+    /// Reserves `bytes` of memory until the query ends.
     ///
     /// # Errors
-    /// [`ScanError::TooLarge`] where the query alone needs too much, [`ScanError::Busy`] where others do.
+    /// If the pool is exhausted: [`ScanError::TooLarge`] if this query uses more than half of it, otherwise
+    /// [`ScanError::Busy`].
     pub fn hold(&self, bytes: usize) -> Result<(), ScanError> {
         let (memory, bytes) = (&self.used.memory, bytes as u64);
         let own = self.used.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
@@ -169,12 +175,12 @@ impl ScanBudget {
         }
     }
 
-    /// Accounts for memory that is held no longer than what this returns.
+    /// Returns an empty memory reservation, which can grow and is released on drop.
     pub fn holding(&self) -> Holding<'_> {
         Holding { budget: self, bytes: 0 }
     }
 
-    /// Makes the scan stop at its next block.
+    /// Cancels the query. Running scans stop at their next block.
     pub fn cancel(&self) {
         self.used.cancelled.store(true, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Log records as counts look at them: by stream, time and severity, without rows.
+//! Scans logs for count queries: yields runs grouped by stream and severity, without materializing rows.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
@@ -11,32 +11,32 @@ use crate::column::{FormatError, Selection, keep};
 use crate::model::{LogRow, RequestId, Rows, Stream};
 use crate::page::{Choice, LogKeys, LogKeysChoice, Named, OpenPage, RowCondition, Wanted};
 
-/// Log records that a count looks at.
+/// One or more log records, reduced to the fields that a count query needs.
 pub enum LogRun<'a> {
-    /// Records of one stream and severity, each by its effective time. Where severities do not matter, it is 0.
+    /// Timestamps of records with the same stream and severity. `severity_number` is 0 if not requested.
     Times { stream: &'a Arc<Stream>, severity_number: u8, unix_nanos: &'a [u64] },
-    /// So many records of one stream, at times that need not be told apart from this one.
+    /// A count of records in one stream that can all be treated as having the timestamp `unix_nano`.
     Alike { stream: &'a Arc<Stream>, unix_nano: u64, rows: u64 },
-    /// A record of which more is needed to be known.
+    /// A materialized record, returned if stream, time and severity are not enough to evaluate the query.
     Row(LogRow),
 }
 
-/// The parts of log records that tell runs apart, beside their stream.
+/// Specifies how log records are grouped into runs, in addition to by stream.
 #[derive(Clone, Copy)]
 pub struct RunsBy<'a> {
-    /// True where the severity does. Records whose severity is none of OpenTelemetry's 1 to 24 come as rows then, as do in
-    /// any case those with a body that is no text, where lines are chosen.
+    /// Whether to group by severity number. If set, records with a severity outside 1 to 24 are returned as
+    /// full rows. Records with a non-string body are always returned as rows if there is a line filter.
     pub severity: bool,
-    /// Pages with an attribute of such a key come as rows.
+    /// Pages with an attribute key that matches this predicate are returned as full rows.
     pub unless_key: Option<&'a dyn Fn(&str) -> bool>,
-    /// True where records of all these times count alike.
+    /// Returns true if the query treats all timestamps in the range alike, so that a row count is sufficient.
     pub are_alike: &'a dyn Fn(&RangeInclusive<u64>) -> bool,
 }
 
 /// OpenTelemetry's severity numbers (logs data model, "SeverityNumber").
 const SEVERITIES: RangeInclusive<u8> = 1..=24;
 
-/// Visits the runs of all sources, in no order; records that several sources hold come once.
+/// Visits the matching log records of all sources as runs, deduplicated and in unspecified order.
 pub(super) fn each_run(
     sources: &Sources<'_>,
     pieces: Vec<Piece<'_>>,
@@ -96,7 +96,8 @@ pub(super) fn each_run(
     Ok(())
 }
 
-/// The number of records of each stream of a page that need not be read: all of them count, alike and once.
+/// Returns a page's record count per stream from metadata alone; `None` if filtering, deduplication or
+/// timestamps require reading the page.
 fn counts_of_page<'p>(
     sources: &Sources<'_>,
     overlaps: &Overlaps,
@@ -121,7 +122,7 @@ fn counts_of_page<'p>(
     runs?.into_iter().map(of_stream).collect()
 }
 
-/// Leaves records out that were seen before.
+/// Removes duplicate records, for which `is_new` returns false.
 fn each_once(mut found: LogKeys, is_new: &mut dyn FnMut(u64, (RequestId, u32)) -> bool) -> LogKeys {
     if found.ids.is_empty() {
         return found;

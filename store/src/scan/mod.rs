@@ -1,8 +1,8 @@
-//! Scans: the interface by which queries read rows, whatever holds these.
+//! The scan interface, through which queries read rows regardless of where they are stored.
 //!
-//! A scan sees a set: rows that several memtables and segments hold appear once, and among equal keys with
-//! different values the greatest by canonical bytes is shown (PROTOCOL, failure 14), so that no answer depends
-//! on the order of arrival.
+//! Scans deduplicate: a row that is in several memtables or segments is returned once. Among rows with the
+//! same key, the greatest canonical encoding wins (PROTOCOL, failure 14), so results do not depend on arrival
+//! order.
 
 pub mod budget;
 pub mod log_runs;
@@ -33,41 +33,41 @@ pub use numbers::SeriesNumbers;
 pub use pin::Pin;
 pub use reference::RowSet;
 
-/// The rows that a scan may look at.
+/// The tenant, shards and time range that a scan covers.
 #[derive(Clone, Debug)]
 pub struct ScanScope {
     pub tenant: Tenant,
-    /// Rows of other shards are invisible, even where the node holds them.
+    /// The shards to scan. Rows of other shards are ignored even if the node stores them.
     pub shards: Arc<BTreeSet<Shard>>,
-    /// Event time in nanoseconds since the Unix epoch, start included, end excluded. Spans are in scope when any moment
-    /// of theirs is: also those that began before it, whenever that was.
+    /// Half-open event time range in nanoseconds since the Unix epoch. A span is in scope if it overlaps the
+    /// range, however early it started.
     pub time_unix_nano: Range<u64>,
 }
 
-/// Order of a scan over time.
+/// The time order in which a scan returns rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     OldestFirst,
     NewestFirst,
-    /// In none: the cheapest for what counts.
+    /// Unspecified order, which is the cheapest. Suitable for aggregations.
     Any,
 }
 
-/// The log records that a scan shows, and what of them.
+/// Filters, projection and limit of a log scan.
 pub struct LogChoice<'a> {
-    /// True for the streams that are wanted; asked once a stream.
+    /// Selects the streams to scan. Called once per stream.
     pub streams: &'a mut dyn FnMut(&Stream) -> bool,
-    /// Asked of bodies that are text. Records with other bodies are shown, and all in pages of older formats.
+    /// Filter on string bodies. Records with other bodies, and all records in legacy pages, pass unchecked.
     pub line: Option<LineChoice<'a>>,
-    /// Of records for which it is false some may be shown all the same.
+    /// Best-effort pushdown predicate: the scan may still return records that do not match.
     pub condition: &'a RowCondition<'a>,
     pub parts: RowParts<'a>,
-    /// In an order of time, the number of records after which nobody asks for more.
+    /// Limit pushdown: the maximum number of records that the caller will consume from a time-ordered scan.
     pub first: Option<usize>,
 }
 
 impl<'a> LogChoice<'a> {
-    /// All records of the streams that `take` wants.
+    /// Creates a filter that selects all records of the streams for which `take` returns true.
     pub fn streams(take: &'a mut dyn FnMut(&Stream) -> bool) -> Self {
         LogChoice {
             streams: take,
@@ -79,7 +79,7 @@ impl<'a> LogChoice<'a> {
     }
 }
 
-/// The reason why a scan stopped.
+/// An error that aborts a scan.
 #[derive(Debug, Error)]
 pub enum ScanError {
     #[error("the query was cancelled")]
@@ -87,35 +87,35 @@ pub enum ScanError {
     #[error("the query reached its limit of {limit} {what}")]
     Limit { what: &'static str, limit: u64 },
     #[error(
-        "the query needs too much of the {limit} bytes of memory that queries may take together: ask for less, or raise \
+        "the query needs too much of the {limit} bytes of memory shared by all queries: narrow the query, or raise \
          `{setting}`"
     )]
     TooLarge { limit: u64, setting: &'static str },
     #[error(
-        "all queries together reached their limit of {limit} bytes of memory: ask again later, or raise `{setting}`"
+        "concurrent queries reached their shared limit of {limit} bytes of memory: retry later, or raise `{setting}`"
     )]
     Busy { limit: u64, setting: &'static str },
     #[error("cannot read {what}: {reason}")]
     Damaged { what: String, reason: String },
 }
 
-/// Says whether a scan gives points with their exemplars: most queries look at none.
+/// Whether a scan decodes exemplars. Most queries do not need them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exemplars {
     Read,
     LeftOut,
 }
 
-/// Points of one series, oldest first, each time once.
+/// The points of one series, sorted by time and deduplicated by timestamp.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SeriesPoints {
     pub series: Arc<Series>,
     pub points: Vec<Point>,
 }
 
-/// Says which series a scan looks for. A function of a series does.
+/// Selects the series to scan. Implemented for any `FnMut(&Series) -> bool`.
 pub trait SelectSeries {
-    /// False where no series of the metric is taken: then none of them is looked at.
+    /// Returns false if no series of the metric can match, which lets the scan skip all of them.
     fn takes_metric(&mut self, _: &Arc<Metric>) -> bool {
         true
     }
@@ -129,7 +129,7 @@ impl<F: FnMut(&Series) -> bool> SelectSeries for F {
     }
 }
 
-/// Selects all series of the metrics for which a function holds.
+/// Selects all series of the metrics that match a predicate.
 pub struct OfMetrics<F>(pub F);
 
 impl<F: FnMut(&Metric) -> bool> SelectSeries for OfMetrics<F> {
@@ -142,7 +142,7 @@ impl<F: FnMut(&Metric) -> bool> SelectSeries for OfMetrics<F> {
     }
 }
 
-/// Those of the selected series that are gauges and sums.
+/// Restricts a series selector to gauges and sums.
 struct OnlyNumbers<'a>(&'a mut dyn SelectSeries);
 
 impl SelectSeries for OnlyNumbers<'_> {
@@ -157,8 +157,8 @@ impl SelectSeries for OnlyNumbers<'_> {
 
 /// A pinned, immutable view of a node's rows.
 pub trait Scan: Send + Sync {
-    /// Series that have a point in scope and that `select` takes (asked once a series, in any order), in order of their
-    /// ids.
+    /// Returns the series that match `select` and have a point in scope, sorted by id. `select` is called
+    /// once per series, in unspecified order.
     fn series(
         &self,
         scope: &ScanScope,
@@ -166,8 +166,8 @@ pub trait Scan: Send + Sync {
         select: &mut dyn SelectSeries,
     ) -> Result<Vec<Arc<Series>>, ScanError>;
 
-    /// Points of the series that `select` takes, one series at a time, in order of their ids. `select` is asked once a series,
-    /// also about series that have no point in scope.
+    /// Visits the points of each series that matches `select`, in series id order. `select` is called once
+    /// per series, possibly also for series with no point in scope.
     fn metrics(
         &self,
         scope: &ScanScope,
@@ -177,8 +177,8 @@ pub trait Scan: Send + Sync {
         visit: &mut dyn FnMut(SeriesPoints) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
 
-    /// Points of the gauges and sums that `select` takes, one series at a time, in no order. `select` is asked as by
-    /// [`Scan::metrics`], also about others, which are left out.
+    /// Visits the samples of each gauge or sum series that matches `select`, in unspecified order. `select`
+    /// is called as in [`Scan::metrics`]; other metric kinds are skipped even if they match.
     fn numbers(
         &self,
         scope: &ScanScope,
@@ -192,7 +192,7 @@ pub trait Scan: Send + Sync {
         })
     }
 
-    /// Streams of logs or traces that have a row in scope, in order of their ids.
+    /// Returns the log or span streams that have a row in scope, sorted by id.
     fn streams(
         &self,
         signal: Signal,
@@ -200,8 +200,8 @@ pub trait Scan: Send + Sync {
         budget: &ScanBudget,
     ) -> Result<Vec<Arc<Stream>>, ScanError>;
 
-    /// Log rows that are chosen, by (effective time, observed time, request id, ordinal): those of one time as they were
-    /// sent, as far as senders tell. Newest first is exactly the reverse of oldest first.
+    /// Visits the matching log rows, sorted by (effective time, observed time, request id, ordinal), which
+    /// approximates the send order for equal timestamps. `NewestFirst` is the exact reverse of `OldestFirst`.
     fn logs(
         &self,
         scope: &ScanScope,
@@ -211,7 +211,7 @@ pub trait Scan: Send + Sync {
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
 
-    /// Log records that are chosen, in no order, by what a count looks at.
+    /// Visits the matching log records as [`LogRun`]s for count queries, in unspecified order.
     fn log_runs(
         &self,
         scope: &ScanScope,
@@ -223,8 +223,8 @@ pub trait Scan: Send + Sync {
         self.logs(scope, budget, Order::Any, choice, &mut |row| visit(LogRun::Row(row)))
     }
 
-    /// For each of these traces, all spans in scope, by (start, span id, kind). Traces are in the order of their
-    /// ids, and those without such spans are left out. Whatever may hold spans of several traces is read once.
+    /// Returns the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are
+    /// sorted by id and omitted if they have no such span. Each page is read at most once.
     fn traces_by_id(
         &self,
         scope: &ScanScope,
@@ -232,8 +232,8 @@ pub trait Scan: Send + Sync {
         trace_ids: &BTreeSet<[u8; 16]>,
     ) -> Result<Vec<Vec<SpanRow>>, ScanError>;
 
-    /// Traces that have a span in scope for which `condition` may hold, and maybe others: those whose latest span in scope
-    /// began last come first, as [`Scan::traces`] visits them newest first.
+    /// Returns the ids of the traces with an in-scope span that matches the predicate, possibly with false
+    /// positives. Sorted by latest in-scope span start, newest first, as in [`Scan::traces`].
     fn trace_ids(
         &self,
         scope: &ScanScope,
@@ -241,8 +241,9 @@ pub trait Scan: Send + Sync {
         condition: &RowCondition<'_>,
     ) -> Result<Vec<[u8; 16]>, ScanError>;
 
-    /// Columns of the spans in scope for which `condition` holds, in no order, each span once. False where columns alone do
-    /// not tell, in pages of the oldest format or where a span came with several values: what was visited then is of no use.
+    /// Visits the matching in-scope spans in columnar form, deduplicated and in unspecified order. Returns
+    /// false if full rows are needed, because of a legacy page or conflicting versions of a span; the caller
+    /// must then discard the visited data.
     fn span_columns(
         &self,
         _scope: &ScanScope,
@@ -253,9 +254,9 @@ pub trait Scan: Send + Sync {
         Ok(false)
     }
 
-    /// Spans in scope, grouped: all of a trace's spans in one visit, by (start, span id, kind); traces in
-    /// order of the start of their latest span, in `order`. Only traces in `only`, if that is there, and of the spans only
-    /// `parts`.
+    /// Visits each trace once with all its in-scope spans, sorted by (start, span id, kind). Traces are
+    /// ordered by their latest span start, according to `order`. `only` restricts the trace ids, and `parts`
+    /// is the projection.
     fn traces(
         &self,
         scope: &ScanScope,

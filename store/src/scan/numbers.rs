@@ -1,4 +1,4 @@
-//! Points of series of numbers, gathered as the columns that they are stored in.
+//! Collects scalar samples (gauge and sum points) in columnar form, without materializing points.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use crate::column::FormatError;
 use crate::model::Series;
 use crate::page::{Number, Numbers, OpenPage, PlacedNumbers, PlacedRows, PointChoice};
 
-/// Points of one gauge or sum, oldest first, each time once, without exemplars. All slices have one length.
+/// Samples of one gauge or sum series as parallel slices, sorted and deduplicated by time, without exemplars.
 #[derive(Clone, Copy, Debug)]
 pub struct SeriesNumbers<'a> {
     pub series: &'a Arc<Series>,
-    /// Nanoseconds since the Unix epoch.
+    /// Sample timestamps in nanoseconds since the Unix epoch.
     pub times_unix_nano: &'a [u64],
-    /// 0 where the sender gave none.
+    /// Start of each sample's aggregation interval; 0 if unset.
     pub start_times_unix_nano: &'a [u64],
     pub flags: &'a [u32],
     pub values: &'a [Number],
@@ -32,7 +32,7 @@ impl<'a> SeriesNumbers<'a> {
         }
     }
 
-    /// Shows `points`, which are those of a gauge or a sum.
+    /// Converts the points of a gauge or sum to columnar form and passes them to `visit`.
     pub(super) fn show<T>(points: &SeriesPoints, visit: impl FnOnce(SeriesNumbers<'_>) -> T) -> T {
         let points_of = &points.points;
         let numbers = Numbers {
@@ -45,7 +45,7 @@ impl<'a> SeriesNumbers<'a> {
     }
 }
 
-/// Rows of one page that follow each other and are of one series.
+/// Consecutive rows of one page that belong to the same series.
 struct Run {
     place: u32,
     page: u32,
@@ -58,12 +58,12 @@ impl Run {
     }
 }
 
-/// Points by the place of their series, as columns of the pages that they came from.
+/// The scalar samples collected by a scan: decoded page columns, and the row ranges of each series.
 #[derive(Default)]
 pub(super) struct NumberSet {
     pages: Vec<Numbers>,
     runs: Vec<Run>,
-    /// True for the places that have a point.
+    /// For each series slot, whether the series has at least one sample.
     seen: Vec<bool>,
     count: usize,
     grown: usize,
@@ -107,7 +107,7 @@ impl Gather for NumberSet {
 }
 
 impl NumberSet {
-    /// Visits the points of `series`, which are those of all places.
+    /// Visits the merged samples of each series. `series` is indexed by slot.
     pub(super) fn each_series(
         mut self,
         series: &[Arc<Series>],
@@ -140,7 +140,7 @@ fn is_ascending(times: &[u64]) -> bool {
     times.is_sorted_by(|a, b| a < b)
 }
 
-/// Puts the points of one series together, oldest first, each time once.
+/// Merges the runs of one series into `merged`, sorted and deduplicated by time.
 fn merge(series: &Arc<Series>, pages: &[Numbers], runs: &mut [Run], merged: &mut Numbers) {
     runs.sort_by_key(|run| pages[run.page as usize].times[run.rows.start as usize]);
     merged.clear();

@@ -1,13 +1,13 @@
-//! Times that more than one source has rows of: only there can a row come twice.
+//! Time ranges covered by more than one segment or memtable. Only rows in these ranges need deduplication.
 
 use std::ops::RangeInclusive;
 
-/// Ranges of time in order, which do not touch each other.
+/// Sorted, disjoint time ranges that are covered by more than one scan source.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Overlaps(Vec<RangeInclusive<u64>>);
 
 impl Overlaps {
-    /// The times that lie in more than one of the sources' ranges.
+    /// Computes the time ranges covered by at least two of `sources`.
     pub(super) fn of(sources: impl IntoIterator<Item = RangeInclusive<u64>>) -> Self {
         let mut sources: Vec<_> = sources.into_iter().collect();
         sources.sort_by_key(|times| *times.start());
@@ -31,7 +31,7 @@ impl Overlaps {
         self.touch(time..=time)
     }
 
-    /// True when any of these times is there.
+    /// Returns whether `range` intersects any of the overlap ranges.
     pub(super) fn touch(&self, range: RangeInclusive<u64>) -> bool {
         let after = self.0.partition_point(|times| times.end() < range.start());
         self.0.get(after).is_some_and(|times| times.start() <= range.end())

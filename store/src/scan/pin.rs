@@ -1,4 +1,4 @@
-//! A pinned view of a store: memtables and segments of one moment, as one set of rows.
+//! A pin: a point-in-time snapshot of a store's memtables and segments, scanned as one set of rows.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
@@ -32,7 +32,7 @@ use crate::page::{Choice, FoundSpans, Wanted};
 use crate::segment::PageInfo;
 use crate::segment::open::{OpenSegment, SegmentSet};
 
-/// A view of everything that was published when it was taken. Cheap; its files stay until it is dropped.
+/// A read snapshot of a store. Cheap to create; prevents the deletion of its files until dropped.
 #[derive(Clone, Debug)]
 pub struct Pin {
     pub(crate) buckets: Vec<PinnedBucket>,
@@ -40,7 +40,7 @@ pub struct Pin {
     pub(crate) dropped: Arc<DroppedShards>,
     floors: Arc<Floors>,
     position: LogPosition,
-    /// Counts the rows that are read in memory.
+    /// Counts the rows read from memtables.
     pub(super) rows_read: Arc<AtomicU64>,
 }
 
@@ -58,17 +58,17 @@ impl Pin {
         }
     }
 
-    /// The position of the view: everything up to it is there, and nothing after it.
+    /// Returns the WAL position of the snapshot, which contains exactly the writes up to that position.
     pub fn position(&self) -> LogPosition {
         self.position
     }
 
-    /// The view without what is in the object store.
+    /// Returns a copy of the snapshot that excludes segments tiered to the object store.
     pub fn without_objects(&self) -> Pin {
         self.with_segments(|segment| !segment.is_tiered())
     }
 
-    /// The view without the segments of which the object store was found to lack rows; `None` where none is in it.
+    /// Returns a copy that excludes segments whose objects are missing or corrupt; `None` if there are none.
     pub fn without_lost_objects(&self) -> Option<Pin> {
         let left = self.with_segments(|segment| !segment.lacks_rows.load(Ordering::Relaxed));
         (left.segments.0.len() < self.segments.0.len()).then_some(left)
@@ -79,7 +79,7 @@ impl Pin {
         Pin { segments: Arc::new(SegmentSet(segments)), ..self.clone() }
     }
 
-    /// Bytes of the rows of each shard, roughly; those of shards that were dropped do not count.
+    /// Returns the approximate data size of each shard in bytes, excluding dropped shards.
     pub fn shard_bytes(&self) -> BTreeMap<Shard, u64> {
         let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
         for pinned in &self.buckets {
@@ -91,7 +91,7 @@ impl Pin {
         bytes
     }
 
-    /// Those of them that are in objects that replicas share.
+    /// Returns, for each shard, the bytes stored in objects shared between replicas.
     pub fn shared_bytes(&self) -> BTreeMap<Shard, u64> {
         let mut bytes = BTreeMap::new();
         self.add_shard_bytes(&mut bytes, |segment| segment.meta.is_shared());
@@ -108,7 +108,7 @@ impl Pin {
         }
     }
 
-    /// The sources of rows of `signal` in `scope`; rows below the retention floor are out of it.
+    /// Returns the memtable parts and segments to scan for `signal` and `scope`, excluding expired rows.
     fn sources<'a>(&'a self, signal: Signal, scope: &'a ScanScope, budget: &'a ScanBudget) -> Sources<'a> {
         let floor = floor_of(&self.floors, signal, &scope.tenant);
         Sources::new(self, signal, scope, Times::new(signal, &scope.time_unix_nano, floor), budget)
@@ -372,7 +372,7 @@ impl Scan for Pin {
     }
 }
 
-/// True for pages that may have spans of these traces; for all where there are none.
+/// Returns a page filter that accepts pages that may contain one of `trace_ids`, or all pages for `None`.
 fn may_hold(
     trace_ids: Option<&BTreeSet<[u8; 16]>>,
 ) -> impl Fn(&OpenSegment, &PageInfo) -> Result<bool, ScanError> {
@@ -382,19 +382,19 @@ fn may_hold(
     }
 }
 
-/// Pieces that may have rows of the streams that are taken.
+/// Returns the scan chunks that may contain rows of the selected log streams.
 fn log_pieces<'a, F: FnMut(&Stream) -> bool>(
     sources: &'a Sources<'_>,
     taken: &mut Taken<StreamId, F>,
 ) -> Result<Vec<Piece<'a>>, ScanError> {
     let mut wanted: BTreeMap<u64, BTreeSet<u128>> = BTreeMap::new();
     // The streams of every segment are looked at.
-    let mut coming = sources.coming();
+    let mut prefetch = sources.start_prefetch();
     sources.pieces(&mut |segment, page| {
         let ids = match wanted.entry(segment.meta.id) {
             btree_map::Entry::Occupied(ids) => ids.into_mut(),
             btree_map::Entry::Vacant(ids) => {
-                coming.next();
+                prefetch.next();
                 ids.insert(sources.wanted_streams(segment, &mut |stream| taken.takes(stream.id, stream))?)
             }
         };
@@ -402,7 +402,7 @@ fn log_pieces<'a, F: FnMut(&Stream) -> bool>(
     })
 }
 
-/// Visits the rows of all pieces, in no order, those that several sources hold once.
+/// Visits the matching log rows of all chunks, deduplicated and in unspecified order.
 fn each_once<F: FnMut(&Stream) -> bool>(
     sources: &Sources<'_>,
     pieces: Vec<Piece<'_>>,
@@ -430,7 +430,7 @@ fn each_once<F: FnMut(&Stream) -> bool>(
     Ok(())
 }
 
-/// A caller's choice of series or streams, asked once each.
+/// Memoizes the caller's stream predicate, so that it runs once per id.
 struct Taken<I, F> {
     known: HashMap<I, bool>,
     last: Option<(I, bool)>,

@@ -1,4 +1,4 @@
-//! Sets of rows: each key once, the greatest canonical value of those that were added, whatever their order.
+//! Deduplicating row sets. For each key, the greatest canonical encoding wins, regardless of insertion order.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,19 +13,19 @@ use crate::column::canonical::value_bytes;
 use crate::model::{LogRow, MetricRow, Point, RequestId, Rows, Series, SpanRow, weight};
 use crate::page::{OpenPage, PlacedRows, PointChoice};
 
-/// Points by the place of their series, each as they came.
+/// The points collected by a scan, grouped by series slot, in insertion order.
 #[derive(Default)]
 pub(super) struct PointSet {
     of_series: Vec<Vec<Point>>,
-    /// Series that have a point.
+    /// Number of series with at least one point.
     count: usize,
-    /// Bytes of the points that were added since somebody asked.
+    /// Estimated bytes added since the last call to `take_grown`.
     grown: usize,
 }
 
-/// What gathers the points of a scan.
+/// Collects the metric points of a scan, page by page.
 pub(super) trait Gather {
-    /// Adds the wanted points of a page; `placed` are the rows of wanted series, where these are known.
+    /// Adds the matching points of a page. `placed` gives the row ranges of the selected series, if known.
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,
@@ -33,10 +33,10 @@ pub(super) trait Gather {
         choice: &PointChoice<'_>,
     ) -> Result<(), FormatError>;
 
-    /// Series that have a point.
+    /// Returns the number of series with at least one point.
     fn series_count(&self) -> usize;
 
-    /// Bytes by which this has grown since the last call.
+    /// Returns the growth in memory usage since the previous call, in bytes.
     fn take_grown(&mut self) -> usize;
 }
 
@@ -71,7 +71,8 @@ impl PointSet {
         points.push(point);
     }
 
-    /// The points of `series`, which are those of all places, by series id, oldest first, those of one time once.
+    /// Returns each non-empty series in id order, with its points sorted and deduplicated by time. `series`
+    /// is indexed by slot.
     pub(super) fn into_series(self, series: Vec<Arc<Series>>) -> impl Iterator<Item = SeriesPoints> {
         let found = series.into_iter().zip(self.of_series).filter(|(_, points)| !points.is_empty());
         let mut found: Vec<_> = found.collect();
@@ -96,14 +97,14 @@ fn each_time_once(series: &Arc<Series>, mut points: Vec<Point>) -> Vec<Point> {
     points
 }
 
-/// True when of two points of one time the new one is shown, and not the one that is held.
+/// Resolves a conflict between two points with the same timestamp: returns true if `new` wins over `held`.
 pub(super) fn replaces(series: &Arc<Series>, held: &Point, new: &Point) -> bool {
     let value = |point: &Point| value_bytes(&MetricRow { series: series.clone(), point: point.clone() });
     let (held, new) = (value(held), value(new));
     new > held || new != held && oteld_env::mutant("equal-keys-by-arrival")
 }
 
-/// The place of a time in an order: smaller is earlier.
+/// Maps a timestamp to a sort key for `order`. Rows with smaller keys are returned first.
 pub(super) fn rank(order: Order, time_unix_nano: u64) -> u64 {
     match order {
         Order::OldestFirst | Order::Any => time_unix_nano,
@@ -111,11 +112,11 @@ pub(super) fn rank(order: Order, time_unix_nano: u64) -> u64 {
     }
 }
 
-/// Log rows by (rank of the effective time, request, ordinal), taken out in their order.
+/// A priority queue that deduplicates log rows and yields them in scan order.
 pub(super) struct LogSet {
     order: Order,
     rows: BTreeMap<(u64, RequestId, u32), LogRow>,
-    /// Rows of the time that is being taken out, the next one last.
+    /// Remaining rows with the timestamp currently being popped, in reverse output order.
     taken: Vec<LogRow>,
 }
 
@@ -133,8 +134,8 @@ impl LogSet {
         keep_greatest(self.rows.entry(key), row, |row| value_bytes(row));
     }
 
-    /// Takes the first row, if its rank is below `limit`. Once the first of a time is taken, no more rows of that time may
-    /// be added.
+    /// Pops the next row if its [`rank`] is below `limit`. After a row is popped, no more rows with its
+    /// timestamp may be added.
     pub(super) fn pop_below(&mut self, limit: Option<u64>) -> Option<LogRow> {
         if self.taken.is_empty() {
             let ((rank, ..), _) = self.rows.first_key_value()?;
@@ -160,16 +161,16 @@ impl LogSet {
 /// Spans of one trace by (span id, kind).
 type SpansOfTrace = BTreeMap<([u8; 8], u8), SpanRow>;
 
-/// Spans by trace id.
+/// Deduplicated spans, grouped by trace id.
 #[derive(Default)]
 pub(super) struct SpanSet {
     traces: BTreeMap<[u8; 16], SpansOfTrace>,
-    /// Traces that have a span with several values.
+    /// Ids of the traces that contain conflicting versions of a span.
     unsure: BTreeSet<[u8; 16]>,
 }
 
 impl SpanSet {
-    /// Adds the spans of `rows` that are in scope and that `take` wants, and returns their bytes.
+    /// Adds the spans that are within `times` and match `take`. Returns their estimated size in bytes.
     pub(super) fn add_all(&mut self, rows: Rows, take: impl Fn(&SpanRow) -> bool, times: &Times) -> usize {
         let Rows::Traces(rows) = rows else { return 0 };
         let mut bytes = 0;
@@ -191,14 +192,15 @@ impl SpanSet {
         self.unsure.clone()
     }
 
-    /// Takes the spans of a trace, which are all of one, in place of those that are here.
+    /// Replaces all spans of a trace with `spans`, which must share one trace id.
     pub(super) fn replace(&mut self, spans: Vec<SpanRow>) {
         let Some(trace_id) = spans.first().map(|row| row.span.trace_id) else { return };
         let spans = spans.into_iter().map(|row| ((row.span.span_id, row.span.kind), row));
         self.traces.insert(trace_id, spans.collect());
     }
 
-    /// The traces by (start of their latest span, trace id) in `order`; spans of each by (start, span id, kind).
+    /// Returns the traces sorted by (latest span start, trace id) in `order`, with spans sorted by (start,
+    /// span id, kind).
     pub(super) fn into_traces(self, order: Order) -> Vec<Vec<SpanRow>> {
         let mut traces: Vec<Vec<SpanRow>> =
             self.traces.into_values().map(|spans| spans.into_values().collect()).collect();
@@ -214,7 +216,7 @@ impl SpanSet {
     }
 }
 
-/// Keeps the greatest value of a key; false where there was another one.
+/// Inserts `row` unless the entry has a greater or equal value. Returns false if the two values differed.
 fn keep_greatest<K: Ord, R>(entry: Entry<'_, K, R>, row: R, value: impl Fn(&R) -> Vec<u8>) -> bool {
     match entry {
         Entry::Vacant(entry) => {

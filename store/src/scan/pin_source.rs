@@ -1,10 +1,11 @@
-//! The sources of a pin's rows: memtable parts and segment pages that may hold rows in scope, and nothing else.
+//! Scan sources: prunes a pin to the memtable parts and segment pages that may contain rows in scope.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 use oteld_env::DiskFile;
 
@@ -17,22 +18,22 @@ use super::times::Times;
 use super::{Exemplars, RowParts, ScanBudget, ScanError, ScanScope};
 use crate::column::FormatError;
 use crate::memtable::MemParts;
-use crate::model::{Rows, Shard, Signal, Stream};
+use crate::model::{Rows, Shard, Signal, Stream, Window};
 use crate::page::{Choice, Named, OpenPage, PointChoice, RowCondition, UNWANTED};
 use crate::segment::open::{OpenSegment, Reading};
 use crate::segment::{Group, PageInfo, Segment, SegmentError};
 
-/// Segments whose rows are on their way from an object store while others are read.
+/// Number of segments to prefetch from the object store ahead of the scan.
 const EXPECTED: usize = 16;
 
-/// Rows that are decoded at once: parts of a batch, or one page of a segment.
+/// The unit of decoding in a scan: some parts of a memtable batch, or one segment page.
 pub(super) enum Piece<'a> {
     Parts(&'a MemParts),
     Page(PageOf<'a>),
 }
 
-/// A page of a segment. The segment is in memory from the first look at the page until this is dropped: a scan may have the
-/// pages of a whole year before it.
+/// Reference to a segment page. The segment's metadata is loaded only on first access and held until drop,
+/// because a scan may queue a year's worth of pages.
 pub(super) struct PageOf<'a> {
     segment: &'a OpenSegment,
     pub(super) index: usize,
@@ -50,7 +51,7 @@ impl<'a> PageOf<'a> {
 }
 
 impl Piece<'_> {
-    /// Least and greatest event time of its rows.
+    /// Returns the earliest and latest event time in the chunk.
     pub(super) fn times(&self) -> (u64, u64) {
         match self {
             Piece::Parts(parts) => {
@@ -62,17 +63,17 @@ impl Piece<'_> {
         }
     }
 
-    /// The error of rows that do not decode.
+    /// Returns a function that converts a decoding error into a `ScanError` identifying this chunk's source.
     pub(super) fn damaged(&self) -> impl Fn(FormatError) -> ScanError {
         let what = match self {
-            Piece::Parts(_) => "a batch in memory".to_owned(),
+            Piece::Parts(_) => "a memtable batch".to_owned(),
             Piece::Page(page) => page.segment.path().display().to_string(),
         };
         move |error| ScanError::Damaged { what: what.clone(), reason: error.to_string() }
     }
 }
 
-/// Parts and segments with rows of one signal in one scope.
+/// The memtable parts and segments that may contain rows for one signal and scan scope.
 pub(super) struct Sources<'a> {
     scope: &'a ScanScope,
     budget: &'a ScanBudget,
@@ -80,11 +81,11 @@ pub(super) struct Sources<'a> {
     rows_read: &'a AtomicU64,
     parts: Vec<MemParts>,
     segments: Vec<&'a OpenSegment>,
-    /// The shards in scope of segments that lack some of them, since the store dropped these.
+    /// The shards to scan, by segment id, for segments from which some in-scope shards have been dropped.
     narrowed: BTreeMap<u64, BTreeSet<Shard>>,
-    /// The file of the segment that is being read: open for all of its pages, and only one at a time.
+    /// Id and open file of the current segment, reused across its pages. Only one file is kept open.
     file: RefCell<Option<(u64, Arc<dyn DiskFile>)>>,
-    /// The segment whose page was read last: the next one is often of the same.
+    /// The most recently loaded segment, cached because consecutive pages often belong to the same segment.
     last: RefCell<Option<(u64, Arc<Segment>)>>,
 }
 
@@ -135,27 +136,28 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// The shards in scope that a segment has rows of.
+    /// Returns the shards to scan in `segment`: the scope's shards minus any dropped from the segment.
     fn shards(&self, segment: &OpenSegment) -> &BTreeSet<Shard> {
         shards_in(&self.narrowed, self.scope, segment)
     }
 
-    /// The times of rows in scope, at or above the retention floor.
+    /// Returns the scan's time bounds, clamped to the retention floor.
     pub(super) fn times(&self) -> &Times {
         &self.times
     }
 
-    /// All segments, see [`coming`].
-    pub(super) fn coming(&self) -> impl Iterator<Item = &'a OpenSegment> {
-        coming(self.segments.iter().copied())
+    /// Starts prefetching the scan's segments. Each call to `next` on the result prefetches one more.
+    pub(super) fn start_prefetch(&self) -> impl Iterator<Item = &'a OpenSegment> {
+        start_prefetch(self.segments.iter().copied())
     }
 
-    /// Pieces that may have rows in scope: parts, and those pages that `may_hold` says are worth reading.
+    /// Returns the chunks to scan: all in-scope memtable parts, and the in-scope pages that `may_hold`
+    /// accepts.
     pub(super) fn pieces(&'a self, may_hold: MayHold<'_>) -> Result<Vec<Piece<'a>>, ScanError> {
         Ok(self.parts.iter().map(Piece::Parts).chain(self.pages(may_hold)?).collect())
     }
 
-    /// Pages that may have rows in scope, and that `may_hold` says are worth reading.
+    /// Returns the pages that may contain rows in scope and that `may_hold` accepts.
     fn pages(&'a self, may_hold: MayHold<'_>) -> Result<Vec<Piece<'a>>, ScanError> {
         let mut pieces = Vec::new();
         for segment in &self.segments {
@@ -171,18 +173,19 @@ impl<'a> Sources<'a> {
         Ok(pieces)
     }
 
-    /// The choice of all rows in scope by their times.
+    /// Returns a row filter that applies only the scan's time bounds.
     pub(super) fn in_time<'c>(&self) -> Choice<'c> {
         let (time_unix_nano, end_min_unix_nano) = self.times.bounds();
         Choice { time_unix_nano, end_min_unix_nano, ..Choice::all() }
     }
 
-    /// Stops what was cancelled.
+    /// Fails if the query was cancelled.
     pub(super) fn check(&self) -> Result<(), ScanError> {
         self.budget.check()
     }
 
-    /// The times that more than one source has rows of. Parts in memory count as two: one row can be in several of them.
+    /// Returns the time ranges that may contain duplicate rows. They include the whole memtable range,
+    /// because a row can be in several memtable parts.
     pub(super) fn overlaps(&self) -> Overlaps {
         let headers = || self.parts.iter().flat_map(MemParts::headers);
         let first = headers().map(|part| part.min_time_unix_nano).min();
@@ -195,7 +198,7 @@ impl<'a> Sources<'a> {
         Overlaps::of(segments.chain(in_memory.clone()).chain(in_memory))
     }
 
-    /// Opens a piece, which counts as read.
+    /// Opens a chunk and charges its rows and bytes to the scan budget.
     pub(super) fn open<'p>(&self, piece: &'p Piece<'_>) -> Result<OpenPage<'p>, ScanError> {
         match piece {
             Piece::Parts(parts) => {
@@ -207,7 +210,7 @@ impl<'a> Sources<'a> {
         self.open_again(piece)
     }
 
-    /// Opens a piece that was counted before.
+    /// Opens a chunk that has already been charged to the scan budget.
     pub(super) fn open_again<'p>(&self, piece: &'p Piece<'_>) -> Result<OpenPage<'p>, ScanError> {
         self.budget.check()?;
         match piece {
@@ -227,7 +230,7 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// The segment of a page, with what its rows name.
+    /// Returns the segment that contains `page`, loading its series or stream dictionary if needed.
     pub(super) fn reading<'p, 's>(&self, page: &'p PageOf<'s>) -> Result<&'p Reading<'s>, ScanError> {
         if let Some(known) = page.reading.get() {
             return Ok(known);
@@ -242,7 +245,7 @@ impl<'a> Sources<'a> {
         Ok(page.reading.get_or_init(|| reading))
     }
 
-    /// The rows of a piece that are chosen. Those of older formats are all there.
+    /// Materializes the rows of a chunk that match the filter. Legacy positional pages return all rows.
     pub(super) fn read(
         &self,
         piece: &Piece<'_>,
@@ -253,7 +256,7 @@ impl<'a> Sources<'a> {
         page.choose(choice).and_then(|rows| page.read(&rows, row_parts)).map_err(piece.damaged())
     }
 
-    /// The traces of spans in scope for which the condition may hold.
+    /// Returns the ids of the traces with an in-scope span that may match the predicate.
     pub(super) fn traces_with(&self, condition: &RowCondition<'_>) -> Result<BTreeSet<[u8; 16]>, ScanError> {
         let mut found = BTreeSet::new();
         for piece in all_read(self.pieces(&mut |_, _| Ok(true))?) {
@@ -263,7 +266,7 @@ impl<'a> Sources<'a> {
         Ok(found)
     }
 
-    /// Visits the series or streams with a row in scope of some pieces.
+    /// Visits the series or streams that have an in-scope row in the given chunks, as (dictionary, index).
     fn each_name<'p>(
         &self,
         pieces: impl IntoIterator<Item = Piece<'p>>,
@@ -300,7 +303,7 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Adds the points in scope of the series that are wanted.
+    /// Adds the in-scope points of the selected series to `points`, reserving memory for them.
     pub(super) fn add_points(
         &self,
         series: &mut SeriesChoice<'_>,
@@ -322,7 +325,7 @@ impl<'a> Sources<'a> {
             }
         }
         let (mut left, mut put_off) = (VecDeque::from_iter(&self.segments), 0);
-        let mut coming = self.coming();
+        let mut prefetch = self.start_prefetch();
         while let Some(segment) = left.pop_front() {
             // The threads of one query need the same segments: each reads others meanwhile.
             if put_off < left.len() && segment.is_being_read() {
@@ -332,7 +335,7 @@ impl<'a> Sources<'a> {
             }
             put_off = 0;
             self.budget.check()?;
-            coming.next();
+            prefetch.next();
             let read = segment.read_points().map_err(in_segment(segment))?;
             let groups = || read.groups_of(&self.scope.tenant, self.shards(segment));
             let places = series.of_segment(&read, groups()).map_err(in_segment(segment))?;
@@ -375,7 +378,8 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// Asks for each series with a point in scope. What is in scope whole names its series without a look at its rows.
+    /// Applies the series filter to each series with a point in scope. For segments and batches that are
+    /// entirely in scope, reads only the dictionary.
     pub(super) fn ask_series(&self, series: &mut SeriesChoice<'_>) -> Result<(), ScanError> {
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
             self.budget.spend(0, 0)?;
@@ -400,8 +404,8 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// Visits streams with a row in scope, some of them more than once. Segments that are in scope whole name them
-    /// without a look at their pages.
+    /// Visits each stream with a row in scope, possibly more than once. For segments that are entirely in
+    /// scope, reads only the dictionary.
     pub(super) fn each_stream(&self, visit: &mut dyn FnMut(&Arc<Stream>)) -> Result<(), ScanError> {
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
             self.budget.spend(0, 0)?;
@@ -415,7 +419,7 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// The streams of a segment that `take` wants, by id.
+    /// Returns the ids of the streams in `segment` for which `take` returns true.
     pub(super) fn wanted_streams(
         &self,
         segment: &OpenSegment,
@@ -434,21 +438,23 @@ impl<'a> Sources<'a> {
                 .all(|part| self.times.have_all(part.min_time_unix_nano..=part.max_time_unix_nano))
     }
 
-    /// True when all rows of a segment are in scope by their time.
+    /// Returns whether all rows of `segment` are within the scan's time bounds.
     fn has_whole(&self, segment: &OpenSegment) -> bool {
         let info = &segment.meta.info;
         self.times.have_all(info.min_time_unix_nano..=info.max_time_unix_nano)
     }
 }
 
-/// Segments that will all be read, in order: the first are on their way from now on, and one more with each call of `next`.
-fn coming<'a>(segments: impl Iterator<Item = &'a OpenSegment>) -> impl Iterator<Item = &'a OpenSegment> {
-    let mut coming = segments.inspect(|segment| segment.expect());
-    coming.by_ref().take(EXPECTED).for_each(drop);
-    coming
+/// Prefetches the first `PREFETCH_SEGMENTS` segments now, and one more on each call to `next` on the result.
+fn start_prefetch<'a>(
+    segments: impl Iterator<Item = &'a OpenSegment>,
+) -> impl Iterator<Item = &'a OpenSegment> {
+    let mut prefetch = segments.inspect(|segment| segment.expect());
+    prefetch.by_ref().take(EXPECTED).for_each(drop);
+    prefetch
 }
 
-/// The pieces, all of which will be read in this order, while the segments of those that follow are on their way.
+/// Iterates over the chunks in order while prefetching the segments of upcoming chunks.
 pub(super) fn all_read(pieces: Vec<Piece<'_>>) -> impl Iterator<Item = Piece<'_>> {
     let segment_of = |piece: &Piece<'_>| match piece {
         Piece::Page(page) => Some(page.segment.meta.id),
@@ -462,26 +468,53 @@ pub(super) fn all_read(pieces: Vec<Piece<'_>>) -> impl Iterator<Item = Piece<'_>
             segments.push(page.segment);
         }
     }
-    let (mut coming, mut last) = (coming(segments.into_iter()), None);
+    let (mut prefetch, mut last) = (start_prefetch(segments.into_iter()), None);
     pieces.into_iter().inspect(move |piece| {
         let segment = segment_of(piece);
         if segment != last {
             last = segment;
-            coming.next();
+            prefetch.next();
         }
     })
 }
 
-/// Says whether a page may hold what is looked for.
+/// Page pruning callback: returns whether a page may contain matching rows.
 pub(super) type MayHold<'a> = &'a mut dyn FnMut(&OpenSegment, &PageInfo) -> Result<bool, ScanError>;
 
 fn read(segment: &OpenSegment) -> Result<Reading<'_>, ScanError> {
     segment.read().map_err(in_segment(segment))
 }
 
+/// Returns a function that converts a read error of `segment` into the error shown to the query's client.
+///
+/// A tiered segment is described by signal and window instead of its local path. That tells the user which data is
+/// affected, and all replicas produce the same text, which lets the front deduplicate it.
 fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
-    let what = segment.path().display().to_string();
-    move |error| ScanError::Damaged { what, reason: error.to_string() }
+    move |error: SegmentError| {
+        let cause = match (&segment.meta.tiered, &error) {
+            (Some(tiered), _) if error.is_of_rows() => {
+                format!("object {} is missing or corrupt", tiered.object.name)
+            }
+            (Some(_), SegmentError::Io { source, .. }) if !error.is_loss() => {
+                // Strip the bucket's prefix, `cannot read OBJECT in URL: `.
+                let text = source.to_string();
+                let parts = text.strip_prefix("cannot read ").and_then(|rest| rest.split_once(": "));
+                parts.map_or(text.as_str(), |(_, cause)| cause).to_owned()
+            }
+            _ => {
+                let what = segment.path().display().to_string();
+                return ScanError::Damaged { what, reason: error.to_string() };
+            }
+        };
+        let info = &segment.meta.info;
+        let time = |nanos: u64| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(nanos));
+        let from = time(Window::of(info.min_time_unix_nano).start_unix_nano());
+        let to = time(Window::of(info.max_time_unix_nano).end_unix_nano());
+        // A scan stops at its first error, so the state of the remaining segments is unknown.
+        let what =
+            format!("tiered {} from {from} to {to} (and possibly other tiered data)", info.signal.name());
+        ScanError::Damaged { what, reason: cause }
+    }
 }
 
 fn shards_in<'a>(

@@ -1,5 +1,5 @@
-//! The plainest implementation of [`Scan`]: a list of rows. Tests of the store compare with it, tests of the
-//! query engines run over it.
+//! Reference implementation of [`Scan`] over a plain list of rows. It is the oracle for store tests and the
+//! data source for query engine tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,8 +14,8 @@ use crate::model::{
     AnyValue, LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
 };
 
-/// Rows in memory, in any order, with repeats. Equal keys must have equal values here: which of two values wins
-/// is the store's rule, not the reference's.
+/// Unsorted in-memory rows, possibly with duplicates. Rows with equal keys must have equal values, because
+/// the store's conflict resolution is not implemented here.
 #[derive(Clone, Debug, Default)]
 pub struct RowSet {
     metrics: Vec<(Tenant, Shard, MetricRow)>,
@@ -213,7 +213,7 @@ impl Scan for RowSet {
     }
 }
 
-/// Spans by (start, span id, kind), each once.
+/// Deduplicates spans and sorts them by (start, span id, kind).
 fn sorted_once(mut spans: Vec<SpanRow>) -> Vec<SpanRow> {
     let mut seen = BTreeSet::new();
     spans.retain(|row| seen.insert((row.span.span_id, row.span.kind)));

@@ -1,20 +1,21 @@
-//! Log records that a scan has shown.
+//! Deduplication of log records during a scan.
 
 use foldhash::HashMap;
 
 use crate::model::RequestId;
 
-/// Records by request and ordinal: a bit for each, since those of a request come together and are numbered from zero.
+/// A set of (request id, ordinal) log record keys. Uses one bitmap per request, because ordinals are dense
+/// and start at zero.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     places: HashMap<RequestId, usize>,
-    /// For each request a bit for every ordinal.
+    /// One bitmap per request, indexed by record ordinal.
     ordinals: Vec<Vec<u64>>,
     last: Option<(RequestId, usize)>,
 }
 
 impl Seen {
-    /// Adds a record; false where it was there.
+    /// Inserts a record key. Returns false if it was already present.
     pub(super) fn insert(&mut self, request: RequestId, ordinal: u32) -> bool {
         let place = match self.last {
             Some((last, place)) if last == request => place,

@@ -1,4 +1,4 @@
-//! Traces that a scan looks at by the columns of their spans.
+//! Orders the results of a trace search by their latest span start.
 
 use std::cmp::Reverse;
 
@@ -6,12 +6,12 @@ use foldhash::HashMap;
 
 use crate::page::SeenSpan;
 
-/// For each trace the start of its latest span.
+/// Tracks the latest span start time of each trace.
 #[derive(Debug, Default)]
 pub(super) struct SeenTraces {
     places: HashMap<[u8; 16], usize>,
     traces: Vec<Trace>,
-    /// The trace of the last span: those of one trace tend to come together.
+    /// Index of the most recently updated trace, cached because the spans of a trace are usually adjacent.
     last: Option<usize>,
 }
 
@@ -35,7 +35,7 @@ impl SeenTraces {
         trace.latest_unix_nano = trace.latest_unix_nano.max(span.start_time_unix_nano);
     }
 
-    /// The traces by (start of their latest span, id), the greatest first.
+    /// Returns the trace ids in descending order of (latest span start, id).
     pub(super) fn into_newest_first(mut self) -> Vec<[u8; 16]> {
         self.traces.sort_unstable_by_key(|trace| Reverse((trace.latest_unix_nano, trace.id)));
         self.traces.into_iter().map(|trace| trace.id).collect()

@@ -1,4 +1,5 @@
-//! The series that a scan looks for: each is asked for once, however many batches and segments name it.
+//! Series selection for a scan. Each series is evaluated once, however many batches and segments reference
+//! it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,19 +12,20 @@ use crate::scan::SelectSeries;
 use crate::segment::open::{ChooseSeries, Reading};
 use crate::segment::{Group, Segment, SegmentError};
 
-/// The choice of a caller, and the series that it took so far. A place is an index among these.
+/// Memoizes the caller's series selector and collects the matching series. The *slot* of a series is its
+/// index among the matches.
 pub(super) struct SeriesChoice<'a> {
     select: &'a mut dyn SelectSeries,
-    /// The metric that was asked for last, and the answer. Held: its address could be that of another one next.
+    /// The most recently evaluated metric and its result. Holding the `Arc` prevents reuse of its address.
     last_metric: Option<(Arc<Metric>, bool)>,
     taken: Vec<Arc<Series>>,
     places: HashMap<SeriesId, u32>,
-    /// Places of the series of lists, by the address of the list: batches share them, and a pin keeps them where they
-    /// are. Most batches name hundreds of lists that were seen before.
+    /// Cached slots per series list, keyed by the list's address, which the pin keeps valid. Batches share
+    /// lists, and most reference hundreds that were already evaluated.
     lists: HashMap<*const Arc<Series>, ListPlaces>,
 }
 
-/// The places of the series of a list; `None` where all are [`UNWANTED`].
+/// The result slot of each series in a list; `None` if no series is selected.
 type ListPlaces = Option<Box<[u32]>>;
 
 impl<'a> SeriesChoice<'a> {
@@ -47,7 +49,7 @@ impl<'a> SeriesChoice<'a> {
         self.taken
     }
 
-    /// The place of a series, [`UNWANTED`] where the caller does not take it.
+    /// Returns the slot of `series` in the scan result, or [`UNSELECTED`] if it does not match.
     pub(super) fn place(&mut self, series: &Arc<Series>) -> u32 {
         if !self.takes_metric(&series.metric) {
             return UNWANTED;
@@ -55,13 +57,14 @@ impl<'a> SeriesChoice<'a> {
         *self.places.entry(series.id).or_insert_with(|| match self.select.takes(series) {
             true => {
                 self.taken.push(series.clone());
-                u32::try_from(self.taken.len() - 1).expect("fewer series than addresses")
+                u32::try_from(self.taken.len() - 1).expect("the series count fits in u32")
             }
             false => UNWANTED,
         })
     }
 
-    /// Gives `places` those of all series of these lists, one after the other. False where none is wanted.
+    /// Fills `places` with the result slot of each series in the concatenated `lists`. Returns whether any is
+    /// selected.
     pub(super) fn of_lists(&mut self, lists: &[SeriesList], places: &mut Vec<u32>) -> bool {
         places.clear();
         let mut any = false;
@@ -77,7 +80,7 @@ impl<'a> SeriesChoice<'a> {
         any
     }
 
-    /// The places of the series of a list.
+    /// Returns the result slot of each series in `list`, evaluating the list on first use.
     pub(super) fn of_list(&mut self, list: &SeriesList) -> &ListPlaces {
         let address = list.as_ptr();
         if !self.lists.contains_key(&address) {
@@ -90,8 +93,8 @@ impl<'a> SeriesChoice<'a> {
         &self.lists[&address]
     }
 
-    /// The places of the series of a segment by their index there, as far as `groups` have them. Blocks where they were not
-    /// read yet.
+    /// Returns the result slot for each dictionary index of `segment`. Series outside `groups` are
+    /// unselected. Blocks on I/O if the series are not loaded.
     pub(super) fn of_segment<'s>(
         &mut self,
         segment: &Reading<'_>,
@@ -129,8 +132,8 @@ impl ChooseSeries for OfSegment<'_, '_> {
     }
 }
 
-/// The rows of a group's wanted series, by their place in the group. `None` where the segment does not say how many rows
-/// each series has.
+/// Returns the row ranges of the selected series, relative to `group`; `None` if the segment lacks per-series
+/// row counts.
 pub(super) fn placed_rows(segment: &Segment, group: &Group, places: &[u32]) -> Option<PlacedRows> {
     let ends = Some(segment.row_ends()).filter(|ends| ends.are_known())?;
     let mut placed = PlacedRows::new();
@@ -150,7 +153,7 @@ pub(super) fn placed_rows(segment: &Segment, group: &Group, places: &[u32]) -> O
     Some(placed)
 }
 
-/// The part of `placed` in a page with these rows of the group, counted from its first one.
+/// Clips the row ranges in `placed` to the row range `page` and makes them relative to its start.
 pub(super) fn in_page(placed: &PlacedRows, page: &Range<usize>) -> PlacedRows {
     let first = placed.partition_point(|(rows, _)| rows.end <= page.start);
     let within = placed[first..].iter().take_while(|(rows, _)| rows.start < page.end);

@@ -1,4 +1,4 @@
-//! What a store has on disk and in its object store, by signal, tenant and age.
+//! Storage usage on disk and in the object store, by signal, tenant and age.
 
 use std::collections::BTreeMap;
 
@@ -9,30 +9,30 @@ use crate::model::{Signal, Tenant};
 
 const DAY_NANOS: u64 = 24 * 3600 * 1_000_000_000;
 
-/// Ages, in days, up to which bytes are counted apart: a day, a week, thirty days.
+/// Upper bounds of the age buckets for storage usage, in days.
 const AGES: [u64; 3] = [1, 7, 30];
 
-/// Rows of one signal and tenant in segments.
+/// Segment storage used by one signal and tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     pub signal: Signal,
-    /// `None` for those of segments with many tenants.
+    /// The tenant; `None` for segments with too many tenants to list individually.
     pub tenant: Option<Tenant>,
     pub rows: u64,
-    /// Bytes by the age of their windows: up to a day, a week, thirty days, and older.
+    /// Stored bytes by window age: under 1 day, 1 to 7 days, 7 to 30 days, and older.
     pub bytes_by_age: [u64; 4],
-    /// Those of them that are in the object store.
+    /// The portion of the stored bytes that is in the object store.
     #[serde(default)]
     pub tiered_bytes: u64,
-    /// True for rows in objects that all replicas share: each of them tells of them.
+    /// True if the data is in objects shared between replicas, in which case every replica reports it.
     #[serde(default)]
     pub is_shared: bool,
-    /// Start of the first window with rows.
+    /// Start time of the oldest window that has rows.
     pub oldest_unix_nano: u64,
 }
 
 impl Engine {
-    /// See [`crate::Store::stored`].
+    /// Computes storage usage by signal and tenant; see [`crate::Store::stored`].
     pub(crate) fn stored(&self, now_unix_nano: u64) -> Vec<Stored> {
         let (segments, dropped) = {
             let state = self.state.lock();

@@ -1,20 +1,21 @@
-//! The times of rows in scope: points and log records are in it by their event time, spans with any moment of theirs.
+//! Time bounds of a scan. Points and log records match by event time; spans match if they overlap the range.
 
 use std::ops::{Range, RangeInclusive};
 
 use crate::model::{Signal, Span};
 
-/// The times that rows of one signal in one scope have.
+/// The time bounds that a row must satisfy to be included in a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Times {
-    /// Event times, which are the starts of spans.
+    /// Range of event times to include. The event time of a span is its start.
     event: Range<u64>,
-    /// A row that ends before this is over before the scope begins.
+    /// Spans that end before this time (Unix nanoseconds) are excluded.
     end_min: u64,
 }
 
 impl Times {
-    /// The times of rows in `scope` that are not below the retention floor. Retention goes by the start of a span.
+    /// Computes the bounds for the range `scope`, excluding rows older than the retention `floor`. Spans
+    /// expire by start time.
     pub(super) fn new(signal: Signal, scope: &Range<u64>, floor: u64) -> Self {
         match signal {
             Signal::Metrics | Signal::Logs => Times { event: scope.start.max(floor)..scope.end, end_min: 0 },
@@ -22,7 +23,7 @@ impl Times {
         }
     }
 
-    /// Event times in scope, and the least last moment of a row.
+    /// Returns the event time range and the minimum span end time.
     pub(super) fn bounds(&self) -> (Range<u64>, u64) {
         (self.event.clone(), self.end_min)
     }
@@ -36,12 +37,12 @@ impl Times {
         self.event.contains(&span.start_time_unix_nano) && span.last_time_unix_nano() >= self.end_min
     }
 
-    /// True when rows with these event times, the last of which ends at `last_end`, may be in scope.
+    /// Returns whether any row may be in scope, given the rows' event time range and their latest end time.
     pub(super) fn may_have(&self, event: RangeInclusive<u64>, last_end: u64) -> bool {
         *event.start() < self.event.end && *event.end() >= self.event.start && last_end >= self.end_min
     }
 
-    /// True when all rows with these event times are in scope, however short they are.
+    /// Returns whether every row with an event time in `event` is in scope, regardless of its duration.
     pub(super) fn have_all(&self, event: RangeInclusive<u64>) -> bool {
         let first = self.event.start.max(self.end_min);
         *event.start() >= first && *event.end() < self.event.end

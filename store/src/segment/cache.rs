@@ -1,5 +1,5 @@
-//! Directories and definitions of segments that were read lately, in bounded memory: there are as many segments as a store
-//! has history, and most of them are asked for rarely.
+//! A bounded cache of segment metadata (page directories and series or stream dictionaries). The segment
+//! count grows with retention, and most segments are rarely queried.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::file::SegmentFile;
 use super::{Segment, shared};
 use crate::model::Window;
 
-/// The segments of a store that are in memory.
+/// Size-bounded cache of the segment metadata of one store.
 #[derive(Debug)]
 pub(crate) struct SegmentCache {
     bytes_max: usize,
@@ -21,11 +21,11 @@ pub(crate) struct SegmentCache {
 
 #[derive(Debug, Default)]
 struct Held {
-    /// By the keys of [`SegmentCache::new_key`].
+    /// Cache entries, by the key from [`SegmentCache::new_key`].
     segments: BTreeMap<u64, Entry>,
-    /// Memory of all entries, without the series and streams that they share.
+    /// Total size of all entries in bytes, excluding interned series and streams.
     bytes: usize,
-    /// Number of segments that were read so far.
+    /// Number of insertions so far; the logical clock for eviction.
     reads: u64,
 }
 
@@ -34,15 +34,15 @@ struct Entry {
     kept: Kept,
     bytes: usize,
     window: Window,
-    /// The number of reads when it was last asked for.
+    /// Value of the cache's insertion counter when this entry was last accessed.
     asked_at: u64,
 }
 
-/// A segment in memory, as far as somebody needed it.
+/// Cached metadata of one segment: the page directory, and the series or stream dictionary if loaded.
 #[derive(Clone, Debug)]
 enum Kept {
     File(Arc<SegmentFile>),
-    /// With what its rows name, or some of it.
+    /// The page directory plus the fully or partially loaded series or stream dictionary.
     Segment(Arc<Segment>),
 }
 
@@ -51,12 +51,12 @@ impl SegmentCache {
         SegmentCache { bytes_max, next_key: AtomicU64::new(0), held: Mutex::default() }
     }
 
-    /// A key for a segment that was opened. Later ones are greater.
+    /// Allocates a unique, increasing cache key for a newly opened segment.
     pub(super) fn new_key(&self) -> u64 {
         self.next_key.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The file of a segment with its directory.
+    /// Returns the cached page directory of a segment, if present.
     pub(super) fn file(&self, key: u64) -> Option<Arc<SegmentFile>> {
         self.held.lock().ask(key).map(|kept| match kept {
             Kept::File(file) => file,
@@ -64,7 +64,7 @@ impl SegmentCache {
         })
     }
 
-    /// A segment with what its rows name, or some of it.
+    /// Returns the cached segment if its series or stream dictionary is at least partially loaded.
     pub(super) fn segment(&self, key: u64) -> Option<Arc<Segment>> {
         match self.held.lock().ask(key)? {
             Kept::File(_) => None,
@@ -96,32 +96,32 @@ impl SegmentCache {
         self.trim();
     }
 
-    /// Gives up what is wanted least, where more is held than may be.
+    /// Evicts entries until the cache is within its capacity.
     pub(super) fn trim(&self) {
-        while let Some(given_up) = self.next_to_give_up() {
-            // Freed outside the lock, and before the next look at how much is held.
-            drop(given_up);
+        while let Some(evicted) = self.next_to_give_up() {
+            // Free the entry outside the lock, and before checking the cache size again.
+            drop(evicted);
         }
     }
 
     fn next_to_give_up(&self) -> Option<Entry> {
         let mut held = self.held.lock();
-        let is_too_much = || held.bytes + shared::memory_bytes() > self.bytes_max;
-        // Some of it may be what queries had that are over.
-        if !is_too_much() || shared::forget_gone() && !is_too_much() {
+        let is_over_capacity = || held.bytes + shared::memory_bytes() > self.bytes_max;
+        // Part of the usage may be interned series that only finished queries referenced.
+        if !is_over_capacity() || shared::sweep_if_due() && !is_over_capacity() {
             return None;
         }
         let key = held.least_wanted()?;
         held.remove(key)
     }
 
-    /// Forgets a segment that is gone.
+    /// Removes the cache entry of a segment that has been closed.
     pub(super) fn forget(&self, key: u64) {
         let removed = self.held.lock().remove(key);
         drop(removed);
     }
 
-    /// Memory that is held, roughly; what all stores of this process share is in it.
+    /// Returns the estimated cache size in bytes, including the process-wide interned series and streams.
     pub(crate) fn bytes(&self) -> usize {
         self.held.lock().bytes + shared::memory_bytes()
     }
@@ -140,12 +140,13 @@ impl Held {
         Some(entry)
     }
 
-    /// First what nobody has asked for while as many others were read as there are, then the oldest: a query over months
-    /// leaves the hours that dashboards look at.
+    /// Picks the entry to evict. Entries not accessed during the last N insertions, with N the entry count,
+    /// go first; ties go to the oldest window. A query over months therefore does not evict the recent data
+    /// that dashboards use.
     fn least_wanted(&self) -> Option<u64> {
-        let is_wanted = |entry: &Entry| entry.asked_at + self.segments.len() as u64 >= self.reads;
+        let is_recent = |entry: &Entry| entry.asked_at + self.segments.len() as u64 >= self.reads;
         let (key, _) =
-            self.segments.iter().min_by_key(|(key, entry)| (is_wanted(entry), entry.window, **key))?;
+            self.segments.iter().min_by_key(|(key, entry)| (is_recent(entry), entry.window, **key))?;
         Some(*key)
     }
 }
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_goes_first_but_for_what_nobody_asks_for() {
+    fn idle_entries_are_evicted_first_then_the_oldest_window() {
         let mut held = Held::default();
         let read = |held: &mut Held, id: u64, file: &Arc<SegmentFile>| {
             held.reads += 1;
@@ -169,11 +170,11 @@ mod tests {
         }
         assert_eq!(held.least_wanted(), Some(5));
         read(&mut held, 1, &file);
-        assert_eq!(held.least_wanted(), Some(1), "a look into the past leaves the last hours");
+        assert_eq!(held.least_wanted(), Some(1), "old windows do not evict recent ones");
         for _ in 0..5 {
             held.reads += 1;
             [1, 6, 7].iter().for_each(|id| drop(held.ask(*id)));
         }
-        assert_eq!(held.least_wanted(), Some(5), "nobody has asked for it");
+        assert_eq!(held.least_wanted(), Some(5), "not accessed recently");
     }
 }

@@ -1,4 +1,4 @@
-//! Columns of a page, each read and unpacked when it is asked for.
+//! Reads and decompresses the columns of a page on demand.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -12,7 +12,7 @@ use super::open::OpenSegment;
 use super::{PageColumn, PageInfo, SegmentError};
 use crate::column::{ColumnSource, FormatError, packed, table};
 
-/// The columns of one page. Each is read, and its checksum compared, when it is first asked for.
+/// The columns of one segment page. Each is read and its checksum verified on first access.
 #[derive(Debug)]
 pub(super) struct FileColumns<'a> {
     segment: &'a OpenSegment,
@@ -67,7 +67,7 @@ impl ColumnSource for FileColumns<'_> {
     }
 }
 
-/// The bytes of a page that was read as a whole, with its columns unpacked.
+/// Decompresses all columns of a fully read page and returns the reassembled page.
 pub(super) fn unpacked(page: Vec<u8>, info: &PageInfo) -> Result<Vec<u8>, FormatError> {
     if info.columns.iter().all(|column| column.unpacked_bytes == 0) {
         return Ok(page);

@@ -1,8 +1,8 @@
-//! A segment's definitions: one table of resources, one of scopes, one of metrics, one of series or streams.
+//! The definitions section of a segment: one table each of resources, scopes, metrics, and series or streams.
 //!
-//! The number of resources, scopes and metrics (varints), their tables, and then the series (the index of the resource,
-//! scope and metric of each as integers, their ids and attributes) or the streams. The number of series or streams is
-//! in the directory.
+//! Layout: the resource, scope and metric counts (varints), their three tables, then either the series
+//! (resource, scope and metric indices, followed by ids and attributes) or the streams. The series or stream
+//! count is stored in the directory.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::entities::{self, Entities, Owner, collect};
 use crate::model::{Metric, Series, SeriesId, Signal, Stream};
 use crate::page::Named;
 
-/// Series or streams of a segment, in the order of its groups.
+/// The series or streams that a segment's rows reference by index, ordered by (shard, tenant).
 #[derive(Debug)]
 pub(super) enum Names {
     Series(Vec<Arc<Series>>),
-    /// Only those that somebody asked for.
+    /// Series that are loaded on demand, per metric.
     SomeSeries(MetricIndex),
     Streams(Vec<Arc<Stream>>),
 }
@@ -36,7 +36,7 @@ impl Drop for Names {
 }
 
 impl Names {
-    /// Memory that they take, without the series or streams.
+    /// Returns the dictionary's memory usage in bytes, excluding the interned series or streams.
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             Names::SomeSeries(index) => index.memory_bytes(),
@@ -47,30 +47,31 @@ impl Names {
     pub(super) fn named(&self) -> Named<'_> {
         match self {
             Names::Series(series) => Named::Series(series),
-            // Rows are chosen by their places.
+            // Scans select these rows by series index and do not need the dictionary.
             Names::SomeSeries(_) => Named::Series(&[]),
             Names::Streams(streams) => Named::Streams(streams),
         }
     }
 
-    /// True when no group has two of one id, whose rows would be in no order.
-    pub(super) fn have_each_id_once(&self, groups: &[Group]) -> bool {
+    /// Returns whether ids are unique within each (shard, tenant) group. Entries with the same id have
+    /// interleaved rows.
+    pub(super) fn has_unique_ids(&self, groups: &[Group]) -> bool {
         match self {
-            Names::Series(series) => have_each_id_once(series, groups, |series| series.id),
+            Names::Series(series) => has_unique_ids(series, groups, |series| series.id),
             Names::SomeSeries(_) => true,
-            Names::Streams(streams) => have_each_id_once(streams, groups, |stream| stream.id),
+            Names::Streams(streams) => has_unique_ids(streams, groups, |stream| stream.id),
         }
     }
 }
 
-/// True when no group has two series or streams with one id. Those come next to each other.
-fn have_each_id_once<T, I: PartialEq>(items: &[T], groups: &[Group], id: impl Fn(&T) -> I) -> bool {
+/// Returns whether series or stream ids are unique within each group. Assumes that duplicates are adjacent.
+fn has_unique_ids<T, I: PartialEq>(items: &[T], groups: &[Group], id: impl Fn(&T) -> I) -> bool {
     let of_group = |group: &Group| items.get(group.names.clone()).unwrap_or_default();
     groups.iter().all(|group| of_group(group).windows(2).all(|pair| id(&pair[0]) != id(&pair[1])))
 }
 
-/// Columns of a segment's series: the resource, scope and metric of each, by index. Their ids and attributes follow in
-/// a table of their own.
+/// Column ids for the resource, scope and metric index of each series. Series ids and attributes follow in a
+/// separate table.
 mod owner {
     use crate::column::Column;
 
@@ -158,7 +159,7 @@ pub(super) fn decode(
     Ok(Names::Streams(streams))
 }
 
-/// Reads the selected series. Not all only of tables whose columns are found by their ids.
+/// Decodes the selected series. The positional table format supports only selecting all of them.
 pub(super) fn decode_series(
     reader: &mut Reader<'_>,
     format: TableFormat,
@@ -168,7 +169,7 @@ pub(super) fn decode_series(
     let mut at_resources = reader.clone();
     let all_resources = match selection.is_all() {
         true => Some(entities::decode_resources(reader, format, resource_count)?),
-        // Opening a table passes over it.
+        // Opening the table advances the reader past it.
         false => Table::open(reader, format).map(|_| None)?,
     };
     let scopes = entities::decode_scopes(reader, format, scopes)?;
@@ -206,14 +207,14 @@ pub(super) fn decode_series(
     })
 }
 
-/// The metrics of a segment, the metric of each of its series, by index, and the ids of these.
+/// The metrics of a segment, and the metric index and id of each of its series.
 pub(super) struct SeriesOwners {
     pub(super) metrics: Vec<Arc<Metric>>,
     pub(super) of_metric: Vec<usize>,
     pub(super) ids: Vec<SeriesId>,
 }
 
-/// Reads what tells series apart without their attributes; not of tables whose columns are found by their place.
+/// Decodes the metric and id of each series, skipping attributes. Not valid for the positional table format.
 pub(super) fn decode_owners(
     bytes: &[u8],
     format: TableFormat,
@@ -222,7 +223,7 @@ pub(super) fn decode_owners(
     let mut reader = Reader::new(bytes, "definitions");
     let names = reader.check_count(names as u64)?;
     let (_, _, metrics) = (reader.count()?, reader.count()?, reader.count()?);
-    // Resources and scopes: opening a table passes over it.
+    // Skip resources and scopes: opening a table advances the reader past it.
     for _ in 0..2 {
         Table::open(&mut reader, format)?;
     }

@@ -1,4 +1,4 @@
-//! A segment's directory and footer: the places and checksums of everything in the file.
+//! The directory and footer of a segment, which record the location and checksum of every section.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::entities::collect;
 use crate::model::{Shard, Signal, Tenant, Window};
 
 const MAGIC: [u8; 4] = *b"OTLS";
-/// The version of a file says how the columns of its tables are found, and in which order points are.
+/// Maps the version byte of a segment file to its table format.
 const VERSIONS: [(u8, TableFormat); 6] = [
     (1, TableFormat::ByPlace),
     (2, TableFormat::ById),
@@ -31,13 +31,13 @@ fn version_of(format: TableFormat) -> u8 {
     version.expect("every format has a version").0
 }
 
-/// The header of a file.
+/// Encodes the segment file header: magic number, version and signal.
 pub(super) fn header(format: TableFormat, signal: Signal) -> [u8; HEADER_LEN as usize] {
     let [a, b, c, d] = MAGIC;
     [a, b, c, d, version_of(format), signal.code(), 0, 0]
 }
 
-/// Columns of groups: shard, tenant, number of pages, number of series or streams, and the number of rows of each of these.
+/// Column ids of the directory's group table, which has one row per (shard, tenant).
 mod group {
     use crate::column::{Column, TableFormat};
 
@@ -45,11 +45,11 @@ mod group {
     pub(super) const TENANT: Column = Column::first(2);
     pub(super) const PAGES: Column = Column::first(3);
     pub(super) const NAMES: Column = Column::first(4);
-    /// One value for each series or stream. No table format of its own: whoever reads a file without it looks at the rows.
+    /// Row count of each series or stream. Needs no new format version: without it, readers scan the rows.
     pub(super) const NAME_ROWS: Column = Column::added(5, TableFormat::ById);
 }
 
-/// Columns of pages: their lengths, checksums and zone maps.
+/// Column ids of the directory's page table: lengths, checksums and zone maps.
 mod page {
     use crate::column::{Column, TableFormat};
 
@@ -60,28 +60,28 @@ mod page {
     pub(super) const LAST_ID: Column = Column::first(5);
     pub(super) const FIRST_TIME: Column = Column::first(6);
     pub(super) const LAST_TIME: Column = Column::first(7);
-    /// Of spans only. No table format of its own: a store that does not know the column may leave it out, since
-    /// [`super::SPAN_NANOS_ASSUMED`] stands for it then.
+    /// Latest span end time in the page (traces only). Needs no new format version: if an older writer omits
+    /// it, readers fall back to [`super::SPAN_NANOS_ASSUMED`].
     pub(super) const LAST_END: Column = Column::added(8, TableFormat::ById);
-    /// The number of columns of each page, and the id, stored length and checksum of each of these. No table format of
-    /// its own: a page without them is read whole.
+    /// Number of columns in each page; the `COLUMN_*` columns give their ids, stored lengths and checksums.
+    /// Needs no new format version: without them, pages are read in full.
     pub(super) const COLUMNS: Column = Column::added(9, TableFormat::ById);
     pub(super) const COLUMN_ID: Column = Column::added(10, TableFormat::ById);
     pub(super) const COLUMN_BYTES: Column = Column::added(11, TableFormat::ById);
     pub(super) const COLUMN_CHECKSUM: Column = Column::added(12, TableFormat::ById);
-    /// One more than the number of keys that the rows' own attributes have, or 0 where the page does not say them; and these
+    /// Number of distinct row attribute keys in each page plus one, or 0 if not recorded. `KEY` lists the
     /// keys.
     pub(super) const KEYS: Column = Column::added(13, TableFormat::ById);
     pub(super) const KEY: Column = Column::added(14, TableFormat::ById);
-    /// For each column of the pages what its bytes unpack to; 0 where they are not packed.
+    /// Uncompressed length of each page column; 0 if the column is not compressed.
     pub(super) const COLUMN_UNPACKED: Column = Column::added(15, TableFormat::Packed);
 }
 
-/// Time for which the spans of a page are taken to go on after the start of the last one, where the file does not say
-/// until when they do: an hour. Those that took longer are found by their starts only.
+/// Maximum span duration (one hour) assumed for pages that do not record their latest span end. Longer spans
+/// in such pages may be found only by their start time.
 const SPAN_NANOS_ASSUMED: u64 = 3_600_000_000_000;
 
-/// A stretch of the file with a checksum of its own.
+/// Length and checksum of a contiguous section of a segment file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Section {
     pub(super) len: u64,
@@ -94,25 +94,26 @@ impl Section {
     }
 }
 
-/// The places of everything in the file. Pages begin after the header; the definitions, the ids, the directory and the
-/// footer follow without gaps.
+/// Describes the layout of a segment file: header, pages, definitions, request ids, directory and footer, in
+/// that order and without gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     pub(super) signal: Signal,
     pub(super) window: Window,
     pub(super) definitions: Section,
-    /// Of a packed file what the definitions unpack to, 0 where these are not packed.
+    /// `Some` if the segment is compressed: the uncompressed length of the definitions section, or 0 if that
+    /// section is stored uncompressed.
     pub(super) packed: Option<u64>,
     pub(super) ids: Section,
     pub(super) id_count: u64,
     pub(super) groups: Vec<Group>,
     pub(super) pages: Vec<PageInfo>,
-    /// The number of rows of each series or stream; empty where the file does not say it.
+    /// Row count of each series or stream; empty if the file does not record it.
     pub(super) name_rows: Vec<u32>,
 }
 
 impl Directory {
-    /// Offset of the end of the pages.
+    /// Returns the file offset just past the last page.
     pub(super) fn pages_end(&self) -> u64 {
         self.pages.last().map_or(HEADER_LEN, |page| page.offset + page.bytes)
     }
@@ -166,7 +167,7 @@ impl Directory {
             rows.iter().map(|rows| u64::from(*rows)).sum::<u64>() == group.rows
         };
         if !name_rows.is_empty() && !groups.iter().all(fits) {
-            return Err(FormatError::Invalid { what: "rows of series or streams" });
+            return Err(FormatError::Invalid { what: "series or stream row counts" });
         }
         if groups.last().map_or(0, |group| group.pages.end) != pages.len() {
             return Err(FormatError::Invalid { what: "page range" });
@@ -194,7 +195,7 @@ fn encode_groups(table: &mut TableWriter<'_>, groups: &[Group], name_rows: &[u32
     });
 }
 
-/// The groups, and the number of rows of each of their series or streams, if the file says it.
+/// Decodes the (shard, tenant) groups and, if recorded, the row count of each series or stream.
 fn decode_groups(
     reader: &mut Reader<'_>,
     format: TableFormat,
@@ -223,7 +224,7 @@ fn decode_groups(
     Ok((groups, name_rows))
 }
 
-/// The range of the next `len` items after those before.
+/// Returns the range of `len` items starting at `*end` and advances `end`; `None` on overflow.
 fn next(end: &mut usize, len: usize) -> Option<Range<usize>> {
     let start = *end;
     *end = start.checked_add(len)?;
@@ -291,7 +292,7 @@ fn decode_pages(
     let mut last_ids = table.read_needed(page::LAST_ID, &all, bytes::decode_arrays)?.into_iter();
     let mut first_times = table.read_needed(page::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
     let mut last_times = table.read_needed(page::LAST_TIME, &all, integers::decode_u64)?.into_iter();
-    // Zero where there is no such column.
+    // Zero if the column is missing.
     let mut last_ends = table.read(page::LAST_END, &all, integers::decode_u64)?.into_iter();
     let mut columns = decode_columns(&mut table, count)?.into_iter();
     let mut keys = decode_keys(&mut table, count)?.into_iter();
@@ -332,7 +333,7 @@ fn decode_pages(
     })
 }
 
-/// The keys of the rows' own attributes in each page, where the file says them.
+/// Decodes the row attribute keys of each page; `None` for pages whose keys are not recorded.
 fn decode_keys(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Option<Vec<Arc<str>>>>, FormatError> {
     let counts: Vec<u32> = table.read(page::KEYS, &Selection::all(pages), integers::decode_as)?;
     let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
@@ -345,7 +346,7 @@ fn decode_keys(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Option<Vec
     Ok(counts.into_iter().map(of_page).collect())
 }
 
-/// The columns of each page; none of any where the file does not say where they are.
+/// Decodes the column metadata of each page. The lists are empty if the file does not record it.
 fn decode_columns(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Vec<PageColumn>>, FormatError> {
     if !table.has(page::COLUMNS) {
         return Ok(vec![Vec::new(); pages]);
@@ -364,7 +365,7 @@ fn decode_columns(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Vec<Pag
     columns.ok_or_else(|| table.invalid())
 }
 
-/// The footer of a file.
+/// The fixed-size footer of a segment file, which locates the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Footer {
     pub(super) format: TableFormat,
@@ -413,15 +414,15 @@ mod tests {
         fn hostile_directories_are_an_error_or_a_directory(
             bytes: Vec<u8>,
             by_id: bool,
-            is_packed: bool,
+            is_compressed: bool,
             is_traces: bool,
             flips in proptest::collection::vec(any::<(usize, u8)>(), 0..4),
         ) {
             for format in TableFormat::ALL {
                 let _ = Directory::decode(&bytes, format);
             }
-            let is_packed = by_id && is_packed;
-            let column = PageColumn { id: 1, bytes: 90, checksum: 7, unpacked_bytes: u64::from(is_packed) * 200 };
+            let is_compressed = by_id && is_compressed;
+            let column = PageColumn { id: 1, bytes: 90, checksum: 7, unpacked_bytes: u64::from(is_compressed) * 200 };
             let page = PageInfo {
                 group: 0,
                 first_row: 0,
@@ -440,14 +441,14 @@ mod tests {
                 signal: if is_traces { Signal::Traces } else { Signal::Logs },
                 window: Window(7),
                 definitions: Section { len: 1, checksum: 2 },
-                packed: is_packed.then_some(9),
+                packed: is_compressed.then_some(9),
                 ids: Section::default(),
                 id_count: 0,
                 groups: vec![group],
                 pages: vec![page],
                 name_rows: if by_id { vec![1, 2] } else { Vec::new() },
             };
-            let format = match (by_id, is_packed) {
+            let format = match (by_id, is_compressed) {
                 (false, _) => TableFormat::ByPlace,
                 (true, false) => TableFormat::ById,
                 (true, true) => TableFormat::Packed,

@@ -1,4 +1,4 @@
-//! The file of a segment: its directory, and what is read without a look at what rows name.
+//! A segment file: its directory, and the reads that do not need the series or stream dictionary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,14 +16,15 @@ use crate::column::{FormatError, Reader, Selection, TableFormat, packed};
 use crate::model::{RequestId, Series, Shard, Signal, Tenant};
 use crate::page::column_name;
 
-/// A whole file is read in pieces of this many bytes.
+/// Chunk size in bytes for copying or verifying a file.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// A segment that is in an object store comes in one request where its pages have so few bytes.
+/// A tiered segment whose pages total less than this many bytes is prefetched in full, in one request.
 const WHOLE_BYTES_MAX: u64 = 4 << 20;
 
-/// A segment's file. Its directory is in memory, everything else is read when it is asked for. The file is open only while
-/// it is read: event times decide how many segments there are, and a process may have far fewer files open.
+/// A segment file with its directory in memory; all other sections are read on demand. The file is open only
+/// during reads, because the segment count depends on client-supplied event times and can far exceed the file
+/// descriptor limit.
 #[derive(Debug)]
 pub struct SegmentFile {
     place: Place,
@@ -34,7 +35,7 @@ pub struct SegmentFile {
     last_end_unix_nano: u64,
 }
 
-/// The end of a file, checked: who it says it is.
+/// Reads and validates the footer, and returns it with its file offset.
 fn read_footer(file: &dyn DiskFile, path: &Path) -> Result<(Footer, u64), SegmentError> {
     let len = file.len().map_err(SegmentError::io("read", path))?;
     let start = len.checked_sub(FOOTER_LEN).filter(|start| *start >= HEADER_LEN);
@@ -46,7 +47,7 @@ fn read_footer(file: &dyn DiskFile, path: &Path) -> Result<(Footer, u64), Segmen
 }
 
 impl SegmentFile {
-    /// True when the file is there and ends as the one that `info` is of. Nothing more is read of it.
+    /// Returns whether the file's length and the checksum in its footer match `info`. Reads only the footer.
     pub(crate) fn is_there(place: &Place, info: &SegmentInfo) -> Result<bool, SegmentError> {
         let file = place.open().map_err(SegmentError::io("open", place.path()))?;
         let (footer, start) = read_footer(&*file, place.path())?;
@@ -58,7 +59,7 @@ impl SegmentFile {
         SegmentFile::open_at(&Place::file(disk, path))
     }
 
-    /// As [`SegmentFile::open`], wherever its bytes are.
+    /// Same as [`SegmentFile::open`], for a segment on local disk or in the object store.
     pub(crate) fn open_at(place: &Place) -> Result<Self, SegmentError> {
         let path = place.path();
         let file = place.open().map_err(SegmentError::io("open", path))?;
@@ -76,7 +77,7 @@ impl SegmentFile {
         if first != header(footer.format, directory.signal) {
             return Err(damaged(FormatError::Magic { what: "a segment" }));
         }
-        // Everything is contiguous, so that there is no byte in the file without a checksum.
+        // Sections must be contiguous, so that a checksum covers every byte.
         let (definitions, ids) = (directory.definitions, directory.ids);
         let end = directory.pages_end().checked_add(definitions.len).and_then(|at| at.checked_add(ids.len));
         if end != Some(directory_start) {
@@ -96,12 +97,12 @@ impl SegmentFile {
         })
     }
 
-    /// The format of its tables.
+    /// Returns the table format that the segment is encoded in.
     pub(crate) fn table_format(&self) -> TableFormat {
         self.format
     }
 
-    /// The file, to read several pages of it.
+    /// Opens the file. The handle can be reused to read several pages.
     pub(crate) fn file(&self) -> Result<Box<dyn DiskFile>, SegmentError> {
         self.place.open().map_err(SegmentError::io("open", self.path()))
     }
@@ -110,7 +111,7 @@ impl SegmentFile {
         &self.info
     }
 
-    /// The greatest of [`PageInfo::last_end_unix_nano`]; 0 when there are no rows.
+    /// Returns the maximum [`PageInfo::last_end_unix_nano`] over all pages; 0 if there are no rows.
     pub fn last_end_unix_nano(&self) -> u64 {
         self.last_end_unix_nano
     }
@@ -119,21 +120,21 @@ impl SegmentFile {
         self.place.path()
     }
 
-    /// Says that what its rows name will be read soon. A small segment comes whole.
+    /// Prefetches the definitions section from the object store, and also the pages if the segment is small.
     pub(crate) fn expect_names(&self) {
         let (start, names) = (self.directory.pages_end(), self.directory.definitions);
         let start = if start < WHOLE_BYTES_MAX { 0 } else { start };
         self.place.expect(start..self.directory.pages_end() + names.len);
     }
 
-    /// Reads the series or streams that its rows name.
+    /// Reads the dictionary of series or streams that the segment's rows reference.
     pub(super) fn read_names(&self) -> Result<Names, SegmentError> {
         let (bytes, count) = (self.read_definitions()?, self.directory.name_count());
         let names = definitions::decode(&bytes, self.format, self.info.signal, count);
         names.map_err(SegmentError::damaged(self.path()))
     }
 
-    /// Reads some of its series.
+    /// Reads the selected series from the definitions section.
     pub(super) fn read_series(&self, selection: &Selection) -> Result<Vec<Arc<Series>>, SegmentError> {
         let bytes = self.read_definitions()?;
         let series =
@@ -141,7 +142,7 @@ impl SegmentFile {
         series.map_err(SegmentError::damaged(self.path()))
     }
 
-    /// Reads which metric each of its series has. Only where [`SegmentFile::row_ends`] are known.
+    /// Reads the metric and id of each series. Requires a file that records [`SegmentFile::row_ends`].
     pub(super) fn read_series_owners(&self) -> Result<SeriesOwners, SegmentError> {
         let (bytes, count) = (self.read_definitions()?, self.directory.name_count());
         definitions::decode_owners(&bytes, self.format, count).map_err(SegmentError::damaged(self.path()))
@@ -156,7 +157,7 @@ impl SegmentFile {
         }
     }
 
-    /// Length of the file with its pages unpacked; 0 where they are not packed.
+    /// Returns the file size with all pages decompressed; 0 if the segment is not compressed.
     pub(super) fn unpacked_bytes(&self) -> u64 {
         if !self.is_packed() {
             return 0;
@@ -165,24 +166,25 @@ impl SegmentFile {
         more.fold(self.info.bytes, u64::saturating_add)
     }
 
-    /// True when it was packed.
+    /// Returns whether the segment was written with zstd compression enabled.
     pub(crate) fn is_packed(&self) -> bool {
         self.directory.packed.is_some()
     }
 
-    /// The requests whose rows are here, sorted by (request, digest). Read from the file at each call.
+    /// Returns the requests applied to this segment, sorted by (request, digest). Reads the file on every
+    /// call.
     pub fn ids(&self) -> Result<Vec<AppliedId>, SegmentError> {
         self.ids_of(|_| true)
     }
 
-    /// As [`Segment::ids`], only of the requests that `take` wants.
+    /// Same as [`SegmentFile::ids`], restricted to requests for which `take` returns true.
     pub fn ids_of(&self, take: impl Fn(RequestId) -> bool) -> Result<Vec<AppliedId>, SegmentError> {
         let (bytes, count) = (self.read_ids()?, self.directory.id_count);
         ids::decode(&bytes, self.format, count, take).map_err(SegmentError::damaged(self.path()))
     }
 
-    /// The requests whose rows are here, without what is known of each: sorted, and more than once where several
-    /// bodies came under one id.
+    /// Returns the segment's sorted request ids, without digests or shards. An id is repeated if it was used
+    /// with several bodies.
     pub fn requests(&self) -> Result<Vec<RequestId>, SegmentError> {
         let (bytes, count) = (self.read_ids()?, self.directory.id_count);
         ids::decode_requests(&bytes, self.format, count).map_err(SegmentError::damaged(self.path()))
@@ -193,7 +195,7 @@ impl SegmentFile {
         read_section(&*self.file()?, self.path(), start, self.directory.ids, "applied ids")
     }
 
-    /// Shards and tenants with rows here, in the order of the rows.
+    /// Returns the segment's (shard, tenant) groups, in row order.
     pub fn groups(&self) -> &[Group] {
         &self.directory.groups
     }
@@ -203,7 +205,7 @@ impl SegmentFile {
         &self.directory.pages
     }
 
-    /// The groups of a tenant in these shards.
+    /// Returns the row groups that belong to `tenant` and one of `shards`.
     pub fn groups_of<'a>(
         &'a self,
         tenant: &'a Tenant,
@@ -222,19 +224,18 @@ impl SegmentFile {
         pages.map(|page| (page, &self.directory.pages[page]))
     }
 
-    /// For each series or stream the end of its rows among those of its group, by index in [`Segment::all_series`] or among
-    /// the streams; empty where the file does not say it. Rows of one id that was sent with several definitions are not in
-    /// the order of these.
+    /// Returns the end row of each series or stream within its group; empty if the file does not record it.
+    /// Dictionary entries that share an id have interleaved rows, so only their combined range is meaningful.
     pub(crate) fn row_ends(&self) -> &RowEnds {
         &self.row_ends
     }
 
-    /// Number of its series or streams.
+    /// Returns the number of series or streams in the segment's dictionary.
     pub(crate) fn name_count(&self) -> usize {
         self.directory.name_count()
     }
 
-    /// The rows of each tenant, sorted by tenant.
+    /// Returns the row count and stored size of each tenant, sorted by tenant.
     pub(super) fn tenant_shares(&self) -> Vec<TenantShare> {
         let mut shares: BTreeMap<&Tenant, (u64, u64)> = BTreeMap::new();
         for group in self.groups() {
@@ -247,7 +248,7 @@ impl SegmentFile {
         shares.into_iter().map(share).collect()
     }
 
-    /// What takes its bytes: each column of its rows, and what it has beside them. All together are the whole file.
+    /// Breaks down the file size into (label, bytes) pairs, one per column and metadata section.
     pub fn shares(&self) -> Vec<(String, u64)> {
         let mut columns: BTreeMap<u32, u64> = BTreeMap::new();
         for column in self.pages().iter().flat_map(|page| &page.columns) {
@@ -261,16 +262,16 @@ impl SegmentFile {
         let mut shares: Vec<_> =
             columns.into_iter().map(|(id, bytes)| (column_name(self.info.signal, id), bytes)).collect();
         shares.extend([
-            ("where columns begin".to_owned(), in_pages - in_columns),
-            (format!("names of {named} and resources"), definitions.len),
+            ("column offsets".to_owned(), in_pages - in_columns),
+            (format!("{named} and resources"), definitions.len),
             ("request ids".to_owned(), ids.len),
-            ("directory of pages".to_owned(), rest),
+            ("page directory".to_owned(), rest),
         ]);
         shares.retain(|(_, bytes)| *bytes > 0);
         shares
     }
 
-    /// Bytes of rows of each of [`SegmentInfo::shards`].
+    /// Returns the stored size of each shard's pages in bytes, in the order of [`SegmentInfo::shards`].
     pub(crate) fn shard_bytes(&self) -> Vec<u64> {
         let of = |shard: &Shard| {
             let groups = self.groups().iter().filter(|group| group.shard == *shard);
@@ -279,7 +280,7 @@ impl SegmentFile {
         self.info.shards.iter().map(of).collect()
     }
 
-    /// Memory that it takes, roughly.
+    /// Estimates the memory usage of the loaded directory in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let keys = |page: &PageInfo| page.keys.as_ref().map_or(0, |keys| keys.len() * 48);
         let page = |page: &PageInfo| size_of::<PageInfo>() + size_of_val(&*page.columns) + keys(page);
@@ -290,7 +291,7 @@ impl SegmentFile {
             + self.row_ends.memory_bytes()
     }
 
-    /// Bytes of the file as it is on disk, at most `len` of them; none at its end.
+    /// Reads up to `len` raw bytes at `offset`. Returns an empty vector at the end of the file.
     pub fn read_file(&self, offset: u64, len: u64) -> Result<Vec<u8>, SegmentError> {
         let end = offset.saturating_add(len).min(self.info.bytes);
         let mut bytes = vec![0; end.saturating_sub(offset) as usize];
@@ -298,7 +299,8 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// Writes its end into a file of its own, for a segment whose bytes are in an object store. Returns where the end begins.
+    /// Writes the header and segment index (request ids, directory, footer) to `path`, as the local file of a
+    /// tiered segment. Returns the offset of the index within the segment.
     pub(crate) fn write_end(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
         let (from, to) = (self.file().map_err(std::io::Error::other)?, disk.open(path, true)?);
         let start = self.directory.pages_end() + self.directory.definitions.len;
@@ -314,7 +316,7 @@ impl SegmentFile {
         Ok(start)
     }
 
-    /// Reads the whole file and compares its checksum, when it is copied.
+    /// Reads the whole file and verifies its checksum. Used when a segment is copied.
     pub fn verify(&self) -> Result<(), SegmentError> {
         let file = self.file()?;
         let end = self.info.bytes - FOOTER_LEN;
@@ -334,7 +336,7 @@ impl SegmentFile {
     }
 }
 
-/// Reads a section and compares its checksum. The caller has checked that the section lies within the file.
+/// Reads a section and verifies its checksum. The caller must ensure that the section lies within the file.
 pub(super) fn read_section(
     file: &dyn DiskFile,
     path: &Path,

@@ -1,4 +1,4 @@
-//! The requests whose rows a segment holds, sorted by id and digest.
+//! The request id section of a segment: the applied requests, sorted by id and digest.
 
 use super::AppliedId;
 use crate::column::{
@@ -10,8 +10,7 @@ use crate::model::{RequestId, Shard};
 /// Request id: 16 bytes, big-endian.
 const REQUEST: Column = Column::first(1);
 const DIGEST: Column = Column::first(2);
-/// Sets of shards, each as the varints of its first shard and of the differences from shard to shard, so that equal
-/// sets are one dictionary entry.
+/// The shard set of each request, as a string of delta-encoded varints. Equal sets share a dictionary entry.
 const SHARDS: Column = Column::first(3);
 
 pub(super) fn encode(format: TableFormat, ids: &[AppliedId]) -> Vec<u8> {
@@ -32,7 +31,7 @@ pub(super) fn encode(format: TableFormat, ids: &[AppliedId]) -> Vec<u8> {
     out
 }
 
-/// The request ids alone.
+/// Decodes only the request ids, skipping digests and shard sets.
 pub(super) fn decode_requests(
     bytes: &[u8],
     format: TableFormat,
@@ -44,7 +43,7 @@ pub(super) fn decode_requests(
     Ok(requests.into_iter().map(|id| RequestId(u128::from_be_bytes(id))).collect())
 }
 
-/// The ids of the requests that `take` wants.
+/// Decodes the entries of the requests for which `take` returns true.
 pub(super) fn decode(
     bytes: &[u8],
     format: TableFormat,

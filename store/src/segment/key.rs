@@ -5,25 +5,25 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::column::TableFormat;
 use crate::column::canonical::RowRef;
 
-/// A row's key: (series id, time), (stream id, effective time, request, ordinal) or (trace id, start, span
-/// id, kind).
+/// The sort key of a row: (metric hash, series id, time) for points, (stream id, effective time, request,
+/// ordinal) for log records, and (trace id, start, span id, kind) for spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey {
-    /// For points, in segments of [`TableFormat::ByMetric`], a hash of their metric's name: what a query looks for is
-    /// together then, and not spread over all pages. 0 elsewhere.
+    /// Hash of the metric name, which clusters the points of a metric in a few pages. 0 for other signals and
+    /// for formats older than [`TableFormat::ByMetric`].
     pub metric: u32,
-    /// Series, stream or trace id; ids of bytes are big-endian numbers.
+    /// Series, stream or trace id. Trace ids are interpreted as big-endian integers.
     pub id: u128,
     /// Event time.
     pub time_unix_nano: u64,
-    /// Request or span id; 0 for points.
+    /// Request id for log records, span id for spans, 0 for points.
     pub item: u128,
-    /// Ordinal in the request, or the kind of a span; 0 for points.
+    /// Position in the request for log records, span kind for spans, 0 for points.
     pub ordinal: u32,
 }
 
 impl RowKey {
-    /// The key in a segment of this format.
+    /// Returns the sort key of `row` in a segment of the given format.
     pub fn of<'r>(row: impl Into<RowRef<'r>>, format: TableFormat) -> Self {
         match row.into() {
             RowRef::Metric(row) => RowKey {
@@ -48,7 +48,7 @@ impl RowKey {
                 id: u128::from_be_bytes(row.span.trace_id),
                 time_unix_nano: row.span.start_time_unix_nano,
                 item: u128::from(u64::from_be_bytes(row.span.span_id)),
-                // Last, so that files from before it was in the key are in order.
+                // The kind sorts last, so that files written before it joined the key remain sorted.
                 ordinal: u32::from(row.span.kind),
             },
         }

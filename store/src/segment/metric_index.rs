@@ -1,6 +1,6 @@
-//! The series of a segment by their metrics, read when they are asked for: a segment may name a hundred thousand series,
-//! and most queries look at those of one metric. Of these most are in the segment before too, where the query has chosen
-//! them by their ids: only the others are read.
+//! Loads the series of a segment on demand, per metric. A segment can have 100,000 series, but most queries
+//! need only one metric. Series that the query has already evaluated in another segment are recognized by id
+//! and not decoded again.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -17,29 +17,30 @@ use crate::model::{Metric, Series, SeriesId};
 #[derive(Debug)]
 pub(super) struct MetricIndex {
     metrics: Vec<OfMetric>,
-    /// Number of series of the segment.
+    /// Total number of series in the segment.
     names: usize,
-    /// The ids of all series, until somebody asked for those of a metric.
+    /// The ids of all series. Dropped by the first lookup, which retains only the ids of the matching
+    /// metrics.
     ids: Mutex<Option<Ids>>,
-    /// Series that somebody needed. Replaced when there are more, so that nobody holds the lock while looking at them.
+    /// The series loaded so far. Copy-on-write, so that readers do not hold the lock while iterating.
     series: Mutex<Arc<SomeSeries>>,
-    /// Held while the file is read: the threads of one query ask for the same series.
+    /// Held while loading from the file, so that a query's threads do not load the same series twice.
     reading: Mutex<()>,
 }
 
-/// Series with their indices, in order.
+/// (dictionary index, series) pairs, sorted by index.
 type SomeSeries = Vec<(u32, Arc<Series>)>;
 
 #[derive(Debug)]
 struct OfMetric {
     metric: Arc<Metric>,
-    /// Indices of its series, in order: those of a shard follow each other.
+    /// Dictionary indices of the metric's series, as sorted ranges. Series in the same shard are contiguous.
     names: Vec<Range<u32>>,
-    /// The ids of these, once somebody asked for them.
+    /// Ids of the metric's series, loaded on first use.
     ids: OnceLock<Ids>,
 }
 
-/// Ids of series, which count as memory of segments.
+/// Series ids whose memory is charged to the segment cache until they are dropped.
 #[derive(Debug)]
 struct Ids(Box<[SeriesId]>);
 
@@ -57,12 +58,13 @@ impl Drop for Ids {
 }
 
 impl OfMetric {
-    /// Its series that are in `named`, which are in order: runs of indices, with the ids of each run.
+    /// Intersects this metric's series with the sorted index ranges `named`. Yields each resulting range with
+    /// its series ids.
     fn named<'a>(
         &'a self,
         named: &'a [Range<usize>],
     ) -> impl Iterator<Item = (Range<u32>, &'a [SeriesId])> + use<'a> {
-        let mut ids = &*self.ids.get().expect("ids are read before they are looked at").0;
+        let mut ids = &*self.ids.get().expect("series ids are loaded before use").0;
         self.names.iter().flat_map(move |names| {
             let of_run;
             (of_run, ids) = ids.split_at(names.len());
@@ -78,7 +80,8 @@ impl OfMetric {
 }
 
 impl MetricIndex {
-    /// `None` where the rows of a file can be read only with all that it names.
+    /// Builds the index. Returns `None` if the segment needs its full dictionary, because it lacks per-series
+    /// row counts or has duplicate series ids.
     pub(super) fn of(file: &SegmentFile) -> Result<Option<Self>, SegmentError> {
         if !file.row_ends().are_known() {
             return Ok(None);
@@ -104,8 +107,8 @@ impl MetricIndex {
         Ok(Some(MetricIndex { metrics, names: of_metric.len(), ids, series, reading }))
     }
 
-    /// Visits the series of the metrics that `choice` takes, as far as they are in `named`, which are in order. Blocks where
-    /// they were not read yet.
+    /// Visits each series that is within the sorted index ranges `named` and whose metric matches the
+    /// visitor. Blocks on I/O if the series are not loaded.
     pub(super) fn each_series(
         &self,
         file: &SegmentFile,
@@ -132,7 +135,7 @@ impl MetricIndex {
         if unknown.is_empty() {
             return Ok(());
         }
-        // Those of one metric are.
+        // Already sorted if only one metric matched.
         if !unknown.is_sorted() {
             unknown.sort_unstable();
         }
@@ -166,7 +169,7 @@ impl MetricIndex {
         Ok(())
     }
 
-    /// Series among which are `names`, which are in order. Those that nobody needed before are read.
+    /// Loads any missing series among the sorted dictionary indices `names`, and returns all loaded series.
     fn read_series(&self, file: &SegmentFile, names: &[u32]) -> Result<Arc<SomeSeries>, SegmentError> {
         let known = || {
             let known = self.series.lock().clone();
@@ -196,13 +199,14 @@ impl MetricIndex {
         self.reading.is_locked()
     }
 
-    /// Memory that it takes, without its series and their ids.
+    /// Estimates the index's memory usage in bytes, excluding series and series ids.
     pub(super) fn memory_bytes(&self) -> usize {
         self.metrics.iter().map(|of| 256 + size_of_val(&*of.names)).sum()
     }
 }
 
-/// Visits those of some series whose indices are in `names`, until one is missing. Returns how many there were.
+/// Visits the series at the sorted indices `names`, stopping at the first one not loaded. Returns the number
+/// visited.
 fn each_of(series: &SomeSeries, names: &[u32], mut visit: impl FnMut(u32, &Arc<Series>)) -> usize {
     let mut series = series.iter();
     let found = names.iter().take_while(|name| {

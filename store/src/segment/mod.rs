@@ -1,8 +1,9 @@
-//! A segment: an immutable file of rows of one signal and window, sorted by (shard, tenant, key).
-//! docs/format/segment.md has it byte by byte.
+//! A segment is an immutable file with the rows of one signal and window, sorted by (shard, tenant, key).
+//! `docs/format/segment.md` specifies the format.
 //!
-//! [`SegmentWriter`] takes rows in order; [`SegmentFile`] reads the footer and the directory when it is opened, [`Segment`]
-//! the definitions too, and then single pages. Everything has a checksum that is checked before a byte of it is used.
+//! [`SegmentWriter`] writes sorted rows. [`SegmentFile`] loads the footer and directory; [`Segment`] also
+//! loads the series or stream dictionary and reads individual pages. Every section's checksum is verified
+//! before use.
 
 pub(crate) mod cache;
 mod columns;
@@ -39,12 +40,12 @@ pub(crate) use place::Tiered;
 pub use reader::Segment;
 pub use writer::SegmentWriter;
 
-/// The most rows in a page.
+/// Maximum number of rows in a page.
 pub const PAGE_ROWS_MAX: usize = 4096;
-/// Bytes of rows, roughly, at which a page is cut early.
+/// Limit on the estimated in-memory size of a page's rows, in bytes. Reaching it starts a new page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// One row for a segment.
+/// A row of any signal, as input to [`SegmentWriter`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum SegmentRow {
     Metric(MetricRow),
@@ -70,49 +71,50 @@ impl From<SpanRow> for SegmentRow {
     }
 }
 
-/// A request that was applied, for deduplication.
+/// Record of an applied write request, used to deduplicate retries.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AppliedId {
     pub request: RequestId,
     /// xxh3 of the request's body.
     pub digest: u64,
-    /// The shards whose parts were applied, sorted.
+    /// The shards that the request was applied to, sorted.
     pub shards: Vec<Shard>,
 }
 
-/// The properties of a segment that are known without reading it.
+/// Basic segment metadata, stored in the manifest and available without opening the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentInfo {
     pub signal: Signal,
     pub window: Window,
     pub rows: u64,
-    /// Length of the file.
+    /// File size in bytes.
     pub bytes: u64,
-    /// Least event time; 0 when there are no rows.
+    /// Earliest event time; 0 if there are no rows.
     pub min_time_unix_nano: u64,
-    /// Greatest event time; 0 when there are no rows.
+    /// Latest event time; 0 if there are no rows.
     pub max_time_unix_nano: u64,
-    /// Shards with rows, sorted.
+    /// The shards that have rows in the segment, sorted.
     pub shards: Vec<Shard>,
     /// xxh3 of the file up to its footer.
     pub checksum: u64,
 }
 
-/// A segment as the manifest names it.
+/// The manifest entry of a segment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SegmentMeta {
-    /// Number in the name of the file; never used twice.
+    /// Segment id, used as the file name. Never reused.
     pub id: u64,
-    /// 0 after a flush, one more with every merge.
+    /// Compaction level: 0 after a flush, incremented by each compaction.
     pub level: u32,
     pub info: SegmentInfo,
-    /// `None` where an older version wrote the manifest.
+    /// Summary statistics; `None` if an older release wrote the manifest.
     #[serde(default)]
     pub outline: Option<Outline>,
-    /// When rows were last added to what it is made of; 0 where an older version wrote the manifest.
+    /// When new rows were last added to this segment or its compaction inputs; 0 in manifests of older
+    /// releases.
     #[serde(default)]
     pub added_unix_nano: u64,
-    /// Where it is once it was moved into the object store.
+    /// Location in the object store; `None` if the segment has not been tiered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiered: Option<Tiered>,
 }
@@ -122,17 +124,18 @@ impl SegmentMeta {
         SegmentMeta { id, level, info, outline: None, added_unix_nano, tiered: None }
     }
 
-    /// Bytes that it takes on this machine's disk.
+    /// Returns the segment's size on local disk in bytes.
     pub(crate) fn local_bytes(&self) -> u64 {
         self.tiered.as_ref().map_or(self.info.bytes, Tiered::local_bytes)
     }
 
-    /// True when its bytes are in an object that all replicas share.
+    /// Returns whether the segment is stored in an object shared by all replicas.
     pub(crate) fn is_shared(&self) -> bool {
         self.shared_for().is_some()
     }
 
-    /// True when the rows that its file has of a shard are rows of this store.
+    /// Returns whether this store owns the segment's rows for `shard`. A shared object can also contain other
+    /// shards.
     pub(crate) fn counts_for(&self, shard: Shard) -> bool {
         self.shared_for().is_none_or(|shards| shards.contains(&shard))
     }
@@ -142,31 +145,33 @@ impl SegmentMeta {
     }
 }
 
-/// What is asked of segments that nobody reads.
+/// Summary statistics of a segment, available without opening its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outline {
-    /// The latest end of its spans, at least roughly; the greatest event time for other signals.
+    /// Latest span end time (estimated for old files), or the latest event time for other signals.
     pub last_end_unix_nano: u64,
-    /// Bytes of rows of each of [`SegmentInfo::shards`].
+    /// Stored size of each shard's pages in bytes, in the order of [`SegmentInfo::shards`].
     pub shard_bytes: Vec<u64>,
-    /// The shares of the tenants with rows here, sorted; `None` where they are many.
+    /// Row count and size per tenant, sorted by tenant; `None` if there are too many tenants.
     #[serde(default)]
     pub tenants: Option<Vec<TenantShare>>,
-    /// Length of the file with its pages unpacked; 0 where it could be packed and is not, `None` where it cannot be.
+    /// File size with all pages decompressed; 0 if not compressed, `None` if the format does not support
+    /// compression.
     #[serde(default)]
     pub unpacked_bytes: Option<u64>,
 }
 
-/// The rows of a tenant in a segment.
+/// Row count and stored size of one tenant's data in a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TenantShare {
     pub tenant: Tenant,
     pub rows: u64,
-    /// Stored length of its pages.
+    /// Stored size of the tenant's pages in bytes.
     pub bytes: u64,
 }
 
-/// The most tenants that an outline names: the manifest has one for each segment, and is written anew at each change.
+/// Maximum number of tenants listed in a segment summary. Keeps the manifest small: it has one summary per
+/// segment and is rewritten on every change.
 const TENANTS_IN_OUTLINE: usize = 16;
 
 impl Outline {
@@ -186,72 +191,72 @@ pub struct Group {
     pub shard: Shard,
     pub tenant: Tenant,
     pub rows: u64,
-    /// Indices of its pages.
+    /// Index range of the group's pages.
     pub pages: Range<usize>,
-    /// Indices of its series or streams in the segment's table.
+    /// Index range of the group's series or streams in the segment's dictionary.
     pub(crate) names: Range<usize>,
 }
 
-/// A page's zone map.
+/// The directory entry of a page: its location, checksum and zone map (id and time ranges).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageInfo {
-    /// Index of the page's group in [`Segment::groups`], which has its shard and tenant.
+    /// Index of the page's (shard, tenant) group in [`SegmentFile::groups`].
     pub group: usize,
-    /// The place of its first row among those of the group.
+    /// Index of the page's first row within its group.
     pub(crate) first_row: u64,
     pub rows: u64,
-    /// Stored length of the page.
+    /// Stored size of the page in bytes.
     pub bytes: u64,
-    /// Least and greatest series id, stream id or trace id (big-endian).
+    /// Minimum and maximum series id, stream id or trace id (big-endian) in the page.
     pub ids: RangeInclusive<u128>,
-    /// Least and greatest event time.
+    /// Earliest and latest event time in the page.
     pub time_unix_nano: RangeInclusive<u64>,
-    /// The latest end of its spans, at least roughly; the greatest event time for other signals.
+    /// Latest span end time (estimated for old files), or the latest event time for other signals.
     pub last_end_unix_nano: u64,
     offset: u64,
     checksum: u64,
-    /// Its columns, which can be read alone; none where the file does not say where they are.
+    /// Metadata for reading the page's columns individually; empty if the file does not record it.
     columns: Vec<PageColumn>,
-    /// The keys of its rows' own attributes, where the file says them.
+    /// The distinct attribute keys of the page's rows; `None` if not recorded.
     keys: Option<Vec<Arc<str>>>,
 }
 
-/// A column of a page, after those before it. The last one ends with the page.
+/// Id, size and checksum of a page column. Columns are stored contiguously, up to the end of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PageColumn {
     id: u32,
     bytes: u64,
     checksum: u64,
-    /// Length of what its bytes unpack to; 0 where they are as they were encoded.
+    /// Size of the column after decompression; 0 if it is not compressed.
     unpacked_bytes: u64,
 }
 
 impl PageInfo {
-    /// Length of the page when its columns are unpacked.
+    /// Returns the size of the page in bytes with all columns decompressed.
     pub(crate) fn unpacked_bytes(&self) -> u64 {
         let more = self.columns.iter().map(|column| column.unpacked_bytes.saturating_sub(column.bytes));
         more.fold(self.bytes, u64::saturating_add)
     }
 }
 
-/// The reason why a segment could not be written or read.
+/// An error in reading or writing a segment.
 #[derive(Debug, Error)]
 pub enum SegmentError {
     #[error("cannot {doing} segment {}: {source}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("segment {} is damaged: {source}", path.display())]
+    #[error("segment {} is corrupt: {source}", path.display())]
     Damaged { path: PathBuf, source: FormatError },
 }
 
-/// True when an error says that a file, or its end, is not there.
+/// Returns whether `error` indicates a missing or truncated file.
 pub(crate) fn is_absence(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
 }
 
 impl SegmentError {
-    /// True when the file, or bytes of it, are not there as they were written. A file that cannot be read now may be
-    /// readable later, and bytes that match their checksum and do not decode are a fault of the program, which other
-    /// replicas share.
+    /// Returns whether the error means data loss: the file is missing, truncated or corrupt. Other I/O errors
+    /// may be transient. A decoding failure despite a valid checksum is a software bug that would affect all
+    /// replicas.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             SegmentError::Io { source, .. } => is_absence(source),
@@ -264,7 +269,7 @@ impl SegmentError {
         }
     }
 
-    /// True when bytes of rows, or of what they name, are not those that were written, or not in the object store any more.
+    /// Returns whether row data or definitions failed their checksum or are missing from the object store.
     pub(crate) fn is_of_rows(&self) -> bool {
         let rows = ["page", "column", "definitions", "segment"];
         match self {

@@ -1,4 +1,4 @@
-//! The segments that a store has open. The file of a retired one goes with the last pin that shows it.
+//! The open segments of a store. An obsolete segment's file is deleted once no pin references it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,13 +22,13 @@ use crate::segment::request_filter::RequestFilter;
 use crate::segment::shelf::Shelf;
 use crate::segment::{AppliedId, Outline, Segment, SegmentError, SegmentFile, SegmentMeta};
 
-/// Files that nothing shows any more, to be removed by the next maintenance.
+/// Unreferenced files, to be deleted by the next maintenance pass.
 pub(crate) type Trash = Arc<Mutex<BTreeSet<PathBuf>>>;
 
-/// The first loss of synced data that was found (PROTOCOL, LOSS).
+/// Publishes a description of the first detected loss of fsynced data (PROTOCOL, LOSS).
 pub(crate) type Loss = Arc<watch::Sender<Option<String>>>;
 
-/// Records a loss; returns true when it is the first.
+/// Records a data loss unless one is already recorded. Returns true if this is the first.
 pub(crate) fn note_loss(loss: &Loss, what: impl FnOnce() -> String) -> bool {
     loss.send_if_modified(|lost| lost.is_none() && lost.replace(what()).is_none())
 }
@@ -38,17 +38,17 @@ pub(crate) fn segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:020}.seg"))
 }
 
-/// Path of the file with the end of a segment that is in the object store.
+/// Returns the path of the local index file of a tiered segment.
 pub(crate) fn end_path(dir: &Path, file: u64) -> PathBuf {
     dir.join(format!("{file:020}.end"))
 }
 
-/// Path of the file that a segment has on this machine's disk.
+/// Returns the path of a segment's local file: the segment itself, or its index file if tiered.
 pub(crate) fn local_path(dir: &Path, meta: &SegmentMeta) -> PathBuf {
     meta.tiered.as_ref().map_or_else(|| segment_path(dir, meta.id), |tiered| end_path(dir, tiered.file))
 }
 
-/// Number in the name of a file of a segment; `None` where it is not that of one.
+/// Parses the file number from the name of a segment or index file; `None` for other files.
 pub(crate) fn file_number(path: &Path) -> Option<u64> {
     let (name, extension) = path.file_name()?.to_str()?.rsplit_once('.')?;
     let digits = match extension {
@@ -59,34 +59,34 @@ pub(crate) fn file_number(path: &Path) -> Option<u64> {
     if digits.len() == 20 { digits.parse().ok() } else { None }
 }
 
-/// Extension of a peer's segment that was received whole and is not installed yet. Its name is made of its content.
+/// File extension of a segment that was fully received from a peer but is not installed yet.
 pub(crate) const RECEIVED: &str = "received";
-/// Extension of the end of one that waits in the object store.
+/// File extension of the local index of a received segment that is staged in the object store.
 pub(crate) const SHELVED: &str = "shelved";
-/// Extension of a peer's segment that is on its way.
+/// File extension of a segment that is still being downloaded from a peer.
 pub(crate) const PARTIAL: &str = "part";
 
-/// True when a file is a segment that was received whole.
+/// Returns whether `path` is a segment that was fully received from a peer and awaits installation.
 pub(crate) fn is_received(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == RECEIVED)
 }
 
-/// What the segments of a store share.
+/// State shared by all segments of a store: storage backends, metadata cache and deletion queues.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentHome {
     pub disk: Arc<dyn Disk>,
     pub cache: Arc<SegmentCache>,
     pub trash: Trash,
     pub loss: Loss,
-    /// Where segments are that were moved there; `None` where no store is configured.
+    /// The object store for tiered segments; `None` if not configured.
     pub objects: Option<Arc<dyn Objects>>,
-    /// Names of objects that nothing shows any more, to be removed by the next maintenance.
+    /// Names of unreferenced objects, to be deleted by the next maintenance pass.
     pub object_trash: Arc<Mutex<BTreeSet<String>>>,
     pub shelf: Arc<Shelf>,
 }
 
 impl SegmentHome {
-    /// That of a store whose segments take `cache_bytes_max` in memory.
+    /// Creates the shared segment state, with a metadata cache of `cache_bytes_max` bytes.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         cache_bytes_max: usize,
@@ -97,10 +97,10 @@ impl SegmentHome {
         SegmentHome { disk, cache, trash, loss, objects, object_trash, shelf }
     }
 
-    /// The place of a segment whose file on this machine's disk is at `path`.
+    /// Returns the storage location of the segment whose local file is `path`.
     ///
     /// # Panics
-    /// Where it is in an object store, and there is none: [`crate::Store::open`] refuses that.
+    /// If the segment is tiered but no object store is configured, which [`crate::Store::open`] rejects.
     pub(crate) fn place(&self, meta: &SegmentMeta, path: &Path) -> Place {
         let disk = self.disk.clone();
         match &meta.tiered {
@@ -113,41 +113,41 @@ impl SegmentHome {
     }
 }
 
-/// A segment that the manifest names, or named when a pin was taken. Its directory and definitions are in memory only while
-/// they are read, or lately were.
+/// Handle to a segment that the manifest or a pin references. The page directory and the series or stream
+/// dictionary are loaded on demand and cached.
 #[derive(Debug)]
 pub(crate) struct OpenSegment {
     pub meta: SegmentMeta,
-    /// What it has in the cache. Once moved, a segment keeps its id, and what was read before says where it was.
+    /// Key in the metadata cache. Not the segment id, which stays the same when tiering moves the data.
     cache_key: u64,
     place: Place,
     home: SegmentHome,
     obsolete: AtomicBool,
-    /// Read when it is first needed, and again after its memory was given back.
+    /// Membership filter of the segment's request ids. Loaded on demand, and again after eviction.
     filter: Mutex<Option<Arc<RequestFilter>>>,
-    /// True when the filter was asked since memory was last given back.
+    /// True if the request filter has been used since the last eviction pass.
     is_filter_used: AtomicBool,
-    /// What was read last, as long as somebody has it. Locked while it is read.
+    /// The most recently loaded metadata, reusable while any reader holds it. Locked during loading.
     in_use: Mutex<Weak<Segment>>,
-    /// A tenant whose rows here had not expired when that was last looked at.
+    /// A tenant that still had unexpired rows in this segment at the last retention check.
     kept_for: Mutex<Option<Tenant>>,
-    /// True once none of its rows exists for any replica.
+    /// True once all rows of the segment have expired on every replica.
     has_expired: AtomicBool,
-    /// True when the object store lacked rows of it when that was last looked at, or they were last read.
+    /// True if the last check or read found the segment's object missing or corrupt.
     pub lacks_rows: AtomicBool,
 }
 
-/// Who looks for series.
+/// Visitor that selects series from a segment's dictionary.
 pub(crate) trait ChooseSeries {
     fn takes_metric(&mut self, metric: &Arc<Metric>) -> bool;
-    /// True when series of another segment were chosen, or not.
+    /// Returns whether the visitor has already evaluated any series, for example in another segment.
     fn has_chosen(&self) -> bool;
-    /// Visits a series that was chosen, or not, in another segment; false where it was in none.
+    /// Reuses the earlier result for series `id`. Returns false if the series has not been evaluated yet.
     fn visit_chosen(&mut self, name: usize, id: SeriesId) -> bool;
     fn visit(&mut self, name: usize, series: &Arc<Series>);
 }
 
-/// A segment that is in memory, to read rows of it. Cheap to clone.
+/// A segment with its metadata loaded, ready for reading rows. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Reading<'a> {
     pub open: &'a OpenSegment,
@@ -163,13 +163,13 @@ impl Deref for Reading<'_> {
 }
 
 impl Reading<'_> {
-    /// The segment alone.
+    /// Returns the underlying [`Segment`].
     pub(crate) fn segment(&self) -> &Arc<Segment> {
         &self.segment
     }
 
-    /// Visits the series of the metrics that `choice` takes, with their indices, as far as they are in `names`, which are
-    /// in order. Blocks where they were not read yet.
+    /// Visits the series in the sorted index ranges `names`; may skip metrics that the visitor rejects.
+    /// Blocks on I/O if the series are not loaded.
     pub(crate) fn each_series(
         &self,
         names: &[Range<usize>],
@@ -184,20 +184,20 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// See [`Segment::page`].
+    /// Decodes all rows of a page, like [`Segment::page`], and records any data loss.
     pub(crate) fn page(&self, index: usize) -> Result<Rows, SegmentError> {
         self.open.noticing(self.segment.page(index))
     }
 
-    /// See [`SegmentFile::file`].
+    /// Opens the segment file, like [`SegmentFile::file`], and records any data loss.
     pub(crate) fn file(&self) -> Result<Arc<dyn DiskFile>, SegmentError> {
         self.open.noticing(self.segment.file()).map(Arc::from)
     }
 
-    /// A page, of which only those columns are read that are asked for. `file` is that of [`Reading::file`].
+    /// Opens a page whose columns are read on demand. `file` must come from [`LoadedSegment::file`].
     ///
     /// # Panics
-    /// When there is no such page.
+    /// If `index` is out of range.
     pub(crate) fn open_page(
         &self,
         file: &Arc<dyn DiskFile>,
@@ -232,19 +232,19 @@ impl OpenSegment {
         }
     }
 
-    /// A file that was just written, and that no manifest names yet: damage to it is no loss. Blocks.
+    /// Opens a new segment that is not in the manifest yet, so corruption is not data loss. Blocks on I/O.
     pub(crate) fn adopt(mut meta: SegmentMeta, path: &Path, home: SegmentHome) -> Result<Self, SegmentError> {
         if meta.tiered.is_some() {
-            // All but its end is far away, and nobody asked for it yet.
+            // Only the index is local. Fetch nothing else until a query needs it.
             meta.outline = Some(Outline::of(&SegmentFile::open_at(&home.place(&meta, path))?));
             return Ok(OpenSegment::new(meta, path.to_owned(), home));
         }
         let segment = Arc::new(Segment::open(home.disk.clone(), path)?);
         meta.outline = Some(Outline::of(&segment));
         let adopted = OpenSegment::new(meta, path.to_owned(), home);
-        // The next append asks for it.
+        // The next append will need the request filter.
         *adopted.filter.lock() = Some(Arc::new(RequestFilter::new(&segment.requests()?)));
-        // Of metrics only the series are kept that somebody asks for: they would take more than all else.
+        // Series are cached only on demand: caching all of them would dominate memory usage.
         match segment.info().signal {
             Signal::Metrics => adopted.home.cache.keep_file(adopted.cache_key, segment.without_names()),
             Signal::Logs | Signal::Traces => adopted.home.cache.keep_segment(adopted.cache_key, &segment),
@@ -252,7 +252,7 @@ impl OpenSegment {
         Ok(adopted)
     }
 
-    /// The file with its directory. Blocks where it is not in memory.
+    /// Returns the segment's page directory. Blocks on I/O if it is not cached.
     pub(crate) fn directory(&self) -> Result<Arc<SegmentFile>, SegmentError> {
         if let Some(file) = self.home.cache.file(self.cache_key) {
             return Ok(file);
@@ -262,13 +262,13 @@ impl OpenSegment {
         Ok(file)
     }
 
-    /// The segment with all that its rows name. Blocks where it is not in memory.
+    /// Returns the segment with its full series or stream dictionary. Blocks on I/O if it is not cached.
     pub(crate) fn read(&self) -> Result<Reading<'_>, SegmentError> {
         let is_enough = |known: &Arc<Segment>| known.is_whole();
         self.known_or(is_enough, || Segment::of(self.directory()?))
     }
 
-    /// The segment, to read points of some metrics: [`Reading::each_series`] reads which series they have.
+    /// Loads the segment for a metrics query. [`LoadedSegment::each_series`] then loads series on demand.
     pub(crate) fn read_points(&self) -> Result<Reading<'_>, SegmentError> {
         self.known_or(
             |_| true,
@@ -279,13 +279,13 @@ impl OpenSegment {
         )
     }
 
-    /// True while another thread reads it into memory.
+    /// Returns whether another thread is currently loading this segment's metadata.
     pub(crate) fn is_being_read(&self) -> bool {
         let known = || self.home.cache.segment(self.cache_key);
         self.in_use.is_locked() || known().is_some_and(|segment| segment.is_being_read())
     }
 
-    /// What is in memory, if it is enough, or what `read` reads, once for all who ask at a time.
+    /// Returns the cached segment if `is_enough` accepts it, or calls `read`. Concurrent loads are coalesced.
     fn known_or(
         &self,
         is_enough: impl Fn(&Arc<Segment>) -> bool,
@@ -296,7 +296,7 @@ impl OpenSegment {
             return Ok(self.reading(known));
         }
         let mut in_use = self.in_use.lock();
-        // Others may have it although the cache gave it up.
+        // Another reader may still hold the segment after its eviction from the cache.
         if let Some(known) = known().or_else(|| in_use.upgrade().filter(&is_enough)) {
             return Ok(self.reading(known));
         }
@@ -306,31 +306,31 @@ impl OpenSegment {
         Ok(self.reading(segment))
     }
 
-    /// The segment as it is in memory.
+    /// Pairs this handle with its already loaded metadata.
     pub(crate) fn reading(&self, segment: Arc<Segment>) -> Reading<'_> {
         Reading { open: self, segment }
     }
 
-    /// The latest end of its rows, at least roughly.
+    /// Returns the latest span end time (estimated for old files), or the latest event time of other rows.
     pub(crate) fn last_end_unix_nano(&self) -> u64 {
         let outline = self.meta.outline.as_ref();
         outline.map_or(self.meta.info.max_time_unix_nano, |outline| outline.last_end_unix_nano)
     }
 
-    /// Bytes of the rows of each shard.
+    /// Returns the stored size of each shard's rows in bytes.
     pub(crate) fn shard_bytes(&self) -> impl Iterator<Item = (Shard, u64)> {
         let bytes = self.meta.outline.iter().flat_map(|outline| outline.shard_bytes.iter().copied());
         self.meta.info.shards.iter().copied().zip(bytes)
     }
 
-    /// Tenants with rows here, sorted. Blocks where they are many.
+    /// Returns the segment's tenants, sorted. May block on I/O if the manifest does not list them.
     pub(crate) fn tenants(&self) -> Result<Vec<Tenant>, SegmentError> {
         let known = self.meta.outline.as_ref().and_then(|outline| outline.tenants.clone());
         let shares = known.map_or_else(|| Ok(self.directory()?.tenant_shares()), Ok)?;
         Ok(shares.into_iter().map(|share| share.tenant).collect())
     }
 
-    /// True when the rows of all tenants are below their floors. Blocks where that is not known from the last time.
+    /// Returns whether the segment is below the retention floor of all its tenants. May block on I/O.
     pub(crate) fn is_expired(&self, floor_of: impl Fn(&Tenant) -> u64) -> Result<bool, SegmentError> {
         let end = self.meta.info.window.end_unix_nano();
         let mut kept_for = self.kept_for.lock();
@@ -341,7 +341,7 @@ impl OpenSegment {
         Ok(kept_for.is_none())
     }
 
-    /// Reads a stretch of the file and compares its checksum.
+    /// Reads a section of the file and verifies its checksum.
     pub(super) fn read_section(
         &self,
         file: &dyn DiskFile,
@@ -352,23 +352,23 @@ impl OpenSegment {
         self.noticing(read_section(file, self.path(), offset, section, what))
     }
 
-    /// See [`SegmentFile::ids`].
+    /// Reads the applied requests, like [`SegmentFile::ids`], and records any data loss.
     pub(crate) fn ids(&self) -> Result<Vec<AppliedId>, SegmentError> {
         self.noticing(self.directory()?.ids())
     }
 
-    /// The ids that are here of some requests. Blocks.
+    /// Returns the segment's deduplication records for `requests`. Blocks on I/O.
     pub(crate) fn ids_of(&self, requests: &BTreeSet<RequestId>) -> Result<Vec<AppliedId>, SegmentError> {
         self.noticing(self.directory()?.ids_of(|request| requests.contains(&request)))
     }
 
-    /// False when no part of the request is here; `None` where [`OpenSegment::filter`] has to read that first.
+    /// Returns whether the segment may contain `request`; `None` if [`OpenSegment::filter`] is not loaded.
     pub(crate) fn may_have(&self, request: RequestId) -> Option<bool> {
         self.is_filter_used.store(true, Ordering::Relaxed);
         self.filter.lock().as_ref().map(|filter| filter.may_have(request))
     }
 
-    /// The filter of the segment's requests. Blocks where it is not in memory.
+    /// Returns the membership filter of the segment's request ids. Blocks on I/O if it is not loaded.
     pub(crate) fn filter(&self) -> Result<Arc<RequestFilter>, SegmentError> {
         if let Some(filter) = self.filter.lock().clone() {
             return Ok(filter);
@@ -378,22 +378,22 @@ impl OpenSegment {
         Ok(filter)
     }
 
-    /// See [`SegmentFile::verify`].
+    /// Verifies the file checksum, like [`SegmentFile::verify`], and records any data loss.
     pub(crate) fn verify(&self) -> Result<(), SegmentError> {
         self.noticing(self.directory()?.verify())
     }
 
-    /// See [`SegmentFile::write_end`].
+    /// Writes the segment index to `path`; see [`SegmentFile::write_index`].
     pub(crate) fn write_end(&self, path: &Path) -> io::Result<u64> {
         self.directory().map_err(io::Error::other)?.write_end(&*self.home.disk, path)
     }
 
-    /// See [`SegmentFile::read_file`].
+    /// Reads raw bytes, like [`SegmentFile::read_file`], and records any data loss.
     pub(crate) fn read_file(&self, offset: u64, len: u64) -> Result<Vec<u8>, SegmentError> {
         self.noticing(self.directory()?.read_file(offset, len))
     }
 
-    /// At most `len` bytes of its file on this machine's disk; none at its end.
+    /// Reads up to `len` bytes of the segment's local file. Returns an empty vector at the end of the file.
     pub(crate) fn read_local(&self, offset: u64, len: u64) -> io::Result<Vec<u8>> {
         let file = self.home.disk.open(self.path(), false)?;
         let mut bytes = vec![0; file.len()?.saturating_sub(offset).min(len) as usize];
@@ -401,9 +401,9 @@ impl OpenSegment {
         Ok(bytes)
     }
 
-    /// Records damage as a loss of synced data, while the manifest names the segment. This comes before the error is
-    /// passed on, so that this replica answers nobody who asks after that. What an object store lacks or damaged is the loss
-    /// of one segment: giving up the replica would take all others with it.
+    /// Returns `read` unchanged, but first records corruption of a live segment as data loss, so that the
+    /// replica serves no later request. A missing or corrupt object marks only this segment as lost, because
+    /// failing the replica would also discard all its other segments.
     fn noticing<T>(&self, read: Result<T, SegmentError>) -> Result<T, SegmentError> {
         if let Err(error) = &read
             && !self.obsolete.load(Ordering::Acquire)
@@ -417,12 +417,12 @@ impl OpenSegment {
         read
     }
 
-    /// Marks the segment as one that the manifest does not name any more: its file goes when nobody holds it.
+    /// Marks the segment as removed from the manifest. Its file is deleted after the last reference drops.
     pub(crate) fn retire(&self) {
         self.obsolete.store(true, Ordering::Release);
     }
 
-    /// Notes that its rows exist for no replica any more: an object that they share goes with it.
+    /// Marks the segment as expired on all replicas, so that its shared object is deleted with it.
     pub(crate) fn expire(&self) {
         self.has_expired.store(true, Ordering::Release);
     }
@@ -431,14 +431,14 @@ impl OpenSegment {
         (self.meta.info.signal, self.meta.info.window)
     }
 
-    /// Path of its file on this machine's disk, for messages.
+    /// Returns the path of the segment's local file.
     pub(crate) fn path(&self) -> &Path {
         self.place.path()
     }
 
-    /// Says that it will be read soon, where that takes long.
+    /// Starts prefetching from the object store if the segment is tiered and not cached.
     pub(crate) fn expect(&self) {
-        // What cannot be read is said to who reads it.
+        // Ignore errors here; the actual read reports them.
         if self.is_tiered()
             && self.home.cache.segment(self.cache_key).is_none()
             && let Ok(directory) = self.directory()
@@ -447,7 +447,7 @@ impl OpenSegment {
         }
     }
 
-    /// True when its rows are in the object store.
+    /// Returns whether the segment's rows are in the object store.
     pub(crate) fn is_tiered(&self) -> bool {
         self.meta.tiered.is_some()
     }
@@ -465,7 +465,7 @@ impl Drop for OpenSegment {
     }
 }
 
-/// A file that is being written. When this is dropped unfinished, also by a panic, the file goes to the trash.
+/// Guard that schedules a partially written file for deletion if dropped before `finish`, even on panic.
 #[derive(Debug)]
 pub(crate) struct Unfinished<'a> {
     trash: &'a Trash,
@@ -491,8 +491,8 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-/// Segments whose files have their names and that no manifest names yet. When this is dropped, they are retired: their
-/// writer failed, or went away.
+/// Guard for fully written segments that are not in the manifest yet. Dropping it, because the writer failed
+/// or was cancelled, schedules them for deletion.
 #[derive(Debug, Default)]
 pub(crate) struct Uncommitted(Vec<Arc<OpenSegment>>);
 
@@ -505,7 +505,7 @@ impl Uncommitted {
         &self.0
     }
 
-    /// Keeps the segments, which are about to be in a manifest.
+    /// Disarms the guard and returns the segments, which the caller is about to commit to the manifest.
     pub(crate) fn into_kept(mut self) -> Vec<Arc<OpenSegment>> {
         std::mem::take(&mut self.0)
     }
@@ -517,7 +517,7 @@ impl Drop for Uncommitted {
     }
 }
 
-/// The segments of one moment, by signal, window and number.
+/// An immutable snapshot of a store's segments, sorted by signal, window and id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentSet(pub Vec<Arc<OpenSegment>>);
 
@@ -527,7 +527,7 @@ impl SegmentSet {
         SegmentSet(segments)
     }
 
-    /// The segments of each signal and window.
+    /// Iterates over the segments, grouped by signal and window.
     pub(crate) fn windows(&self) -> impl Iterator<Item = &[Arc<OpenSegment>]> {
         self.0.chunk_by(|one, other| one.key() == other.key())
     }
@@ -539,13 +539,13 @@ impl SegmentSet {
         &self.0[start..start + len]
     }
 
-    /// Memory of the request filters.
+    /// Returns the memory usage of all loaded request filters in bytes.
     pub(crate) fn filter_bytes(&self) -> usize {
         self.0.iter().filter_map(|segment| Some(segment.filter.lock().as_ref()?.bytes())).sum()
     }
 
-    /// Gives the memory of request filters back beyond `bytes_max`, those of the oldest windows first. Those that were
-    /// asked since the last time stay: every append to their windows needs them.
+    /// Evicts request filters in excess of `bytes_max`, oldest window first. Filters used since the previous
+    /// call are retained, because every append to their windows needs them.
     pub(crate) fn trim_filters(&self, bytes_max: usize) {
         let mut segments: Vec<&Arc<OpenSegment>> = self.0.iter().collect();
         segments.sort_by_key(|segment| std::cmp::Reverse(segment.meta.info.window));
@@ -559,7 +559,7 @@ impl SegmentSet {
         }
     }
 
-    /// The set with `added` and without the segments whose ids are in `removed`, which are retired.
+    /// Returns a new set with `added` and without the ids in `removed`, whose segments are marked obsolete.
     pub(crate) fn replace(&self, removed: &BTreeSet<u64>, added: Vec<Arc<OpenSegment>>) -> SegmentSet {
         let mut kept = Vec::with_capacity(self.0.len() + added.len());
         for segment in &self.0 {
@@ -574,7 +574,7 @@ impl SegmentSet {
     }
 }
 
-/// Removes the files in the trash. A file that cannot be removed stays in it.
+/// Deletes the files in `trash`. A file that cannot be deleted stays queued for the next attempt.
 pub(crate) fn empty_trash(disk: &dyn Disk, trash: &Trash) {
     let files: Vec<PathBuf> = trash.lock().iter().cloned().collect();
     for file in files {
@@ -585,7 +585,7 @@ pub(crate) fn empty_trash(disk: &dyn Disk, trash: &Trash) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 trash.lock().remove(&file);
             }
-            Err(error) => tracing::warn!(%error, path = %file.display(), "cannot remove a segment"),
+            Err(error) => tracing::warn!(%error, path = %file.display(), "cannot delete a segment file"),
         }
     }
 }

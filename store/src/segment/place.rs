@@ -1,7 +1,8 @@
-//! Where the bytes of a segment are: in a file, or in an object store with only their end in a file.
+//! Segment locations: a local file, or an object in the object store plus a local index file.
 //!
-//! The end of a segment has its directory and the ids of its requests. So appends, retention and the choice of pages need no
-//! object store, and a query asks it only for columns that it looks at.
+//! The segment index consists of the request ids, the directory and the footer. Because it stays on local
+//! disk, appends, retention and page pruning do not access the object store, and queries fetch only the
+//! columns that they need.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,56 +20,57 @@ use super::directory::HEADER_LEN;
 use super::is_absence;
 use crate::model::{Shard, Signal, Window};
 
-/// A segment that was moved into the object store.
+/// Locates the object and the local index file of a segment that was tiered to the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tiered {
     pub object: Object,
-    /// Number in the name of the file with its end.
+    /// File number of the local index file.
     pub file: u64,
-    /// Where its end begins in the whole segment.
+    /// Byte offset of the segment index (request ids, directory, footer) within the segment.
     pub end_start: u64,
-    /// The shards whose rows count here, of an object that all replicas share; `None` for one of this replica's own.
+    /// For an object shared by all replicas, the shards that this store reads from it; `None` for a private
+    /// object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_for: Option<BTreeSet<Shard>>,
 }
 
 impl Tiered {
-    /// That of an object whose end is in a file of `end_bytes`.
+    /// Describes a tiered segment whose local index file has the number `file` and is `end_bytes` long.
     pub(crate) fn with_end(object: Object, file: u64, end_bytes: u64) -> Self {
         let end_start = (HEADER_LEN + object.bytes).saturating_sub(end_bytes);
         Tiered { object, file, end_start, shared_for: None }
     }
 
-    /// Bytes that are in a file.
+    /// Returns the size of the local index file in bytes.
     pub(crate) fn local_bytes(&self) -> u64 {
         HEADER_LEN + self.object.bytes - self.end_start
     }
 }
 
-/// The folder of a replica in the object store.
+/// Returns the object store prefix of a replica's private objects.
 pub(crate) fn objects_folder(cluster: u128, replica: ReplicaId) -> String {
     format!("{cluster:032x}/{replica}")
 }
 
-/// The folder of what all replicas share there, by that of one of them.
+/// Derives the prefix of the cluster's shared objects from the prefix of one replica.
 pub(crate) fn shared_folder(of_replica: &str) -> String {
     format!("{}/shared", of_replica.split('/').next().unwrap_or_default())
 }
 
-/// The window whose rows a shared object has; `None` where it is something else.
+/// Parses the signal and window from the name of a shared object; `None` for other names.
 pub(crate) fn window_of(name: &str) -> Option<(Signal, Window)> {
     let (signal, window) = name.split('/').nth(2)?.split_once('-')?;
     let signal = Signal::ALL.into_iter().find(|known| known.name() == signal)?;
     Some((signal, Window(window.parse().ok()?)))
 }
 
-/// The place of one segment. Cheap to clone.
+/// The storage location of a segment: local disk or object store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     tiered: Option<(Arc<dyn Objects>, Tiered)>,
-    /// False where even the end is only in the object store.
+    /// False if the segment has no local file, so that its index is also read from the object store.
     has_file: bool,
 }
 
@@ -77,7 +79,7 @@ impl Place {
         Place { disk, path: path.to_owned(), tiered: None, has_file: true }
     }
 
-    /// `path` is that of the file with its end.
+    /// Creates the location of a tiered segment whose local index file is `path`.
     pub(crate) fn object(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -87,7 +89,7 @@ impl Place {
         Place { disk, path: path.to_owned(), tiered: Some((objects, tiered)), has_file: true }
     }
 
-    /// An object of which nothing is in a file.
+    /// Creates the location of a segment that exists only in the object store, without a local index file.
     pub(crate) fn whole_object(disk: Arc<dyn Disk>, objects: Arc<dyn Objects>, object: Object) -> Self {
         let path = PathBuf::from(&object.name);
         let tiered = Tiered { end_start: object.bytes, file: 0, shared_for: None, object };
@@ -98,7 +100,7 @@ impl Place {
         &self.path
     }
 
-    /// Says that a part of it will be read soon.
+    /// Prefetches a byte range from the object store. Does nothing for a local segment.
     pub(super) fn expect(&self, part: Range<u64>) {
         if let Some((objects, tiered)) = &self.tiered {
             let end = part.end.min(tiered.end_start);
@@ -106,7 +108,7 @@ impl Place {
         }
     }
 
-    /// Opens it for reading.
+    /// Opens the segment for reading.
     pub(super) fn open(&self) -> io::Result<Box<dyn DiskFile>> {
         let file = self.has_file.then(|| self.disk.open(&self.path, false)).transpose()?;
         Ok(match &self.tiered {
@@ -125,34 +127,34 @@ impl Place {
     }
 }
 
-/// A gap between two reads that still lets the next one be expected after them.
+/// Maximum gap in bytes between two reads that still count as sequential for readahead.
 const GAP_MAX: u64 = 1 << 20;
 const AHEAD_MIN: u64 = 1 << 20;
 const AHEAD_MAX: u64 = 7 << 20;
 
-/// The error of a read of a segment's object that is not there, or shorter than it was.
+/// Read error indicating that a segment's object is missing or truncated.
 #[derive(Debug, Error)]
 #[error("{0}")]
 pub(super) struct ObjectLost(String);
 
-/// A segment in the object store as if it were one file.
+/// Presents a tiered segment (object plus local index file) as a single read-only file.
 #[derive(Debug)]
 struct TieredFile {
     end: Option<Box<dyn DiskFile>>,
     objects: Arc<dyn Objects>,
     tiered: Tiered,
-    /// End of the last read.
+    /// End offset of the previous read, used to detect sequential access.
     read_until: AtomicU64,
-    /// Bytes that were expected to be read after it: twice as many each time that they were.
+    /// Current readahead size in bytes. Doubles with each sequential read.
     ahead: AtomicU64,
 }
 
 impl TieredFile {
     fn expected_after(&self, offset: u64, len: u64) -> u64 {
         let last = self.read_until.swap(offset + len, Ordering::Relaxed);
-        let goes_on = last > 0 && (last..last + GAP_MAX).contains(&offset);
+        let is_sequential = last > 0 && (last..last + GAP_MAX).contains(&offset);
         let before = self.ahead.load(Ordering::Relaxed);
-        let ahead = if goes_on { (before * 2).clamp(AHEAD_MIN, AHEAD_MAX) } else { 0 };
+        let ahead = if is_sequential { (before * 2).clamp(AHEAD_MIN, AHEAD_MAX) } else { 0 };
         self.ahead.store(ahead, Ordering::Relaxed);
         ahead
     }
@@ -170,7 +172,7 @@ impl DiskFile for TieredFile {
         }
         let ahead = self.expected_after(offset, into.len() as u64).min(end_start.saturating_sub(end));
         let read = self.objects.read_exact_at(&self.tiered.object, offset, into, ahead);
-        // An object that is gone is no loss of this replica, which would take all that it has with it.
+        // Hide the error kind: treating a missing object as local data loss would fail the whole replica.
         let is_segment = self.end.is_some();
         read.map_err(|error| match is_segment {
             true if is_absence(&error) => io::Error::other(ObjectLost(error.to_string())),

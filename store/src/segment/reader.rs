@@ -1,4 +1,4 @@
-//! Reading of segments, a page at a time.
+//! Reads segments page by page.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, Range};
@@ -17,12 +17,12 @@ use crate::column::{FormatError, Selection, integers};
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant};
 use crate::page::{OpenPage, PageColumns, RowParts};
 
-/// A segment's file, together with the series or streams that its rows name.
+/// A segment file together with the dictionary of series or streams that its rows reference.
 #[derive(Debug)]
 pub struct Segment {
     file: Arc<SegmentFile>,
     names: Names,
-    /// True when the rows of a group are in the order of what they name.
+    /// True if the rows of each series or stream are contiguous and in dictionary order.
     has_runs: bool,
 }
 
@@ -40,21 +40,21 @@ impl Segment {
         Segment::of(Arc::new(SegmentFile::open(disk, path)?))
     }
 
-    /// Reads what the rows of a file name.
+    /// Loads the full series or stream dictionary of `file`.
     pub(crate) fn of(file: Arc<SegmentFile>) -> Result<Self, SegmentError> {
         let names = file.read_names()?;
-        let has_runs = file.info().signal != Signal::Traces && names.have_each_id_once(file.groups());
+        let has_runs = file.info().signal != Signal::Traces && names.has_unique_ids(file.groups());
         Ok(Segment { file, names, has_runs })
     }
 
-    /// The segment without its series, which are read when they are asked for; `None` where its rows can be read only with
-    /// all of them.
+    /// Opens a metrics segment whose series are loaded on demand; `None` if the file does not support that.
     pub(super) fn by_metric(file: Arc<SegmentFile>) -> Result<Option<Self>, SegmentError> {
         let index = MetricIndex::of(&file)?;
         Ok(index.map(|index| Segment { file, names: Names::SomeSeries(index), has_runs: true }))
     }
 
-    /// See [`MetricIndex::each_series`]; false where all series are in memory.
+    /// Visits series through [`MetricIndex::each_series`]. Returns false, visiting nothing, if the dictionary
+    /// is fully loaded.
     pub(super) fn each_of_some_series(
         &self,
         named: &[Range<usize>],
@@ -69,23 +69,23 @@ impl Segment {
         matches!(&self.names, Names::SomeSeries(index) if index.is_being_read())
     }
 
-    /// True when it has all that its rows name.
+    /// Returns whether the series or stream dictionary is fully loaded.
     pub(super) fn is_whole(&self) -> bool {
         !matches!(self.names, Names::SomeSeries(_))
     }
 
-    /// The file without what its rows name.
+    /// Returns the underlying [`SegmentFile`].
     pub(super) fn without_names(&self) -> &Arc<SegmentFile> {
         &self.file
     }
 
-    /// Memory that it takes beside its file's, without its series or streams.
+    /// Estimates the dictionary's memory usage in bytes, excluding the interned series or streams.
     pub(super) fn memory_bytes(&self) -> usize {
         self.names.memory_bytes()
     }
 
-    /// Series of a tenant with points in these shards, by shard; none in a segment of another signal. One
-    /// id comes more than once when its series was sent with different descriptions.
+    /// Returns the series of `tenant` in `shards`, ordered by shard; empty unless this is a metrics segment.
+    /// An id is repeated if its series was sent with different descriptions.
     pub fn series<'a>(
         &'a self,
         tenant: &'a Tenant,
@@ -95,16 +95,16 @@ impl Segment {
         self.groups_of(tenant, shards).flat_map(|group| all.get(group.names.clone()).unwrap_or_default())
     }
 
-    /// The series of all groups, which the rows of metrics name by index; none in a segment of another signal.
+    /// Returns the series dictionary; empty unless this is a fully loaded metrics segment.
     pub(crate) fn all_series(&self) -> &[Arc<Series>] {
         if let Names::Series(series) = &self.names { series } else { &[] }
     }
 
-    /// The rows of a page by what they name, in their order: index of the series or stream, and number of rows. `None` where
-    /// the file does not say it, or where an id has several definitions, and for spans, which are in another order.
+    /// Returns the rows of a page as runs of (series or stream index, row count). Returns `None` if the file
+    /// lacks row counts, has duplicate ids, or contains spans, which are sorted by trace.
     ///
     /// # Panics
-    /// When there is no such page.
+    /// If `page` is out of range.
     pub(crate) fn runs(&self, page: usize) -> Option<Vec<(usize, usize)>> {
         let page = &self.pages()[page];
         let names = self.groups()[page.group].names.clone();
@@ -125,12 +125,12 @@ impl Segment {
         Some(runs)
     }
 
-    /// The stream with this index in [`Segment::runs`]; `None` in a segment of metrics.
+    /// Returns the stream at a dictionary index from [`Segment::runs`]; `None` for a metrics segment.
     pub(crate) fn stream(&self, index: usize) -> Option<&Arc<Stream>> {
         if let Names::Streams(streams) = &self.names { streams.get(index) } else { None }
     }
 
-    /// Streams of a tenant with rows in these shards, by shard; none in a segment of metrics.
+    /// Returns the streams of `tenant` in `shards`, ordered by shard; empty for a metrics segment.
     pub fn streams<'a>(
         &'a self,
         tenant: &'a Tenant,
@@ -140,19 +140,19 @@ impl Segment {
         self.groups_of(tenant, shards).flat_map(|group| all.get(group.names.clone()).unwrap_or_default())
     }
 
-    /// Rows of a page, in order.
+    /// Reads and decodes all rows of a page, in key order.
     ///
     /// # Panics
-    /// When there is no such page.
+    /// If `index` is out of range.
     pub fn page(&self, index: usize) -> Result<Rows, SegmentError> {
         let page = self.read_page(&*self.file()?, index)?;
         page.read(&page.rows, &RowParts::ALL).map_err(SegmentError::damaged(self.path()))
     }
 
-    /// A page, all of its columns. `file` is that of [`Segment::file`].
+    /// Reads a page with all its columns. `file` must come from [`SegmentFile::file`].
     ///
     /// # Panics
-    /// When there is no such page.
+    /// If `index` is out of range.
     pub(super) fn read_page(&self, file: &dyn DiskFile, index: usize) -> Result<OpenPage<'_>, SegmentError> {
         let page = &self.pages()[index];
         let section = Section { len: page.bytes, checksum: page.checksum };
@@ -161,7 +161,7 @@ impl Segment {
         self.page_of(PageColumns::Here(bytes.into()), index)
     }
 
-    /// A page with these columns.
+    /// Builds an [`OpenPage`] from `columns` and the directory entry of page `index`.
     pub(super) fn page_of<'a>(
         &'a self,
         columns: PageColumns<'a>,

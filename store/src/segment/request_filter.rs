@@ -1,4 +1,4 @@
-//! The requests of a segment, in a few bytes each: enough to know that a request is not among them.
+//! A probabilistic membership filter over the request ids of a segment, using a few bytes per request.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
@@ -7,19 +7,19 @@ use xorf::{BinaryFuse32, Filter};
 
 use crate::model::RequestId;
 
-/// Says which requests a segment may have. It is wrong once in 2^32 times, since a look into the file reads the ids of
-/// all requests there.
+/// Tests whether a segment may contain a request. The false positive rate is only 2^-32, because each hit
+/// reads all request ids from the file.
 pub(crate) struct RequestFilter(Keys);
 
 enum Keys {
-    /// Sorted: a filter of few keys takes more than the keys.
+    /// A sorted list of keys, which is smaller than a filter for small sets.
     Few(Vec<u64>),
     Many(BinaryFuse32),
-    /// No filter could be made of the keys.
+    /// Building the filter failed, so every lookup reports a possible match.
     Unknown,
 }
 
-/// Keys below which they are kept as they are.
+/// Sets with fewer keys than this are stored as a sorted list instead of a filter.
 const FEW: usize = 64;
 
 impl RequestFilter {
@@ -33,7 +33,7 @@ impl RequestFilter {
         })
     }
 
-    /// False when the segment has no part of the request.
+    /// Returns false if the segment definitely does not contain `request`.
     pub(crate) fn may_have(&self, request: RequestId) -> bool {
         match &self.0 {
             Keys::Few(keys) => keys.binary_search(&key(request)).is_ok(),
@@ -42,7 +42,7 @@ impl RequestFilter {
         }
     }
 
-    /// Memory that it takes.
+    /// Returns the filter's memory usage in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match &self.0 {
             Keys::Few(keys) => keys.len() * size_of::<u64>(),
@@ -58,8 +58,8 @@ impl std::fmt::Debug for RequestFilter {
     }
 }
 
-/// Keys are made with a secret of this process: clients choose what request ids are made of, and the filter is never done
-/// with keys that were chosen to share a place in it.
+/// Random per-process hash seed. Clients control request ids, and deliberately colliding keys could otherwise
+/// keep filter construction from finishing.
 static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 fn key(request: RequestId) -> u64 {

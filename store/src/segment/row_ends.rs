@@ -1,20 +1,21 @@
-//! Where the rows of each series or stream end. Most have as many rows as their neighbours, so that this takes little memory.
+//! Row boundaries of each series or stream, run-length encoded because neighbours usually have equal row
+//! counts.
 
 use std::ops::Range;
 
 use super::Group;
 
-/// For each series or stream the end of its rows among those of its group.
+/// For each series or stream, its exclusive end row within its (shard, tenant) group.
 #[derive(Debug, Default)]
 pub(crate) struct RowEnds(Box<[Run]>);
 
-/// Neighbours in one group with the same number of rows each.
+/// Consecutive series or streams of one group that all have the same row count.
 #[derive(Clone, Copy, Debug)]
 struct Run {
-    /// Index of the first one.
+    /// Dictionary index of the first series or stream in the run.
     name: u32,
     rows_each: u32,
-    /// Rows of the group before them.
+    /// Index of the run's first row within the group.
     start: u64,
 }
 
@@ -25,16 +26,16 @@ impl Run {
 }
 
 impl RowEnds {
-    /// `rows` is the number of rows of each series or stream; empty where the file does not say it.
+    /// Builds the boundaries from `rows`, the row count of each series or stream (empty if not recorded).
     pub(super) fn new(groups: &[Group], rows: &[u32]) -> Self {
         let mut runs: Vec<Run> = Vec::new();
         for group in groups {
             let mut start = 0;
             let of_group = rows.get(group.names.clone()).unwrap_or_default();
             for (name, rows_each) in group.names.clone().zip(of_group) {
-                let goes_on =
+                let extends_run =
                     name > group.names.start && runs.last().is_some_and(|last| last.rows_each == *rows_each);
-                if !goes_on {
+                if !extends_run {
                     runs.push(Run { name: name as u32, rows_each: *rows_each, start });
                 }
                 start += u64::from(*rows_each);
@@ -43,12 +44,12 @@ impl RowEnds {
         RowEnds(runs.into())
     }
 
-    /// False where the file does not say it.
+    /// Returns whether the segment file records the row count of each series or stream.
     pub(crate) fn are_known(&self) -> bool {
         !self.0.is_empty()
     }
 
-    /// The ends of some of a group's, in order.
+    /// Returns the end row for each dictionary index in `names`, which must lie within one group.
     pub(crate) fn of(&self, names: Range<usize>) -> impl Iterator<Item = u64> {
         let mut run = self.run_of(names.start);
         names.map(move |name| {
@@ -59,7 +60,7 @@ impl RowEnds {
         })
     }
 
-    /// The first of a group's `names` that ends after `row`.
+    /// Returns the first dictionary index in a group's range `names` whose rows end after `row`.
     pub(super) fn after(&self, names: Range<usize>, row: u64) -> usize {
         let mut at = names.start;
         let mut run = self.run_of(at);

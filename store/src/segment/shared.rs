@@ -1,4 +1,4 @@
-//! Series and streams that several segments name are in memory once: most of a segment's are those of the one before.
+//! Interns series, streams and metrics across segments. Consecutive segments mostly reference the same ones.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,29 +10,29 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::model::{Metric, Series, SeriesId, Stream, StreamId, weight};
 
-/// What segments in memory name, of all stores of this process.
+/// Process-wide interner for the series of all loaded segments.
 static SERIES: LazyLock<Shared<SeriesId, Series>> =
     LazyLock::new(|| Shared::new(|series| series.id, weight::of_series));
 static STREAMS: LazyLock<Shared<StreamId, Stream>> =
     LazyLock::new(|| Shared::new(|stream| stream.id, |_| size_of::<Stream>() + ENTRY_BYTES));
 
-/// By a hash of their names: of one name there is rarely more than one.
+/// Process-wide interner for metric descriptors, keyed by name hash: a name rarely has several descriptors.
 static METRICS: LazyLock<Shared<u64, Metric>> =
     LazyLock::new(|| Shared::new(|metric| xxh3_64(metric.name.as_bytes()), |_| 256));
 
-/// Memory that an item takes beside itself.
+/// Estimated memory overhead per interned item, in bytes.
 const ENTRY_BYTES: usize = 64;
 
-/// Puts what other segments have already in the place of equal series.
+/// Interns each series, replacing it with an existing equal instance if there is one.
 pub(super) fn share_series(series: &mut [Arc<Series>]) {
-    SERIES.share(series);
+    SERIES.intern(series);
 }
 
 pub(super) fn share_streams(streams: &mut [Arc<Stream>]) {
-    STREAMS.share(streams);
+    STREAMS.intern(streams);
 }
 
-/// Gives up what a segment named.
+/// Drops a segment's references to interned series and removes the entries that become unused.
 pub(super) fn release_series(series: &mut Vec<Arc<Series>>) {
     SERIES.release(series);
 }
@@ -41,21 +41,22 @@ pub(super) fn release_streams(streams: &mut Vec<Arc<Stream>>) {
     STREAMS.release(streams);
 }
 
-/// Puts what other segments have already in the place of equal metrics.
+/// Interns each metric, replacing it with an existing equal instance if there is one.
 pub(super) fn share_metrics(metrics: &mut [Arc<Metric>]) {
-    METRICS.share(metrics);
+    METRICS.intern(metrics);
 }
 
 pub(super) fn release_metrics(metrics: &mut Vec<Arc<Metric>>) {
     METRICS.release(metrics);
 }
 
-/// Forgets series that only queries had since their segments went. False where there cannot be many.
-pub(super) fn forget_gone() -> bool {
-    SERIES.forget_gone()
+/// Removes entries of series that finished queries were the last to reference. Returns false if it skipped
+/// the sweep because there are too few candidates.
+pub(super) fn sweep_if_due() -> bool {
+    SERIES.sweep_if_due()
 }
 
-/// Counts memory that segments hold for what they name, beside series and streams.
+/// Adds `bytes` of auxiliary dictionary data, such as series ids, to the interner's memory usage.
 pub(super) fn hold(bytes: usize) {
     SERIES.bytes.fetch_add(bytes, Ordering::Relaxed);
 }
@@ -64,25 +65,25 @@ pub(super) fn give_back(bytes: usize) {
     SERIES.bytes.fetch_sub(bytes, Ordering::Relaxed);
 }
 
-/// Memory of all series and streams, roughly.
+/// Returns the estimated memory usage of all interned series and streams in bytes.
 pub(super) fn memory_bytes() -> usize {
     SERIES.bytes.load(Ordering::Relaxed) + STREAMS.bytes.load(Ordering::Relaxed)
 }
 
 struct Shared<I, T> {
     known: Mutex<Known<I, T>>,
-    /// Weight of all items that are known, and of the pointers of their holders.
+    /// Estimated size in bytes of all interned items and of the segments' pointers to them.
     bytes: AtomicUsize,
     id: fn(&T) -> I,
     weight: fn(&T) -> usize,
 }
 
 struct Known<I, T> {
-    /// With the weight of each.
+    /// Interned items by id, each with its estimated size in bytes.
     items: HashMap<I, (Weak<T>, usize)>,
-    /// Number of items at which those that nobody has any more are forgotten.
+    /// Entry count that triggers the next sweep of unreferenced items.
     forget_at: usize,
-    /// Items that somebody else had when a segment gave them up.
+    /// Number of items that were still referenced elsewhere when released, since the last sweep.
     left: usize,
 }
 
@@ -92,13 +93,13 @@ impl<I: Eq + Hash, T: PartialEq> Shared<I, T> {
         Shared { known, bytes: AtomicUsize::new(0), id, weight }
     }
 
-    fn share(&self, items: &mut [Arc<T>]) {
+    fn intern(&self, items: &mut [Arc<T>]) {
         self.bytes.fetch_add(size_of_val(items), Ordering::Relaxed);
         let mut known = self.known.lock();
         for item in items {
             let id = (self.id)(item);
             match known.items.get(&id).and_then(|(held, _)| held.upgrade()) {
-                // Of one id can be several, as with another description.
+                // Items with the same id can differ, for example in their description.
                 Some(held) if held == *item => *item = held,
                 Some(_) => {}
                 None => {
@@ -109,15 +110,15 @@ impl<I: Eq + Hash, T: PartialEq> Shared<I, T> {
                 }
             }
         }
-        // Those that a query held for longer than their segment was in memory.
+        // Sweep items that a query kept alive after their segment was evicted.
         if known.items.len() >= known.forget_at {
             self.sweep(&mut known);
             known.forget_at = 2 * known.items.len().max(512);
         }
     }
 
-    /// Forgets items that nobody has any more, where they may be a quarter of all.
-    fn forget_gone(&self) -> bool {
+    /// Sweeps unreferenced items if they may exceed a quarter of all entries. Returns whether it swept.
+    fn sweep_if_due(&self) -> bool {
         let mut known = self.known.lock();
         let is_due = known.left * 4 > known.items.len();
         if is_due {
@@ -139,7 +140,8 @@ impl<I: Eq + Hash, T: PartialEq> Shared<I, T> {
 
     fn release(&self, items: &mut Vec<Arc<T>>) {
         self.bytes.fetch_sub(size_of_val(&**items), Ordering::Relaxed);
-        // Dropped under the lock: of two segments that go at once, the second sees that it is the last.
+        // Drop under the lock, so that the second of two concurrent releases sees that it has the last
+        // reference.
         let mut known = self.known.lock();
         for item in items.drain(..) {
             if Arc::strong_count(&item) > 1 {
@@ -168,38 +170,38 @@ mod tests {
         Shared::new(|item| item.0, |item| item.1.len())
     }
 
-    fn share(shared: &Shared<u32, Item>, id: u32, text: &str) -> Vec<Arc<Item>> {
+    fn intern(shared: &Shared<u32, Item>, id: u32, text: &str) -> Vec<Arc<Item>> {
         let mut items = vec![Arc::new((id, text.to_owned()))];
-        shared.share(&mut items);
+        shared.intern(&mut items);
         items
     }
 
     #[test]
-    fn equal_items_are_held_once_and_forgotten_with_the_last_holder() {
+    fn equal_items_are_interned_and_removed_with_the_last_reference() {
         let shared = shared();
-        let first = share(&shared, 1, "a");
-        let (again, other) = (share(&shared, 1, "a"), share(&shared, 1, "b"));
+        let first = intern(&shared, 1, "a");
+        let (again, other) = (intern(&shared, 1, "a"), intern(&shared, 1, "b"));
         assert!(Arc::ptr_eq(&first[0], &again[0]) && !Arc::ptr_eq(&first[0], &other[0]));
         assert_eq!(other[0].1, "b");
         drop((first, again));
-        let new = share(&shared, 1, "c");
-        assert!(Arc::ptr_eq(&new[0], &share(&shared, 1, "c")[0]));
-        (0..5_000).for_each(|id| drop(share(&shared, id, "gone")));
+        let new = intern(&shared, 1, "c");
+        assert!(Arc::ptr_eq(&new[0], &intern(&shared, 1, "c")[0]));
+        (0..5_000).for_each(|id| drop(intern(&shared, id, "gone")));
         assert!(shared.known.lock().items.len() <= 1025);
     }
 
     #[test]
-    fn what_is_held_is_counted_once() {
+    fn interned_items_are_counted_once() {
         let shared = shared();
         let pointers = std::cell::Cell::new(0);
         let bytes = || shared.bytes.load(Ordering::Relaxed) - pointers.get() * size_of::<usize>();
-        let (mut first, mut again) = (share(&shared, 1, "four"), share(&shared, 1, "four"));
-        let mut other = share(&shared, 2, "three");
+        let (mut first, mut again) = (intern(&shared, 1, "four"), intern(&shared, 1, "four"));
+        let mut other = intern(&shared, 2, "three");
         pointers.set(3);
         assert_eq!(bytes(), 9);
         shared.release(&mut first);
         pointers.set(2);
-        assert_eq!(bytes(), 9, "another segment names it");
+        assert_eq!(bytes(), 9, "another segment references it");
         shared.release(&mut again);
         pointers.set(1);
         assert_eq!(bytes(), 5);
@@ -208,7 +210,7 @@ mod tests {
         pointers.set(0);
         assert_eq!(bytes(), 5, "a query still has it");
         drop(of_query);
-        let mut new = share(&shared, 2, "ab");
+        let mut new = intern(&shared, 2, "ab");
         pointers.set(1);
         assert_eq!(bytes(), 2);
         shared.release(&mut new);

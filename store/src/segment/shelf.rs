@@ -1,4 +1,4 @@
-//! Segments of peers that wait in the object store until they are installed.
+//! Staging area for segments received from peers, which wait in the object store until they are installed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,19 +11,19 @@ use super::open::{SHELVED, file_number};
 use super::{SegmentInfo, Tiered};
 use crate::model::{Signal, Window};
 
-/// Received segments that wait in the object store, by the name of their content.
+/// Received segments that are staged in the object store, keyed by [`content_name`].
 #[derive(Debug, Default)]
 pub(crate) struct Shelf(Mutex<BTreeMap<String, Shelved>>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Shelved {
-    /// The file with its end.
+    /// Path of the segment's local index file.
     pub path: PathBuf,
     pub tiered: Tiered,
 }
 
 impl Shelved {
-    /// Path of the file with the end of a segment whose bytes are in `object`.
+    /// Returns the path of the local index file for a segment staged in `object`.
     pub(crate) fn path_of(dir: &Path, info: &SegmentInfo, object: &Object) -> PathBuf {
         let stem = object.name.rsplit('/').next().and_then(|name| name.strip_suffix(".seg"));
         dir.join(format!("{}.{}.{SHELVED}", content_name(info), stem.unwrap_or_default()))
@@ -31,8 +31,8 @@ impl Shelved {
 }
 
 impl Shelf {
-    pub(crate) fn add(&self, info: &SegmentInfo, shelved: Shelved) {
-        self.0.lock().insert(content_name(info), shelved);
+    pub(crate) fn add(&self, info: &SegmentInfo, staged: Shelved) {
+        self.0.lock().insert(content_name(info), staged);
     }
 
     pub(crate) fn get(&self, info: &SegmentInfo) -> Option<Shelved> {
@@ -43,25 +43,25 @@ impl Shelf {
         self.0.lock().remove(&content_name(info))
     }
 
-    /// Takes those out that are not to be kept, by the name of their content.
+    /// Removes and returns the staged segments for whose content name `is_kept` returns false.
     pub(crate) fn take_others(&self, is_kept: impl Fn(&str) -> bool) -> Vec<Shelved> {
-        self.0.lock().extract_if(.., |name, _| !is_kept(name)).map(|(_, shelved)| shelved).collect()
+        self.0.lock().extract_if(.., |name, _| !is_kept(name)).map(|(_, staged)| staged).collect()
     }
 
-    /// Forgets a segment whose object is about to go.
+    /// Removes the staged segment stored in object `name`, which is about to be deleted.
     pub(crate) fn forget_object(&self, name: &str) {
-        self.0.lock().retain(|_, shelved| shelved.tiered.object.name != name);
+        self.0.lock().retain(|_, staged| staged.tiered.object.name != name);
     }
 
-    /// Names of their objects, without those that replicas share.
+    /// Returns the object names of all staged segments, excluding objects shared between replicas.
     pub(crate) fn objects(&self) -> Vec<String> {
-        let shelved = self.0.lock();
-        let own = shelved.values().filter(|shelved| shelved.tiered.shared_for.is_none());
-        own.map(|shelved| shelved.tiered.object.name.clone()).collect()
+        let staged = self.0.lock();
+        let own = staged.values().filter(|staged| staged.tiered.shared_for.is_none());
+        own.map(|staged| staged.tiered.object.name.clone()).collect()
     }
 
-    /// Takes in a file that an earlier process left; false where it is none of a shelved segment. `folder`: that of the
-    /// replica in the object store.
+    /// Recovers a staged segment from its index file after a restart. Returns false if `path` is not such a
+    /// file. `folder` is the replica's prefix in the object store.
     pub(crate) fn find(&self, disk: &dyn Disk, path: &Path, folder: &str) -> io::Result<bool> {
         let parts = || {
             let (rest, extension) = path.file_name()?.to_str()?.rsplit_once('.')?;
@@ -77,12 +77,12 @@ impl Shelf {
     }
 }
 
-/// The name of a segment's file while it is not one of this store: it is made of its content.
+/// Returns the content-derived name (signal, window, size, checksum) of a segment that is not installed yet.
 pub(crate) fn content_name(info: &SegmentInfo) -> String {
     format!("{}{}-{:016x}", content_name_start(info.signal, info.window), info.bytes, info.checksum)
 }
 
-/// What the names of all segments of a window begin with.
+/// Returns the prefix that [`content_name`] produces for all segments of a signal and window.
 pub(crate) fn content_name_start(signal: Signal, window: Window) -> String {
     format!("{}-{}-", signal.name(), window.0)
 }

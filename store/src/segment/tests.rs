@@ -1,4 +1,4 @@
-//! A segment gives back what it was given, or an error.
+//! Tests that segments round-trip and that corrupt input is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ fn each(rows: Rows) -> Vec<SegmentRow> {
     }
 }
 
-/// The key of a row in the first formats.
+/// Returns the sort key of `row` in the oldest segment format.
 fn key(row: &SegmentRow) -> RowKey {
     key_in(row, TableFormat::ByPlace)
 }
@@ -66,7 +66,7 @@ fn key_in(row: &SegmentRow, format: TableFormat) -> RowKey {
     }
 }
 
-/// The rows in the order that segments of a format have.
+/// Sorts `rows` in the order that segments of `format` require.
 fn in_order(rows: &Sorted, format: TableFormat) -> Vec<(&(Shard, Tenant, RowKey), &SegmentRow)> {
     let mut rows: Vec<_> = rows.iter().collect();
     rows.sort_by_key(|((shard, tenant, _), row)| (*shard, tenant.clone(), key_in(row, format)));
@@ -172,7 +172,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn every_field_of_every_row_comes_back(seed: u64, groups in proptest::collection::vec(0_usize..60, 0..6)) {
+    fn every_field_of_every_row_round_trips(seed: u64, groups in proptest::collection::vec(0_usize..60, 0..6)) {
         let fixture = Fixture::new();
         for (signal, format) in Signal::ALL.into_iter().flat_map(|signal| FORMATS.map(|format| (signal, format))) {
             let rows = rows_of(seed, signal, &groups);
@@ -187,7 +187,7 @@ proptest! {
         }
     }
 
-    /// An attacker, or a bug elsewhere, can make the checksums right.
+    /// Decoding must not panic on malformed pages: an attacker or a bug can produce valid checksums.
     #[test]
     fn hostile_pages_are_an_error_or_rows(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
@@ -234,7 +234,7 @@ proptest! {
     }
 }
 
-/// Reads a page in all the ways that make no rows.
+/// Exercises every page read path that works on columns without materializing rows.
 fn read_columns(page: &OpenPage<'_>) {
     let any = |_: &str| true;
     let takes = |text: &str| text.len() > 3;
@@ -294,15 +294,15 @@ fn a_flip_of_any_byte_is_found() {
     }
 }
 
-/// A small file.
+/// Returns a small in-memory log segment.
 pub(super) fn any_file() -> Arc<SegmentFile> {
     let fixture = Fixture::new();
     fixture.write(TableFormat::ById, Signal::Logs, &rows_of(1, Signal::Logs, &[3]), &[]);
     Arc::new(SegmentFile::open(fixture.disk, Path::new("segment")).unwrap())
 }
 
-/// The rows of the first page, its columns read one by one, and what was found to be lost.
-fn read_apart(fixture: &Fixture) -> (Result<Vec<SegmentRow>, FormatError>, Option<String>) {
+/// Reads the first page with lazily loaded columns. Returns its rows and any recorded data loss.
+fn read_lazily(fixture: &Fixture) -> (Result<Vec<SegmentRow>, FormatError>, Option<String>) {
     let meta = SegmentMeta::new(1, 0, fixture.open().unwrap().info().clone(), 0);
     let home = SegmentHome::new(fixture.disk.clone(), 0, None);
     let loss = home.loss.clone();
@@ -317,13 +317,13 @@ fn read_apart(fixture: &Fixture) -> (Result<Vec<SegmentRow>, FormatError>, Optio
 }
 
 #[test]
-fn columns_that_are_read_alone_are_those_of_the_page_and_damage_to_them_is_a_loss() {
+fn lazy_columns_match_the_page_and_corruption_is_recorded_as_loss() {
     let fixture = Fixture::new();
     for signal in Signal::ALL {
         let rows = rows_of(8, signal, &[9]);
         fixture.write(TableFormat::ById, signal, &rows, &[]);
         let expected: Vec<Vec<u8>> = rows.values().map(bits).collect();
-        let (found, lost) = read_apart(&fixture);
+        let (found, lost) = read_lazily(&fixture);
         assert_eq!(found.unwrap().iter().map(bits).collect::<Vec<_>>(), expected);
         assert_eq!(lost, None);
         let page = &fixture.open().unwrap().pages()[0].clone();
@@ -333,7 +333,7 @@ fn columns_that_are_read_alone_are_those_of_the_page_and_damage_to_them_is_a_los
             let mut damaged = good.clone();
             damaged[at as usize] ^= 1 << (at % 8);
             fixture.replace(&damaged);
-            let (found, lost) = read_apart(&fixture);
+            let (found, lost) = read_lazily(&fixture);
             assert!(matches!(found, Err(FormatError::Unread(_))), "byte {at} of {signal:?}: {found:?}");
             assert!(lost.is_some_and(|lost| lost.contains("checksum")));
         }
@@ -341,7 +341,7 @@ fn columns_that_are_read_alone_are_those_of_the_page_and_damage_to_them_is_a_los
 }
 
 #[test]
-fn a_file_that_was_cut_or_grew_does_not_open() {
+fn a_truncated_or_extended_file_does_not_open() {
     let fixture = Fixture::new();
     fixture.write(TableFormat::ById, Signal::Logs, &rows_of(3, Signal::Logs, &[3]), &[]);
     let good = fixture.bytes();
@@ -485,7 +485,7 @@ fn rows_out_of_order_are_refused() {
     }
 }
 
-/// The example in docs/format/segment.md.
+/// The writer's output matches the example in `docs/format/segment.md`.
 #[test]
 fn the_documented_example_is_what_is_written() {
     let series = Arc::new(Series {

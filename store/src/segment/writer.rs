@@ -1,4 +1,4 @@
-//! Writing of segments, from rows in their order.
+//! Writes segments from sorted rows.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -21,12 +21,13 @@ use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
 use crate::page;
 
-/// Pages with more keys than this do not say them: whoever sends that many makes up new ones.
+/// Maximum number of attribute keys recorded per page. Above it, none are recorded: so many keys are usually
+/// generated dynamically.
 const PAGE_KEYS_MAX: usize = 256;
-/// Written bytes are buffered up to this many.
+/// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A segment that is being written. Dropped before [`SegmentWriter::finish`], it leaves a file that does not open.
+/// Writes a segment file. If dropped before [`SegmentWriter::finish`], it leaves an invalid file behind.
 #[derive(Debug)]
 pub struct SegmentWriter {
     output: Output,
@@ -34,7 +35,7 @@ pub struct SegmentWriter {
     signal: Signal,
     window: Window,
     entities: Entities,
-    /// Series or streams of finished groups.
+    /// Series of the completed (shard, tenant) groups; `streams` is the equivalent for logs and traces.
     series: Vec<(Arc<Series>, Owner)>,
     streams: Vec<(Arc<Stream>, Owner)>,
     groups: Vec<Group>,
@@ -44,18 +45,18 @@ pub struct SegmentWriter {
     group: OpenGroup,
     page: OpenPage,
     last: Option<RowKey>,
-    /// Where what is written is to be small before all.
-    packer: Option<Packer>,
+    /// The zstd compressor; `None` unless compression is enabled.
+    compressor: Option<Packer>,
 }
 
-/// The series or streams of the last group.
+/// The series or streams of the (shard, tenant) group being written.
 #[derive(Debug, Default)]
 struct OpenGroup {
     series: SeriesSet,
     streams: StreamSet,
 }
 
-/// Rows of the next page.
+/// Buffered rows and statistics of the page being built.
 #[derive(Debug)]
 struct OpenPage {
     rows: Rows,
@@ -74,7 +75,7 @@ impl OpenPage {
 }
 
 impl SegmentWriter {
-    /// Starts a file, replacing one that is there.
+    /// Creates a segment file at `path`, truncating any existing file.
     pub fn create(
         disk: &dyn Disk,
         path: &Path,
@@ -83,7 +84,7 @@ impl SegmentWriter {
         window: Window,
     ) -> Result<Self, SegmentError> {
         let file = disk.open(path, true).map_err(SegmentError::io("create", path))?;
-        file.set_len(0).map_err(SegmentError::io("empty", path))?;
+        file.set_len(0).map_err(SegmentError::io("truncate", path))?;
         let mut output =
             Output { file, path: path.to_owned(), buffer: Vec::new(), written: 0, hash: Xxh3::new() };
         output.write(&header(format, signal))?;
@@ -101,25 +102,25 @@ impl SegmentWriter {
             group: OpenGroup::default(),
             page: OpenPage::new(signal),
             last: None,
-            packer: None,
+            compressor: None,
         })
     }
 
-    /// Packs what is written from here on, for a file that is kept for long. It takes longer to write. Nothing where the format
-    /// has no packed columns.
+    /// Enables zstd compression for subsequent writes. It is slower, so it is meant for long-lived segments.
+    /// Has no effect if the table format does not support compression.
     pub(crate) fn pack(&mut self) {
-        self.packer = (self.format >= TableFormat::Packed).then(Packer::new);
+        self.compressor = (self.format >= TableFormat::Packed).then(Packer::new);
     }
 
     fn effort(&self) -> Effort {
-        if self.packer.is_some() { Effort::Packed } else { Effort::Small }
+        if self.compressor.is_some() { Effort::Packed } else { Effort::Small }
     }
 
-    /// Adds a row.
+    /// Appends a row.
     ///
     /// # Panics
-    /// When the row is not after the last one by (shard, tenant, [`RowKey`]) or equal to it, or is of another signal
-    /// or window.
+    /// If the row sorts before the previous row by (shard, tenant, [`RowKey`]), or belongs to a different
+    /// signal or window.
     pub fn push(
         &mut self,
         shard: Shard,
@@ -132,7 +133,7 @@ impl SegmentWriter {
             SegmentRow::Log(row) => (RowKey::of(row, self.format), weight::of_record(&row.record)),
             SegmentRow::Span(row) => (RowKey::of(row, self.format), weight::of_span(&row.span)),
         };
-        assert_eq!(Window::of(key.time_unix_nano), self.window, "a row of another window");
+        assert_eq!(Window::of(key.time_unix_nano), self.window, "row is outside the segment's window");
         let place = (shard, tenant);
         match self.groups.last().map(|group| (group.shard, &group.tenant)) {
             Some(last) if last == place => {
@@ -172,7 +173,7 @@ impl SegmentWriter {
                 rows.push(row);
                 name
             }
-            _ => panic!("a row of another signal"),
+            _ => panic!("row does not match the segment's signal"),
         };
         let first = page.names.is_empty();
         page.names.push(base + name);
@@ -230,8 +231,8 @@ impl SegmentWriter {
         };
         let keys = page::attribute_keys(self.signal, &columns, &bytes).expect("a page that was just written");
         let keys = (self.format != TableFormat::ByPlace && keys.len() <= PAGE_KEYS_MAX).then_some(keys);
-        let (bytes, columns) = match &mut self.packer {
-            Some(packer) => pack(packer, &bytes, columns),
+        let (bytes, columns) = match &mut self.compressor {
+            Some(compressor) => compress_page(compressor, &bytes, columns),
             None => {
                 let column = |(id, place): (u32, Range<usize>)| PageColumn::of(id, &bytes[place], 0);
                 let columns = columns.into_iter().map(column).collect();
@@ -255,17 +256,17 @@ impl SegmentWriter {
         self.output.write(&bytes)
     }
 
-    /// Writes what is left and makes the file durable; its name is durable after a sync of the directory, which
-    /// is the caller's.
+    /// Writes the remaining rows and the metadata, then fsyncs the file. The caller must fsync the parent
+    /// directory.
     ///
     /// # Panics
-    /// When the shards of an id are not sorted.
+    /// If the shards of an entry in `ids` are not sorted.
     pub fn finish(mut self, ids: &[AppliedId]) -> Result<SegmentInfo, SegmentError> {
         self.finish_group()?;
         let (series, streams) = (&self.series, &self.streams);
         let mut definitions =
             definitions::encode(self.effort(), self.format, self.signal, &self.entities, series, streams);
-        let packed = self.packer.as_mut().map(|packer| packer.pack(&definitions));
+        let packed = self.compressor.as_mut().map(|compressor| compressor.pack(&definitions));
         let mut unpacked_bytes = packed.is_some().then_some(0);
         if let Some(packed) = packed.flatten() {
             unpacked_bytes = Some(definitions.len() as u64);
@@ -297,32 +298,37 @@ impl SegmentWriter {
 }
 
 impl PageColumn {
-    /// A column with these bytes, which unpack to so many.
+    /// Builds the directory entry for a column from its stored bytes and uncompressed size (0 if not
+    /// compressed).
     fn of(id: u32, bytes: &[u8], unpacked_bytes: u64) -> Self {
         let section = Section::of(bytes);
         PageColumn { id, bytes: section.len, checksum: section.checksum, unpacked_bytes }
     }
 }
 
-/// A page with its columns packed, where that pays.
-fn pack(packer: &mut Packer, page: &[u8], columns: Vec<(u32, Range<usize>)>) -> (Vec<u8>, Vec<PageColumn>) {
+/// Compresses each column of `page` that benefits from it. Returns the new page and its column metadata.
+fn compress_page(
+    compressor: &mut Packer,
+    page: &[u8],
+    columns: Vec<(u32, Range<usize>)>,
+) -> (Vec<u8>, Vec<PageColumn>) {
     let mut infos = Vec::with_capacity(columns.len());
-    let mut pack_one = |(id, place): (u32, Range<usize>)| {
+    let mut compress_one = |(id, place): (u32, Range<usize>)| {
         let plain = &page[place];
-        let (bytes, unpacked_bytes) = match packer.pack(plain) {
+        let (bytes, unpacked_bytes) = match compressor.pack(plain) {
             Some(packed) => (packed.into(), plain.len() as u64),
             None => (Cow::Borrowed(plain), 0),
         };
         infos.push(PageColumn::of(id, &bytes, unpacked_bytes));
         (id, bytes)
     };
-    let columns: Vec<_> = columns.into_iter().map(&mut pack_one).collect();
+    let columns: Vec<_> = columns.into_iter().map(&mut compress_one).collect();
     let mut out = Vec::new();
     table::write_encoded(&mut out, &columns);
     (out, infos)
 }
 
-/// The properties of a segment, as its directory has them.
+/// Derives the [`SegmentInfo`] from a segment's directory, file size and checksum.
 pub(super) fn info(directory: &Directory, bytes: u64, checksum: u64) -> SegmentInfo {
     let times = || directory.pages.iter().map(|page| &page.time_unix_nano);
     let mut shards: Vec<Shard> = directory.groups.iter().map(|group| group.shard).collect();
@@ -339,12 +345,12 @@ pub(super) fn info(directory: &Directory, bytes: u64, checksum: u64) -> SegmentI
     }
 }
 
-/// The file, with bytes that are not written to it yet.
+/// A buffered file writer that computes a running checksum.
 struct Output {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     buffer: Vec<u8>,
-    /// Number of bytes in the file.
+    /// Number of bytes written to the file, excluding the buffer.
     written: u64,
     hash: Xxh3,
 }

@@ -1,5 +1,5 @@
-//! The definitions that a WAL file has in records of their own, and their places. Batches of the file may name them
-//! without carrying them, so that each file can be read without the ones before it.
+//! An index of the definition records in a WAL file. Batches may reference these definitions by hash. Each
+//! file stores all the definitions it needs, so it can be read without earlier files.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::record::Record;
 use crate::batch::{Definition, Kind};
 
-/// The place of a definition's bytes in a WAL file.
+/// The location of a definition's bytes in a WAL file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub kind: Kind,
@@ -19,14 +19,14 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// The place of a definition whose record starts at `record_offset`.
+    /// Returns the location of a definition whose record starts at `record_offset`.
     pub(crate) fn of(definition: &Definition, record_offset: u64) -> Self {
         let offset = record_offset + Record::definition_offset() as u64;
         Place { kind: definition.kind, offset, len: definition.bytes.len() as u32 }
     }
 }
 
-/// The definitions in one WAL file, by hash. None is ever removed.
+/// An append-only map from definition hash to location, for one WAL file.
 #[derive(Debug, Default)]
 pub(crate) struct FileDefinitions(Mutex<HashMap<u128, Place>>);
 
@@ -39,10 +39,11 @@ impl FileDefinitions {
         self.0.lock().insert(hash, place);
     }
 
-    /// Reads a definition from `file`, which these are of; `None` where it has none with this hash.
+    /// Reads the definition with `hash` from the indexed WAL file. Returns `None` if it is absent or fails
+    /// the hash check.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error.
     pub(crate) fn read(&self, file: &dyn DiskFile, hash: u128) -> io::Result<Option<Definition>> {
         let Some(place) = self.0.lock().get(&hash).copied() else { return Ok(None) };
         let mut bytes = vec![0; place.len as usize];

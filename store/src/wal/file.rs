@@ -1,4 +1,4 @@
-//! One WAL file on disk: its name, and reading its groups back.
+//! WAL file naming, and reading headers and groups from a WAL file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,14 +17,14 @@ pub(crate) fn path(dir: &Path, seq: u64) -> PathBuf {
     dir.join(format!("wal-{seq:020}.log"))
 }
 
-/// Number of the WAL file at `path`; `None` where its name is not that of one.
+/// Parses the sequence number from a WAL file path. Returns `None` for other files.
 pub(crate) fn seq_of(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?;
     let digits = name.strip_prefix("wal-")?.strip_suffix(".log")?;
     if digits.len() == 20 { digits.parse().ok() } else { None }
 }
 
-/// A group whose checksums are right. `payload` is its records.
+/// A WAL group with verified checksums. `payload` holds its encoded records.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
     pub header: GroupHeader,
@@ -32,25 +32,29 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Visits the records, each with the offset in the file at which it starts.
+    /// Calls `visit` with each record and its file offset.
     ///
     /// # Errors
-    /// The reason why a record cannot be decoded or, as the visitor says, used.
+    /// Fails if a record cannot be decoded or `visit` fails.
     pub(crate) fn each_record(
         self,
         mut visit: impl FnMut(u64, Record) -> Result<(), String>,
     ) -> Result<(), String> {
         let Group { header, mut payload } = self;
-        let end = header.end().ok_or("a group has no end")?;
+        let end = header.end().ok_or("WAL group length overflows the file offset")?;
         for _ in 0..header.records {
             let start = end - payload.len() as u64;
             visit(start, Record::decode(&mut payload)?)?;
         }
-        if payload.is_empty() { Ok(()) } else { Err("a group has bytes after its last record".to_owned()) }
+        if payload.is_empty() {
+            Ok(())
+        } else {
+            Err("WAL group has trailing bytes after its last record".to_owned())
+        }
     }
 }
 
-/// The header of a WAL file, or `None` where it is not one.
+/// Reads the header of WAL file `seq`. Returns `None` if the header is missing or invalid.
 pub(crate) fn read_header(file: &dyn DiskFile, seq: u64) -> io::Result<Option<FileHeader>> {
     if file.len()? < HEADER_BYTES as u64 {
         return Ok(None);
@@ -60,8 +64,8 @@ pub(crate) fn read_header(file: &dyn DiskFile, seq: u64) -> io::Result<Option<Fi
     Ok(FileHeader::decode(&bytes).filter(|header| header.seq == seq))
 }
 
-/// The group at `offset`, or `None` where there is none that is whole, belongs there and follows `previous`. Its payload
-/// takes the memory of `spare`.
+/// Reads the group at `offset`, reusing `spare` as the payload buffer. Returns `None` if the group is
+/// incomplete, corrupt, misplaced or does not follow `previous`.
 pub(crate) fn read_group(
     file: &dyn DiskFile,
     file_header: &FileHeader,
@@ -92,8 +96,8 @@ fn read_group_header(file: &dyn DiskFile, seq: u64, offset: u64) -> io::Result<O
     Ok(GroupHeader::decode(&bytes).filter(|header| header.seq == seq && header.offset == offset))
 }
 
-/// The first group header behind `from` that `counts`, at any offset. Where it is one that the writer made, its
-/// existence proves that everything before it was synced.
+/// Searches every offset after `from` for the first group header that satisfies `counts`. A genuine header
+/// proves that all data before it was synced.
 pub(crate) fn find_group_behind(
     file: &dyn DiskFile,
     seq: u64,
@@ -120,8 +124,8 @@ pub(crate) fn find_group_behind(
     Ok(None)
 }
 
-/// Offsets of the magic of a group, also where two overlap. All of a file is searched at a start, and most of it is
-/// zeros.
+/// Finds every occurrence of the group magic, including overlapping ones. Must be fast: startup searches a
+/// whole file, which is mostly zeros.
 fn find_all(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let mut from = 0;
     std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! Headers of WAL files and of the groups in them, byte by byte.
+//! Binary encoding of WAL file headers and group headers.
 
 use bytes::{Buf, BufMut};
 use oteld_ids::{Boot, ReplicaId};
@@ -6,39 +6,39 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::WalEnd;
 
-/// Length of both headers.
+/// Size of a file header or a group header in bytes.
 pub(crate) const HEADER_BYTES: usize = 96;
 const CHECKSUM_AT: usize = HEADER_BYTES - 8;
 const FILE_MAGIC: &[u8; 8] = b"OTELDWL1";
 pub(crate) const GROUP_MAGIC: &[u8; 8] = b"OTELDWG1";
 
-/// The start of a WAL file.
+/// The header of a WAL file.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct FileHeader {
     pub seq: u64,
     pub replica: ReplicaId,
     pub boot: Boot,
-    /// The last position that `boot` gave out before this file; 0 where none.
+    /// The last sequence number that `boot` assigned before this file, or 0 if none.
     pub start_sequence: u64,
-    /// End of the synced part of the file before; what lies behind it there never counted.
+    /// The synced end of the previous WAL file. Any bytes after it were never acknowledged.
     pub previous: WalEnd,
 }
 
-/// The start of a group.
+/// The header of a WAL group, the records written with one fsync.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct GroupHeader {
     pub seq: u64,
     /// Offset of this header in the file.
     pub offset: u64,
     pub boot: Boot,
-    /// Position of the first part of the group.
+    /// Sequence number of the group's first part.
     pub first_sequence: u64,
-    /// Number of positions that the group takes.
+    /// Number of log positions in the group, one per part.
     pub positions: u32,
     pub records: u32,
     pub payload_len: u64,
     pub payload_checksum: u64,
-    /// End of the group before, which was synced before this one was written.
+    /// End of the previous group, which was synced before this group was written.
     pub previous: WalEnd,
 }
 
@@ -57,7 +57,7 @@ impl FileHeader {
         seal(bytes)
     }
 
-    /// The header, where magic and checksum are right.
+    /// Decodes a file header. Returns `None` if the magic or checksum is wrong.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<FileHeader> {
         let mut fields = check(bytes, FILE_MAGIC)?;
         Some(FileHeader {
@@ -89,7 +89,7 @@ impl GroupHeader {
         seal(bytes)
     }
 
-    /// The header, where magic and checksum are right.
+    /// Decodes a group header. Returns `None` if the magic or checksum is wrong.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<GroupHeader> {
         let mut fields = check(bytes, GROUP_MAGIC)?;
         Some(GroupHeader {
@@ -105,7 +105,7 @@ impl GroupHeader {
         })
     }
 
-    /// Offset of the group's end; `None` where there can be no such place in a file.
+    /// Returns the file offset at which the group ends, or `None` on overflow.
     pub(crate) fn end(&self) -> Option<u64> {
         self.offset.checked_add(HEADER_BYTES as u64)?.checked_add(self.payload_len)
     }
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_come_back_and_any_flipped_bit_is_seen() {
+    fn headers_round_trip_and_bit_flips_are_detected() {
         let boot = Boot { counter: 4, nonce: 5 };
         let previous = WalEnd { seq: 1, offset: 2 };
         let file = FileHeader { seq: 2, replica: ReplicaId(3), boot, start_sequence: 6, previous };

@@ -1,9 +1,9 @@
-//! The write-ahead log of a node: preallocated files of checksummed groups, one fsync a group. The bytes are
-//! described in docs/format/wal.md.
+//! The write-ahead log (WAL): preallocated files of checksummed record groups, with one fsync per group. The
+//! format is specified in `docs/format/wal.md`.
 //!
-//! A group is written only after the fsync of the one before it returned, and says where that one ended. So a
-//! damaged group with nothing behind it is a torn tail that nobody was told about, and a damaged group that a
-//! later one vouches for is lost data (PROTOCOL, failure 6).
+//! A group is written only after the previous group is synced, and records where that group ended. A corrupt
+//! final group is therefore an unacknowledged torn write, whereas a corrupt group followed by a valid one is
+//! data loss (PROTOCOL, failure 6).
 
 pub(crate) mod file;
 pub(crate) mod group;
@@ -14,11 +14,11 @@ pub(crate) mod writer;
 
 use serde::{Deserialize, Serialize};
 
-/// A place in the WAL: everything before `offset` of file `seq` was synced.
+/// A sync point in the WAL: all data before `offset` in file `seq` is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct WalEnd {
-    /// Number of the file, from 1; 0 is none.
+    /// Sequence number of the WAL file, starting at 1; 0 means no file.
     pub seq: u64,
-    /// Bytes from its start.
+    /// Byte offset within the file.
     pub offset: u64,
 }

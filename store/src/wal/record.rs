@@ -1,4 +1,4 @@
-//! Records of a WAL group: parts of a batch, a cursor or a definition.
+//! Encoding of WAL records: batch parts, cursor updates and definitions.
 
 use std::sync::Arc;
 
@@ -11,36 +11,36 @@ use crate::model::Shard;
 const KIND_PARTS: u8 = 1;
 const KIND_CURSOR: u8 = 2;
 const KIND_DEFINITION: u8 = 3;
-/// Length of the kind and the body's length.
+/// Size of a record header, which holds the record kind and the body length.
 const RECORD_HEADER_BYTES: usize = 8;
 
-/// One record of a group.
+/// A record in a WAL group.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Record {
-    /// Parts of a batch that were accepted, as indexes into its part list; each takes the next position.
+    /// A batch and the indexes of its accepted parts. Each accepted part gets the next log position.
     Parts { batch: Bytes, accepted: Vec<u32> },
-    /// The prefix of a peer's log that is durable here.
+    /// An update of how far a peer's log has been replicated.
     Cursor(CursorAdvance),
-    /// A definition that later batches of the same file name without carrying it.
+    /// A definition that later batches in the same file reference by hash.
     Definition(Arc<Definition>),
 }
 
-/// An advance of cursors: everything of `shards` in `peer`'s log up to `to` is durable here.
+/// A cursor update: this store has durably replicated `peer`'s log up to `to` for `shards`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CursorAdvance {
     pub peer: ReplicaId,
     pub to: LogPrefix,
-    /// Each shard with the epoch at which this store came into its set.
+    /// Each shard with the epoch at which this store became its replica.
     pub shards: Vec<(Shard, u64)>,
 }
 
-/// Length of peer, boot, nonce and sequence; the number of shards follows.
+/// Encoded size of a cursor record's fixed fields: peer, boot, nonce and sequence.
 const CURSOR_BYTES: usize = 16 + 3 * 8;
-/// Length of a shard and its epoch.
+/// Encoded size of one shard and epoch pair in a cursor record.
 const CURSOR_SHARD_BYTES: usize = 4 + 8;
 
 impl Record {
-    /// Number of positions that the record takes.
+    /// Number of log positions that the record occupies.
     pub(crate) fn positions(&self) -> u64 {
         match self {
             Record::Parts { accepted, .. } => accepted.len() as u64,
@@ -71,7 +71,7 @@ impl Record {
         }
     }
 
-    /// Appends the record to `out`, without the batch's bytes: they follow verbatim.
+    /// Encodes the record into `out`, except for the batch bytes, which the caller appends verbatim.
     pub(crate) fn encode_head(&self, out: &mut Vec<u8>) {
         let kind = match self {
             Record::Parts { .. } => KIND_PARTS,
@@ -103,19 +103,19 @@ impl Record {
         }
     }
 
-    /// Takes the next record off a payload whose checksum was right.
+    /// Decodes and consumes the next record of a checksum-verified group payload.
     ///
     /// # Errors
-    /// The reason why it cannot be decoded.
+    /// Fails if the record is truncated or of an unknown kind.
     pub(crate) fn decode(payload: &mut Bytes) -> Result<Record, &'static str> {
         if payload.len() < RECORD_HEADER_BYTES {
-            return Err("a record is shorter than its header");
+            return Err("WAL record header is truncated");
         }
         let kind = payload.get_u8();
         payload.advance(3);
         let len = payload.get_u32_le() as usize;
         if payload.len() < len {
-            return Err("a record is longer than its group");
+            return Err("WAL record extends past the end of its group");
         }
         let mut body = payload.split_to(len);
         match kind {
@@ -125,36 +125,36 @@ impl Record {
             }
             KIND_CURSOR => {
                 if body.len() < CURSOR_BYTES + 4 {
-                    return Err("a cursor record is too short");
+                    return Err("WAL cursor record is truncated");
                 }
                 let peer = ReplicaId(body.get_u128_le());
                 let (boot, nonce, n) = (body.get_u64_le(), body.get_u64_le(), body.get_u64_le());
                 let to = LogPrefix { boot, nonce, sequence: n };
                 let count = body.get_u32_le() as usize;
                 if body.len() / CURSOR_SHARD_BYTES < count {
-                    return Err("a cursor record names more shards than it holds");
+                    return Err("WAL cursor record has a truncated shard list");
                 }
                 let shards = (0..count).map(|_| (Shard(body.get_u32_le()), body.get_u64_le())).collect();
                 Ok(Record::Cursor(CursorAdvance { peer, to, shards }))
             }
             KIND_DEFINITION => {
                 let kind = body.first().copied().and_then(Kind::from_code);
-                let kind = kind.ok_or("a definition record has an unknown kind")?;
+                let kind = kind.ok_or("WAL definition record has an unknown kind")?;
                 body.advance(1);
                 Ok(Record::Definition(Arc::new(Definition::new(kind, body))))
             }
-            _ => Err("a record has an unknown kind"),
+            _ => Err("WAL record has an unknown kind"),
         }
     }
 }
 
 fn decode_list(body: &mut Bytes) -> Result<Vec<u32>, &'static str> {
     if body.len() < 4 {
-        return Err("a list is shorter than its count");
+        return Err("WAL record has a truncated part count");
     }
     let count = body.get_u32_le() as usize;
     if body.len() / 4 < count {
-        return Err("a list is longer than its record");
+        return Err("WAL record has a truncated part list");
     }
     Ok((0..count).map(|_| body.get_u32_le()).collect())
 }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_as_they_were_written() {
+    fn records_round_trip() {
         let records = [
             Record::Parts { batch: Bytes::from_static(b"batch"), accepted: vec![0, 7] },
             Record::Cursor(CursorAdvance {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_record_is_an_error_at_every_length() {
+    fn a_truncated_record_is_an_error_at_every_length() {
         let bytes = encode(&Record::Parts { batch: Bytes::new(), accepted: vec![1, 2] });
         for len in 0..bytes.len() {
             assert!(Record::decode(&mut Bytes::copy_from_slice(&bytes[..len])).is_err(), "{len}");

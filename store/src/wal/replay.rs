@@ -1,4 +1,4 @@
-//! Replay of the log at a start, which tells whole groups, a torn tail and a loss apart.
+//! WAL replay at startup. Distinguishes a harmless torn tail from a loss of synced data.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,50 +15,52 @@ use super::group::{FileHeader, GroupHeader, HEADER_BYTES};
 use super::writer::WalFile;
 use crate::error::OpenError;
 
-/// Facts about the log that the manifest has.
+/// The WAL state recorded in the manifest, against which replay validates the files.
 #[derive(Clone, Debug)]
 pub(crate) struct WalFacts {
     pub replica: ReplicaId,
-    /// Files from this one on hold what no segment holds.
+    /// Number of the first WAL file that may contain unflushed data.
     pub floor: u64,
-    /// The place up to which the log was synced when the manifest was written.
+    /// How far the WAL was synced when the manifest was written.
     pub end: WalEnd,
-    /// Nonces of the boots that served, by counter.
+    /// The nonce of each committed boot, keyed by boot counter.
     pub boots: BTreeMap<u64, u64>,
 }
 
-/// Receives what the log has, in its order.
+/// A visitor that receives the WAL's files and groups in order during replay.
 pub(crate) trait Visit {
-    /// A file whose groups end at `end` and are all in segments, so that only its positions matter.
+    /// Called for a fully flushed file whose groups end at offset `end`. Its groups are not replayed.
     fn flushed(&mut self, file: WalFile, end: u64) -> io::Result<()>;
-    /// A file starts whose groups follow.
+    /// Called at the start of each file whose groups are replayed.
     fn file(&mut self, file: WalFile);
-    /// A group of that file. An error is a reason why it cannot be used although its checksum is right.
+    /// Called for each checksum-verified group of the current file. Fails if the group cannot be decoded.
     fn group(&mut self, group: Group) -> Result<(), String>;
 }
 
-/// The result of a replay.
+/// The result of replaying the WAL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct WalReplay {
-    /// End of the newest file, which the next one has to name.
+    /// End of the newest WAL file, to be recorded in the next file's header.
     pub end: WalEnd,
-    /// Last position of each boot that the files which were read are of: of the newest one always.
+    /// The last sequence number of each replayed boot, keyed by boot counter. Always includes the newest
+    /// boot.
     pub ends: BTreeMap<u64, u64>,
-    /// Bytes of a torn group that were cut off.
+    /// Bytes truncated from a torn final group.
     pub torn_bytes: u64,
 }
 
-/// A file of the log. It is open only while it is read: there may be more of them than a process may have open.
+/// A WAL file found at startup. It is opened only while being read, because the number of files may exceed
+/// the descriptor limit.
 struct Found {
     seq: u64,
     path: PathBuf,
     header: FileHeader,
 }
 
-/// Reads all WAL files in `dir`, cuts a torn tail off and makes the rest durable.
+/// Replays the WAL files in `dir`, truncates a torn tail and syncs the rest.
 ///
 /// # Errors
-/// [`OpenError::Loss`] where synced data is missing, [`OpenError::Io`] where the disk fails.
+/// [`OpenError::Loss`] if synced data is missing, [`OpenError::Io`] on a disk error.
 pub(crate) fn replay(
     disk: &dyn Disk,
     dir: &Path,
@@ -70,7 +72,7 @@ pub(crate) fn replay(
     for (index, found) in files.iter().enumerate() {
         let next = files.get(index + 1).map(|next| next.header.previous);
         if next.is_some_and(|previous| previous.seq != found.seq) {
-            return Err(loss_at(found, "the next file does not continue it"));
+            return Err(loss_at(found, "the next WAL file names a different predecessor"));
         }
         let start = LogPosition { boot: found.header.boot.counter, sequence: found.header.start_sequence };
         let (seq, path) = (found.seq, found.path.clone());
@@ -92,7 +94,7 @@ pub(crate) fn replay(
             Some(limit) if read.end < limit => {
                 return Err(loss_at(
                     found,
-                    &format!("it is damaged at {} and was synced to {limit}", read.end),
+                    &format!("corrupt at offset {}, but synced up to offset {limit}", read.end),
                 ));
             }
             Some(_) => refuse_group_at(found, &*file, &read)?,
@@ -105,11 +107,11 @@ pub(crate) fn replay(
 struct Read {
     end: u64,
     last_sequence: u64,
-    /// End of the last group, as the next one has to name it.
+    /// End of the last group read, which the next group's header must match.
     previous: WalEnd,
 }
 
-/// Visits the groups of a file until one is not whole or `limit` is reached.
+/// Visits a file's groups up to the first invalid group or offset `limit`.
 fn read_groups(
     found: &Found,
     file: &dyn DiskFile,
@@ -126,10 +128,10 @@ fn read_groups(
         if header.first_sequence != read.last_sequence + 1 {
             return Err(loss_at(
                 found,
-                &format!("positions jump from {} to {}", read.last_sequence, header.first_sequence),
+                &format!("log positions jump from {} to {}", read.last_sequence, header.first_sequence),
             ));
         }
-        // The checksum is right, so that this is what was written: nothing was lost.
+        // The checksum matches, so a decoding failure is not data loss.
         let unreadable = |reason| OpenError::Unreadable { path: found.path.display().to_string(), reason };
         visit.group(group).map_err(unreadable)?;
         read.last_sequence += u64::from(header.positions);
@@ -139,21 +141,22 @@ fn read_groups(
     Ok(read)
 }
 
-/// Refuses a file with a whole group where the next file says that it ended: the group may have been acknowledged, and
-/// its positions were given out again. A group that a full disk cut short is not whole.
+/// Fails if a valid group follows the end recorded by the next file: the group may have been acknowledged,
+/// and its positions were reused. A partial group left by a full disk is ignored.
 fn refuse_group_at(found: &Found, file: &dyn DiskFile, read: &Read) -> Result<(), OpenError> {
     let group = file::read_group(file, &found.header, read.end, read.previous, &mut BytesMut::new())
         .map_err(OpenError::io(format!("cannot read {}", found.path.display())))?;
     match group {
         Some(_) => Err(loss_at(
             found,
-            &format!("a group at {} was written after the next file was started", read.end),
+            &format!("the group at offset {} was written after the next file was started", read.end),
         )),
         None => Ok(()),
     }
 }
 
-/// Decides whether what lies behind the last whole group is a torn tail, and cuts it off. Returns its length.
+/// Truncates the newest WAL file after its last valid group and returns the length of the torn tail. Fails if
+/// the invalid data had been synced.
 fn finish_last(
     disk: &dyn Disk,
     found: &Found,
@@ -161,14 +164,18 @@ fn finish_last(
     end: u64,
     known: WalEnd,
 ) -> Result<u64, OpenError> {
-    let io = || OpenError::io(format!("cannot finish {}", found.path.display()));
+    let io = || OpenError::io(format!("cannot recover WAL file {}", found.path.display()));
     if known.seq == found.seq && known.offset > end {
         return Err(loss_at(
             found,
-            &format!("it is damaged at {end} and the manifest knows that it was synced to {}", known.offset),
+            &format!(
+                "corrupt at offset {end}, but the manifest records a sync up to offset {}",
+                known.offset
+            ),
         ));
     }
-    // A batch in the torn group may spell a header; it knows neither the nonce nor what came before.
+    // User data in a torn group may mimic a header, but cannot know the boot nonce or the previous group's
+    // end.
     let follows = |header: &GroupHeader| {
         header.boot == found.header.boot && header.previous >= (WalEnd { seq: found.seq, offset: end })
     };
@@ -177,14 +184,14 @@ fn finish_last(
         return Err(loss_at(
             found,
             &format!(
-                "it is damaged at {end} and a group at {} was written after that was synced",
+                "corrupt at offset {end}, which was synced before the group at offset {} was written",
                 behind.offset
             ),
         ));
     }
     let torn = torn_bytes(file, end).map_err(io())?;
     file.set_len(end).map_err(io())?;
-    // What was read counts from here on, and may never have been synced.
+    // The replayed data is about to be published, but may never have been synced.
     let synced = if known.seq == found.seq { known.offset } else { 0 };
     rewrite(file, synced, end).map_err(io())?;
     file.sync_data().map_err(io())?;
@@ -193,8 +200,8 @@ fn finish_last(
     Ok(torn)
 }
 
-/// Writes bytes over themselves: after a failed sync the page cache has them as if they were on disk, and the next
-/// sync would pass them over.
+/// Rewrites a byte range in place to mark it dirty. After a failed fsync the kernel marks pages clean, so
+/// another fsync alone would skip them.
 fn rewrite(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let mut chunk = Vec::new();
@@ -206,7 +213,7 @@ fn rewrite(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Length from `end` to the last byte that is not zero.
+/// Returns the distance from offset `end` to the end of the file's nonzero data.
 fn torn_bytes(file: &dyn DiskFile, end: u64) -> io::Result<u64> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let len = file.len()?;
@@ -215,7 +222,7 @@ fn torn_bytes(file: &dyn DiskFile, end: u64) -> io::Result<u64> {
     while at < len {
         chunk.resize(CHUNK_BYTES.min(len - at) as usize, 0);
         file.read_exact_at(at, &mut chunk)?;
-        // A sum is quick, and most chunks are zeros.
+        // Fast path: most chunks are all zeros.
         if chunk.iter().fold(0, |all, byte| all | byte) != 0
             && let Some(last) = chunk.iter().rposition(|byte| *byte != 0)
         {
@@ -226,8 +233,8 @@ fn torn_bytes(file: &dyn DiskFile, end: u64) -> io::Result<u64> {
     Ok(torn)
 }
 
-/// The files to read, oldest first: removes a newest file that was never used, and old ones that are not
-/// connected with the rest.
+/// Lists the WAL files to replay, oldest first. Deletes an unused newest file, and flushed files that precede
+/// a gap in the numbering.
 fn find_files(disk: &dyn Disk, dir: &Path, facts: &WalFacts) -> Result<Vec<Found>, OpenError> {
     let listed = disk.list(dir).map_err(OpenError::io(format!("cannot list {}", dir.display())))?;
     let mut paths: Vec<_> =
@@ -245,7 +252,7 @@ fn find_files(disk: &dyn Disk, dir: &Path, facts: &WalFacts) -> Result<Vec<Found
     let last_needed = facts.end.seq;
     let held: Vec<u64> = files.iter().map(|found| found.seq).collect();
     if let Some(missing) = (first_needed..=last_needed).find(|seq| !held.contains(seq)) {
-        return Err(OpenError::loss(format!("WAL file {missing} is not in {}", dir.display())));
+        return Err(OpenError::loss(format!("WAL file {missing} is missing from {}", dir.display())));
     }
     let connected = files.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq).map_or(0, |at| at + 1);
     for found in files.drain(..connected) {
@@ -274,13 +281,13 @@ fn open_file(
     if let (Some(header), true) = (header, known_boot) {
         return Ok(Some(Found { seq, path, header }));
     }
-    // A batch that spells a header proves it too: it is only in a file that was used.
+    // Even user data that mimics a header proves that the file was used.
     let used = file::find_group_behind(&*file, seq, 0, |_| true).map_err(io())?.is_some();
     if used || seq <= facts.end.seq && seq >= facts.floor || !is_newest && seq >= facts.floor {
         let what = if header.is_some() {
-            "belongs to a boot that the manifest does not know"
+            "was written by a boot that is not recorded in the manifest"
         } else {
-            "has no header"
+            "has no valid header"
         };
         return Err(OpenError::loss(format!("WAL file {} {what}", path.display())));
     }

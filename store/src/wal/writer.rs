@@ -1,4 +1,4 @@
-//! The writer of the WAL: one fsync for each group, and a new file where the old one is full or may not be used.
+//! The WAL writer. Syncs once per group, and rotates to a new file when the current one is full or unusable.
 
 use std::collections::HashSet;
 use std::io;
@@ -15,63 +15,63 @@ use super::file;
 use super::group::{FileHeader, GroupHeader, HEADER_BYTES};
 use super::record::Record;
 
-/// Batches up to this size are gathered into one write; larger ones are written from where they are.
+/// Batches up to this size are copied into one write buffer; larger batches are written without copying.
 const GATHER_BYTES_MAX: usize = 32 << 10;
 
-/// Settings of the writer.
+/// Settings of the WAL writer.
 #[derive(Clone, Debug)]
 pub(crate) struct WalOptions {
     pub dir: PathBuf,
     pub replica: ReplicaId,
     pub boot: Boot,
-    /// Length of a new file; a larger group gets a file of its own length.
+    /// Preallocated size of a WAL file in bytes. A larger group gets a file sized to fit.
     pub file_bytes: u64,
-    /// A group is refused where fewer free bytes than this would be left.
+    /// A write is rejected if it would leave fewer free bytes on disk than this.
     pub min_free_bytes: u64,
 }
 
-/// The reason why a group is not durable.
+/// An error writing or syncing a WAL group.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
-    /// Something was lacking before the group was written, such as space; the next group may be tried.
+    /// A resource such as disk space ran out. Later writes may succeed.
     Lacking(String),
     /// A write or fsync failed: nothing may be acknowledged until a restart.
     Failed(String),
 }
 
-/// A WAL file that groups went to. It is opened only to be read: each flush starts another, and a process may have far
-/// fewer files open than are kept for peers.
+/// Describes a WAL file without holding it open. Each flush starts a new file, so the files retained for
+/// peers may exceed the descriptor limit.
 #[derive(Clone, Debug)]
 pub(crate) struct WalFile {
     pub seq: u64,
     pub path: PathBuf,
-    /// The last position before the file.
+    /// The log position just before the file's first entry.
     pub start: LogPosition,
     pub definitions: Arc<FileDefinitions>,
 }
 
-/// Writes groups at the end of the log. Blocks: use it on the blocking pool.
+/// Appends groups to the WAL. Its methods block, so call them on the blocking pool.
 #[derive(Debug)]
 pub(crate) struct WalWriter {
     disk: Arc<dyn Disk>,
     options: WalOptions,
     file: Arc<dyn DiskFile>,
     file_len: u64,
-    /// The place up to which the log is synced.
+    /// How far the WAL is synced.
     end: WalEnd,
     previous_group: WalEnd,
     last_sequence: u64,
-    /// Definitions that the file has already.
+    /// Definitions already written to the current file.
     definitions: Arc<FileDefinitions>,
-    /// The end of the file may be torn.
+    /// True if the current file may have a torn tail, so the next write must rotate.
     abandoned: bool,
 }
 
 impl WalWriter {
-    /// Starts file `seq` as the continuation of `previous`, synced when this returns.
+    /// Creates and syncs WAL file `seq` as the successor of `previous`.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error.
     pub(crate) fn create(
         disk: Arc<dyn Disk>,
         options: WalOptions,
@@ -94,25 +94,25 @@ impl WalWriter {
         })
     }
 
-    /// The place up to which the log is synced.
+    /// Returns how far the WAL is synced.
     pub(crate) fn end(&self) -> WalEnd {
         self.end
     }
 
-    /// The file that is written to.
+    /// Describes the WAL file currently being written.
     pub(crate) fn current(&self, start_sequence: u64) -> WalFile {
         let start = LogPosition { boot: self.options.boot.counter, sequence: start_sequence };
         let (seq, path) = (self.end.seq, file::path(&self.options.dir, self.end.seq));
         WalFile { seq, path, start, definitions: self.definitions.clone() }
     }
 
-    /// The last position that was made durable.
+    /// Returns the last durable sequence number.
     pub(crate) fn last_sequence(&self) -> u64 {
         self.last_sequence
     }
 
-    /// Writes and syncs a group; the parts in it take the next positions. Definitions that the file has already are
-    /// left out. Returns the offsets of the other records in the current file ([`WalWriter::end`] names it).
+    /// Writes and syncs a group, assigning its parts the next log positions. Skips definitions already in the
+    /// file. Returns the offsets of the part and cursor records in the current file (see [`WalWriter::end`]).
     pub(crate) fn write(&mut self, records: &[Record]) -> Result<Vec<u64>, WriteFailure> {
         let all_len = HEADER_BYTES as u64 + payload_len(records);
         self.check_space(all_len)?;
@@ -155,7 +155,7 @@ impl WalWriter {
         Ok(starts)
     }
 
-    /// The records, each definition once and only where the file does not have it.
+    /// Returns `records` without definitions that are duplicates or already in the current file.
     fn without_known(&self, records: &[Record]) -> Vec<Record> {
         let mut new = HashSet::new();
         let is_new = |record: &&Record| match record {
@@ -167,22 +167,23 @@ impl WalWriter {
         records.iter().filter(is_new).cloned().collect()
     }
 
-    /// Starts the next file, so that everything so far is in files that get nothing more.
+    /// Seals the current WAL file and starts a new one with space for at least `group_len` bytes.
     pub(crate) fn rotate(&mut self, group_len: u64) -> Result<(), WriteFailure> {
-        // A file that is left half made says already where this one ended: nothing may be added here any more.
+        // Even a partly created successor records where this file ends, so nothing more may be appended to
+        // it.
         self.abandoned = true;
         let seq = self.end.seq + 1;
         let path = file::path(&self.options.dir, seq);
         let create = || {
-            // An earlier attempt may have left one that was never used.
+            // A failed earlier attempt may have left an unused file.
             if self.disk.exists(&path)? {
                 self.disk.remove_file(&path)?;
             }
             create_file(&*self.disk, &self.options, seq, self.end, self.last_sequence, group_len)
         };
-        // Whatever failed, the file does not count yet: the next attempt makes it anew.
+        // Any failure here is retryable: the file is not in use yet, and the next attempt recreates it.
         let (file, file_len) = create()
-            .map_err(|error| WriteFailure::Lacking(format!("cannot start WAL file {seq}: {error}")))?;
+            .map_err(|error| WriteFailure::Lacking(format!("cannot create WAL file {seq}: {error}")))?;
         self.disk.reach("wal.file_created");
         sync_file(&*self.disk, &self.options, &*file)
             .map_err(|error| failure(&error, format!("cannot sync WAL file {seq}: {error}")))?;
@@ -195,7 +196,7 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Starts the next file and passes over one position, which no part will ever have. Returns that position.
+    /// Rotates the WAL and reserves one sequence number for a snapshot install. Returns that number.
     pub(crate) fn skip_position(&mut self) -> Result<u64, WriteFailure> {
         let before = self.last_sequence;
         self.last_sequence += 1;
@@ -205,8 +206,9 @@ impl WalWriter {
 
     fn check_space(&self, group_len: u64) -> Result<(), WriteFailure> {
         let free = self.disk.free_bytes(&self.options.dir);
-        let free = free
-            .map_err(|error| WriteFailure::Lacking(format!("cannot tell how much space is free: {error}")))?;
+        let free = free.map_err(|error| {
+            WriteFailure::Lacking(format!("cannot determine the free disk space: {error}"))
+        })?;
         let needed = self.options.min_free_bytes.saturating_add(group_len);
         if free < needed {
             return Err(WriteFailure::Lacking(format!(
@@ -262,7 +264,7 @@ fn failure(error: &io::Error, reason: String) -> WriteFailure {
     if is_lacking(error) { WriteFailure::Lacking(reason) } else { WriteFailure::Failed(reason) }
 }
 
-/// Makes a file with its header, nothing of it synced.
+/// Creates a preallocated WAL file and writes its header, without syncing.
 fn create_file(
     disk: &dyn Disk,
     options: &WalOptions,
@@ -279,7 +281,7 @@ fn create_file(
     Ok((file.into(), len))
 }
 
-/// Makes a new file and its name durable.
+/// Syncs a new WAL file and its directory.
 fn sync_file(disk: &dyn Disk, options: &WalOptions, file: &dyn DiskFile) -> io::Result<()> {
     file.sync_data()?;
     if oteld_env::mutant("no-dir-sync-of-wal") {
@@ -292,7 +294,7 @@ fn payload_len(records: &[Record]) -> u64 {
     records.iter().map(|record| record.encoded_len() as u64).sum()
 }
 
-/// The encoded records, small ones together, large batches as they are.
+/// Encodes records into write buffers. Small records are coalesced; large batches are not copied.
 fn gather(records: &[Record]) -> Vec<bytes::Bytes> {
     let mut chunks = Vec::new();
     let mut gathered = Vec::new();

@@ -1,4 +1,4 @@
-//! Appending parts: reserves their ids, queues them for the group commit, and answers when they are published
+//! The append path: reserves part ids, queues the parts for group commit, and returns once they are published
 //! (PROTOCOL, A1 to A4).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,24 +21,25 @@ use crate::segment::open::OpenSegment;
 /// The outcome of appending one part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Appended {
-    /// New, durable and published.
+    /// The part was new and is now durable and published.
     Applied,
-    /// A part that was durable and published before.
+    /// The part was already durable and published.
     Duplicate,
-    /// All of its rows are below the retention floor: nothing was kept of it.
+    /// The part was discarded because all of its rows are below the retention floor.
     BelowFloor,
-    /// The request id is known with another body. Never an acknowledgement, and never an answer to a pull.
+    /// The part was rejected because its request id is known with a different body. Never returned for pulled
+    /// parts.
     Conflict,
 }
 
-/// The result of looking up the ids of all open parts once.
+/// The result of one duplicate check over an append's unresolved parts.
 struct Round {
-    /// Places in the answer whose parts were reserved, with the reply to wait for.
+    /// Indexes of the parts that were reserved and queued; `reply` delivers their outcome.
     reserved: Vec<usize>,
     reply: Option<oneshot::Receiver<Result<(), AppendError>>>,
-    /// Places to look up again, and when.
+    /// Indexes of the parts blocked by an in-flight append, each with the outcome to wait for.
     waiting: Vec<(usize, watch::Receiver<bool>)>,
-    /// Places to look up again once segments were read, and the requests to look for.
+    /// Indexes of the parts that need a segment lookup, each with the request to look up.
     unread: Vec<(usize, RequestKey)>,
 }
 
@@ -57,7 +58,7 @@ impl Engine {
         })?;
         let count = batch.parts().len();
         if let Some(part) = parts.iter().find(|part| **part >= count) {
-            return Err(AppendError::Format(format!("part {part} of a batch of {count}")));
+            return Err(AppendError::Format(format!("part index {part} is out of range for {count} parts")));
         }
         let mut answers: Vec<Option<Appended>> = vec![None; parts.len()];
         let mut open: Vec<usize> = (0..parts.len()).collect();
@@ -70,7 +71,7 @@ impl Engine {
                 round.reserved.iter().for_each(|place| answers[*place] = Some(Appended::Applied));
             }
             for (place, mut outcome) in round.waiting {
-                // An error means that the original failed; either way the ids say what to do now.
+                // An error means that the other append failed. Either way, check the id again.
                 let _ = outcome.wait_for(|published| *published).await;
                 open.push(place);
             }
@@ -81,13 +82,10 @@ impl Engine {
                 open.extend(round.unread.iter().map(|(place, _)| *place));
             }
         }
-        Ok(answers
-            .into_iter()
-            .map(|answer| answer.expect("every part was answered or asked again"))
-            .collect())
+        Ok(answers.into_iter().map(|answer| answer.expect("every part has an outcome")).collect())
     }
 
-    /// Looks at the ids of the open parts once and queues those that are new.
+    /// Checks the unresolved parts (`open`) for duplicates, then reserves and queues the new ones.
     async fn reserve_round(
         self: &Arc<Self>,
         batch: &Batch,
@@ -96,7 +94,7 @@ impl Engine {
         origin: Origin,
         answers: &mut [Option<Appended>],
     ) -> Result<Round, AppendError> {
-        // Room first: nothing may be awaited between the reservation and the queue.
+        // Acquire queue capacity first: there must be no await between reserving and queueing.
         let units = self.queue_units(batch.bytes().len());
         let room = self.queue_bytes.clone().acquire_many_owned(units);
         let room = room.await.map_err(|_| AppendError::Closed)?;
@@ -144,9 +142,9 @@ impl Engine {
         Ok(round)
     }
 
-    /// Reads what segments have of some requests, where their filters do not rule them out.
+    /// Looks up request ids in the segments whose filters match, and caches the results.
     pub(crate) async fn look_up(&self, requests: BTreeSet<RequestKey>) -> Result<(), StoreError> {
-        // No shard is dropped meanwhile, whose ids would come back with what is kept here.
+        // Block shard drops, so that ids of a dropped shard cannot end up in the cache.
         let _loading = self.loading.lock().await;
         let mut windows: BTreeMap<(Signal, Window), BTreeSet<RequestId>> = BTreeMap::new();
         for (signal, window, request) in requests {
@@ -174,14 +172,15 @@ impl Engine {
         Ok(())
     }
 
-    /// The room that a batch takes in the queue. Its unit is a KiB, since permits are counted in 32 bits.
+    /// Returns the queue permits needed for a batch. One permit is 1 KiB, because permit counts are 32-bit.
     fn queue_units(&self, bytes: usize) -> u32 {
         let units = (bytes as u64).div_ceil(1024).clamp(1, queue_units_max(self.options.wal_queue_bytes_max));
         units as u32
     }
 }
 
-/// Adds what a segment has of the requests that its filter does not rule out.
+/// Looks up `requests` in one segment and adds the results to `found`, skipping ids that the segment's filter
+/// rules out.
 fn look_into(
     segment: &OpenSegment,
     requests: &BTreeSet<RequestId>,

@@ -1,4 +1,4 @@
-//! The group commit task, which alone writes the WAL: gathers what waits in the queue into a group, makes it durable
+//! The group commit task, the only writer of the WAL. It collects queued writes into a group, syncs the group
 //! and publishes it.
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use crate::segment::SegmentMeta;
 use crate::wal::record::{CursorAdvance, Record};
 use crate::wal::writer::{WalWriter, WriteFailure};
 
-/// Appends and cursors that one fsync covers.
+/// The appends and cursor updates that share one fsync.
 #[derive(Default)]
 struct Group {
     appends: Vec<QueuedAppend>,
@@ -30,7 +30,7 @@ struct Group {
     bytes: u64,
 }
 
-/// Runs the group commit task until [`Command::Close`]. Where it panics, nothing is written before a restart.
+/// Runs the group commit task until [`Command::Close`]. A panic makes the store read-only until a restart.
 pub(crate) async fn run(engine: Arc<Engine>, queue: mpsc::Receiver<Command>, wal: WalWriter) {
     if AssertUnwindSafe(run_commands(&engine, queue, wal)).catch_unwind().await.is_err() {
         engine.state.lock().fail("the task that writes the WAL panicked, which is a bug: please report it");
@@ -86,7 +86,8 @@ impl Group {
         }
     }
 
-    /// Takes what waits already, up to `bytes_max`. Returns the first command that does not belong to the group.
+    /// Adds already queued commands to the group, up to `bytes_max`. Returns the first command that does not
+    /// belong in it.
     fn fill(&mut self, queue: &mut mpsc::Receiver<Command>, bytes_max: u64) -> Option<Command> {
         while self.bytes < bytes_max {
             match queue.try_recv().ok()? {
@@ -100,8 +101,8 @@ impl Group {
         None
     }
 
-    /// The group's records. Definitions come before the batch that names them (PROTOCOL, A3). Cursors come last: what
-    /// they cover was appended before.
+    /// Builds the group's WAL records. Definitions precede the batch that references them (PROTOCOL, A3).
+    /// Cursors come last, after the appends that they cover.
     fn records(&self) -> Vec<Record> {
         let parts = self.appends.iter().flat_map(|append| {
             let named = append.batch.named().cloned().map(Record::Definition);
@@ -114,7 +115,7 @@ impl Group {
     }
 }
 
-/// Writes and syncs a group, and publishes it or refuses it whole.
+/// Writes and syncs a group, then publishes it. On failure, rejects every append in the group.
 async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) {
     if let Err(error) = engine.refuses() {
         return refuse(group, &error);
@@ -139,9 +140,9 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
                 let state = engine.state.lock();
                 let is_news = *state.writes.borrow() == WriteState::Open;
                 if is_news {
-                    tracing::warn!(reason, "appends are refused until this is over");
+                    tracing::warn!(reason, "rejecting appends until disk resources are available");
                     state.writes.send_replace(WriteState::Lacking(reason.clone()));
-                    // It may make room.
+                    // A flush may free disk space.
                     engine.wake_flush.notify_one();
                 }
             }
@@ -161,8 +162,8 @@ fn refuse(group: Group, error: &AppendError) {
     }
 }
 
-/// Runs `work` on the WAL, on the threads for writes. The work keeps the engine, and so the lock of the directory, until it
-/// is done: the task that asked may be gone before, with its store.
+/// Runs `work` with the WAL writer on the write thread pool. Keeps the engine, and so the directory lock,
+/// alive until `work` finishes, even if the store is dropped.
 async fn with_wal<T: Send + 'static>(
     engine: &Arc<Engine>,
     wal: &mut Option<WalWriter>,
@@ -180,14 +181,14 @@ async fn with_wal<T: Send + 'static>(
     result
 }
 
-/// Shows a durable group: parts, ids and position in one step.
+/// Publishes a durable group: its parts, ids and log position become visible atomically.
 fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, starts: &[u64]) {
     let _timer = engine.env.stages.time(Stage::Publish);
-    let wal = wal.as_ref().expect("with_wal() gave it back");
+    let wal = wal.as_ref().expect("with_wal() restores the writer");
     let now = engine.env.clock.now_unix_nanos();
     let mut state = engine.state.lock();
     if state.is_lacking() {
-        tracing::info!("appends are taken again");
+        tracing::info!("accepting appends again");
         state.writes.send_replace(WriteState::Open);
     }
     if state.log.newest_seq() != Some(wal.end().seq) {
@@ -217,7 +218,7 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
     }
 }
 
-/// Freezes the memtable. All of its parts are in WAL files that get no more.
+/// Rotates the WAL and freezes the active memtable, so that all of its parts are in sealed WAL files.
 async fn freeze(engine: &Arc<Engine>, wal: &mut Option<WalWriter>) -> Result<Arc<Frozen>, StoreError> {
     engine.refuses().map_err(|error| StoreError::ReadOnly { reason: error.to_string() })?;
     match with_wal(engine, wal, |wal| wal.rotate(0)).await {
@@ -228,7 +229,7 @@ async fn freeze(engine: &Arc<Engine>, wal: &mut Option<WalWriter>) -> Result<Arc
             return Err(StoreError::ReadOnly { reason });
         }
     }
-    let wal = wal.as_ref().expect("with_wal() gave it back");
+    let wal = wal.as_ref().expect("with_wal() restores the writer");
     let mut state = engine.state.lock();
     let n = state.position.sequence;
     state.log.start_file(wal.current(n));
@@ -239,8 +240,8 @@ async fn freeze(engine: &Arc<Engine>, wal: &mut Option<WalWriter>) -> Result<Arc
     Ok(frozen)
 }
 
-/// Installs segments of a peer: commits them and shows them with their ids, at a position that no part has, and records
-/// where they are from. [`crate::manifest::log_gaps`] says why.
+/// Commits and publishes a peer's segments at a dedicated log position, and records their source. See
+/// [`crate::manifest::log_gaps`] for the rationale.
 async fn install(
     engine: &Arc<Engine>,
     wal: &mut Option<WalWriter>,
@@ -266,10 +267,10 @@ async fn install(
     let segments = segments.into_kept();
     let metas: Vec<SegmentMeta> = segments.iter().map(|segment| segment.meta.clone()).collect();
     let (file, wal_end) = {
-        let wal = wal.as_ref().expect("with_wal() gave it back");
+        let wal = wal.as_ref().expect("with_wal() restores the writer");
         (wal.current(n), wal.end())
     };
-    let shelf = engine.home.shelf.clone();
+    let staging = engine.home.shelf.clone();
     engine.env.disk.reach("install.before_commit");
     let committed = engine.commit(
         move |manifest| {
@@ -284,8 +285,8 @@ async fn install(
             state.counters.segments_installed += segments.len() as u64;
             let infos: Vec<_> = segments.iter().map(|segment| segment.meta.info.clone()).collect();
             state.segments = Arc::new(state.segments.replace(&BTreeSet::new(), segments));
-            // Only now: their objects are always named by one or the other.
-            infos.iter().for_each(|info| drop(shelf.take(info)));
+            // Unstage last, so that the objects are always referenced by the staging area or the segment set.
+            infos.iter().for_each(|info| drop(staging.take(info)));
             state.log.start_file(file);
             if let Some(record) = record {
                 state.log.install(record);
@@ -295,9 +296,9 @@ async fn install(
         },
     );
     if let Err(error) = committed.await {
-        // It is not known whether the manifest with the segments counts after a restart, and the WAL passed over their
-        // position already: no position after it may be shown.
-        engine.state.lock().fail(&format!("segments of a peer could not be installed: {error}"));
+        // The outcome of the commit is unknown, and the WAL has already skipped the install's position, so no
+        // later position may be published.
+        engine.state.lock().fail(&format!("cannot install segments received from a peer: {error}"));
         return Err(error);
     }
     engine.env.disk.reach("install.after_commit");

@@ -1,4 +1,4 @@
-//! Appending: what is acknowledged, what is refused, what survives.
+//! Tests of appends: acknowledgement, rejection, deduplication and durability.
 
 use std::collections::BTreeSet;
 
@@ -50,14 +50,14 @@ async fn a_resent_request_counts_once_also_in_another_batch_and_after_a_crash() 
     world.check(&store.pin());
 }
 
-/// Every row of logs, bit for bit.
+/// Encodes each log row canonically, for exact comparison.
 fn bits(rows: &Rows) -> Vec<Vec<u8>> {
     let Rows::Logs(rows) = rows else { unreachable!() };
     rows.iter().map(row_bytes).collect()
 }
 
-/// Also in a file of the log that has the definition from a batch of an earlier one, and for a peer that asks for it, before
-/// and after the file is flushed.
+/// Covers a definition first sent in an earlier WAL file, and a peer that pulls the batch before and after a
+/// flush.
 #[tokio::test]
 async fn a_definition_that_is_known_need_not_be_sent_again() {
     let mut world = World::new(4);
@@ -151,7 +151,7 @@ async fn a_pulled_part_is_stored_beside_another_body_under_its_id() {
 }
 
 #[tokio::test]
-async fn a_part_that_is_twice_in_a_batch_or_on_its_way_is_applied_once() {
+async fn a_part_that_is_twice_in_a_batch_or_in_flight_is_applied_once() {
     let mut world = World::new(4);
     let store = world.open().await;
     let request = Request::sample(&world.random, Signal::Logs, 5, START..START + 1000);
@@ -224,7 +224,7 @@ async fn what_a_restart_after_a_failed_sync_found_survives_the_next_crash() {
     let parts: Vec<usize> = (0..second.parts.len()).collect();
     assert!(store.append(&second.batch(), &parts).await.is_err());
     store.close().await;
-    // The process restarts, the machine does not: what the sync lost is in the page cache.
+    // Only the process restarts, so the data of the failed fsync is still in the page cache.
     let store = world.open().await;
     let again = store.append(&second.batch(), &parts).await.unwrap();
     assert!(again.iter().all(|part| *part == Appended::Duplicate), "{again:?}");
@@ -236,7 +236,7 @@ async fn what_a_restart_after_a_failed_sync_found_survives_the_next_crash() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_and_takes_writes_again_when_there_is_space() {
+async fn a_full_disk_rejects_writes_and_accepts_them_again_when_there_is_space() {
     let mut world = World::new(7);
     let store = world.open().await;
     let requests: Vec<_> = (0..3).map(|_| world.request()).collect();
@@ -245,7 +245,7 @@ async fn a_full_disk_refuses_and_takes_writes_again_when_there_is_space() {
     let refused = store.append(&requests[1].batch(), &[0]).await.unwrap_err();
     assert!(matches!(&refused, AppendError::ReadOnly { reason } if reason.contains("full")), "{refused}");
     world.disk.set_capacity_bytes(1 << 30);
-    // This one is cut in the middle of a group: the file is not used any more.
+    // This write fails in the middle of a group, which forces a WAL rotation.
     world.disk.inject(On::Write, 0, Fault::NoSpace);
     assert!(store.append(&requests[1].batch(), &[0]).await.is_err());
     world.append(&store, &requests[1]).await;
@@ -298,7 +298,7 @@ async fn a_peer_can_tail_positions_and_read_bodies_across_boots() {
 }
 
 #[tokio::test]
-async fn a_peer_that_lags_gets_what_flushed_files_of_the_log_have() {
+async fn a_lagging_peer_can_tail_flushed_wal_files() {
     let mut world = World::new(14);
     let shards: BTreeSet<_> = (0..3).map(Shard).collect();
     let mut expected = Vec::new();
@@ -323,7 +323,7 @@ async fn a_peer_that_lags_gets_what_flushed_files_of_the_log_have() {
     drop(store);
     world.disk.crash();
 
-    // No start reads them, so that damage is found when a peer asks.
+    // Startup does not read flushed WAL files, so corruption is detected when a peer requests them.
     let oldest = world.disk.list("/data/wal".as_ref()).unwrap().into_iter().min().unwrap();
     world.disk.flip_bit(&oldest, 200, 3).unwrap();
     let store = world.open().await;
@@ -338,7 +338,7 @@ async fn a_peer_that_lags_gets_what_flushed_files_of_the_log_have() {
 }
 
 #[tokio::test]
-async fn a_cursor_from_another_life_under_the_same_boot_number_shows_that_data_was_lost() {
+async fn a_cursor_with_another_nonce_and_the_same_boot_number_shows_that_data_was_lost() {
     let mut world = World::new(10);
     let store = world.open().await;
     let shards: BTreeSet<_> = (0..3).map(Shard).collect();
@@ -370,7 +370,8 @@ async fn a_part_that_spans_windows_is_read_from_each() {
     world.check(&store.pin());
 }
 
-/// Whether the fault struck while a flush started a new file.
+/// Fails the `at`-th disk operation of a flush and checks that later appends survive a crash. Returns true if
+/// the fault triggered.
 async fn rotation_fails_at(seed: u64, at: u64) -> bool {
     let mut world = World::new(seed);
     let store = world.open().await;
@@ -413,10 +414,10 @@ fn segment_versions(world: &World) -> Vec<u8> {
     segments.iter().map(|path| disk.read(path).unwrap()[4]).collect()
 }
 
-/// A store that just started does not know the cluster's feature level, nor does one whose copy of it is old. What
-/// was sent in the newer format may have columns that the older one lacks.
+/// A store's view of the cluster's feature level may be missing or stale. Writing data in an older format
+/// than it arrived in could lose columns.
 #[tokio::test]
-async fn segments_are_never_of_an_older_format_than_what_they_are_made_of() {
+async fn segments_are_never_of_an_older_format_than_their_inputs() {
     let mut world = World::new(44);
     world.options.table_format = TableFormat::ByPlace;
     let store = world.open().await;

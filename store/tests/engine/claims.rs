@@ -1,6 +1,6 @@
-//! What a cursor claims, over random histories: of a shard, a replica holds all that its peer held when the peer's log
-//! ended there. Replicas append, tail each other, copy snapshots, flush, merge, crash, leave shards and come back.
-//! `store/src/manifest/log_gaps.rs` has the argument; here is an attack on it.
+//! Randomized test of the cursor invariant: for each shard, a replica holds everything that its peer held at
+//! the cursor's position. Replicas append, tail, copy snapshots, flush, compact, crash, and drop and rejoin
+//! shards. The correctness argument is in `store/src/manifest/log_gaps.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::world::{Request, SHARDS, World};
 const REPLICAS: u64 = 4;
 const SEEDS: std::ops::Range<u64> = 0..60;
 
-/// Shards, each with the epoch since which a store is a replica of it.
+/// Maps each shard to the epoch at which the store became its replica.
 type Memberships = BTreeMap<Shard, u64>;
 
 struct Replica {
@@ -26,16 +26,16 @@ struct Replica {
     past: Vec<Past>,
 }
 
-/// What a replica held when its log ended somewhere.
+/// The data that a replica held at a given log position.
 #[derive(PartialEq)]
 struct Past {
     end: LogPrefix,
     since: Memberships,
-    /// Requests by number.
+    /// The stored parts, as pairs of shard and request index.
     held: BTreeSet<(Shard, usize)>,
 }
 
-/// A catch-up that took its snapshot and did not go on yet.
+/// A catch-up that has taken its snapshot but not yet installed it.
 struct Copying {
     to: usize,
     from: usize,
@@ -79,7 +79,7 @@ impl Cluster {
         self.random.in_range(0..REPLICAS) as usize
     }
 
-    /// A front sends a request to all replicas, and some do not get it.
+    /// Appends a new request to a random subset of the replicas.
     async fn append(&mut self) {
         let request = self.replicas[0].world.request();
         let batch = request.batch();
@@ -112,7 +112,7 @@ impl Cluster {
             && self.replicas[to].store.holds_log(source.replica, &source.held, &some_of(shards, &asked))
     }
 
-    /// Takes what the peer's log has; false where a snapshot is needed.
+    /// Pulls one page of the peer's log. Returns false if a snapshot is needed.
     async fn pull(&self, to: usize, from: usize, shards: &Memberships) -> bool {
         let (store, peer) = (&self.replicas[to].store, &self.replicas[from].store);
         let entries_max = self.random.in_range(1..30) as usize;
@@ -143,7 +143,7 @@ impl Cluster {
     async fn end_copy(&mut self, copying: Copying) {
         let Copying { to, from, shards, of_peer, compared, snapshot } = copying;
         let all = set(&shards);
-        // Nobody goes on for a membership that is over, and no peer serves shards that it left.
+        // Abort if the receiver's membership has ended or the peer has dropped one of the shards.
         if some_of(&self.replicas[to].since, &all) != shards
             || set(&some_of(&self.replicas[from].since, &all)) != all
         {
@@ -197,7 +197,7 @@ impl Cluster {
         replica.store = replica.world.open().await;
     }
 
-    /// As a node tails a peer: by its log, or by a snapshot where that is not enough.
+    /// Replicates from a peer as a node does: tails the log, or starts a snapshot if tailing is not possible.
     async fn exchange(&mut self, to: usize, from: usize) {
         let shared = some_of(&self.replicas[to].since, &set(&self.replicas[from].since));
         let is_pulled = to == from || shared.is_empty() || self.pull(to, from, &shared).await;
@@ -225,7 +225,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps what each replica holds now, and compares what they claim of each other with it.
+    /// Records each replica's current data and checks all cursors against the recorded history.
     async fn check(&mut self) {
         for replica in &mut self.replicas {
             let mut held = BTreeSet::new();
@@ -272,7 +272,7 @@ impl Cluster {
         }
     }
 
-    /// With nothing new, all come to hold the same.
+    /// Replicates without new writes until all replicas converge, then checks that their data is identical.
     async fn settle(&mut self) {
         for who in 0..self.replicas.len() {
             for shard in (0..SHARDS).map(Shard) {
@@ -284,7 +284,7 @@ impl Cluster {
         let pairs = (0..4).flat_map(|to| (0..4).map(move |from| (to, from))).filter(|(to, from)| to != from);
         let pairs: Vec<(usize, usize)> = pairs.collect();
         for round in 0.. {
-            assert!(round < 300, "they go on");
+            assert!(round < 300, "the replicas do not converge");
             for (to, from) in pairs.iter().copied() {
                 let shards = self.replicas[to].since.clone();
                 if !self.pull(to, from, &shards).await {

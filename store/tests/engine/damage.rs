@@ -1,4 +1,4 @@
-//! Damage on disk: a torn tail is cut, lost data is never passed over.
+//! Tests of disk corruption: a torn WAL tail is truncated, and data loss is always reported.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ fn newest(world: &World, dir: &str) -> PathBuf {
     world.disk.list(Path::new(dir)).unwrap().pop().unwrap()
 }
 
-/// A store with three requests in the WAL of its first boot, after a crash.
+/// Appends three requests and crashes. Returns the world, the WAL file and the end offset of each request.
 async fn crashed(seed: u64) -> (World, PathBuf, Vec<u64>) {
     let mut world = World::new(seed);
     let store = world.open().await;
@@ -33,7 +33,7 @@ async fn crashed(seed: u64) -> (World, PathBuf, Vec<u64>) {
 }
 
 #[tokio::test]
-async fn damage_in_the_last_group_is_a_torn_tail_and_before_it_a_loss() {
+async fn corruption_in_the_last_group_is_a_torn_tail_and_before_it_a_loss() {
     let (mut world, wal, ends) = crashed(1).await;
     world.disk.flip_bit(&wal, ends[0] + 150, 3).unwrap();
     let error = world.try_open().await.unwrap_err();
@@ -53,7 +53,7 @@ async fn damage_in_the_last_group_is_a_torn_tail_and_before_it_a_loss() {
 }
 
 #[tokio::test]
-async fn a_missing_or_cut_wal_file_is_a_loss() {
+async fn a_missing_or_truncated_wal_file_is_a_loss() {
     let (world, wal, _) = crashed(2).await;
     world.disk.remove_file(&wal).unwrap();
     assert!(matches!(world.try_open().await.unwrap_err(), OpenError::Loss { .. }));
@@ -68,7 +68,7 @@ async fn a_missing_or_cut_wal_file_is_a_loss() {
 }
 
 #[tokio::test]
-async fn what_was_synced_at_a_clean_close_has_to_be_there() {
+async fn a_corrupt_wal_tail_after_a_clean_close_is_a_loss() {
     let mut world = World::new(4);
     let store = world.open().await;
     let request = world.request();
@@ -81,7 +81,7 @@ async fn what_was_synced_at_a_clean_close_has_to_be_there() {
 }
 
 #[tokio::test]
-async fn a_damaged_manifest_is_never_replaced_by_an_older_one() {
+async fn a_corrupt_manifest_is_never_replaced_by_an_older_one() {
     let (world, _, _) = crashed(5).await;
     let manifest = world
         .disk
@@ -107,7 +107,7 @@ async fn a_directory_is_opened_once() {
 }
 
 #[tokio::test]
-async fn what_a_crash_left_half_replaced_is_removed_at_open() {
+async fn temporary_files_are_removed_at_open() {
     let (world, _, _) = crashed(4).await;
     let left = ["/data/manifest-00000000000000000009.tmp", "/data/segments/00000000000000000009.seg.tmp"];
     for path in left.map(Path::new) {
@@ -119,8 +119,8 @@ async fn what_a_crash_left_half_replaced_is_removed_at_open() {
     }
 }
 
-/// A store with a segment of log rows for each of `segments` flushes, whose first page is damaged in the first.
-async fn with_a_damaged_page(seed: u64, segments: usize) -> (World, Store) {
+/// Creates a store with `segments` log segments and corrupts the first page of the first one.
+async fn with_a_corrupt_page(seed: u64, segments: usize) -> (World, Store) {
     let mut world = World::new(seed);
     let store = world.open().await;
     for _ in 0..segments {
@@ -145,13 +145,13 @@ fn scan_logs(store: &Store) -> Result<(), ScanError> {
 }
 
 #[tokio::test]
-async fn a_damaged_page_that_a_scan_meets_is_a_loss_at_once_and_after_a_restart() {
-    let (world, store) = with_a_damaged_page(7, 1).await;
+async fn a_corrupt_page_that_a_scan_meets_is_a_loss_at_once_and_after_a_restart() {
+    let (world, store) = with_a_corrupt_page(7, 1).await;
     assert_eq!(store.lost(), None);
     assert!(matches!(scan_logs(&store).unwrap_err(), ScanError::Damaged { .. }));
     let lost = store.lost().unwrap();
     assert!(lost.contains("data that was synced is missing: segment /data/segments/"), "{lost}");
-    // Recorded by a task of its own: this waits for it.
+    // Wait for the background task to record the loss.
     let next = world.request();
     while store.append(&next.batch(), &[0]).await.is_ok() {
         tokio::task::yield_now().await;
@@ -161,25 +161,25 @@ async fn a_damaged_page_that_a_scan_meets_is_a_loss_at_once_and_after_a_restart(
 }
 
 #[tokio::test]
-async fn a_damaged_page_that_a_merge_or_a_copy_meets_is_a_loss() {
-    let (_world, store) = with_a_damaged_page(8, 3).await;
+async fn a_corrupt_page_that_a_merge_or_a_copy_meets_is_a_loss() {
+    let (_world, store) = with_a_corrupt_page(8, 3).await;
     assert!(matches!(store.compact().await.unwrap_err(), StoreError::Damaged { .. }));
     assert!(store.lost().is_some());
 
-    let (_world, store) = with_a_damaged_page(9, 1).await;
+    let (_world, store) = with_a_corrupt_page(9, 1).await;
     let snapshot = store.snapshot().await.unwrap();
     let offer = snapshot.offers().unwrap().remove(0);
     snapshot.read(offer.id, 0, 100).unwrap();
     assert_eq!(store.lost(), None);
     assert!(
         snapshot.read(offer.id, 100, offer.info.bytes).is_err(),
-        "the last bytes say that all are as written"
+        "reading the last bytes verifies the whole segment"
     );
     assert!(store.lost().is_some());
 }
 
 #[tokio::test]
-async fn a_damaged_file_of_the_log_sends_peers_to_the_segments() {
+async fn a_corrupt_wal_file_sends_peers_to_the_segments() {
     let mut world = World::new(10);
     let store = world.open().await;
     let request = world.request();

@@ -1,11 +1,11 @@
-//! Digests, by which replicas are compared.
+//! Tests of the shard digests used to compare replicas.
 
 use oteld_store::model::{Shard, Signal, Window};
 
 use crate::snapshots::{all, catch_up, filled, pull, world};
 use crate::world::{Request, SHARDS, START};
 
-/// Copied or appended, merged or not: only the rows count.
+/// A digest depends only on the rows, not on whether they were copied, appended or compacted.
 #[tokio::test]
 async fn stores_with_the_same_rows_have_the_same_digests() {
     let mut peer_world = world(44);
@@ -24,7 +24,7 @@ async fn stores_with_the_same_rows_have_the_same_digests() {
     assert_eq!(store.digests(all(), u64::MAX).await.unwrap(), digests);
     let earlier = store.digests(all(), START + Window::NANOS).await.unwrap();
     assert!(earlier.iter().all(|(shard, digest)| digest.rows < digests[shard].rows));
-    // One row more.
+    // Append one more row.
     let request = loop {
         let request = Request::sample(&peer_world.random, Signal::Logs, 1, START..START + 9);
         if request.parts[0].0 == Shard(2) {

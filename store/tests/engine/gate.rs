@@ -1,4 +1,4 @@
-//! A disk on which chosen operations wait until they are let through.
+//! A test disk that blocks selected operations until the test releases them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex};
 const EIO: i32 = 5;
 const EMFILE: i32 = 24;
 
-/// What is made to wait.
+/// The disk operations to block: reads or writes of one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     Reads(PathBuf),
@@ -22,15 +22,15 @@ pub(crate) enum Stop {
 struct Inner {
     stop: Option<Stop>,
     waiting: usize,
-    /// Files that are open now, and the most that were.
+    /// Number of files currently open; `open_max` is the peak.
     open: usize,
     open_max: usize,
-    /// True while the process has no file descriptors left.
+    /// If true, opening a file fails as if the process had run out of file descriptors.
     is_out_of_files: bool,
     unreadable: Option<PathBuf>,
 }
 
-/// Cheap to clone; clones share the gate.
+/// A simulated disk that can block or fail selected operations. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct GatedDisk {
     disk: SimDisk,
@@ -51,19 +51,19 @@ impl GatedDisk {
         self.gate.1.notify_all();
     }
 
-    /// Waits until an operation is held up.
+    /// Waits until a disk operation is blocked at the gate.
     pub(crate) async fn until_stopped(&self) {
         while self.gate.0.lock().waiting == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
-    /// Files that are open now.
+    /// Returns the number of files currently open.
     pub(crate) fn open_files(&self) -> usize {
         self.gate.0.lock().open
     }
 
-    /// The most files that were open at once since this was last asked.
+    /// Returns the peak number of open files since the previous call.
     pub(crate) fn open_files_max(&self) -> usize {
         let mut inner = self.gate.0.lock();
         let open = inner.open;
@@ -74,7 +74,7 @@ impl GatedDisk {
         self.gate.0.lock().is_out_of_files = is_out;
     }
 
-    /// Makes reads of a file fail, as an unreadable sector does.
+    /// Makes all reads of a file fail, simulating a bad sector.
     pub(crate) fn break_file(&self, path: PathBuf) {
         self.gate.0.lock().unreadable = Some(path);
     }

@@ -1,4 +1,4 @@
-//! Random histories of operations, crashes among them, against the model.
+//! Checks random sequences of operations and crashes against the reference model.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use oteld_store::{Appended, Pin, Store};
 
 use crate::world::{Request, START, World, raise_floor};
 
-/// What a history may do next.
+/// One operation in a random test history.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Append,
@@ -35,7 +35,7 @@ const STEPS: [Step; 12] = [
     Step::Crash,
 ];
 
-/// A pin, and how much of the model it has to show.
+/// A pin, and the number of parts that the reference model held when it was taken.
 struct Pinned {
     pin: Pin,
     held: usize,
@@ -76,7 +76,7 @@ async fn history(seed: u64, length: usize) {
     check_pinned(&world, pinned);
 }
 
-/// A pin shows what it showed, whatever was flushed and merged since.
+/// Checks that a pin still returns its original rows after later flushes and compactions.
 fn check_pinned(world: &World, pinned: Option<Pinned>) {
     let Some(Pinned { pin, held }) = pinned else { return };
     let mut then = World::new(0);
@@ -84,7 +84,7 @@ fn check_pinned(world: &World, pinned: Option<Pinned>) {
     then.check(&pin);
 }
 
-/// Sends parts of an earlier request again, in a batch with a new one.
+/// Resends parts of an earlier request in the same batch as a new request.
 async fn repeat(world: &mut World, store: &Store, requests: &mut Vec<Request>) {
     let new = world.request();
     let old: Vec<&Request> = requests.iter().filter(|old| old.signal == new.signal).collect();
@@ -112,7 +112,8 @@ async fn any_history_shows_what_was_acknowledged_once() {
     }
 }
 
-/// Appends, flushes and merges until something fails. Gives the request that was on its way then.
+/// Appends, flushes and compacts until an operation fails. Returns the request in flight at the failure, if
+/// any.
 async fn script(world: &mut World, store: &Store) -> Option<Request> {
     for round in 0..3 {
         for _ in 0..2 {
@@ -133,7 +134,7 @@ async fn script(world: &mut World, store: &Store) -> Option<Request> {
     None
 }
 
-/// Parts of a request that failed may be there or not; the model takes those that are.
+/// Adds to the reference model the parts of a failed request that were stored anyway.
 async fn settle(world: &mut World, store: &Store, request: &Request) {
     for (shard, rows) in &request.parts {
         let times = (0..rows.len()).map(|index| rows.event_time_unix_nano(index));
@@ -290,10 +291,10 @@ async fn a_flush_that_the_disk_cannot_hold_is_not_begun_and_appends_of_the_meant
 }
 
 #[tokio::test]
-async fn a_full_disk_gets_back_what_the_log_keeps_for_peers() {
+async fn a_full_disk_releases_the_wal_retained_for_peers() {
     let mut world = World::new(46);
     world.options.wal_keep_bytes = 1 << 20;
-    // What is kept free is for manifests.
+    // The reserved space lets the manifest still be written.
     world.options.min_free_bytes = 16 << 10;
     world.options.background = true;
     let store = world.open().await;
@@ -318,7 +319,7 @@ async fn a_full_disk_gets_back_what_the_log_keeps_for_peers() {
 }
 
 #[tokio::test]
-async fn a_merge_without_space_holds_no_smaller_one_up() {
+async fn a_compaction_without_space_does_not_block_a_smaller_one() {
     let mut world = World::new(45);
     let store = world.open().await;
     let later = START + 5 * Window::NANOS;
@@ -341,7 +342,7 @@ async fn a_merge_without_space_holds_no_smaller_one_up() {
 }
 
 #[tokio::test]
-async fn a_merge_whose_commit_found_the_disk_full_leaves_no_file() {
+async fn a_compaction_whose_commit_found_the_disk_full_leaves_no_file() {
     let mut at = 0;
     loop {
         let mut world = World::new(46);

@@ -1,4 +1,4 @@
-//! What an install does to the log of a store, and how its peers get past it.
+//! Tests of how a snapshot install appears in the replication log and how peers advance past it.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::snapshots::{all, catch_up, filled, pull, world};
 use crate::world::World;
 
 #[tokio::test]
-async fn peers_of_a_store_that_installed_compare_ids_with_it_where_they_do_not_hold_the_log_that_it_is_of() {
+async fn passing_an_install_needs_a_snapshot_unless_the_source_log_is_replicated() {
     let mut peer_world = world(9);
     let peer = filled(&mut peer_world, 9, 0).await;
     let mut store_world = world(10);
@@ -20,12 +20,12 @@ async fn peers_of_a_store_that_installed_compare_ids_with_it_where_they_do_not_h
     store_world.append(&store, &request).await;
     peer_world.hold(&request);
     assert!(pull(&store, &third, &all()).await);
-    assert!(pull(&store, &third, &all()).await, "level");
+    assert!(pull(&store, &third, &all()).await, "caught up");
     let before = store.position();
     let installed = catch_up(&peer, &store, &all()).await.unwrap().installed().unwrap();
     assert!(before < installed && store.position() == installed);
-    assert!(!pull(&store, &third, &all()).await, "who knows whether it has what was installed");
-    // The record is durable.
+    assert!(!pull(&store, &third, &all()).await, "the peer may lack the installed rows");
+    // The install record survives a crash.
     store_world.disk.crash();
     let store = store_world.open().await;
     assert!(!pull(&store, &third, &all()).await);
@@ -34,7 +34,7 @@ async fn peers_of_a_store_that_installed_compare_ids_with_it_where_they_do_not_h
     assert_eq!(store.tail(store.published_up_to(installed), &all(), 9).await.unwrap().installs, []);
     catch_up(&store, &third, &all()).await.unwrap();
     peer_world.check(&third.pin());
-    // One that holds the log of where it came from has nothing to compare.
+    // A peer that has replicated the source's log needs no snapshot.
     let fourth = world(14).open().await;
     assert!(
         pull(&store, &fourth, &BTreeSet::from([Shard(99)])).await,
@@ -84,7 +84,7 @@ async fn positions_go_on_after_an_install_in_the_same_boot() {
 }
 
 #[tokio::test]
-async fn stores_that_install_from_each_other_come_to_rest_with_the_union() {
+async fn stores_that_install_from_each_other_converge_to_the_union() {
     let mut worlds: Vec<World> = (20..23).map(world).collect();
     let mut stores = Vec::new();
     for world in &mut worlds {

@@ -1,4 +1,4 @@
-//! Shards that a store left: gone from all that it shows and knows, and whole again when it comes back.
+//! Tests of dropping shards: all their data disappears, and is fully restored if the store rejoins.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ fn left() -> BTreeSet<Shard> {
     BTreeSet::from([LEFT])
 }
 
-/// What a world holds without the shard.
+/// Returns the reference model of `world` without the dropped shard.
 fn without(world: &World) -> World {
     let mut rest = World::new(0);
     rest.held = world.held.iter().filter(|(_, _, shard, _)| *shard != LEFT).cloned().collect();
@@ -24,7 +24,7 @@ fn without(world: &World) -> World {
 }
 
 #[tokio::test]
-async fn rows_ids_and_cursors_of_a_shard_that_was_left_are_gone_at_once_and_after_a_restart() {
+async fn rows_ids_and_cursors_of_a_dropped_shard_are_gone_at_once_and_after_a_restart() {
     let mut world = world(60);
     let store = filled(&mut world, 30, 3).await;
     let request = Request::sample(&world.random, Signal::Logs, 30, START..START + Window::NANOS);
@@ -69,7 +69,7 @@ async fn a_store_that_comes_back_to_a_shard_holds_all_of_it_again() {
         let store = store_world.open().await;
         catch_up(&peer, &store, &all()).await.unwrap();
         peer_world.check(&store.pin());
-        // With and without the bytes of the shard still in the files.
+        // Test both before and after compaction has purged the shard.
         store.prepare_drop().await.unwrap().drop_shards(left()).await.unwrap();
         if seed == 61 {
             store.compact().await.unwrap();
@@ -84,7 +84,7 @@ async fn a_store_that_comes_back_to_a_shard_holds_all_of_it_again() {
 }
 
 #[tokio::test]
-async fn a_peer_gets_nothing_of_a_shard_that_was_left() {
+async fn a_peer_gets_nothing_of_a_dropped_shard() {
     let mut store_world = world(70);
     let store = filled(&mut store_world, 30, 0).await;
     store.prepare_drop().await.unwrap().drop_shards(left()).await.unwrap();
@@ -100,12 +100,12 @@ async fn a_peer_gets_nothing_of_a_shard_that_was_left() {
 }
 
 #[tokio::test]
-async fn segments_of_which_nothing_is_left_go_also_when_the_disk_is_full() {
+async fn fully_dropped_segments_are_deleted_even_when_the_disk_is_full() {
     let mut world = world(72);
     let store = filled(&mut world, 10, 0).await;
     store.prepare_drop().await.unwrap().drop_shards(all()).await.unwrap();
     let used = (1 << 30) - world.env().disk.free_bytes(&world.options.dir).unwrap();
-    // Enough for a manifest.
+    // Leave enough space to write a manifest.
     world.disk.set_capacity_bytes(used + world.options.min_free_bytes / 2 + (2 << 10));
     store.compact().await.unwrap();
     assert_eq!(store.status().segments, 0);

@@ -1,4 +1,4 @@
-//! What ends other stores after days: files that stay open, moments without descriptors, one sector that cannot be read.
+//! Tests of failures in long-running stores: leaked file handles, descriptor exhaustion and bad sectors.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ async fn files_are_open_only_while_they_are_used_and_their_number_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_moment_without_file_descriptors_is_over_when_there_are_some_again() {
+async fn the_store_recovers_from_file_descriptor_exhaustion() {
     let mut world = World::new(2);
     let disk = GatedDisk::new(world.disk.clone());
     let store = open(&world, &disk).await;
@@ -68,7 +68,7 @@ async fn a_moment_without_file_descriptors_is_over_when_there_are_some_again() {
 }
 
 #[tokio::test]
-async fn a_segment_that_cannot_be_read_holds_up_no_merge_of_others() {
+async fn an_unreadable_segment_does_not_block_compaction() {
     let mut world = World::new(3);
     let disk = GatedDisk::new(world.disk.clone());
     let store = open(&world, &disk).await;

@@ -1,4 +1,4 @@
-//! The store as its callers see it, on a disk that crashes, fills up and fails.
+//! Tests of the store's public API on a simulated disk that crashes, fills up and fails.
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
 

@@ -1,4 +1,4 @@
-//! Snapshots, installs, flushes and leaves that overlap, with blocking work that takes as long as a test wants.
+//! Tests of concurrent snapshots, installs, flushes and shard drops, with controlled delays in blocking work.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -14,7 +14,7 @@ use crate::snapshots::{all, catch_up_by, copy, filled, pull, world};
 use crate::world::{Request, START, World, members};
 
 #[tokio::test]
-async fn segments_that_were_compared_before_a_shard_was_left_are_not_installed() {
+async fn segments_that_were_compared_before_a_shard_was_dropped_are_not_installed() {
     let mut peer_world = world(28);
     let peer = filled(&mut peer_world, 6, 0).await;
     let store = world(29).open().await;
@@ -25,12 +25,12 @@ async fn segments_that_were_compared_before_a_shard_was_left_are_not_installed()
         .install_received(snapshot.offers().unwrap(), &all(), &compared, snapshot.source(members(&all())))
         .await;
     assert_eq!(installed, Err(StoreError::DroppedMeanwhile));
-    // Compared anew.
+    // A fresh catch-up succeeds.
     catch_up_by(&snapshot, &peer, &store, &all()).await.unwrap();
     peer_world.check(&store.pin());
 }
 
-/// A store whose blocking work takes as long as the queue says.
+/// Opens a store whose blocking work is delayed by `queue`.
 async fn slow(world: &World, queue: &WorkQueue) -> Store {
     let tasks = Tasks::queued(world.random.clone(), queue.clone());
     Store::open(Env { tasks, ..world.env() }, world.options.clone()).await.unwrap()
@@ -46,11 +46,11 @@ async fn a_snapshot_has_what_came_before_an_install_that_it_overlapped() {
     let queue = WorkQueue::default();
     let store = slow(&store_world, &queue).await;
     copy(&from_peer, &from_peer.offers().unwrap(), &store).await.unwrap();
-    // In one window, whose ids are in memory from then on.
+    // Use a single window, so that its request ids stay in memory.
     let request = |world: &World| Request::sample(&world.random, Signal::Logs, 4, START..START + 1000);
     let first = request(&store_world);
     store_world.append(&store, &first).await;
-    // What an install does while no ids may be loaded is slow, all else is not.
+    // Slow down only the install step that blocks request id lookups.
     queue.slow_by(Duration::from_millis(10));
     let (shards, compared) = (all(), store.dropped_before(&all()));
     let source = from_peer.source(members(&shards));
@@ -76,7 +76,7 @@ async fn a_snapshot_has_what_came_before_an_install_that_it_overlapped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_whose_caller_went_away_is_not_committed_twice() {
+async fn a_cancelled_flush_is_not_committed_twice() {
     let mut world = world(33);
     let queue = WorkQueue::default();
     let store = slow(&world, &queue).await;
@@ -88,7 +88,7 @@ async fn a_flush_whose_caller_went_away_is_not_committed_twice() {
     }
     let last = request(&world);
     world.append(&store, &last).await;
-    // Its caller goes away in the middle of its commit, which is slow.
+    // Cancel the flush in the middle of its slow commit.
     queue.slow_by(Duration::from_millis(10));
     {
         let mut flush = pin!(store.flush());
@@ -107,21 +107,21 @@ async fn a_flush_whose_caller_went_away_is_not_committed_twice() {
     assert_eq!((flushed, merged), (Ok(()), Ok(())));
     assert_eq!((store.status().flushes, store.status().compactions), (3, 1));
     world.check(&store.pin());
-    // The inputs of the merge are removed for good.
+    // Delete the files of the compaction inputs.
     store.compact().await.unwrap();
     store.clone().close().await;
     let store = world.open().await;
     world.check(&store.pin());
 }
 
-/// Files of the segments' directory with one of these endings.
+/// Counts the files with `extension` in the segment directory.
 fn files(world: &World, extension: &str) -> usize {
     let files = world.env().disk.list(&world.options.dir.join("segments")).unwrap();
     files.iter().filter(|file| file.extension().is_some_and(|of| of == extension)).count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn appends_do_not_wait_until_received_segments_are_read_and_written_anew() {
+async fn appends_do_not_wait_until_received_segments_are_rewritten() {
     let (mut peer_world, mut store_world) = (world(34), world(35));
     let peer = filled(&mut peer_world, 6, 0).await;
     let from_peer = Arc::new(peer.snapshot().await.unwrap());
@@ -135,17 +135,17 @@ async fn appends_do_not_wait_until_received_segments_are_read_and_written_anew()
         pin!(store.install_received(from_peer.offers().unwrap(), &shards, &compared, source));
     assert!(timeout(Duration::from_millis(1), &mut installing).await.is_err());
     queue.slow_by(Duration::ZERO);
-    // Of a window whose ids are not in memory yet.
+    // Append to a window whose request ids are not loaded yet.
     let request = store_world.request();
     timeout(Duration::from_secs(1), store_world.append(&store, &request)).await.expect("not held up");
-    assert!(timeout(Duration::from_millis(1), &mut installing).await.is_err(), "still under way");
+    assert!(timeout(Duration::from_millis(1), &mut installing).await.is_err(), "still in progress");
     assert!(installing.await.unwrap().is_some());
     store_world.held.extend(peer_world.held);
     store_world.check(&store.pin());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_install_whose_caller_went_away_leaves_no_files() {
+async fn a_cancelled_install_leaves_no_files() {
     let mut peer_world = world(36);
     let peer = filled(&mut peer_world, 6, 0).await;
     let from_peer = Arc::new(peer.snapshot().await.unwrap());
@@ -163,12 +163,12 @@ async fn an_install_whose_caller_went_away_leaves_no_files() {
     while files(&store_world, "received") > 0 {
         sleep(Duration::from_millis(5)).await;
     }
-    // The next maintenance removes what nothing names.
+    // The next compaction deletes unreferenced files.
     while files(&store_world, "seg") > 0 {
         sleep(Duration::from_millis(5)).await;
         store.compact().await.unwrap();
     }
-    // What came is asked for again.
+    // The segments are fetched again.
     catch_up_by(&from_peer, &peer, &store, &all()).await.unwrap();
     peer_world.check(&store.pin());
 }

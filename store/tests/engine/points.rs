@@ -1,4 +1,4 @@
-//! Power loss at the moments that the store names, where the order of what is made durable matters.
+//! Tests of power loss at each of the store's crash points, where the order of durable writes matters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,17 +16,22 @@ use crate::world::{Request, World, members};
 const LEFT: Shard = Shard(1);
 const PULLED_FROM: ReplicaId = ReplicaId(7);
 
-/// What the store has said to be durable.
+/// The operations that the store has acknowledged as durable.
 #[derive(Debug, Default)]
-struct Promised {
+struct DurableState {
     requests: Vec<Request>,
     epoch: u64,
     installed: bool,
     left: bool,
 }
 
-/// Everything that a store does with its disk, until the power goes.
-async fn work(world: &World, store: &Store, peer: &Store, promised: &mut Promised) -> Result<(), StoreError> {
+/// Runs every kind of store operation that writes to disk, stopping at the first failure.
+async fn work(
+    world: &World,
+    store: &Store,
+    peer: &Store,
+    promised: &mut DurableState,
+) -> Result<(), StoreError> {
     store.set_cluster_id(7).await?;
     for epoch in 1..4 {
         for _ in 0..3 {
@@ -58,12 +63,13 @@ async fn has(store: &Store, request: &Request, shard: Shard) -> bool {
     store.has_part(request.signal, window, request.id, request.digest(), shard).await.unwrap()
 }
 
-/// Works until the power goes at `point`; whether it did.
+/// Cuts power at the `nth` hit of crash point `point` and checks recovery. Returns true if the crash point
+/// triggered.
 async fn power_goes_at(point: &'static str, nth: u64) -> bool {
     let mut peer_world = world(900);
     let peer = filled(&mut peer_world, 12, 0).await;
     let (store_world, _) = tiering::world(901 + nth);
-    let mut promised = Promised::default();
+    let mut promised = DurableState::default();
     store_world.disk.arm(point, nth);
     if let Ok(store) = store_world.try_open().await {
         let done = work(&store_world, &store, &peer, &mut promised).await;
@@ -91,7 +97,7 @@ async fn power_goes_at(point: &'static str, nth: u64) -> bool {
 }
 
 #[tokio::test]
-async fn power_loss_at_any_named_point_takes_nothing_that_was_promised() {
+async fn power_loss_at_any_crash_point_loses_nothing_that_was_acknowledged() {
     for point in POINTS {
         let mut nth = 1;
         while power_goes_at(point, nth).await {
@@ -101,9 +107,10 @@ async fn power_loss_at_any_named_point_takes_nothing_that_was_promised() {
     }
 }
 
-/// The same on real files: what was not synced is in the memory of the disk that is dropped.
+/// Simulates a crash on real files: unsynced data is buffered in the disk wrapper and lost when it is
+/// dropped.
 #[tokio::test]
-async fn a_kill_on_real_files_takes_nothing_that_was_acknowledged() {
+async fn a_kill_on_real_files_loses_nothing_that_was_acknowledged() {
     for seed in 0..6 {
         let dir = tempfile::tempdir().unwrap();
         let mut killed = World::new(seed);
@@ -114,7 +121,7 @@ async fn a_kill_on_real_files_takes_nothing_that_was_acknowledged() {
             let env = Env { disk: Arc::new(disk.clone()), ..killed.env() };
             let store = loop {
                 match Store::open(env.clone(), killed.options.clone()).await {
-                    // The tasks of the store before let go of it when they find that it is gone.
+                    // The previous store's tasks release the directory lock asynchronously.
                     Err(OpenError::Locked { .. }) => tokio::task::yield_now().await,
                     opened => break opened.unwrap(),
                 }

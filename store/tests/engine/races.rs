@@ -1,4 +1,4 @@
-//! Operations that overlap, held up on the disk at the worst moment.
+//! Tests of races, forced by blocking a disk operation at the critical moment.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use oteld_store::{OpenError, Store};
 use crate::gate::{GatedDisk, Stop};
 use crate::world::{Request, START, World};
 
-/// How long something that must not happen is waited for.
+/// How long a test waits to confirm that an event does not happen.
 const GRACE: Duration = Duration::from_millis(200);
 
 fn env(world: &World, disk: &GatedDisk) -> Env {

@@ -1,4 +1,4 @@
-//! What scans cost, and where they stop.
+//! Tests of scan cost and scan limits.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ fn scope() -> ScanScope {
     ScanScope { tenant: Tenant::default(), shards: Arc::new(shards), time_unix_nano: 0..u64::MAX }
 }
 
-/// Requests of each signal in ten stretches of event time, half of them in segments.
+/// Creates a store with data of every signal in ten time ranges, half of it flushed to segments.
 async fn filled() -> (World, Store) {
     let mut world = World::new(1);
     let store = world.open().await;
@@ -194,14 +194,14 @@ async fn a_span_that_runs_into_the_scope_is_read_where_it_began() {
             .unwrap();
         (spans, budget.rows())
     };
-    // Two windows later: only the page of the long one is read.
+    // Two windows later, only the page with the long span is read.
     let (spans, rows) = found(START + 4 * half..START + 5 * half);
     assert!(spans == 1 && rows < 60, "{spans} spans of {rows} rows");
     assert_eq!(found(START + 5 * half + 1..START + 6 * half), (0, 0));
 }
 
 #[tokio::test]
-async fn a_condition_on_a_column_leaves_other_traces_out() {
+async fn a_column_predicate_filters_traces() {
     let mut world = World::new(3);
     let store = world.open().await;
     for in_segment in [true, false] {
@@ -257,7 +257,7 @@ async fn a_count_over_whole_pages_reads_none() {
 }
 
 #[tokio::test]
-async fn what_is_stored_is_told_by_signal_tenant_and_age() {
+async fn storage_usage_is_reported_by_signal_tenant_and_age() {
     let mut world = World::new(71);
     let store = world.open().await;
     for _ in 0..6 {

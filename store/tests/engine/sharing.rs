@@ -1,4 +1,5 @@
-//! Replicas with one object store: it has each row once, and none of them lets go of a row that is not there.
+//! Tests of replicas that share an object store: each row is uploaded once, and no replica deletes a row that
+//! the object store lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::snapshots::{all, catch_up, pull};
 use crate::tiering::{expire, tier};
 use crate::world::{Part, Request, START, World};
 
-/// Some replicas of one cluster, each of some shards.
+/// A set of test replicas, each with its own shards, that share one object store.
 struct Replicas {
     worlds: Vec<World>,
     stores: Vec<Store>,
@@ -43,7 +44,7 @@ impl Replicas {
         Replicas { worlds, stores, shards, objects }
     }
 
-    /// Appends what a request has for one replica, which must be new there.
+    /// Appends the parts of a new request that belong to `replica`'s shards.
     async fn append(&mut self, replica: usize, request: &Request) {
         let parts = request.parts.iter().filter(|(shard, _)| self.shards[replica].contains(shard));
         let own = Request { parts: parts.cloned().collect(), ..request.clone() };
@@ -52,7 +53,7 @@ impl Replicas {
         }
     }
 
-    /// Appends some requests to all replicas, each of which flushes and merges as it likes.
+    /// Appends `requests` requests to all replicas, each of which flushes and compacts at random.
     async fn fill(&mut self, requests: usize) {
         for _ in 0..requests {
             let request = self.worlds[0].request();
@@ -73,7 +74,7 @@ impl Replicas {
         self.worlds.iter().zip(&self.stores).for_each(|(world, store)| world.check(&store.pin()));
     }
 
-    /// Loses all that is not synced on one machine.
+    /// Crashes and reopens one replica, losing its unsynced data.
     async fn restart(&mut self, replica: usize) {
         drop(self.stores.remove(replica));
         self.worlds[replica].disk.crash();
@@ -81,7 +82,7 @@ impl Replicas {
         self.stores.insert(replica, store);
     }
 
-    /// The objects of each window.
+    /// Counts the objects in each window's folder.
     fn objects_by_window(&self) -> BTreeMap<String, usize> {
         let mut windows = BTreeMap::new();
         for name in self.objects.names() {
@@ -108,7 +109,7 @@ async fn replicas_that_have_the_same_rows_keep_them_once() {
             replicas.restart(replica).await;
         }
         replicas.check();
-        // Whoever comes first deletes them, and the others do not miss them.
+        // The first replica deletes the expired objects, and the others do not report them missing.
         for store in &replicas.stores {
             expire(store).await;
             tier(store).await;
@@ -120,7 +121,7 @@ async fn replicas_that_have_the_same_rows_keep_them_once() {
 }
 
 #[tokio::test]
-async fn replicas_with_some_shards_in_common_bring_each_once() {
+async fn replicas_with_some_shards_in_common_upload_each_once() {
     for seed in 210..216 {
         let mut replicas = Replicas::new(seed, &[&[0, 1], &[1, 2], &[2, 0], &[0, 1, 2]]).await;
         replicas.fill(30).await;
@@ -129,7 +130,7 @@ async fn replicas_with_some_shards_in_common_bring_each_once() {
         }
         replicas.check();
         assert!(replicas.objects_by_window().values().all(|objects| *objects <= 2), "seed {seed}");
-        // A replica that leaves a shard and comes back does not see what its objects have of it.
+        // A replica that drops a shard no longer sees that shard's rows in shared objects.
         let left = BTreeSet::from([Shard(1)]);
         replicas.stores[3].prepare_drop().await.unwrap().drop_shards(left).await.unwrap();
         replicas.worlds[3].held.retain(|(_, _, shard, _)| *shard != Shard(1));
@@ -141,7 +142,7 @@ async fn replicas_with_some_shards_in_common_bring_each_once() {
 }
 
 #[tokio::test]
-async fn no_replica_gives_up_a_row_or_an_id_that_the_object_lacks() {
+async fn no_replica_deletes_a_row_or_an_id_that_the_object_lacks() {
     for seed in 220..230 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2]]).await;
         replicas.fill(10).await;
@@ -151,7 +152,7 @@ async fn no_replica_gives_up_a_row_or_an_id_that_the_object_lacks() {
         tier(&replicas.stores[0]).await;
         tier(&replicas.stores[1]).await;
         replicas.check();
-        // Its retry is known, wherever its rows are.
+        // A retry is still detected as a duplicate after tiering.
         let parts: Vec<usize> = (0..only_second.parts.len()).collect();
         let again = replicas.stores[1].append(&only_second.batch(), &parts).await.unwrap();
         assert!(again.iter().all(|part| *part == Appended::Duplicate));
@@ -159,7 +160,7 @@ async fn no_replica_gives_up_a_row_or_an_id_that_the_object_lacks() {
 }
 
 #[tokio::test]
-async fn damaged_and_foreign_objects_are_passed_over() {
+async fn corrupt_and_foreign_objects_are_skipped() {
     let mut replicas = Replicas::new(240, &[&[0, 1, 2], &[0, 1, 2], &[0, 1, 2]]).await;
     replicas.fill(20).await;
     tier(&replicas.stores[0]).await;
@@ -174,7 +175,7 @@ async fn damaged_and_foreign_objects_are_passed_over() {
     };
     damaged("0-empty.seg", 0);
     damaged("0-noise.seg", 5000);
-    // Each object of the first replica has one byte that is wrong.
+    // Corrupt one bit in each of the first replica's objects.
     let names = replicas.objects.names();
     for name in names.iter().filter(|name| !name.contains("/0-")) {
         replicas.objects.flip_bit(name, replicas.worlds[0].random.next_u64());
@@ -187,7 +188,7 @@ async fn damaged_and_foreign_objects_are_passed_over() {
 }
 
 #[tokio::test]
-async fn rows_are_right_whatever_fails_while_all_replicas_bring_them() {
+async fn rows_are_right_whatever_fails_while_all_replicas_upload_them() {
     let points = ["tiering.uploaded", "tiering.before_commit", "compaction.before_commit"];
     for seed in 250..270 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2], &[1, 2]]).await;
@@ -226,7 +227,7 @@ async fn rows_are_right_whatever_fails_while_all_replicas_bring_them() {
     }
 }
 
-/// Waits until the rows of a replica are in the object store; how long that took.
+/// Waits until the store has tiered a segment. Returns the elapsed time.
 async fn shared_after(store: &Store) -> Duration {
     let begun = Instant::now();
     while store.status().tierings == 0 {
@@ -236,7 +237,7 @@ async fn shared_after(store: &Store) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_brings_a_window_and_each_of_the_others_waits_a_turn_longer() {
+async fn replicas_take_over_an_upload_in_rank_order() {
     const TURN: Duration = Duration::from_secs(600);
     for is_alone in [true, false] {
         let mut replicas = Replicas::new(280, &[&[0, 1, 2], &[0, 1, 2], &[0, 1, 2]]).await;
@@ -245,7 +246,7 @@ async fn one_brings_a_window_and_each_of_the_others_waits_a_turn_longer() {
         for replica in 0..3 {
             replicas.append(replica, &request).await;
         }
-        // They know each other once they read each other's logs.
+        // Replicas discover each other by tailing each other's logs.
         for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
             assert!(pull(&replicas.stores[from], &replicas.stores[to], &all()).await);
         }
@@ -280,7 +281,7 @@ async fn one_brings_a_window_and_each_of_the_others_waits_a_turn_longer() {
 }
 
 #[tokio::test]
-async fn who_joins_takes_part_in_what_the_others_share_without_a_copy() {
+async fn a_new_replica_adopts_shared_objects_without_copying_them() {
     for seed in 290..300 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2], &[0, 1, 2]]).await;
         let newcomer = replicas.stores.remove(2);
@@ -289,7 +290,7 @@ async fn who_joins_takes_part_in_what_the_others_share_without_a_copy() {
             tier(store).await;
         }
         let (objects, held) = (replicas.objects.names(), replicas.worlds[0].held.clone());
-        // Shard by shard, as they are moved.
+        // Catch up one shard at a time, as shard moves do.
         for shard in 0..3 {
             let caught_up = catch_up(&replicas.stores[0], &newcomer, &BTreeSet::from([Shard(shard)])).await;
             assert_eq!(caught_up.unwrap().copied(), 0);

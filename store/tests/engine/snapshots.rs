@@ -1,4 +1,4 @@
-//! Snapshots between stores: what is installed, what it does to the log, and what a crash leaves.
+//! Tests of snapshot transfer between stores: installed data, effects on the log, and crash safety.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ pub(crate) fn all() -> BTreeSet<Shard> {
     (0..SHARDS).map(Shard).collect()
 }
 
-/// What one catch-up did.
+/// The result of one snapshot catch-up.
 #[derive(Debug, PartialEq)]
 pub(crate) struct CaughtUp {
-    /// Segments whose bytes came over.
+    /// Number of segments transferred.
     copied: usize,
     installed: Option<LogPosition>,
     covered: LogPrefix,
@@ -35,7 +35,7 @@ impl CaughtUp {
     }
 }
 
-/// One catch-up of `to` from `from`, as a node does it over the network.
+/// Catches `to` up from a new snapshot of `from`, as a node does over the network.
 pub(crate) async fn catch_up(
     from: &Store,
     to: &Store,
@@ -44,7 +44,7 @@ pub(crate) async fn catch_up(
     catch_up_by(&from.snapshot().await?.into(), from, to, shards).await
 }
 
-/// The same, by a snapshot that was taken before.
+/// Catches `to` up from an existing snapshot of `from`.
 pub(crate) async fn catch_up_by(
     snapshot: &Arc<Snapshot>,
     from: &Store,
@@ -74,7 +74,7 @@ pub(crate) async fn catch_up_by(
     Ok(CaughtUp { copied, installed, covered: snapshot.covered() })
 }
 
-/// Brings the files of offered segments over; how many it took.
+/// Transfers the `wanted` segments to store `to`. Returns how many had to be copied.
 pub(crate) async fn copy(
     snapshot: &Snapshot,
     wanted: &[SegmentOffer],
@@ -93,13 +93,13 @@ pub(crate) async fn copy(
         }
         incoming.finish()?;
         copied += 1;
-        // Else it stays on the disk.
+        // If staging fails, the segment stays on disk.
         let _ = to.shelve_received(&offer.info).await;
     }
     Ok(copied)
 }
 
-/// Pulls what `from` has in its log; false where that is not enough.
+/// Tails `from`'s log to its end. Returns false if a snapshot is needed.
 pub(crate) async fn pull(from: &Store, to: &Store, shards: &BTreeSet<Shard>) -> bool {
     loop {
         let cursors = shards.iter().map(|shard| to.cursor(from.replica(), *shard, 1));
@@ -120,7 +120,7 @@ pub(crate) async fn pull(from: &Store, to: &Store, shards: &BTreeSet<Shard>) -> 
     }
 }
 
-/// True when the cursor reached the page's end.
+/// Replicates one log page. Returns true if the cursor reached the end of the page.
 async fn pull_page(from: &Store, to: &Store, shards: &BTreeSet<Shard>, page: TailPage) -> bool {
     let lacking = to.missing_parts(&page.entries).await.unwrap();
     let positions: Vec<_> = lacking.iter().map(|entry| entry.position).collect();
@@ -145,7 +145,8 @@ pub(crate) fn world(seed: u64) -> World {
     world
 }
 
-/// A store with rows in segments of several windows and merges, and nothing in its log but `logged` requests.
+/// Creates a store with `requests` flushed requests across several windows and levels, plus `logged`
+/// unflushed requests.
 pub(crate) async fn filled(world: &mut World, requests: usize, logged: usize) -> Store {
     let store = world.open().await;
     for index in 0..requests {
@@ -180,7 +181,7 @@ async fn a_store_that_lacks_everything_shows_what_its_peer_shows() {
     peer_world.check(&store.pin());
     assert!(pull(&peer, &store, &all()).await);
     assert_eq!(store.position(), done.installed.unwrap(), "nothing was left to pull");
-    // A process that lost its power does nothing any more.
+    // Drop the store first: a crashed process does no further work.
     drop(store);
     store_world.disk.crash();
     let again = store_world.open().await;
@@ -221,7 +222,7 @@ async fn only_segments_with_lacking_ids_are_copied_and_a_repeat_copies_none() {
     let position = store.position();
     let again = catch_up(&peer, &store, &all()).await.unwrap();
     assert_eq!((again.copied, again.installed), (0, None));
-    // Merged, no file is the same any more; the ids still are.
+    // After compaction the files differ, but the request ids still match.
     store.compact().await.unwrap();
     peer.compact().await.unwrap();
     let again = catch_up(&peer, &store, &all()).await.unwrap();
@@ -242,7 +243,7 @@ async fn what_the_log_still_has_is_pulled_and_not_installed() {
     let store_world = world(8);
     let store = store_world.open().await;
     catch_up(&peer, &store, &all()).await.unwrap();
-    // In a segment by the snapshot's own flush, and in the log too.
+    // The next request stays in the log, even if the snapshot flushes it.
     peer_world.options.wal_keep_bytes = 1 << 20;
     peer_world.disk.crash();
     let peer = peer_world.open().await;
@@ -269,7 +270,7 @@ async fn a_part_of_two_windows_is_whole_though_the_log_has_it_and_one_of_its_seg
     let both = Request::sample(&peer_world.random, Signal::Logs, 40, START..START + 2 * Window::NANOS);
     peer_world.append(&peer, &both).await;
     peer.flush().await.unwrap();
-    // The first window is one segment then, which is copied for what the log does not have.
+    // Compaction leaves one segment in the first window, which must be copied for its truncated parts.
     peer.compact().await.unwrap();
     let windows: Vec<Window> =
         peer.snapshot().await.unwrap().offers().unwrap().iter().map(|o| o.info.window).collect();
@@ -292,7 +293,7 @@ async fn a_peer_that_has_the_same_file_twice_is_copied_from() {
         world.append(store, &request).await;
         store.flush().await.unwrap();
     }
-    // It found the part lacking, and had it when the copy came.
+    // Simulate a part that arrives by append while its segment is being copied.
     let snapshot = other.snapshot().await.unwrap();
     copy(&snapshot, &snapshot.offers().unwrap(), &peer).await.unwrap();
     peer.install_received(
@@ -401,13 +402,13 @@ async fn a_copy_that_is_not_the_offered_file_is_refused() {
     let source = snapshot.source(members(&all()));
     assert!(
         store.install_received(vec![offer], &all(), &compared, source).await.is_err(),
-        "it never came whole"
+        "the segment was never fully received"
     );
     World::new(0).check(&store.pin());
 }
 
-/// A catch-up that fails at the `at`-th change of the disk, and another after a restart. Gives whether the fault
-/// struck.
+/// Fails a catch-up at its `at`-th disk operation, then restarts and catches up again. Returns true if the
+/// fault triggered.
 async fn fails_at(at: u64, fault: Fault) -> bool {
     let mut peer_world = world(30);
     let peer = filled(&mut peer_world, 4, 0).await;
@@ -418,7 +419,7 @@ async fn fails_at(at: u64, fault: Fault) -> bool {
     let before = store.position();
     let changes = store_world.disk.changes();
     store_world.disk.inject(On::AnyChange, at, fault);
-    // Shard 0 only: some files are written anew, others are taken as they are.
+    // Request only some shards, so that some files are rewritten and others installed unchanged.
     let first = BTreeSet::from([Shard(0), Shard(1)]);
     let outcome = catch_up(&peer, &store, &first).await;
     let struck = store_world.disk.changes() > changes + at;
@@ -483,7 +484,7 @@ async fn an_install_without_space_keeps_its_copies_for_the_next() {
     let store_world = world(43);
     let store = store_world.open().await;
     let snapshot = peer.snapshot().await.unwrap();
-    // Some files are written anew, since they have rows of other shards.
+    // Some files must be rewritten, since they contain other shards.
     let (first, offers) = (BTreeSet::from([Shard(0), Shard(1)]), snapshot.offers().unwrap());
     let (compared, source) = (store.dropped_before(&first), snapshot.source(members(&first)));
     assert!(copy(&snapshot, &offers, &store).await.unwrap() > 1);
@@ -502,7 +503,7 @@ async fn an_install_without_space_keeps_its_copies_for_the_next() {
 }
 
 #[tokio::test]
-async fn a_lost_replica_serves_nobody_and_says_what_to_do_also_after_a_restart() {
+async fn a_lost_replica_stops_serving_and_reports_the_remedy_also_after_a_restart() {
     let mut world = world(50);
     let store = world.open().await;
     let request = world.request();
@@ -511,7 +512,7 @@ async fn a_lost_replica_serves_nobody_and_says_what_to_do_also_after_a_restart()
     store.lose("a peer saw position 1:9, and the log ends at 1:3").await.unwrap();
     store.lose("something later").await.unwrap();
     let says = store.until_lost().await;
-    assert!(says.contains("1:9") && says.contains("sets its directory aside"), "{says}");
+    assert!(says.contains("1:9") && says.contains("quarantines its data directory"), "{says}");
     assert!(store.append(&request.batch(), &[0]).await.is_err());
     assert!(matches!(store.tail(LogPrefix::default(), &all(), 9).await, Err(TailError::Lost { .. })));
     assert_eq!(store.status().read_only, Some(says.clone()));

@@ -1,4 +1,4 @@
-//! Many callers at once, background work, and the machine's own disk.
+//! Tests of concurrent callers, background tasks and real disks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ async fn append(store: Store, request: Request) -> Vec<Appended> {
     let all: Vec<usize> = (0..request.parts.len()).collect();
     loop {
         match store.append(&request.batch(), &all).await {
-            // As a front answers its client then: try again.
+            // Retry, as a client would.
             Err(AppendError::Busy { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
             appended => return appended.unwrap(),
         }
@@ -86,7 +86,7 @@ async fn a_long_poll_wakes_when_something_is_published() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_behind_says_so_and_goes_on_after_a_flush() {
+async fn a_write_stall_is_reported_and_ends_after_a_flush() {
     let mut world = World::new(3);
     world.options.memtable_bytes_max = 1 << 10;
     let store = world.open().await;
@@ -145,7 +145,7 @@ async fn flushed_wal_is_kept_for_peers_up_to_its_size_and_no_more() {
     world.check(&store.pin());
 }
 
-/// A log record in each of so many windows, in requests of `rows`.
+/// Generates one log record in each of `windows`, grouped into requests of `rows` records.
 fn in_windows_of_their_own(random: &Random, windows: std::ops::Range<u64>, rows: usize) -> Vec<Request> {
     let starts: Vec<u64> = windows.map(|window| START + window * Window::NANOS).collect();
     let requests = starts.chunks(rows).map(|starts| {
@@ -206,7 +206,7 @@ async fn many_parts_are_flushed_however_small_they_are() {
 }
 
 #[tokio::test]
-async fn what_queries_read_often_is_flushed() {
+async fn a_frequently_read_memtable_is_flushed() {
     let mut world = World::new(14);
     (world.options.background, world.options.memtable_bytes_max) = (true, 1 << 20);
     let store = world.open().await;

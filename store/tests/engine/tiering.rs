@@ -1,4 +1,4 @@
-//! Segments in an object store: the same rows, whatever fails on the way.
+//! Tests that tiering to an object store preserves all rows, whatever fails.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use crate::snapshots::{all, catch_up, catch_up_by, copy};
 use crate::world::{START, World};
 
-/// A world whose segments move into an object store as soon as they can.
+/// Creates a test world that tiers segments to a simulated object store without delay.
 pub(crate) fn world(seed: u64) -> (World, SimObjects) {
     let objects = SimObjects::new(Random::from_seed(seed));
     let mut world = World::new(seed);
-    // Peers find nothing in its log.
+    // Retain no WAL, so that peers need a snapshot.
     world.options.wal_keep_bytes = 0;
     world.options.settled_after = Duration::ZERO;
     world.options.tiering = Some(Tiering {
@@ -44,13 +44,13 @@ async fn filled(world: &mut World, requests: usize) -> Store {
     store
 }
 
-/// Ends the retention of all rows.
+/// Raises the retention floors so that all rows expire.
 pub(crate) async fn expire(store: &Store) {
     let everyone = Signal::ALL.into_iter().map(|signal| (signal, START + 9 * Window::NANOS)).collect();
     store.raise_floors(Floors { everyone, ..Floors::default() }).await.unwrap();
 }
 
-/// Until nothing is to be merged or moved, which each makes for the other.
+/// Alternates compaction and tiering until neither has work, since each can create work for the other.
 pub(crate) async fn tier(store: &Store) {
     loop {
         let before = (store.status().tierings, store.status().compactions);
@@ -76,7 +76,7 @@ async fn rows_and_ids_are_the_same_in_the_object_store_and_go_with_their_retenti
         let status = store.status();
         assert_eq!(status.segments as usize, objects.names().len(), "nothing else is there");
         assert!(status.tiered_bytes > 0 && status.segment_bytes < before.segment_bytes, "{status:?}");
-        // Nothing but the ends of segments is on the disk.
+        // Only the segment indexes remain on disk.
         store.compact().await.unwrap();
         let files = world.env().disk.list(&world.options.dir.join("segments")).unwrap();
         assert_eq!(files.len(), objects.names().len(), "{files:?}");
@@ -131,7 +131,7 @@ async fn nothing_is_lost_or_left_behind_when_calls_fail_and_the_power_goes() {
         tier(&store).await;
         world.check(&store.pin());
         assert!(store.status().segment_bytes < store.status().tiered_bytes);
-        // What came of uploads whose answers were lost goes with the retention of its window.
+        // Objects orphaned by lost upload responses are deleted when their window expires.
         expire(&store).await;
         drop(store);
         world.disk.crash();
@@ -144,7 +144,7 @@ async fn nothing_is_lost_or_left_behind_when_calls_fail_and_the_power_goes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_the_object_store_writes_go_on_and_old_rows_are_said_to_be_missing() {
+async fn without_the_object_store_writes_go_on_and_old_rows_are_reported_missing() {
     let (mut world, objects) = world(40);
     let store = filled(&mut world, 10).await;
     tier(&store).await;
@@ -152,25 +152,28 @@ async fn without_the_object_store_writes_go_on_and_old_rows_are_said_to_be_missi
     let pin = store.pin();
     let scope = ScanScope { tenant: Tenant::default(), shards: Arc::new(all()), time_unix_nano: 0..u64::MAX };
     let found = pin.series(&scope, &ScanBudget::unlimited(), &mut |_: &Series| true);
-    assert!(found.unwrap_err().to_string().contains("object store does not answer"));
+    let error = found.unwrap_err().to_string();
+    assert!(error.contains("tiered metrics from ") && error.contains(":00:00Z to "), "{error}");
+    assert!(!error.contains("/segments/"), "{error}");
+    assert!(error.contains("object store is unreachable"));
     let request = world.request();
     world.append(&store, &request).await;
     store.flush().await.unwrap();
     assert!(store.tier().await.is_err());
     assert_eq!((store.lost(), store.status().read_only), (None, None));
-    // A restart does not need it either.
+    // A restart does not need the object store either.
     drop((store, pin));
     world.disk.crash();
     let store = world.open().await;
     objects.set_away(false);
     world.check(&store.pin());
-    // An object that is gone is the loss of its segment, not of the store.
+    // A missing object loses one segment, not the whole store.
     objects.remove(&objects.names()[0]).unwrap();
-    assert!(store.pin().without_lost_objects().is_none(), "nobody has noticed");
+    assert!(store.pin().without_lost_objects().is_none(), "not detected yet");
     store.tier().await.unwrap();
     assert!(store.pin().without_lost_objects().is_some());
     assert_eq!((store.lost(), store.status().maintenance_error), (None, None));
-    // A listing may lag behind: only what is missing twice is said to be.
+    // Listings may be stale, so an object is reported only when it is missing twice.
     sleep(Duration::from_secs(61)).await;
     store.tier().await.unwrap();
     let error = store.status().maintenance_error.unwrap();
@@ -242,12 +245,12 @@ async fn peers_copy_segments_from_the_object_store_and_shards_that_left_are_not_
     world.check(&store.pin());
     store.prepare_drop().await.unwrap().drop_shards(all()).await.unwrap();
     tier(&store).await;
-    // Others may use them.
+    // The objects remain, since other replicas may use them.
     assert_eq!((store.status().segments, objects.names().is_empty()), (0, false));
 }
 
 #[tokio::test]
-async fn who_replaces_a_replica_receives_more_than_its_disk_holds() {
+async fn a_replacement_replica_receives_more_than_its_disk_holds() {
     let (mut world, _) = world(70);
     let store = filled(&mut world, 300).await;
     tier(&store).await;
@@ -274,7 +277,7 @@ async fn who_replaces_a_replica_receives_more_than_its_disk_holds() {
 }
 
 #[tokio::test]
-async fn what_is_received_into_the_object_store_is_installed_once_whatever_fails() {
+async fn staged_segments_are_installed_once_whatever_fails() {
     let points = ["tiering.uploaded", "shelf.named", "install.before_commit", "install.after_commit"];
     for seed in 80..110 {
         let (mut world, _) = world(seed);
@@ -284,7 +287,7 @@ async fn what_is_received_into_the_object_store_is_installed_once_whatever_fails
         peer.set_cluster_id(7).await.unwrap();
         let mut copied = 0;
         for round in 0.. {
-            // Some are asked for in parts, and some files have more than was asked for.
+            // Sometimes request a single shard, so that some files contain unrequested shards.
             let one = BTreeSet::from([Shard(round % 3)]);
             objects.fail_one_in(if round < 6 { 4 } else { 0 });
             peer_world.disk.disarm();
@@ -299,7 +302,7 @@ async fn what_is_received_into_the_object_store_is_installed_once_whatever_fails
             if round >= 6 && shards == all() && caught_up.is_ok() {
                 break;
             }
-            // Else the same process goes on.
+            // In the other rounds the process keeps running.
             if loses_power || world.random.in_range(0..3) == 0 {
                 drop(peer);
                 peer_world.disk.crash();
@@ -320,7 +323,7 @@ async fn what_is_received_into_the_object_store_is_installed_once_whatever_fails
 }
 
 #[tokio::test]
-async fn what_the_object_store_lost_before_it_was_installed_is_received_anew() {
+async fn a_lost_staged_object_is_fetched_again() {
     let (mut world, _) = world(110);
     let store = filled(&mut world, 30).await;
     let (peer_world, objects) = self::world(111);
@@ -334,14 +337,14 @@ async fn what_the_object_store_lost_before_it_was_installed_is_received_anew() {
     let peer = peer_world.open().await;
     objects.remove(&objects.names()[0]).unwrap();
     let error = catch_up_by(&snapshot, &store, &peer, &all()).await.unwrap_err();
-    assert!(error.to_string().contains("received anew"), "{error}");
+    assert!(error.to_string().contains("fetched again"), "{error}");
     catch_up_by(&snapshot, &store, &peer, &all()).await.unwrap();
     world.check(&peer.pin());
     assert_eq!(objects.names().len(), received);
 }
 
 #[tokio::test]
-async fn what_a_replica_that_is_gone_left_is_found_and_removed_by_others() {
+async fn objects_of_a_lost_replica_can_be_listed_and_deleted() {
     let (mut world, objects) = world(120);
     let store = filled(&mut world, 30).await;
     let (mut gone_world, _) = self::world(121);
@@ -349,10 +352,10 @@ async fn what_a_replica_that_is_gone_left_is_found_and_removed_by_others() {
     let gone = gone_world.open().await;
     gone.set_cluster_id(7).await.unwrap();
     catch_up(&store, &gone, &all()).await.unwrap();
-    // What replicas share is nobody's alone.
+    // Shared objects are not attributed to any replica.
     let segments = objects.names().len() as u64;
     tier(&store).await;
-    // What others keep beside them is nobody's, whatever it is called.
+    // Neither are foreign objects, whatever their name.
     let name = objects.names()[0].split_once('/').unwrap().0.to_owned() + "/20261224/notes";
     objects.put(&Object { name, bytes: 0 }, &mut |_, _: &mut [u8]| Ok(())).unwrap();
     let found = store.objects_by_replica().await.unwrap();
@@ -366,16 +369,16 @@ async fn what_a_replica_that_is_gone_left_is_found_and_removed_by_others() {
     assert_eq!(store.objects_by_replica().await.unwrap(), []);
     store.tier().await.unwrap();
     world.check(&store.pin());
-    // It comes back after all, and what it has left would count as held.
+    // If the replica returns after all, it must report the loss instead of claiming the deleted rows.
     drop(gone);
     gone_world.disk.crash();
     let gone = gone_world.open().await;
     assert!(gone.tier().await.is_err());
-    assert!(gone.lost().unwrap().contains("its objects were deleted"));
+    assert!(gone.lost().unwrap().contains("this replica's objects were deleted"));
 }
 
 #[tokio::test]
-async fn a_disk_that_is_short_of_space_gives_younger_rows_away() {
+async fn low_disk_space_tiers_recent_windows() {
     let (mut world, objects) = world(130);
     world.options.tiering = Some(Tiering {
         objects: Arc::new(objects.clone()),

@@ -1,4 +1,4 @@
-//! A store on a simulated disk beside the plainest model of what it has to hold.
+//! The test fixture: a store on a simulated disk, and a simple reference model of its expected contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -22,10 +22,10 @@ use oteld_store::scan::{
 use oteld_store::{AppendError, Appended, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
 
 pub(crate) const SHARDS: u32 = 3;
-/// Start of event time in tests.
+/// The earliest event time used in tests, in Unix nanoseconds.
 pub(crate) const START: u64 = 1000 * Window::NANOS;
 
-/// One request: its parts are the rows of each shard.
+/// A test write request, split into one part per shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) signal: Signal,
@@ -35,7 +35,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Made-up rows with event times in `time`.
+    /// Generates a request of random rows with event times in `time`.
     pub(crate) fn sample(random: &Random, signal: Signal, rows: usize, time: Range<u64>) -> Request {
         let id = RequestId(random.next_u128());
         let tenant = Tenant::new(if random.in_range(0..4) == 0 { "other" } else { "default" });
@@ -47,7 +47,7 @@ impl Request {
         self.id.0 as u64
     }
 
-    /// Some of its parts, as they go into a batch.
+    /// Returns the parts whose shard satisfies `take`, ready to encode into a batch.
     pub(crate) fn part_rows(&self, take: impl Fn(Shard) -> bool) -> Vec<PartRows> {
         let parts = self.parts.iter().filter(|(shard, _)| take(*shard));
         parts
@@ -67,7 +67,7 @@ impl Request {
     }
 }
 
-/// Rows by shard, each row's shard being a function of its key.
+/// Partitions rows into shards by series, stream or trace id.
 fn split(rows: Rows) -> Vec<(Shard, Rows)> {
     let mut parts: BTreeMap<Shard, Rows> = BTreeMap::new();
     let signal = rows.signal();
@@ -98,21 +98,21 @@ fn split(rows: Rows) -> Vec<(Shard, Rows)> {
     parts.into_iter().collect()
 }
 
-/// Rows of one shard of a request.
+/// The rows of one request that belong to one shard.
 pub(crate) type Part = (Signal, Tenant, Shard, Rows);
 
-/// A simulated disk and what a store on it has acknowledged.
+/// A simulated disk, and a reference model of the data that a store on it has acknowledged.
 pub(crate) struct World {
     pub(crate) disk: SimDisk,
     pub(crate) random: Random,
     pub(crate) options: StoreOptions,
-    /// Parts that the store has to show.
+    /// The reference model: the parts that scans must return.
     pub(crate) held: Vec<Part>,
-    /// Definitions that were sent before and are left out of later batches, as a front does it.
+    /// Hashes of the definitions already sent. Later batches omit them, as a front would.
     sent: BTreeSet<u128>,
 }
 
-/// Shards, each with the epoch at which the store came into its set.
+/// Maps each shard to epoch 1, the epoch at which test stores become its replica.
 pub(crate) fn members(shards: &BTreeSet<Shard>) -> BTreeMap<Shard, u64> {
     shards.iter().map(|shard| (*shard, 1)).collect()
 }
@@ -127,7 +127,7 @@ impl World {
             memtable_bytes_max: 1 << 20,
             min_free_bytes: 1 << 10,
             definitions_bytes_max: 8 << 10,
-            // Every other world reads segments anew each time.
+            // Even seeds disable the segment metadata cache.
             segment_cache_bytes_max: seed as usize % 2 * (64 << 20),
             compact_fan_in: 3,
             background: false,
@@ -166,14 +166,14 @@ impl World {
         Request::sample(&self.random, signal, rows, start..start + Window::NANOS / 2)
     }
 
-    /// The model now holds all parts of a request.
+    /// Adds all parts of a request to the reference model.
     pub(crate) fn hold(&mut self, request: &Request) {
         for (shard, rows) in &request.parts {
             self.held.push((request.signal, request.tenant.clone(), *shard, rows.clone()));
         }
     }
 
-    /// Appends a whole request, which must be new.
+    /// Appends a new request to the store and to the reference model.
     pub(crate) async fn append(&mut self, store: &Store, request: &Request) {
         let parts: Vec<usize> = (0..request.parts.len()).collect();
         let batch = request.batch();
@@ -191,7 +191,7 @@ impl World {
         self.hold(request);
     }
 
-    /// Asserts that every method of [`Scan`] answers as the model does, for all and for a part of the rows.
+    /// Asserts that the [`Scan`] methods agree with the reference model, over a full and a narrow scope.
     pub(crate) fn check(&self, scan: &dyn Scan) {
         let shards = |range: Range<u32>| Arc::new(range.map(Shard).collect::<BTreeSet<_>>());
         for tenant in [Tenant::default(), Tenant::new("other")] {
@@ -201,7 +201,7 @@ impl World {
                 let expected = answers(&self.model(&scope), &scope);
                 let found = answers(scan, &scope);
                 for ((name, expected), (_, found)) in expected.iter().zip(&found) {
-                    // A span that another one with its id replaces may leave its stream in the list.
+                    // A span superseded by another with the same id may still have its stream listed.
                     let is_enough = *name == "span streams" && expected.iter().all(|id| found.contains(id));
                     assert!(
                         is_enough || expected == found,
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    /// The rows in scope, each key once with its greatest value.
+    /// Returns the expected rows in `scope`, deduplicated by key with the greatest value winning.
     fn model(&self, scope: &ScanScope) -> RowSet {
         let mut points: BTreeMap<_, (Shard, MetricRow)> = BTreeMap::new();
         let mut logs: BTreeMap<_, (Shard, LogRow)> = BTreeMap::new();
@@ -267,7 +267,7 @@ fn greatest<K: Ord, R: Clone>(
     }
 }
 
-/// Conditions on spans, each with the same one on a row.
+/// Span predicates, each paired with an equivalent check on a materialized row.
 type Conditions = [(RowCondition<'static>, fn(&SpanRow) -> bool); 4];
 
 fn conditions() -> Conditions {
@@ -311,7 +311,7 @@ fn conditions() -> Conditions {
     ]
 }
 
-/// What every method of [`Scan`] answers, as canonical bytes (doubles that are not numbers are equal there).
+/// Returns the result of each [`Scan`] method as canonical bytes, so that NaNs compare equal.
 fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>>)> {
     let budget = ScanBudget::unlimited();
     let mut answers = Vec::new();
@@ -376,7 +376,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
             Order::Any,
             &mut LogChoice { line, parts, condition: &condition, ..LogChoice::streams(&mut take) },
             &mut |row| {
-                // Of pages in older formats all rows of a stream are shown.
+                // Pages in older formats return all rows of a stream, so filter again.
                 let is_line = !matches!(&row.record.body, AnyValue::String(line) if !is_even(line) || !line.contains('e'));
                 if even && !(is_line && some_traces.contains(&row.record.trace_id)) {
                     return ControlFlow::Continue(());
@@ -427,7 +427,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         .unwrap();
         answers.push(("parts of traces", names));
         for (condition, holds) in conditions() {
-            // Others may be found as well.
+            // The result may include false positives.
             let found: BTreeSet<_> =
                 scan.trace_ids(scope, &budget, &condition).unwrap().into_iter().collect();
             assert!(found.is_subset(&ids), "a trace that is not in scope");
@@ -443,13 +443,13 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
     answers
 }
 
-/// Raises the floor of one tenant and signal.
+/// Raises the retention floor of one tenant and signal.
 pub(crate) async fn raise_floor(store: &Store, tenant: &Tenant, signal: Signal, unix_nano: u64) {
     let own = [(signal, [(tenant.clone(), unix_nano)].into())].into();
     store.raise_floors(Floors { own, ..Floors::default() }).await.unwrap();
 }
 
-/// All entries after `after`, by small pages.
+/// Reads all log entries after `after`, in small pages.
 pub(crate) async fn tail_all(
     store: &Store,
     mut after: LogPrefix,

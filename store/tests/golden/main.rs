@@ -1,7 +1,7 @@
-//! Data directories and batches that earlier versions wrote, kept as files beside this test: every later version has
-//! to read them, and to know what was applied.
+//! Golden tests: every version must read the data directories and batches written by earlier versions, and
+//! recognize their requests as duplicates.
 //!
-//! A change of a format adds a directory with the next number, written before the change is merged by
+//! Before merging a format change, add the next numbered directory with
 //! `cargo test -p oteld-store --test golden -- --ignored`.
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
@@ -24,14 +24,14 @@ use oteld_store::scan::{Exemplars, LogChoice, Order, RowParts, Scan, ScanBudget,
 use oteld_store::{Appended, FenceEntry, Store, StoreOptions};
 
 const SHARDS: u32 = 2;
-/// Of the data, whatever the clock says: nothing here deletes by age.
+/// The earliest event time in the golden data. It can be fixed because these tests apply no retention.
 const START: u64 = 235_000 * Window::NANOS;
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// The numbered directories, oldest first.
+/// Returns the golden directories, one per format version, oldest first.
 fn versions() -> Vec<PathBuf> {
     let entries = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let mut versions: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
@@ -57,13 +57,13 @@ fn options(dir: PathBuf) -> StoreOptions {
         wal_file_bytes: 16 << 10,
         min_free_bytes: 0,
         background: false,
-        // So that merges pack what they write.
+        // Treat every window as idle, so that compaction compresses its output.
         settled_after: Duration::ZERO,
         ..StoreOptions::default()
     }
 }
 
-/// A line for each signal: how many rows, and xxh3 of their canonical bytes in order.
+/// Summarizes a scan as one line per signal: the row count and the xxh3 hash of the rows' canonical bytes.
 fn rows_of(scan: &dyn Scan) -> String {
     let scope = ScanScope {
         tenant: Tenant::default(),
@@ -128,7 +128,7 @@ async fn every_version_since_the_first_is_read() {
                 );
             }
         }
-        // What later versions make of it: the log in segments, then old and new segments merged.
+        // Rewrite the data with this version: flush the WAL, then compact old and new segments together.
         store.flush().await.unwrap();
         store.compact().await.unwrap();
         assert_eq!(rows_of(&store.pin()), expected, "{}, rewritten", version.display());
@@ -136,7 +136,8 @@ async fn every_version_since_the_first_is_read() {
     }
 }
 
-/// Each signal twice: rows that are in a segment, and rows that are in the log only.
+/// Writes a new golden directory with two batches per signal: one flushed to a segment and one only in the
+/// WAL.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes the files of a new version"]
 async fn write_the_next_version() {

@@ -1,4 +1,4 @@
-//! Making a backup.
+//! Creates backups and prunes old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,14 +10,15 @@ use oteld_client::admin::backup::{BackupStore, SegmentFile, StoreSnapshot};
 use oteld_client::client::{Client, ClientError};
 use tokio::io::AsyncWriteExt;
 
-use super::target::{Summing, Target};
+use super::target::{Summing, Target, without_xml};
 use super::{BACKUPS, BackedUp, Backup, FILES_MAX, FORMAT, Failed, SEGMENTS, load, names, progress};
 use crate::time;
 
-/// A store may take minutes until all its rows are in files.
+/// Read timeout for backup requests. A store may need minutes to flush before it returns a snapshot.
 const SILENCE: Duration = Duration::from_secs(330);
 
-/// Tries of each store: segments that merges have replaced go once their snapshot does.
+/// Maximum attempts per store. Each takes a new snapshot, since compacted segments are deleted when a
+/// snapshot expires.
 const TRIES: usize = 3;
 
 pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -> Result<bool, Failed> {
@@ -26,7 +27,7 @@ pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -
     let last = last_of(target, &cluster_id).await?;
     let stores: Vec<String> = stores_of(&last).into_iter().collect();
     let cluster = client.backup_sources(&stores).await?;
-    // What is in the list of a backup was read back then.
+    // Files in the previous manifest were verified when written, so checking their length is enough.
     let there = target.list(SEGMENTS).await?;
     let last = last.into_iter().filter(|file| there.get(&file.name) == Some(&file.segment.bytes));
     let last: BTreeMap<String, BackedUp> = last.map(|file| (file.name.clone(), file)).collect();
@@ -38,10 +39,10 @@ pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -
         copied += bytes;
     }
     bar.finish_and_clear();
-    // Colons are not for names of files.
+    // Colons are not portable in file names.
     let name = time::format(cluster.unix_nano).replace(':', "-");
     let backup = Backup { format: FORMAT, cluster, files };
-    let list = serde_json::to_vec_pretty(&backup).expect("a list is plain data");
+    let list = serde_json::to_vec_pretty(&backup).expect("a manifest is serializable");
     target.write(&format!("{BACKUPS}/{name}.json"), list).await?;
     println!(
         "backup {name}: {} in {} files, {} of them new",
@@ -52,11 +53,12 @@ pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -
     if let Some(keep) = keep {
         remove_old(target, &cluster_id, keep as usize).await?;
     }
-    println!("`otelctl restore {}` brings it back", target.name);
+    println!("to restore it, run `otelctl restore {}`", target.name);
     Ok(true)
 }
 
-/// Copies what is not in `last` of the segments of a store. Returns its files, and the number of bytes that were copied.
+/// Copies the store's segments that are not in the previous backup, `last`. Returns all of the store's files
+/// and the number of bytes copied.
 async fn copy_store(
     client: &Client,
     target: &Target,
@@ -67,7 +69,7 @@ async fn copy_store(
     let mut done: BTreeMap<String, BackedUp> = BTreeMap::new();
     let (mut tries, mut copied) = (0, 0);
     loop {
-        bar.set_message(format!("({} writes what it has in memory)", store.node));
+        bar.set_message(format!("(flushing {})", store.node));
         let snapshot = client.take_snapshot(&store.node, &store.shards).await?;
         bar.set_message(format!("({})", store.node));
         let files = snapshot.segments.iter().map(|segment| BackedUp {
@@ -95,7 +97,7 @@ async fn copy_store(
                 Ok(None) => return Ok((files, copied)),
                 Err(error) if tries + 1 == TRIES => return Err(error),
                 Err(error) => {
-                    bar.suspend(|| eprintln!("{error}; trying again"));
+                    bar.suspend(|| eprintln!("{error}; retrying"));
                     break;
                 }
             }
@@ -104,7 +106,7 @@ async fn copy_store(
     }
 }
 
-/// Copies the file of a segment, and reads it back.
+/// Copies a segment file to the target and verifies it by reading it back.
 async fn copy(
     client: &Client,
     target: &Target,
@@ -117,14 +119,17 @@ async fn copy(
     let mut writer = target.create(name);
     let written = write(client, node, snapshot, segment, &mut writer, bar).await;
     if let Err(error) = written {
-        // Of a file that was not closed nothing is to stay.
+        // Do not leave a partial upload behind.
         let _ = writer.abort().await;
         return Err(error);
     }
-    writer.shutdown().await.map_err(|error| Failed(format!("cannot write {name}: {error}")))?;
+    writer
+        .shutdown()
+        .await
+        .map_err(|error| Failed(format!("cannot write {name}: {}", without_xml(&error))))?;
     match target.sum(name).await? == file.sum() {
         true => Ok(()),
-        false => Err(Failed(format!("{name} has another content in {} than was written", target.name))),
+        false => Err(Failed(format!("checksum mismatch after writing {name} to {}", target.name))),
     }
 }
 
@@ -141,17 +146,20 @@ async fn write(
     while let Some(chunk) = incoming.chunk().await? {
         summing.add(&chunk);
         bar.inc(chunk.len() as u64);
-        writer.put(chunk).await.map_err(|error| Failed(format!("cannot write: {error}")))?;
+        writer
+            .put(chunk)
+            .await
+            .map_err(|error| Failed(format!("cannot write to the backup target: {}", without_xml(&error))))?;
     }
     let found = summing.finish();
     if found.bytes != segment.bytes || found.checksum != segment.checksum {
-        let what = format!("segment {} of {node} came with other content than it has there", segment.segment);
+        let what = format!("downloaded segment {} has the wrong length or checksum", segment.segment);
         return Err(ClientError::Unexpected { url: node.to_owned(), cause: what }.into());
     }
     Ok(())
 }
 
-/// The store that a file is of, by its name.
+/// Extracts the store id from the path of a backup file.
 fn store_of(name: &str) -> Option<&str> {
     name.split('/').nth(1)
 }
@@ -160,7 +168,7 @@ fn stores_of<'a>(files: impl IntoIterator<Item = &'a BackedUp>) -> BTreeSet<Stri
     files.into_iter().filter_map(|file| store_of(&file.name)).map(str::to_owned).collect()
 }
 
-/// The files of the newest backup of a cluster.
+/// Returns the files of the cluster's newest backup; empty if there is none.
 async fn last_of(target: &Target, cluster_id: &str) -> Result<Vec<BackedUp>, Failed> {
     for name in names(target).await?.iter().rev() {
         let backup = load(target, name).await?;
@@ -171,16 +179,16 @@ async fn last_of(target: &Target, cluster_id: &str) -> Result<Vec<BackedUp>, Fai
     Ok(Vec::new())
 }
 
-/// Removes all but the newest backups of a cluster, and the files that no backup has any more.
+/// Deletes all but the cluster's `keep` newest backups, and the files that no backup references.
 async fn remove_old(target: &Target, cluster_id: &str, keep: usize) -> Result<(), Failed> {
-    // Read first: what cannot be read may name any file.
+    // Load all manifests before deleting: an unreadable manifest could reference any file.
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for name in names(target).await? {
         let backup = load(target, &name).await?;
         let is_own = backup.cluster.cluster_id == cluster_id;
         if is_own { &mut own } else { &mut others }.push((name, backup.files));
     }
-    // Another cluster may make a backup now, whose list does not name its files yet.
+    // Delete only this cluster's files: another cluster's running backup has no manifest yet.
     let stores = stores_of(own.iter().flat_map(|(_, files): &(_, Vec<BackedUp>)| files));
     let is_own = |name: &str| store_of(name).is_some_and(|store| stores.contains(store));
     let kept = own.split_off(own.len().saturating_sub(keep));
@@ -198,6 +206,6 @@ async fn remove_old(target: &Target, cluster_id: &str, keep: usize) -> Result<()
     for name in &unneeded {
         target.remove(name).await?;
     }
-    println!("{} older backups and {} files were removed", own.len(), unneeded.len());
+    println!("deleted {} older backups and {} files", own.len(), unneeded.len());
     Ok(())
 }

@@ -1,11 +1,12 @@
-//! Backups: the files of segments, copied as they are, and a list of them for each backup.
+//! Backups: verbatim copies of segment files, plus one manifest per backup.
 //!
 //! ```text
-//! backups/2026-01-31T12-00-00Z.json          a `Backup`: what it consists of
-//! segments/<store>/<number>.seg              a file that never changes, in any number of backups
+//! backups/2026-01-31T12-00-00Z.json          manifest (a `Backup`)
+//! segments/<store>/<number>.seg              immutable file, shared by any number of backups
 //! ```
 //!
-//! So each backup is whole, and only copies what the last one lacks. A backup counts once its list is there.
+//! Each backup is complete, but copies only the files that the previous one lacks. Writing the manifest
+//! commits the backup.
 
 mod create;
 mod restore;
@@ -28,10 +29,10 @@ use target::{Sum, Target};
 const BACKUPS: &str = "backups";
 const SEGMENTS: &str = "segments";
 
-/// Files that are copied at once.
+/// Maximum number of files copied concurrently.
 const FILES_MAX: usize = 4;
 
-/// The reason why there is no backup, or nothing is restored.
+/// Error message of a failed backup or restore.
 #[derive(Debug)]
 pub(crate) struct Failed(String);
 
@@ -47,16 +48,16 @@ impl From<ClientError> for Failed {
     }
 }
 
-/// What a backup consists of.
+/// Backup manifest: the source cluster's settings and the list of segment files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Backup {
-    /// 1; a reader refuses what is newer.
+    /// Manifest format version, currently 1. Readers reject other versions.
     format: u32,
     cluster: BackupSources,
     files: Vec<BackedUp>,
 }
 
-/// A file of a backup.
+/// Manifest entry for one segment file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct BackedUp {
     name: String,
@@ -78,7 +79,7 @@ impl Backup {
     }
 }
 
-/// Names of the backups in a place, oldest first.
+/// Returns the names of the backups in `target`, oldest first.
 async fn names(target: &Target) -> Result<Vec<String>, Failed> {
     let files = target.list(BACKUPS).await?.into_keys();
     let name =
@@ -90,11 +91,12 @@ async fn names(target: &Target) -> Result<Vec<String>, Failed> {
 async fn load(target: &Target, name: &str) -> Result<Backup, Failed> {
     let file = format!("{BACKUPS}/{name}.json");
     let bytes = target.read(&file).await?;
-    let backup: Backup = serde_json::from_slice(&bytes)
-        .map_err(|error| Failed(format!("{file} in {} is no list of a backup: {error}", target.name)))?;
+    let backup: Backup = serde_json::from_slice(&bytes).map_err(|error| {
+        Failed(format!("{file} in {} is not a valid backup manifest: {error}", target.name))
+    })?;
     match backup.format {
         FORMAT => Ok(backup),
-        newer => Err(Failed(format!("{file} has format {newer}: a newer otelctl reads it"))),
+        newer => Err(Failed(format!("{file} has unsupported format version {newer}; upgrade otelctl"))),
     }
 }
 
@@ -138,7 +140,7 @@ fn exit(done: Result<bool, Failed>) -> ExitCode {
     }
 }
 
-/// A backup as `--list` shows it.
+/// One entry in the output of `backup --list`.
 #[derive(Serialize)]
 struct Listed {
     name: String,
@@ -162,16 +164,16 @@ async fn list(target: &Target, output: Output) -> Result<bool, Failed> {
         listed.push(Listed { name, bytes, files, cluster_id });
     }
     let line = |Listed { name, bytes, files, cluster_id }: &Listed| {
-        format!("{name}  {} in {files} files, of cluster {cluster_id}\n", ByteSize(*bytes))
+        format!("{name}  {} in {files} files, cluster {cluster_id}\n", ByteSize(*bytes))
     };
     print(output, &listed, || match listed.is_empty() {
-        true => format!("{} has no backup that can be read.", target.name),
+        true => format!("{} contains no readable backups.", target.name),
         false => listed.iter().map(line).collect(),
     });
     Ok(is_whole)
 }
 
-/// Reads every file of every backup.
+/// Verifies the length and checksum of every file of every backup. Returns true if all match.
 async fn verify(target: &Target) -> Result<bool, Failed> {
     let names = names(target).await?;
     let (mut checked, mut wrong) = (BTreeSet::new(), 0);
@@ -185,15 +187,16 @@ async fn verify(target: &Target) -> Result<bool, Failed> {
                 continue;
             }
             wrong += 1;
-            let why =
-                found.err().map_or_else(|| "its content has changed".to_owned(), |error| error.to_string());
-            eprintln!("{} is damaged: {why}", file.name);
+            let why = found
+                .err()
+                .map_or_else(|| "length or checksum mismatch".to_owned(), |error| error.to_string());
+            eprintln!("{} is corrupt: {why}", file.name);
         }
     }
-    println!("{} backups, {} files, {wrong} of them damaged", names.len(), checked.len());
+    println!("{} backups, {} files, {wrong} of them corrupt", names.len(), checked.len());
     if wrong > 0 {
         println!(
-            "Delete these files, and make a backup: it copies again what is missing, if the cluster still has it."
+            "Delete the corrupt files and run a new backup, which copies them again if the cluster still has them."
         );
     }
     Ok(wrong == 0)

@@ -1,4 +1,4 @@
-//! Restoring a backup into a cluster of any size, beside what is there.
+//! Restores a backup into a cluster of any size, keeping its existing data.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep};
 use super::target::Target;
 use super::{BackedUp, Backup, Failed, SEGMENTS, load, names, progress};
 
-/// Longest time without a word from the cluster.
+/// Read timeout for restore requests.
 const SILENCE: Duration = Duration::from_secs(180);
 
-/// Files that are sent at once: their rows are written in parallel anyway.
+/// Maximum concurrent uploads. Small, because the server already writes each file's rows in parallel.
 const FILES_MAX: usize = 2;
 
-/// Longest time for which a file is tried, and the pause between tries.
+/// How long the upload of one file is retried before the restore fails.
 const PATIENCE: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_secs(2);
 
@@ -29,22 +29,25 @@ pub(super) async fn restore(endpoint: &str, target: &Target, name: Option<&str>)
         Some(name) if names.iter().any(|known| known == name) => name,
         Some(name) => {
             return Err(Failed(format!(
-                "there is no backup {name} in {}: `otelctl backup --list` has them",
+                "backup {name} not found in {}; list backups with `otelctl backup --list`",
                 target.name
             )));
         }
-        None => names.last().ok_or_else(|| Failed(format!("there is no backup in {}", target.name)))?,
+        None => names.last().ok_or_else(|| Failed(format!("no backups found in {}", target.name)))?,
     };
     let backup = load(target, name).await?;
-    // Better now than after hours.
+    // Detect missing files now instead of hours into the restore.
     let there = target.list(SEGMENTS).await?;
     if let Some(file) = backup.files.iter().find(|file| there.get(&file.name) != Some(&file.segment.bytes)) {
-        return Err(Failed(format!("{} is missing in {}, or has another length", file.name, target.name)));
+        return Err(Failed(format!(
+            "cannot restore: {} is missing from {} or has the wrong length",
+            file.name, target.name
+        )));
     }
     let client = Client::for_files(endpoint, SILENCE)?;
     warn_of_retention(&client, &backup).await?;
     let bar = progress(backup.bytes());
-    // The newest first: that is what people miss.
+    // Restore the newest data first, because users need it most.
     let mut files = backup.files.clone();
     files.sort_by_key(|file| std::cmp::Reverse(file.segment.max_time_unix_nano));
     let sent = files.iter().map(|file| send_patiently(&client, target, &backup, file, &bar));
@@ -54,9 +57,9 @@ pub(super) async fn restore(endpoint: &str, target: &Target, name: Option<&str>)
     });
     let Restored { rows, expired, .. } = all.await?;
     bar.finish_and_clear();
-    println!("backup {name}: {rows} rows are in the cluster; those that were there before count once");
+    println!("backup {name}: restored {rows} rows (counted before deduplication)");
     if expired > 0 {
-        println!("{expired} rows are older than this cluster keeps them, and were left out");
+        println!("skipped {expired} rows that are outside this cluster's retention");
     }
     Ok(true)
 }
@@ -68,7 +71,7 @@ async fn warn_of_retention(client: &Client, backup: &Backup) -> Result<(), Faile
         let Some(now) = now.iter().find(is_same) else { continue };
         if now.seconds != 0 && (then.seconds == 0 || then.seconds > now.seconds) {
             eprintln!(
-                "warning: this cluster keeps {} for {} days, less than the one of the backup: older ones are left out",
+                "warning: this cluster retains {} for {} days, less than the source cluster; older data will be skipped",
                 now.signal,
                 now.seconds / 86_400
             );
@@ -77,7 +80,7 @@ async fn warn_of_retention(client: &Client, backup: &Backup) -> Result<(), Faile
     Ok(())
 }
 
-/// Sends a file again while that may help: rows that came twice count once.
+/// Uploads one file, retrying on errors other than 4xx. Retries are safe because rows are deduplicated.
 async fn send_patiently(
     client: &Client,
     target: &Target,
@@ -100,7 +103,7 @@ async fn send_patiently(
         if is_wrong || Instant::now() > patient_until {
             return Err(error);
         }
-        bar.suspend(|| eprintln!("{error}; trying again"));
+        bar.suspend(|| eprintln!("{error}; retrying"));
         sleep(PAUSE).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Where a backup is: a directory, or a bucket.
+//! File access to a backup location: a directory or a bucket.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,14 +17,14 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::Failed;
 
-/// A place for files. Names have `/` between their parts.
+/// A directory or bucket that holds backups. File names use `/` as the separator.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     store: Arc<dyn ObjectStore>,
     pub(super) name: String,
 }
 
-/// Length and checksum of a segment's file, as a snapshot says them.
+/// Length and checksum of a segment file, in the format that snapshots report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sum {
     pub(super) bytes: u64,
@@ -32,9 +32,9 @@ pub(super) struct Sum {
 }
 
 impl Target {
-    /// A path, or `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix` with credentials, region, account and
-    /// endpoint from the variables that the tools of AWS, Google and Azure read.
-    #[allow(clippy::disallowed_methods, reason = "a command line tool has the machine's own disk")]
+    /// Opens a local path, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
+    /// Credentials, region and endpoint come from the provider's standard environment variables.
+    #[allow(clippy::disallowed_methods, reason = "a command line tool uses the real file system")]
     pub(super) fn open(text: &str, create: bool) -> Result<Target, Failed> {
         let cannot = |error: &dyn std::fmt::Display| Failed(format!("cannot open {text}: {error}"));
         let store: Arc<dyn ObjectStore> = if text.contains("://") {
@@ -46,15 +46,16 @@ impl Target {
                 "az" => ("AZURE_", "AZURE_STORAGE_ENDPOINT"),
                 _ => {
                     return Err(cannot(
-                        &"a backup is in a directory, or in s3://, gs:// or az://BUCKET/PREFIX",
+                        &"unsupported scheme; expected a directory, or s3://, gs:// or az://BUCKET/PREFIX",
                     ));
                 }
             };
-            // Over HTTP where the endpoint says so, which needs no certificates of the machine: small containers have none.
+            // Skip system certificates for plain HTTP endpoints: minimal containers have none.
             let is_plain = std::env::var(endpoint).is_ok_and(|url| url.starts_with("http://"));
             let own = [("allow_http", true), ("disable_system_certificates", is_plain)];
             let own = own.map(|(name, value)| (name.to_owned(), value.to_string()));
-            // Of all variables it would take `TOKEN` or `REGION` too, whoever they are for.
+            // Filter by prefix, or `object_store` would also pick up unrelated variables such as `TOKEN` or
+            // `REGION`.
             let settings = std::env::vars().filter(|(name, _)| name.starts_with(prefix)).chain(own);
             let (store, prefix) = parse_url_opts(&url, settings).map_err(|error| cannot(&error))?;
             Arc::new(PrefixStore::new(store, prefix))
@@ -72,10 +73,10 @@ impl Target {
 
     fn failed(&self, doing: &str, name: &str) -> impl Fn(object_store::Error) -> Failed + use<> {
         let what = format!("cannot {doing} {name} in {}", self.name);
-        move |error| Failed(format!("{what}: {error}"))
+        move |error| Failed(format!("{what}: {}", without_xml(&error)))
     }
 
-    /// Names and lengths of all files whose names begin with `folder`.
+    /// Returns the name and length in bytes of every file under `folder`.
     pub(super) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failed> {
         let files = self.store.list(Some(&Path::from(folder)));
         let files = files.map_ok(|file| (file.location.to_string(), file.size));
@@ -98,12 +99,12 @@ impl Target {
         }
     }
 
-    /// Starts a file, which is there once it was closed.
+    /// Returns a writer for a new file, which becomes visible when the writer is shut down.
     pub(super) fn create(&self, name: &str) -> BufWriter {
         BufWriter::new(self.store.clone(), Path::from(name))
     }
 
-    /// A file as it is read.
+    /// Opens a file as a stream of chunks.
     pub(super) async fn stream(
         &self,
         name: &str,
@@ -112,7 +113,7 @@ impl Target {
         Ok(found.into_stream())
     }
 
-    /// Reads the file of a segment, and sums it up.
+    /// Reads a segment file and returns its length and checksum.
     pub(super) async fn sum(&self, name: &str) -> Result<Sum, Failed> {
         let mut summing = Summing::default();
         let mut chunks = self.stream(name).await?;
@@ -123,11 +124,11 @@ impl Target {
     }
 }
 
-/// Sums up the file of a segment while it passes by.
+/// Computes the length and checksum of a segment file incrementally.
 #[derive(Default)]
 pub(super) struct Summing {
     hash: Xxh3,
-    /// The last bytes so far, which may be those that do not count.
+    /// Trailing bytes not hashed yet, because they may be the footer, which the checksum excludes.
     held: Vec<u8>,
     bytes: u64,
 }
@@ -143,5 +144,26 @@ impl Summing {
 
     pub(super) fn finish(self) -> Sum {
         Sum { bytes: self.bytes, checksum: format!("{:016x}", self.hash.digest()) }
+    }
+}
+
+/// Formats an object store error, with an XML response body reduced to its error code.
+pub(super) fn without_xml(error: &impl ToString) -> String {
+    let text = error.to_string();
+    let Some((summary, body)) = text.split_once('<') else { return text };
+    match body.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")) {
+        Some((code, _)) => format!("{summary}{code}"),
+        None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_xml_error_body_is_reduced_to_its_code() {
+        assert_eq!(without_xml(&"404: <Error><Code>NoSuchBucket</Code></Error>"), "404: NoSuchBucket");
+        assert_eq!(without_xml(&"timed out"), "timed out");
     }
 }

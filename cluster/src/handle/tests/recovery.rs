@@ -1,4 +1,4 @@
-//! Groups that have lost their majority for good, and begin anew.
+//! Tests forcing a new meta group after a permanent loss of quorum.
 
 use super::*;
 
@@ -7,10 +7,10 @@ fn take(processes: &mut Vec<Process>, name: &str) -> Process {
     processes.remove(at)
 }
 
-/// Has the node at `place` begin anew with what the nodes of `knowing` know.
+/// Forces a new meta group on the node `place`, from the metadata copies of the nodes in `knowing`.
 fn recover(knowing: &[&Process], place: &Place) -> Result<ClusterState, String> {
     let copies: Vec<ClusterState> = knowing.iter().map(|process| (*process.handle.state()).clone()).collect();
-    let state = ClusterState::recovered(&copies, 1_800_000_000).expect("somebody knows the cluster");
+    let state = ClusterState::recovered(&copies, 1_800_000_000).expect("a node knows the cluster");
     let asks = knowing.last().expect("there is one");
     asks.run(asks.handle.recover_at(&place.address, &state)).map(|()| state)
 }
@@ -22,7 +22,7 @@ fn is_whole(status: &Status) -> bool {
 }
 
 #[test]
-fn a_member_goes_on_without_a_majority_that_is_lost_and_takes_it_in_when_it_comes_back() {
+fn a_survivor_recovers_from_quorum_loss_and_admits_returning_members() {
     let mut places = places();
     places.push(place("front", false));
     let mut processes = start_all(&places);
@@ -36,7 +36,7 @@ fn a_member_goes_on_without_a_majority_that_is_lost_and_takes_it_in_when_it_come
     let begun = loop {
         match recover(&[a, front], &places[0]) {
             Ok(begun) => break begun,
-            // Until it notices that its leader is gone.
+            // Recovery is refused until the member notices that its leader is gone.
             Err(refused) => assert!(refused.contains("has a leader"), "{refused}"),
         }
     };
@@ -46,7 +46,8 @@ fn a_member_goes_on_without_a_majority_that_is_lost_and_takes_it_in_when_it_come
     assert!(after.shards.iter().all(|shard| shard.entry.epoch.0 > 1));
     assert_eq!(a.wait_status(|status| status.leader.is_some()).members.len(), 1);
 
-    // Together they are a majority of the group that was given up, and nobody who knows better asks them.
+    // The two returning members form a quorum of the old group, and no node of the new group sends them
+    // requests.
     let back = [1, 2].map(|at| Process::start(&places[at], &options(&places)));
     a.wait_status(is_whole);
     for process in &back {
@@ -59,7 +60,7 @@ fn a_member_goes_on_without_a_majority_that_is_lost_and_takes_it_in_when_it_come
 }
 
 #[test]
-fn a_new_member_goes_on_from_the_copy_of_a_node_where_no_member_is_left() {
+fn a_new_member_recovers_from_a_cached_copy_if_all_members_are_lost() {
     let mut places = places();
     places.push(place("front", false));
     let mut processes = start_all(&places);
@@ -69,9 +70,9 @@ fn a_new_member_goes_on_from_the_copy_of_a_node_where_no_member_is_left() {
     drop(processes);
     places.push(place("d", true));
     let d = Process::start(&places[4], &options(&places[..3]));
-    recover(&[&front], &places[4]).expect("begins anew");
+    recover(&[&front], &places[4]).expect("recovers");
     assert_eq!(d.set("x", "2").expect("is applied"), Applied::Done);
     front.wait(|state| setting(state, "x") == Some("2"));
-    let refused = recover(&[&d], &places[3]).expect_err("a front is no member");
-    assert!(refused.contains("has no role `meta`"), "{refused}");
+    let refused = recover(&[&d], &places[3]).expect_err("a front is not a meta member");
+    assert!(refused.contains("does not have the `meta` role"), "{refused}");
 }

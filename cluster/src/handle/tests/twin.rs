@@ -1,9 +1,9 @@
-//! Two nodes of one name.
+//! Tests the detection of duplicate node names.
 
 use super::*;
 
 #[test]
-fn a_second_node_under_the_name_of_one_that_runs_is_refused_until_that_one_is_gone() {
+fn a_duplicate_node_name_is_rejected_until_the_first_node_stops() {
     let places = places();
     let processes = start_all(&places);
     let options = options(&places);

@@ -1,4 +1,4 @@
-//! Those who follow a member.
+//! Tests nodes that watch the metadata without being meta members.
 
 use oteld_proto::meta::WatchRequest;
 use tokio_stream::StreamExt;
@@ -23,7 +23,7 @@ fn watchers_of_a_member_that_leaves_follow_another_one() {
 }
 
 #[test]
-fn a_node_starts_from_its_saved_copy_while_the_group_is_away() {
+fn a_node_starts_from_its_saved_copy_while_the_group_is_down() {
     let mut places = places();
     places.push(place("front", false));
     let mut processes = start_all(&places);

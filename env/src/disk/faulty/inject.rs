@@ -1,4 +1,4 @@
-//! Faults that a test asked for, and how many of them really struck: one that struck nothing proves nothing.
+//! Injected disk faults, with counts of how many triggered. A fault that never triggers tests nothing.
 
 use std::io;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use rustix::io::Errno;
 use crate::disk::On;
 use crate::faults::{DiskFault, DiskFaultKind, Struck};
 
-/// Armed faults, and a count of those that struck.
+/// Pending disk faults and counts of the triggered ones.
 #[derive(Debug, Default)]
 pub(super) struct Injections(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     armed: Vec<DiskFault>,
-    /// Bytes that can still be written; `None` is as many as the file system has.
+    /// Remaining simulated free space; `None` means no limit beyond the real file system's.
     capacity_bytes: Option<u64>,
     struck: Struck,
 }
@@ -44,7 +44,7 @@ impl Injections {
         self.0.lock().capacity_bytes
     }
 
-    /// Takes `bytes` of what can still be written.
+    /// Deducts `bytes` from the simulated free space, or fails with `ENOSPC`.
     pub(super) fn allocate(&self, bytes: u64) -> io::Result<()> {
         let mut state = self.0.lock();
         match state.capacity_bytes {
@@ -60,14 +60,15 @@ impl Injections {
         }
     }
 
-    /// Gives the bytes of a file that is gone back.
+    /// Returns a deleted file's `bytes` to the simulated free space.
     pub(super) fn release(&self, bytes: u64) {
         if let Some(left) = &mut self.0.lock().capacity_bytes {
             *left = left.saturating_add(bytes);
         }
     }
 
-    /// Counts an operation, makes it wait where the disk is slow, and says what it fails with.
+    /// Applies pending faults to one operation of kind `on`: sleeps for any injected delay, then returns any
+    /// injected error.
     pub(super) fn strike(&self, on: On) -> io::Result<()> {
         let (failure, wait_ms) = self.0.lock().strike(on);
         if wait_ms > 0 {
@@ -102,7 +103,7 @@ impl State {
                     struck.no_space += 1;
                     failure = Some(Errno::NOSPC);
                 }
-                // Another fault struck this operation; this one is for a later one.
+                // Another fault already failed this operation; keep this one for the next.
                 DiskFaultKind::Eio | DiskFaultKind::NoSpace => return true,
             }
             match &mut fault.count {
@@ -117,7 +118,7 @@ impl State {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "a slow disk blocks its thread, and the simulation has none")]
+#[allow(clippy::disallowed_methods, reason = "a slow disk blocks its thread, and simulations never use it")]
 fn wait(time: Duration) {
     std::thread::sleep(time);
 }

@@ -1,28 +1,29 @@
-//! The machine's file system, hurt on purpose: for fault tests of real processes, never for production.
+//! The real file system with fault injection, for testing real processes. Never use it in production.
 //!
-//! **Injected faults** ([`FaultyDisk::inject`]): `EIO`, `ENOSPC` and waits on the operations that a test names, once
-//! or until [`FaultyDisk::heal`]; [`FaultyDisk::struck`] counts those that really happened. A full disk is also a
-//! number of bytes that can still be written ([`FaultyDisk::set_capacity_bytes`]).
+//! **Injected faults** ([`FaultyDisk::inject`]) are `EIO`, `ENOSPC` and delays on selected operations, a
+//! fixed number of times or until [`FaultyDisk::heal`]. [`FaultyDisk::triggered`] counts them.
+//! [`FaultyDisk::set_capacity_bytes`] simulates a disk that fills up.
 //!
-//! **Power loss**, where it is switched on: what is not synced never reaches the file system, so that SIGKILL does what
-//! a power cut would. Bytes and lengths reach the real file at `sync_data` alone; creates, renames and removals reach
-//! the real directory at `sync_dir` alone, and a new file has no name (`O_TMPFILE`) until then. A file that is synced
-//! and whose name is not is lost, as POSIX allows. Reads, lengths and lists inside the process show everything. Now and
-//! then a seeded choice gives an unsynced write (whole, or a run of its 512-byte sectors), or the first of a
-//! directory's unsynced changes, to the file system early, as write-back does: so a kill leaves torn tails too. A
-//! failed sync loses its pages: they can still be read, and a later successful sync does not make them durable.
+//! **Power loss simulation**, if enabled, buffers unsynced changes in memory so that SIGKILL acts like a
+//! power cut:
+//! - Data and lengths reach the real file at `sync_data`.
+//! - Creates, renames and removals reach the real directory at `sync_dir`. Until then a new file is unnamed
+//!   (`O_TMPFILE`), so it is lost even if its data was synced, as POSIX allows.
+//! - The process itself sees all changes immediately.
+//! - Like kernel writeback, a seeded choice occasionally flushes a write (whole, or a run of 512-byte
+//!   sectors) or a prefix of a directory's changes early, so kills also leave torn writes.
+//! - A failed sync drops its dirty pages: they stay readable, but no later sync makes them durable.
 //!
-//! On a quick disk little is unsynced at any moment, and a kill at random finds it seldom: make syncs slow (the wait
-//! comes before the bytes move), or let the process kill itself at a point ([`FaultyDisk::crash_at`]), and look at
-//! [`FaultyDisk::unsynced`].
+//! On a fast disk, a random kill rarely finds unsynced data. Inject slow syncs (the delay precedes the flush)
+//! or use [`FaultyDisk::crash_at`], and check [`FaultyDisk::unsynced`].
 //!
-//! Not covered is what does not go through [`Disk`]: sled's files (the Raft log of the metadata), which a kill leaves
-//! as the kernel has them; directories (made and renamed) and lock files, which are real at once; and with power loss
-//! switched off, a failed sync, whose bytes the kernel keeps and writes back all the same.
+//! Not simulated: sled's files (the Raft log), which bypass [`Disk`]; lock files and directory creation and
+//! renaming, which take effect immediately; and, without power loss simulation, data loss after a failed
+//! sync.
 //!
-//! Linux only, on a file system with `O_TMPFILE` (ext4, xfs, btrfs, tmpfs) and a mounted `/proc`.
+//! Requires Linux, a file system with `O_TMPFILE` (ext4, xfs, btrfs, tmpfs) and a mounted `/proc`.
 
-#![allow(clippy::disallowed_methods, reason = "this is a door to the file system")]
+#![allow(clippy::disallowed_methods, reason = "this module wraps the file system")]
 
 mod inject;
 mod names;
@@ -46,24 +47,24 @@ use super::{Disk, DiskFile, On, RealDisk};
 use crate::Random;
 use crate::faults::{DiskFault, Struck};
 
-/// A [`Disk`] over [`RealDisk`] with faults. Cheap to clone; clones share everything.
+/// A [`Disk`] that wraps [`RealDisk`] and injects faults. Clones share all state.
 #[derive(Clone, Debug)]
 pub struct FaultyDisk(Arc<Shared>);
 
-/// The amount of what is not durable, and so in danger.
+/// Amount of unsynced data that a crash could lose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unsynced {
     pub bytes: u64,
-    /// Files with unsynced bytes or an unsynced length.
+    /// Number of files with unsynced data or an unsynced length.
     pub files: u64,
-    /// Creates, renames and removals.
+    /// Number of unsynced creates, renames and removals.
     pub names: u64,
 }
 
 #[derive(Debug)]
 struct Shared {
     real: RealDisk,
-    /// Names and files with unsynced changes; `None` where everything is written at once.
+    /// Buffered directory and file changes; `None` if power loss simulation is disabled.
     names: Option<Mutex<Names>>,
     injections: Injections,
     points: Mutex<Reached>,
@@ -71,7 +72,8 @@ struct Shared {
 }
 
 impl FaultyDisk {
-    /// The seed decides what reaches the file system early where there is `power_loss`.
+    /// Creates a disk with no faults armed. If `power_loss` is simulated, `seed` selects the writes to flush
+    /// early.
     pub fn new(seed: u64, power_loss: bool) -> Self {
         FaultyDisk(Arc::new(Shared {
             real: RealDisk::new(),
@@ -82,39 +84,39 @@ impl FaultyDisk {
         }))
     }
 
-    /// Arms a fault, beside those that are.
+    /// Arms a fault in addition to any already armed.
     pub fn inject(&self, fault: DiskFault) {
         self.0.injections.arm(fault);
     }
 
-    /// Forgets armed faults, the capacity and armed points.
+    /// Clears all armed faults, crash points and the capacity limit.
     pub fn heal(&self) {
         self.0.points.lock().disarm();
         self.0.injections.heal();
     }
 
-    /// Sets how many bytes can still be written from now on, whatever the file system has; `None`: as many as it has.
-    /// A write takes its bytes, a removed file gives back what it took of the file system.
+    /// Sets the simulated free space, or removes the limit with `None`. Writes consume it and deletions
+    /// restore it.
     pub fn set_capacity_bytes(&self, bytes: Option<u64>) {
         self.0.injections.set_capacity_bytes(bytes);
     }
 
-    /// Faults that struck, by kind, since the start.
+    /// Returns how many faults of each kind have triggered so far.
     pub fn struck(&self) -> Struck {
         self.0.injections.struck()
     }
 
-    /// Has the process kill itself when `point` is reached the `nth` time from now; 1 is the next.
+    /// Makes the process kill itself the `nth` time (1 is the next) that it reaches the crash point `point`.
     pub fn crash_at(&self, point: &'static str, nth: u64) {
         self.0.points.lock().arm(point, nth);
     }
 
-    /// The number of times that each of [`POINTS`](super::POINTS) was reached; those that never were are left out.
+    /// Returns how often each crash point in [`POINTS`](super::POINTS) was reached, omitting zero counts.
     pub fn points(&self) -> BTreeMap<&'static str, u64> {
         self.0.points.lock().counts().clone()
     }
 
-    /// The amount that a kill would lose now.
+    /// Returns the amount of unsynced data that killing the process would lose now.
     pub fn unsynced(&self) -> Unsynced {
         let Some(names) = &self.0.names else { return Unsynced::default() };
         let names = names.lock();
@@ -153,7 +155,7 @@ impl Disk for FaultyDisk {
         }
         shared.injections.strike(On::AnyChange)?;
         let mut names = names.lock();
-        // Another thread may have made it meanwhile.
+        // Another thread may have created the file meanwhile.
         let node =
             if names.exists(path)? { names.find(path)? } else { names.create(path, &shared.random)? };
         Ok(shared.handle(node))
@@ -223,7 +225,7 @@ impl Disk for FaultyDisk {
         }
     }
 
-    /// Real at once: a lock that a kill takes back would keep nobody out.
+    /// Locks the real file directly, since a buffered lock file would not exclude other processes.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.0.real.lock(path)
     }
@@ -241,14 +243,14 @@ impl Disk for FaultyDisk {
     }
 }
 
-/// Ends the process as a power cut would: nothing is flushed, dropped or said.
+/// Kills this process like a power cut, without flushing, logging or running destructors.
 fn kill_myself() -> ! {
     let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
-    // A process that may not even kill itself still ends here.
+    // Fallback in case the signal could not be sent.
     std::process::abort()
 }
 
-/// An open file.
+/// An open file of a `FaultyDisk`.
 #[derive(Debug)]
 struct FaultyFile {
     disk: Arc<Shared>,
@@ -270,7 +272,7 @@ impl DiskFile for FaultyFile {
         self.node.read(offset, into)
     }
 
-    /// A write without space keeps its first half.
+    /// On an injected `ENOSPC`, writes the first half of `bytes` before failing.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let injections = &self.disk.injections;
         let struck = injections.strike(On::Write).and_then(|()| injections.allocate(bytes.len() as u64));

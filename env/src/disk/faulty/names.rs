@@ -1,5 +1,4 @@
-//! The names in directories: those that the file system has, and the changes to them that no sync of their directory
-//! has made durable.
+//! An in-memory overlay of the creates, renames and removals that no directory sync has made durable yet.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -14,13 +13,13 @@ use rustix::fs::{AtFlags, CWD, OFlags};
 use super::overlay::{Node, allocated_bytes};
 use crate::Random;
 
-/// One in so many changes has the file system take some of its directory's changes early.
+/// One in this many directory changes flushes some of the pending changes early.
 const EARLY_ONE_IN: u64 = 16;
 
 /// The identity of a file: its device and inode.
 type Key = (u64, u64);
 
-/// Every directory with changes, and every file that is open or has unsynced writes.
+/// Tracks directories with unsynced changes, and files that are open or have unsynced writes.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     dirs: BTreeMap<PathBuf, Dir>,
@@ -29,15 +28,15 @@ pub(super) struct Names {
 
 #[derive(Debug, Default)]
 struct Dir {
-    /// Unsynced changes in order. A sync applies all of them, a kill leaves a prefix.
+    /// Unsynced directory changes in order. A sync applies them all; only a prefix survives a kill.
     unsynced: Vec<Change>,
-    /// Names that are not as the file system has them; `None`: removed.
+    /// Directory entries that differ from the real file system; `None` marks a removed file.
     current: BTreeMap<PathBuf, Option<Arc<Node>>>,
 }
 
 #[derive(Debug)]
 enum Change {
-    /// The file has no name yet in the file system (`O_TMPFILE`), so that it vanishes with the process.
+    /// Links a new file at this path. Until then it is unnamed (`O_TMPFILE`) and vanishes with the process.
     Create(PathBuf, Arc<Node>),
     Remove(PathBuf),
     Rename {
@@ -60,7 +59,7 @@ impl Change {
 }
 
 impl Names {
-    /// The file of a name as of now.
+    /// Resolves `path` to a file, taking unsynced directory changes into account.
     pub(super) fn find(&mut self, path: &Path) -> io::Result<Arc<Node>> {
         match self.changed(path) {
             Some(Some(node)) => Ok(node.clone()),
@@ -72,7 +71,7 @@ impl Names {
         }
     }
 
-    /// As [`Names::find`], for who only reads: the file may be read-only, and it stays unknown here.
+    /// Like [`Namespace::find`], but opens the file read-only and does not start tracking it.
     pub(super) fn find_to_read(&self, path: &Path) -> io::Result<Arc<Node>> {
         match self.changed(path) {
             Some(Some(node)) => Ok(node.clone()),
@@ -112,13 +111,13 @@ impl Names {
         Ok(files.into_iter().collect())
     }
 
-    /// A new empty file; the name must not exist.
+    /// Creates an empty file at `path`, which must not exist.
     pub(super) fn create(&mut self, path: &Path, random: &Random) -> io::Result<Arc<Node>> {
         let dir = parent(path);
         let unnamed =
             OpenOptions::new().read(true).write(true).custom_flags(OFlags::TMPFILE.bits() as i32).open(dir);
         let node = self.adopt(unnamed.map_err(|error| {
-            let reason = format!("cannot make a file without a name in {}: {error}", dir.display());
+            let reason = format!("cannot create an O_TMPFILE file in {}: {error}", dir.display());
             io::Error::new(error.kind(), reason)
         })?)?;
         let change = Change::Create(path.to_owned(), node.clone());
@@ -126,14 +125,14 @@ impl Names {
         Ok(node)
     }
 
-    /// Removes a name. Returns the file that had it.
+    /// Unlinks `path` and returns the file that it referred to.
     pub(super) fn remove(&mut self, path: &Path, random: &Random) -> io::Result<Arc<Node>> {
         let node = self.find(path)?;
         self.change(parent(path), [(path, None)], Change::Remove(path.to_owned()), random);
         Ok(node)
     }
 
-    /// Renames a file. Returns the file that `to` named before.
+    /// Renames a file and returns the file that it replaced, if any.
     pub(super) fn rename(
         &mut self,
         from: &Path,
@@ -141,10 +140,10 @@ impl Names {
         random: &Random,
     ) -> io::Result<Option<Arc<Node>>> {
         if parent(from) != parent(to) {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "a rename stays in its directory"));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "cannot rename across directories"));
         }
         if self.changed(from).is_none() && from.is_dir() {
-            // Real at once, as all of directories is; not before what was changed earlier, though.
+            // Directory renames are not buffered. Flush earlier changes first to preserve their order.
             self.apply_first(parent(from), usize::MAX)?;
             return fs::rename(from, to).map(|()| None);
         }
@@ -155,10 +154,10 @@ impl Names {
         Ok(replaced)
     }
 
-    /// Gives all changes of a directory to the file system, in order.
+    /// Applies all pending changes of `dir` to the real file system, in order.
     pub(super) fn apply_all(&mut self, dir: &Path) -> io::Result<()> {
         self.apply_first(dir, usize::MAX)?;
-        // Whoever is neither open nor named any more is forgotten, with what it had not synced.
+        // Stop tracking files that are neither open nor linked, discarding their unsynced writes.
         self.nodes.retain(|_, node| {
             Arc::strong_count(node) > 1
                 || (node.is_ahead() && node.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0))
@@ -166,9 +165,9 @@ impl Names {
         Ok(())
     }
 
-    /// A handle is gone; a file that nothing is left to say about is forgotten.
+    /// Called when a handle closes. Stops tracking the file if it has no other handles or buffered writes.
     pub(super) fn release(&mut self, node: &Arc<Node>) {
-        // The handle's own and the table's.
+        // One reference belongs to the closing handle and one to `nodes`.
         if Arc::strong_count(node) == 2
             && !node.is_ahead()
             && let Ok(key) = key_of(&node.file)
@@ -189,7 +188,7 @@ impl Names {
         self.dirs.get(parent(path))?.current.get(path)
     }
 
-    /// The one node of a file.
+    /// Returns the shared `Node` for this file's inode, creating it if needed.
     fn adopt(&mut self, file: File) -> io::Result<Arc<Node>> {
         let key = key_of(&file)?;
         if let Some(node) = self.nodes.get(&key) {
@@ -212,7 +211,7 @@ impl Names {
         state.current.extend(entries.into_iter().map(|(path, entry)| (path.to_owned(), entry)));
         if random.in_range(0..EARLY_ONE_IN) == 0 {
             let count = random.in_range(1..state.unsynced.len() as u64 + 1);
-            // A failure shows at the sync, which goes on where this stopped.
+            // A failure is reported by the next sync, which resumes from the failed change.
             let _ = self.apply_first(dir, count as usize);
         }
     }
@@ -234,7 +233,7 @@ impl Names {
     }
 }
 
-/// Bytes that the removal of a file that nothing here knows would free.
+/// Returns the bytes that deleting the real file at `path` would free.
 pub(super) fn freed_by_removal(path: &Path) -> u64 {
     File::open(path).map_or(0, |file| allocated_bytes(&file))
 }
@@ -244,7 +243,7 @@ fn key_of(file: &File) -> io::Result<Key> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-/// The directory of a name.
+/// Returns the parent directory of `path`, or `.` for a bare file name.
 fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,

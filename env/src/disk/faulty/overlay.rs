@@ -1,5 +1,5 @@
-//! A real file, and what was written to it and not synced: kept in memory, seen by whoever reads in this process,
-//! and gone with it.
+//! A real file with an in-memory overlay of unsynced writes, which this process can read but loses when it
+//! exits.
 
 use std::fs::File;
 use std::io;
@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 
 use crate::Random;
 
-/// Unit in which a torn write is cut, in bytes.
+/// Granularity of torn writes, in bytes.
 const SECTOR_BYTES: u64 = 512;
 
-/// One in so many unsynced writes reaches the file early, whole or in part.
+/// One in this many unsynced writes is flushed early, wholly or partly.
 const EARLY_ONE_IN: u64 = 16;
 
-/// A file of the file system and its unsynced writes. All handles of one file share it.
+/// A real file and its buffered unsynced writes, shared by all handles of that file.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) file: File,
@@ -24,17 +24,17 @@ pub(super) struct Node {
 
 #[derive(Debug)]
 struct Pages {
-    /// Unsynced writes in order. Applied to the file, they give what readers see; those that reached it early stay
-    /// here, since to apply them again changes nothing.
+    /// Unsynced writes in order, which reads overlay on the real file. Writes flushed early stay in the list,
+    /// since reapplying them is harmless.
     pending: Vec<Pending>,
-    /// The length that readers see; of no meaning where nothing is pending.
+    /// File length including buffered writes. Only valid while `pending` is not empty.
     len: u64,
 }
 
 #[derive(Debug)]
 struct Pending {
     write: Write,
-    /// True while a sync would make the write durable; after a failed one none does.
+    /// Whether the next sync flushes this write. Cleared by a failed sync, which loses the write.
     dirty: bool,
 }
 
@@ -49,7 +49,7 @@ impl Node {
         Node { file, pages: Mutex::new(Pages { pending: Vec::new(), len: 0 }) }
     }
 
-    /// Fills `into` with what was written, synced or not.
+    /// Fills `into` from `offset`, including unsynced writes.
     pub(super) fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let pages = self.pages.lock();
         if pages.pending.is_empty() {
@@ -79,7 +79,7 @@ impl Node {
         if pages.pending.is_empty() { Ok(self.file.metadata()?.len()) } else { Ok(pages.len) }
     }
 
-    /// Keeps a write back, except for what happens to reach the file early.
+    /// Buffers a write in memory, occasionally flushing all or part of it early.
     pub(super) fn write(&self, offset: u64, bytes: &[u8], random: &Random) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -92,13 +92,13 @@ impl Node {
         pages.len = pages.len.max(end);
         pages.pending.push(Pending { write: Write::Bytes { offset, bytes: bytes.into() }, dirty: true });
         if let Some((start, end)) = early_run(random, bytes.len() as u64) {
-            // A failure shows at the sync, which writes the same again.
+            // A failure is reported by the next sync, which repeats this write.
             let _ = self.file.write_all_at(&bytes[start as usize..end as usize], offset + start);
         }
         Ok(())
     }
 
-    /// Writes to the file at once, where nothing is kept back.
+    /// Writes directly to the real file. Used when power loss simulation is disabled.
     pub(super) fn write_now(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
     }
@@ -116,7 +116,7 @@ impl Node {
         Ok(())
     }
 
-    /// Gives every unsynced write to the file and waits for the file system.
+    /// Flushes all dirty writes to the real file and fsyncs it.
     pub(super) fn sync(&self) -> io::Result<()> {
         {
             let mut pages = self.pages.lock();
@@ -132,34 +132,34 @@ impl Node {
             }
             pages.clean();
         }
-        // Without the lock: reads go on meanwhile.
+        // The lock is released so that reads can proceed during the fsync.
         self.file.sync_data()
     }
 
-    /// A failed sync: readers go on to see what was written, and no later sync makes it durable.
+    /// Simulates a failed fsync: buffered writes stay readable, but no later sync makes them durable.
     pub(super) fn lose_pages(&self) {
         self.pages.lock().give_up();
     }
 
-    /// Bytes that a sync would make durable, and whether there is anything at all.
+    /// Returns the number of dirty bytes, and whether any write or length change is dirty.
     pub(super) fn unsynced(&self) -> (u64, bool) {
         let pages = self.pages.lock();
         let dirty = || pages.pending.iter().filter(|pending| pending.dirty);
         (dirty().map(|pending| pending.write.bytes()).sum(), dirty().next().is_some())
     }
 
-    /// True when readers see what the file does not have.
+    /// Returns whether any writes are buffered in memory.
     pub(super) fn is_ahead(&self) -> bool {
         !self.pages.lock().pending.is_empty()
     }
 
-    /// Bytes that the file takes on the file system, and will when it is synced.
+    /// Returns the file's disk usage plus its dirty buffered bytes.
     pub(super) fn allocated_bytes(&self) -> u64 {
         allocated_bytes(&self.file).saturating_add(self.unsynced().0)
     }
 }
 
-/// Bytes of blocks, and no more than the length.
+/// Returns the size of the file's allocated blocks in bytes, capped at its length.
 pub(super) fn allocated_bytes(file: &File) -> u64 {
     file.metadata().map_or(0, |metadata| metadata.blocks().saturating_mul(512).min(metadata.len()))
 }
@@ -169,8 +169,8 @@ impl Pages {
         self.pending.iter_mut().for_each(|pending| pending.dirty = false);
     }
 
-    /// Forgets pending writes after all that is dirty was written. Where something is lost, what came after may lie
-    /// over it in part, so that the whole list goes on to be needed to tell what readers see.
+    /// Clears the write buffer after a flush. If it holds writes lost by a failed sync, the whole list is
+    /// kept for reads, because later writes may overlap them.
     fn clean(&mut self) {
         if self.pending.iter().all(|pending| pending.dirty) {
             self.pending.clear();
@@ -188,7 +188,7 @@ impl Write {
         }
     }
 
-    /// Applies the write to the part of the file that `view` shows, from `start`.
+    /// Applies this write to `view`, a buffer with the file's content from offset `start`.
     fn show(&self, start: u64, view: &mut [u8]) {
         let end = start + view.len() as u64;
         match self {
@@ -208,7 +208,8 @@ impl Write {
     }
 }
 
-/// The part of a write of `len` bytes that is written back early: mostly none, else a run of its sectors or all.
+/// Randomly picks the byte range of a `len`-byte write to flush early: usually none, otherwise some sectors
+/// or all.
 fn early_run(random: &Random, len: u64) -> Option<(u64, u64)> {
     match random.in_range(0..EARLY_ONE_IN * 2) {
         0 => Some((0, len)),

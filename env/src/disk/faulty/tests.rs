@@ -1,4 +1,5 @@
-//! The rules one by one, and a random run against a plain model: what the process sees, and what a kill leaves.
+//! Unit tests of `FaultyDisk`, and a randomized comparison with a model of what is readable and what survives
+//! a kill.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,14 +16,15 @@ fn fault(fault: DiskFaultKind, on: On) -> DiskFault {
     DiskFault { fault, on, after: 0, count: Some(1), ms: 0 }
 }
 
-/// The file that a kill leaves: the disk is gone without a sync, and another process looks.
+/// Simulates a kill by dropping `disk` without a sync, then reads the real file at `path`.
 fn after_a_kill(disk: FaultyDisk, path: &Path) -> Option<Vec<u8>> {
     drop(disk);
     let real = RealDisk::new();
     real.exists(path).unwrap().then(|| real.read(path).unwrap())
 }
 
-/// A directory, a disk without luck (nothing reaches the file system early), and a durable file with `content`.
+/// Creates a temporary directory, a disk whose seed causes no early flushes, and a synced file with
+/// `content`.
 fn durable_file(content: &[u8]) -> (tempfile::TempDir, FaultyDisk, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
@@ -75,7 +77,7 @@ fn a_new_file_is_there_after_a_kill_only_when_its_directory_was_synced() {
         file.write_all_at(0, b"bytes").unwrap();
         file.sync_data().unwrap();
         assert!(disk.exists(&path).unwrap() && disk.list(dir.path()).unwrap().contains(&path));
-        assert!(!RealDisk::new().exists(&path).unwrap(), "a name that nobody synced");
+        assert!(!RealDisk::new().exists(&path).unwrap(), "the directory was not synced");
         if synced {
             disk.sync_dir(dir.path()).unwrap();
         }
@@ -190,7 +192,7 @@ fn a_failed_sync_loses_its_pages_even_when_the_next_one_succeeds() {
 }
 
 #[test]
-fn faults_strike_the_operations_they_name_as_often_as_they_say() {
+fn faults_trigger_on_matching_operations_the_configured_number_of_times() {
     for power_loss in [false, true] {
         let (_dir, _, path) = durable_file(b"durable");
         let disk = FaultyDisk::new(1, power_loss);
@@ -256,7 +258,7 @@ fn some_of_what_was_not_synced_is_there_after_a_kill_and_some_is_not() {
     assert_eq!(names, BTreeSet::from([1, 2]));
 }
 
-/// One step of a random run, on one of a few files.
+/// One file system operation in the randomized test.
 #[derive(Clone, Debug)]
 enum Step {
     Create(usize),
@@ -284,11 +286,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// The contents that a file may have after a kill.
+/// Model of a file: its current content, and every content that it could have after a kill.
 #[derive(Clone, Debug, Default)]
 struct ModelFile {
     current: Vec<u8>,
-    /// Values that each byte may have; the one that a sync made certain, or any that was written since.
+    /// Possible values of each byte after a kill: the last synced value or any written since.
     possible: Vec<BTreeSet<u8>>,
     lens: BTreeSet<usize>,
 }
@@ -328,7 +330,7 @@ impl ModelFile {
         self.lens.insert(len);
     }
 
-    /// Everything that is current is certain now, unless an earlier sync failed.
+    /// Marks the current content as the only possible one. Not valid after a failed sync.
     fn sync(&mut self) {
         self.possible = self.current.iter().map(|byte| BTreeSet::from([*byte])).collect();
         self.lens = BTreeSet::from([self.current.len()]);
@@ -343,14 +345,14 @@ impl ModelFile {
     }
 }
 
-/// The current state, and what may be left of it.
+/// Model of a directory: its current state, and the states that a kill could leave.
 #[derive(Debug, Default)]
 struct Model {
     files: Vec<ModelFile>,
-    /// Files whose sync failed: nothing is certain about them any more.
+    /// Files that had a failed sync, after which later syncs no longer guarantee their content.
     failed: BTreeSet<usize>,
     names: BTreeMap<usize, usize>,
-    /// The durable names, and those after each unsynced change.
+    /// Possible directory listings after a kill: the synced one, and one after each unsynced change.
     prefixes: Vec<BTreeMap<usize, usize>>,
 }
 
@@ -431,7 +433,7 @@ fn opened(disk: &FaultyDisk, path: &Path, id: Option<usize>) -> Option<(Box<dyn 
     }
 }
 
-/// The process sees the model's current state.
+/// Asserts that listings and reads through `disk` match the model's current state.
 fn same_view(dir: &Path, disk: &FaultyDisk, model: &Model) {
     let paths: Vec<PathBuf> = model.names.keys().map(|name| dir.join(format!("f{name}"))).collect();
     assert_eq!(disk.list(dir).unwrap(), paths);

@@ -1,4 +1,4 @@
-//! Bytes of a simulated file: sparse, in blocks that copies share.
+//! Content of a simulated file, stored as sparse copy-on-write blocks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +8,7 @@ const BLOCK_BYTES: u64 = 4096;
 
 type Block = [u8; BLOCK_BYTES as usize];
 
-/// Sparse bytes; what was never written reads as zero.
+/// Sparse file content. Unwritten ranges read as zeros.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     len: u64,
@@ -20,7 +20,7 @@ impl Content {
         self.len
     }
 
-    /// Bytes of the blocks that exist.
+    /// Returns the total size of the allocated blocks, excluding holes.
     pub(super) fn allocated_bytes(&self) -> u64 {
         self.blocks.len() as u64 * BLOCK_BYTES
     }

@@ -1,4 +1,4 @@
-//! The crash of a simulated disk: everything synced is left, and any part of the rest.
+//! Crash simulation: all synced data survives, along with a random part of the unsynced data.
 
 use std::collections::BTreeSet;
 
@@ -6,35 +6,37 @@ use super::content::Content;
 use super::{DirState, Inner, NameChange, SimDisk, Write};
 use crate::Random;
 
-/// Unit in which a torn write is cut, in bytes.
+/// Granularity of torn writes, in bytes.
 const SECTOR_BYTES: u64 = 512;
 
-/// The amounts that a crash endangered and took: one that found everything synced proves nothing.
+/// How much data was unsynced at a simulated crash, and how much was lost. Lets tests check that a crash had
+/// an effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// The amount that was not durable when the power went.
+    /// Changes that were unsynced at the time of the crash.
     pub unsynced: Amount,
-    /// The part of it that is gone. Synced bytes of a file whose name is gone count as that name alone.
+    /// Unsynced changes that the crash lost. The synced bytes of a file that lost its directory entry are not
+    /// counted.
     pub dropped: Amount,
 }
 
-/// An amount of what no sync has made durable.
+/// Counts of unsynced bytes, writes and directory changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
     pub bytes: u64,
-    /// Writes and changes of a length.
+    /// Number of writes and length changes.
     pub writes: u64,
-    /// Creates, renames and removals.
+    /// Number of creates, renames and removals.
     pub names: u64,
 }
 
 impl SimDisk {
-    /// The amounts that the last [`SimDisk::crash`] endangered and took; nothing before the first.
+    /// Returns the data loss statistics of the last [`SimDisk::crash`]; all zero before the first.
     pub fn lost(&self) -> Lost {
         self.0.lock().lost
     }
 
-    /// The amount that a crash would endanger now.
+    /// Returns the amount of unsynced data that a crash could lose now.
     pub fn unsynced(&self) -> Amount {
         self.0.lock().unsynced()
     }
@@ -52,7 +54,7 @@ impl Inner {
         }
     }
 
-    /// Files that some crash would leave a name, or that have one now.
+    /// Returns the ids of files that have a directory entry now or could have one after a crash.
     fn reachable(&self) -> BTreeSet<u64> {
         let set = |change: &NameChange| match change {
             NameChange::Set(_, file) | NameChange::Rename { file, .. } => Some(*file),
@@ -102,7 +104,7 @@ impl Inner {
 }
 
 impl Amount {
-    /// A write, of which so many bytes count.
+    /// Counts one write of `bytes` bytes.
     fn add(&mut self, bytes: u64) {
         self.writes += 1;
         self.bytes += bytes;
@@ -118,8 +120,8 @@ impl Write {
     }
 }
 
-/// Applies an unsynced write as a crash may leave it: not at all, a run of its sectors, or whole. Gives the bytes that
-/// are gone where it is not whole.
+/// Applies none, some sectors, or all of an unsynced write to `durable`, at random. Returns the number of
+/// bytes lost, or `None` if the write survived intact.
 fn keep_some(random: &Random, durable: &mut Content, write: &Write) -> Option<u64> {
     match write {
         Write::Len(len) => {
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_tells_what_it_endangered_and_what_it_took() {
+    fn a_crash_reports_unsynced_and_lost_data() {
         let (mut took_all, mut took_none) = (0, 0);
         for seed in 0..100 {
             let disk = SimDisk::new(Random::from_seed(seed), 1 << 20);
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_power_goes_when_an_armed_point_is_reached_for_the_nth_time() {
+    fn an_armed_crash_point_cuts_the_power_on_its_nth_hit() {
         let disk = SimDisk::new(Random::from_seed(1), 1 << 20);
         let (point, other) = ("wal.group_written", "wal.group_synced");
         disk.arm(point, 2);

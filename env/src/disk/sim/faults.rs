@@ -1,4 +1,4 @@
-//! Operations that fail because a test asked for it.
+//! Fault injection for the simulated disk.
 
 use std::io;
 
@@ -6,19 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use super::Inner;
 
-/// A fault that an operation suffers instead of doing its work.
+/// A failure that can be injected into a simulated disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The operation fails with `EIO`. A failed sync loses the pages it should have written: they can still be
-    /// read, and a later successful sync does not make them durable.
+    /// The operation fails with `EIO`. A failed sync drops its dirty pages: they stay readable, but no later
+    /// sync makes them durable.
     Io,
-    /// The operation fails with `ENOSPC`; a write keeps its first half.
+    /// The operation fails with `ENOSPC`. A write stores only the first half of its bytes.
     NoSpace,
-    /// The power goes: this operation and all later ones fail until [`SimDisk::crash`](super::SimDisk::crash).
+    /// Power loss: this and all later operations fail until [`SimDisk::crash`](super::SimDisk::crash) is
+    /// called.
     PowerLoss,
 }
 
-/// The operations that an injected fault counts.
+/// The kind of disk operation that an injected fault applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum On {
@@ -40,7 +41,7 @@ pub(super) struct Injected {
 }
 
 impl Inner {
-    /// Counts an operation and says what fault it suffers.
+    /// Counts one operation of kind `on` and returns the fault that it triggers, if any.
     pub(super) fn strike(&mut self, on: On) -> Option<Fault> {
         if self.powerless {
             return Some(Fault::PowerLoss);

@@ -1,24 +1,24 @@
-//! Power that goes at a named point of the store's work.
+//! Simulated power loss at crash points.
 
 use std::collections::BTreeMap;
 
 use super::{Inner, SimDisk};
 
 impl SimDisk {
-    /// Has the power go when `point` is reached the `nth` time from now (1 is the next), as at a
-    /// [`Fault::PowerLoss`](super::Fault::PowerLoss): all later operations fail until [`SimDisk::crash`], which also
-    /// forgets what is armed.
+    /// Triggers a [`Fault::PowerLoss`](super::Fault::PowerLoss) the `nth` time (1 is the next) that the crash
+    /// point `point` is reached. All later operations fail until [`SimDisk::crash`], which also disarms all
+    /// crash points.
     pub fn arm(&self, point: &'static str, nth: u64) {
         self.0.lock().points.arm(point, nth);
     }
 
-    /// Forgets what is armed.
+    /// Disarms all crash points.
     pub fn disarm(&self) {
         self.0.lock().points.disarm();
     }
 
-    /// The number of times that each of [`POINTS`](crate::disk::POINTS) was reached so far; those that never were are
-    /// left out.
+    /// Returns how often each crash point in [`POINTS`](crate::disk::POINTS) was reached, omitting zero
+    /// counts.
     pub fn points(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().points.counts().clone()
     }
@@ -26,7 +26,7 @@ impl SimDisk {
 
 impl Inner {
     pub(super) fn reach(&mut self, point: &'static str) {
-        // After the power went nothing happens any more.
+        // Crash points are not counted after a power loss.
         if !self.powerless && self.points.reach(point) {
             self.powerless = true;
         }

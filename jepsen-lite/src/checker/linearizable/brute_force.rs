@@ -1,15 +1,15 @@
-//! The same question answered in the plainest way: every order is tried. For small histories, to compare with.
+//! Reference linearizability checker that tries every order. Used to test the real search on small histories.
 
 use crate::history::event::{MetaCall, MetaOp, MetaOutcome};
 
-/// Whether some order of the operations explains all answers.
+/// Whether some order of the operations explains all responses.
 pub(super) fn is_linearizable(history: &[MetaOp]) -> bool {
     let mut waiting: Vec<&MetaOp> = history.iter().collect();
     waiting.retain(|operation| operation.outcome != MetaOutcome::Failed);
     continues(&waiting, None)
 }
 
-/// Whether the operations can follow on a register with this value.
+/// Whether the `waiting` operations can be linearized, starting from a register that holds `value`.
 fn continues(waiting: &[&MetaOp], value: Option<u64>) -> bool {
     let known = |operation: &MetaOp| operation.outcome != MetaOutcome::Unknown;
     if !waiting.iter().any(|operation| known(operation)) {
@@ -28,7 +28,7 @@ fn continues(waiting: &[&MetaOp], value: Option<u64>) -> bool {
     })
 }
 
-/// The register after the operation, or `None` where the answer does not fit.
+/// Returns the register's value after the operation, or `None` if the response is inconsistent with `value`.
 fn after(operation: &MetaOp, value: Option<u64>) -> Option<Option<u64>> {
     let MetaCall::CompareAndSet { expect, to } = operation.call else {
         let fits = match operation.outcome {
@@ -48,7 +48,7 @@ fn after(operation: &MetaOp, value: Option<u64>) -> Option<Option<u64>> {
     fits.then_some(done.unwrap_or(value))
 }
 
-/// The compare-and-set of settings: the new value, or the one that it found.
+/// Models compare-and-set on a setting. Returns the new value, or the conflicting value as the error.
 pub(super) fn set(
     value: Option<u64>,
     expect: Option<u64>,

@@ -1,9 +1,9 @@
-//! Looks for one order that respects real time and explains all that the clients of a register saw: linearizability
-//! (Herlihy and Wing 1990), decided by the search of Wing and Gong (1993) with the memory of Lowe (2017).
+//! Checks a register's history for linearizability (Herlihy and Wing 1990), using the search of Wing and Gong
+//! (1993) with the memoization of Lowe (2017).
 //!
-//! A register is a named setting of the metadata, absent at first, with get and compare-and-set. Registers are
-//! independent, so each is checked alone. An operation of unknown outcome may take effect at any time after it was
-//! invoked, or never.
+//! A register is a named metadata setting, initially absent, that supports get and compare-and-set. Registers
+//! are independent and are checked separately. An operation with an unknown outcome may take effect at any
+//! time after its invocation, or never.
 
 mod resolve;
 mod search;
@@ -12,9 +12,9 @@ use std::fmt;
 
 use crate::history::event::{MetaCall, MetaOp, MetaOutcome};
 
-/// Operations that an explanation shows before the one that does not fit.
+/// Number of operations a counterexample lists before the failing one.
 const SHOWN_BEFORE: usize = 5;
-/// Values that an explanation shows.
+/// Maximum number of possible register values listed in a counterexample.
 const SHOWN_VALUES: usize = 8;
 
 /// The result for one register's history.
@@ -22,49 +22,50 @@ const SHOWN_VALUES: usize = 8;
 pub enum Answer {
     Linearizable,
     Not(Box<Counterexample>),
-    /// The search was given up, and why.
+    /// The search was abandoned for the given reason.
     Undecided(String),
 }
 
-/// The shortest prefix that has no order, in the order in which operations ended.
+/// The shortest non-linearizable prefix of a history, in completion order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counterexample {
-    /// Operations in the prefix.
+    /// Number of operations in the non-linearizable prefix.
     pub operations: usize,
-    /// Its last few before the last one.
+    /// The few operations that completed just before `last`.
     pub before: Vec<MetaOp>,
-    /// Without it there is an order.
+    /// The operation that makes the history non-linearizable.
     pub last: MetaOp,
-    /// What the register can have held while the last one ran, as far as all the others tell.
+    /// Values the register could have held during `last`, given the other operations.
     pub could_hold: Vec<Option<u64>>,
 }
 
-/// Looks for an order of the operations on one register; looks at no more than `states_max` states of the search.
+/// Checks whether the operations on one register are linearizable, visiting at most `states_max` search
+/// states.
 pub fn check(operations: &[MetaOp], states_max: u64) -> Answer {
     search::search(operations, &resolve::resolve(operations), states_max)
 }
 
-/// An operation's effect on the register, or its look at it.
+/// How an operation changed or observed the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
-    /// It held this: a get, or a compare-and-set that found another value than it expected.
+    /// A get or a failed compare-and-set observed this value.
     Saw(Option<u64>),
-    /// It held `expect` and holds `to` from then on, or held `to` already, which a compare-and-set takes for done.
+    /// A successful compare-and-set: the register changed from `expect` to `to`, or already held `to`.
     Set { expect: Option<u64>, to: Option<u64> },
-    /// The same where it held `expect`, or nothing.
+    /// A compare-and-set with an unknown outcome: it changed `expect` to `to`, or had no effect.
     MaySet { expect: Option<u64>, to: Option<u64> },
-    /// The answer contradicts itself.
+    /// The response contradicts the request.
     Impossible,
 }
 
-/// An operation as the search takes it.
+/// An operation prepared for the linearizability search.
 #[derive(Clone, Debug)]
 struct Operation {
-    /// Its place in the history.
+    /// Index of the operation in the history.
     place: usize,
     effect: Effect,
     invoked_us: u64,
-    /// When it had taken effect at the latest; `None` is never.
+    /// Latest time at which the operation can take effect, or `None` if unbounded.
     until_us: Option<u64>,
 }
 
@@ -90,12 +91,12 @@ fn effect(operation: &MetaOp) -> Option<Effect> {
     })
 }
 
-/// A register's value in words.
+/// Formats a register value for messages.
 pub(super) fn show(value: Option<u64>) -> String {
     value.map_or_else(|| "nothing".to_owned(), |value| value.to_string())
 }
 
-/// An operation in words.
+/// Formats an operation for messages.
 pub(super) fn describe(operation: &MetaOp) -> String {
     let call = match operation.call {
         MetaCall::Get => "a get".to_owned(),
@@ -117,15 +118,15 @@ pub(super) fn describe(operation: &MetaOp) -> String {
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counterexample { operations, before, last, could_hold } = self;
-        write!(f, "register {}: the first {operations} operations have no order. ", last.key)?;
-        write!(f, "Last {}", describe(last))?;
+        write!(f, "register {}: the first {operations} operations are not linearizable. ", last.key)?;
+        write!(f, "Last operation: {}", describe(last))?;
         let shown: Vec<String> = could_hold.iter().take(SHOWN_VALUES).map(|value| show(*value)).collect();
-        write!(f, "; it can have held {}", shown.join(" or "))?;
+        write!(f, "; the register could have held {}", shown.join(" or "))?;
         if could_hold.len() > SHOWN_VALUES {
             write!(f, " or {} other values", could_hold.len() - SHOWN_VALUES)?;
         }
         for operation in before {
-            write!(f, "; before, {}", describe(operation))?;
+            write!(f, "; preceded by {}", describe(operation))?;
         }
         Ok(())
     }

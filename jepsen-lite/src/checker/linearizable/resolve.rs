@@ -1,18 +1,18 @@
-//! Decides what can be decided of operations with an unknown outcome before the search, which would have to try them
-//! at every moment until the end of the history.
+//! Resolves operations with unknown outcomes before the search, which would otherwise try them at every point
+//! until the end of the history.
 //!
-//! Two arguments, both independent of real time:
+//! Two rules apply, both independent of real time:
 //!
-//! - *Nobody looks for it.* A compare-and-set that may have set `t` is dropped where no known answer needs the
-//!   register to hold `t`, and no other unknown one that stays expects it. Had it taken effect, the register would
-//!   hold `t` and no known operation could come after it until some other operation expecting `t` took effect, and
-//!   those are dropped too. So it is behind all known operations in any order, and any order is one without it.
-//! - *Somebody saw it.* Where only one operation can have set `t`, and a known answer needs the register to have held
-//!   `t`, then that operation took effect, and before the one that saw it ended. This decides the operation that set
-//!   what it expected as well, and so on.
+//! - *Unobserved.* A compare-and-set that may have written `t` is dropped if no known response requires `t`
+//!   and no remaining unknown operation expects it. Had it taken effect, no known operation could follow
+//!   until an operation expecting `t` took effect, and those are dropped too. It thus comes after all known
+//!   operations in any valid order, which stays valid without it.
+//! - *Observed.* If a known response requires `t` and only one operation can have written it, that operation
+//!   took effect before the observer completed. The same then holds for the writer of the value it expected,
+//!   and so on.
 //!
-//! Sessions write every value once, so that this decides every unknown compare-and-set that sets a value. Those that
-//! make a register absent, and histories with repeated values, are left to the search.
+//! Sessions write unique values, so this resolves every unknown compare-and-set that writes a value.
+//! Deletions and histories with repeated values are left to the search.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -40,7 +40,7 @@ pub(super) fn resolve(operations: &[MetaOp]) -> Vec<Operation> {
 }
 
 fn drop_unsought(operations: &mut Vec<Operation>) {
-    // By what they set, what those of unknown outcome expect.
+    // Expected values of the unknown operations, keyed by the value they would write.
     let mut may_set: BTreeMap<Value, Vec<Value>> = BTreeMap::new();
     let mut sought: BTreeSet<Value> = BTreeSet::new();
     for operation in operations.iter() {
@@ -77,7 +77,7 @@ fn promote_seen(operations: &mut [Operation]) {
         Some([place]) if value != INITIAL => Some(*place),
         _ => None,
     };
-    // Values that the register held, and when at the latest; the earliest first, which decides.
+    // Values the register must have held, with their deadlines. The earliest deadline wins.
     let mut held: BinaryHeap<Reverse<(u64, Value)>> = BinaryHeap::new();
     for (place, operation) in operations.iter().enumerate() {
         let until_us = operation.until_us.unwrap_or(u64::MAX);
@@ -91,7 +91,8 @@ fn promote_seen(operations: &mut [Operation]) {
     while let Some(Reverse((until_us, value))) = held.pop() {
         let Some(operation) = only(value).map(|place| &mut operations[place]) else { continue };
         let Effect::MaySet { expect, to } = operation.effect else { continue };
-        // One that was seen before it was invoked has no order; the search finds that at the one that saw it.
+        // A value observed before its write was invoked is a violation, which the search reports at the
+        // observer.
         let until_us = until_us.max(operation.invoked_us);
         operation.effect = Effect::Set { expect, to };
         operation.until_us = Some(until_us);

@@ -1,6 +1,6 @@
-//! The search for an order: all states that the register and its open operations can be in, carried from one moment
-//! of the history to the next. An operation is put into the order only when one that ends needs it there, or when it
-//! changes nothing; states that were met before are not looked at again.
+//! The linearizability search. Carries the set of possible states of the register and its pending operations
+//! through the history. An operation is linearized only when a completing operation requires it or when it
+//! changes nothing. Visited states are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,40 +8,41 @@ use super::resolve::INITIAL;
 use super::{Answer, Counterexample, Effect, Operation, SHOWN_BEFORE};
 use crate::history::event::{MetaOp, MetaOutcome};
 
-/// Operations that can be open at once, those of unknown outcome included.
+/// Maximum number of concurrently pending operations, including operations with unknown outcomes.
 const OPEN_MAX: usize = u128::BITS as usize;
 
-/// What may be, at one moment.
+/// One possible state of the register and its pending operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     value: Option<u64>,
-    /// Of the open operations, by slot, those that are in the order, or can never come into it.
+    /// Bitset, by slot, of the pending operations that are already linearized or can never take effect.
     settled: u128,
 }
 
 struct Search<'a> {
     operations: &'a [Operation],
-    /// The open operations.
+    /// Indexes of the pending operations. `None` is a free slot.
     slots: Vec<Option<usize>>,
     slot_of: BTreeMap<usize, usize>,
-    /// Operations to come, by what they set.
+    /// Number of operations not yet invoked, by the value they write.
     to_come: BTreeMap<Option<u64>, usize>,
     states: BTreeSet<State>,
     left: u64,
 }
 
-/// What happens at a moment. An operation that ends when another one begins overlaps it: clocks are not that fine.
+/// Kind of event in the search. Invocations sort first, so operations with equal timestamps count as
+/// concurrent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Invoked,
     Ended,
-    /// Of unknown outcome, but seen by one that ended just now.
+    /// An operation with an unknown outcome was observed by an operation that just completed.
     Seen,
 }
 
 /// Why the search did not get past an operation.
 enum Stuck {
-    /// What the register can have held instead.
+    /// No valid order exists. Holds the values the register could have had.
     NoOrder(Vec<Option<u64>>),
     GivenUp(String),
 }
@@ -94,7 +95,7 @@ impl<'a> Search<'a> {
     fn invoked(&mut self, index: usize) -> Result<(), Stuck> {
         let slot = self.slots.iter().position(Option::is_none).unwrap_or(self.slots.len());
         if slot == OPEN_MAX {
-            let why = format!("more than {OPEN_MAX} operations on a register are open at once");
+            let why = format!("more than {OPEN_MAX} operations on a register are pending at once");
             return Err(Stuck::GivenUp(why));
         }
         if slot == self.slots.len() {
@@ -111,7 +112,7 @@ impl<'a> Search<'a> {
         self.spend(self.states.len() as u64)
     }
 
-    /// Keeps the states in which the operation is in the order now.
+    /// Handles an operation's completion: keeps only the states in which it has been linearized.
     fn ended(&mut self, index: usize) -> Result<(), Stuck> {
         let slot = self.slot_of.remove(&index).expect("it was invoked");
         let bit = 1 << slot;
@@ -140,11 +141,11 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// The states after one more open operation.
+    /// Returns the states reachable by linearizing one more pending operation.
     fn followers(&self, state: State) -> Vec<State> {
         let mut followers = Vec::new();
         for (slot, operation) in self.open(state) {
-            // One of several that do the same is as good as the next, where none of them has an end.
+            // Unknown operations with the same effect are interchangeable, so try only the first.
             let endless = matches!(operation.effect, Effect::MaySet { .. });
             let same = |(_, other): (usize, &Operation)| other.effect == operation.effect;
             if endless && self.open(state).take_while(|(other, _)| *other < slot).any(same) {
@@ -161,8 +162,8 @@ impl<'a> Search<'a> {
         followers
     }
 
-    /// Settles what need not wait. A get of the present value changes nothing, so that it can come now in any order in
-    /// which it comes later; one of unknown outcome whose expected value will never be there again stays out.
+    /// Resolves pending operations that need no branching. A get of the current value is linearized at once,
+    /// since it changes nothing. An unknown operation whose expected value cannot recur is discarded.
     fn settle(&self, mut state: State) -> State {
         loop {
             let before = state.settled;
@@ -182,7 +183,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether an operation that sets the value is still outside of the order.
+    /// Whether an operation that writes `value` has yet to be linearized.
     fn can_come(&self, value: Option<u64>, state: State) -> bool {
         let sets = |operation: &Operation| match operation.effect {
             Effect::Set { to, .. } | Effect::MaySet { to, .. } => to == value,
@@ -192,7 +193,7 @@ impl<'a> Search<'a> {
             || self.open(state).any(|(_, operation)| sets(operation))
     }
 
-    /// Open operations that are not settled.
+    /// Returns the pending operations that are unresolved in `state`, with their slots.
     fn open(&self, state: State) -> impl Iterator<Item = (usize, &'a Operation)> {
         let operations = self.operations;
         let slots = self.slots.iter().enumerate();
@@ -202,14 +203,15 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Forgets those of unknown outcome that are settled in every state: they have no end that would do so.
+    /// Frees the slots of unknown-outcome operations that are resolved in every state, since they never
+    /// complete.
     fn free_settled(&mut self) {
         let everywhere = self.states.iter().fold(u128::MAX, |all, state| all & state.settled);
         let mut freed = 0;
         for (slot, index) in self.slots.iter_mut().enumerate() {
             let endless = index.is_some_and(|index| self.operations[index].until_us.is_none());
             if endless && everywhere & (1 << slot) != 0 {
-                let index = index.take().expect("it was looked at");
+                let index = index.take().expect("the slot is occupied");
                 self.slot_of.remove(&index);
                 freed |= 1 << slot;
             }
@@ -227,7 +229,7 @@ impl<'a> Search<'a> {
                 self.left = left;
                 Ok(())
             }
-            None => Err(Stuck::GivenUp("the search for an order has too many states".to_owned())),
+            None => Err(Stuck::GivenUp("the linearizability search exceeded its state limit".to_owned())),
         }
     }
 }

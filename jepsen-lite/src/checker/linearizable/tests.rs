@@ -1,4 +1,4 @@
-//! The search against every order of small random histories, and large ones in bounded work.
+//! Compares the search with brute force on small random histories, and bounds its work on large ones.
 
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::state::{ClusterState, Settings};
@@ -73,7 +73,7 @@ fn a_stale_get_is_found_and_explained() {
     assert_eq!((found.operations, &found.last), (3, &history[2]));
     assert_eq!((found.before.as_slice(), found.could_hold.as_slice()), (&history[..2], &[Some(2)][..]));
     let text = found.to_string();
-    assert!(text.contains("the first 3 operations") && text.contains("it can have held 2"), "{text}");
+    assert!(text.contains("the first 3 operations") && text.contains("could have held 2"), "{text}");
     let concurrent = [history[0].clone(), history[1].clone(), get(Some(1), (25, 50)), get(Some(2), (60, 70))];
     assert_eq!(check(&concurrent, STATES_MAX), Answer::Linearizable);
 }
@@ -106,7 +106,7 @@ fn an_unknown_outcome_may_come_late_or_never_but_only_once_and_not_before_it_was
 }
 
 #[test]
-fn unknown_outcomes_that_nobody_saw_are_dropped_and_those_that_somebody_saw_are_decided() {
+fn unknown_outcomes_are_dropped_if_unobserved_and_resolved_if_observed() {
     let history = [
         cas(None, Some(1), UNKNOWN, (0, 5)),
         cas(Some(1), Some(2), UNKNOWN, (10, 15)),
@@ -123,7 +123,7 @@ fn unknown_outcomes_that_nobody_saw_are_dropped_and_those_that_somebody_saw_are_
 }
 
 #[test]
-fn a_search_without_end_is_given_up() {
+fn the_search_stops_at_its_state_limit() {
     // Unknown operations from every value to every other one: any walk is possible.
     let mut history = Vec::new();
     for from in 0..8 {
@@ -134,15 +134,15 @@ fn a_search_without_end_is_given_up() {
     assert!(matches!(check(&history, 10_000), Answer::Undecided(_)));
 }
 
-/// What a random history is made of: for each operation when it begins, takes effect and ends, what it does, and
-/// whether its client gets to know.
+/// One operation of a random history: its timing, its call, and whether the client learns the outcome.
 #[derive(Clone, Debug)]
 struct Plan {
     begins: u64,
     effect_after: u64,
     ends_after: u64,
     cas: Option<(Option<u64>, Option<u64>)>,
-    /// 0: no answer, though it took effect; 1: no answer, and no effect; 2: no effect for sure; else an answer.
+    /// 0: applied, no response; 1: not applied, no response; 2: definite failure; otherwise a normal
+    /// response.
     fate: u8,
 }
 
@@ -159,7 +159,7 @@ fn plans(values: u64) -> impl Strategy<Value = Vec<Plan>> {
     prop::collection::vec(plan, 1..=8)
 }
 
-/// The history of a register that does as planned.
+/// Runs `plans` against a correct register and returns the history.
 fn play(plans: &[Plan], unique: bool) -> Vec<MetaOp> {
     let mut order: Vec<(usize, &Plan)> = plans.iter().enumerate().collect();
     order.sort_by_key(|(_, plan)| plan.begins + plan.effect_after);
@@ -168,7 +168,7 @@ fn play(plans: &[Plan], unique: bool) -> Vec<MetaOp> {
         let call = match plan.cas {
             None => MetaCall::Get,
             Some((expect, to)) if !unique => MetaCall::CompareAndSet { expect, to },
-            // What was written last, or an older value.
+            // Expect the latest value or an older one.
             Some((choice, _)) => {
                 let back = choice.unwrap_or(0).saturating_sub(1) as usize;
                 let expect = written[written.len().saturating_sub(1 + back)];
@@ -297,7 +297,7 @@ fn changed_histories_are_of_both_kinds() {
     assert!((50..450).contains(&broken), "{broken} of 500 are broken");
 }
 
-/// A long history of one register under faults: sessions in parallel, of which some never get their answers.
+/// Generates a long history of concurrent sessions on one register, with many lost responses.
 fn long_history(operations: usize, deletes: bool) -> Vec<MetaOp> {
     const SESSIONS: usize = 10;
     let random = Random::from_seed(7);
@@ -308,7 +308,7 @@ fn long_history(operations: usize, deletes: bool) -> Vec<MetaOp> {
     for number in 0..operations as u64 {
         points.sort_unstable();
         let (point, session) = points[0];
-        // In a third of the time, nearly no answer comes.
+        // For a third of the time, most responses are lost.
         let stormy = point / 20_000 % 3 == 0;
         let unknown = random.in_range(0..10) < if stormy { 8 } else { 1 };
         let acts = !unknown || random.in_range(0..2) == 0;
@@ -355,7 +355,7 @@ fn thousands_of_operations_with_many_unknown_outcomes_take_bounded_work() {
         let unknown = history.iter().filter(|operation| operation.outcome == UNKNOWN).count();
         assert!(unknown > 2_000, "{unknown}");
         assert_eq!(check(&history, STATES_MAX), Answer::Linearizable);
-        // The last get that saw a value sees the one of an early get.
+        // Make the last successful get return a stale value.
         let old = history.iter().find_map(|operation| match operation.outcome {
             MetaOutcome::Value { value: Some(value), .. } => Some(value),
             _ => None,
@@ -364,7 +364,7 @@ fn thousands_of_operations_with_many_unknown_outcomes_take_bounded_work() {
             MetaOutcome::Value { value, .. } => Some(value),
             _ => None,
         });
-        *late.expect("somebody reads") = old;
+        *late.expect("the history has a get") = old;
         let found = counterexample(&history);
         assert!(found.operations > 5_000 && matches!(found.last.call, MetaCall::Get), "{found}");
     }

@@ -8,8 +8,10 @@ use jepsen_lite::nemesis::partition::Cuts;
 use super::options::RunOptions;
 use super::{Prepared, Target, kinds};
 
+/// Reads the Compose files and plans the run.
+///
 /// # Errors
-/// What of the options cannot be, or what is missing and what to do about it.
+/// Fails if the options are invalid or a prerequisite is missing.
 pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
     let given = &options.compose;
     let files = match given.compose_file.as_slice() {

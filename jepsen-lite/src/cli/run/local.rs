@@ -12,8 +12,10 @@ use jepsen_lite::nemesis::topology::Topology;
 use super::options::RunOptions;
 use super::{Prepared, Target, kinds};
 
+/// Locates the oteld binary and plans the run.
+///
 /// # Errors
-/// What of the options cannot be, or what is wrong with the binary.
+/// Fails if the options are invalid or the binary is unusable.
 pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
     let local = &options.local;
     let (nodes, meta) = (local.nodes.unwrap_or(5), local.meta.unwrap_or(3));
@@ -63,20 +65,21 @@ fn oteld(given: Option<&Path>) -> Result<PathBuf, String> {
     let path = match given {
         Some(path) => path.to_owned(),
         None => {
-            let own = std::env::current_exe().map_err(|error| format!("where is this binary? {error}"))?;
+            let own = std::env::current_exe()
+                .map_err(|error| format!("cannot locate the current executable: {error}"))?;
             own.with_file_name("oteld")
         }
     };
-    // Processes have another working directory than the one that a relative path is for.
+    // Nodes run in a different working directory, so the path must be absolute.
     path.canonicalize().map_err(|error| {
         format!(
-            "{}: {error}. Build it beside this one (`cargo build --release`), or give --oteld PATH",
+            "cannot find {}: {error}. Build it with `cargo build --release`, or pass --oteld PATH",
             path.display()
         )
     })
 }
 
-/// Version of the binary, which has to know `--faults`.
+/// Returns the binary's version, after checking that it supports `--faults`.
 fn version(oteld: &Path) -> Result<String, String> {
     let ask = |arguments: &[&str]| {
         let output = Command::new(oteld).args(arguments).output();
@@ -84,7 +87,7 @@ fn version(oteld: &Path) -> Result<String, String> {
         Ok::<_, String>(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     if !ask(&["run", "--help"])?.contains("--faults") {
-        return Err(format!("{} has no `run --faults`: it cannot be hurt", oteld.display()));
+        return Err(format!("{} does not support fault injection (`run --faults`)", oteld.display()));
     }
     Ok(format!("{} ({})", ask(&["--version"])?, oteld.display()))
 }

@@ -1,4 +1,4 @@
-//! `jepsen-lite run`: hurts a real cluster under load, shows how it goes, and says what came of it.
+//! `jepsen-lite run`: injects faults into a real cluster under load, and prints progress and the verdict.
 
 mod options;
 mod local;
@@ -25,18 +25,18 @@ use self::options::Driver;
 use self::work::{RECOVER_MAX, plan, work_with};
 use super::progress::Line;
 
-/// When the first fault strikes: something has been written.
+/// Delay before the first fault, so that some data has been written.
 const FIRST_FAULT_MS: u64 = 3_000;
 
-/// Most memory that a node may have resident: its budgets for requests, memtables and queries, twice.
+/// Resident memory limit per node: twice its combined request, memtable and query budgets.
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 
 /// A cluster that a driver is ready to start.
 struct Prepared {
     driver: &'static str,
-    /// Version of what is tested, in words.
+    /// Description of the version under test.
     tested: String,
-    /// The part of the command that is the driver's own.
+    /// Driver-specific part of the command line that reproduces the run.
     command: String,
     topology: Topology,
     kinds: Vec<FaultKind>,
@@ -49,10 +49,10 @@ enum Target {
     Compose(jepsen_lite::compose::Plan),
 }
 
-/// Runs until there is a verdict.
+/// Runs the test and prints the verdict.
 ///
 /// # Errors
-/// What of the options cannot be, or why there is no verdict.
+/// Fails if the options are invalid or the run cannot produce a verdict.
 pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
     options.check()?;
     let prepared = match options.driver {
@@ -65,10 +65,10 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
     let schedule = schedule(options.seed, topology, *cuts, kinds, FIRST_FAULT_MS, time_ms, options.rf);
     let start = start(&options, &prepared);
     let listed: Vec<String> = schedule.iter().map(|timed| format!("{timed}\n")).collect();
-    let told = "what is planned, in seconds since the cluster was ready";
+    let told = "fault schedule, in seconds since the cluster was ready";
     write(&dir.join("schedule.txt"), &format!("{told}\n{}", listed.concat()))?;
     println!(
-        "{tested}: {} storage, {} meta and {} front nodes, {} faults planned; everything goes to {}",
+        "{tested}: {} storage, {} meta and {} front nodes, {} faults planned; writing output to {}",
         topology.storage.len(),
         topology.meta.len(),
         topology.fronts.len(),
@@ -78,22 +78,22 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
     let settings = Settings { start: start.clone(), time: options.time, schedule, dir: dir.clone() };
     let worked = worked(&options, prepared, settings)?;
     for note in &worked.notes {
-        println!("not carried out as planned: {note}");
+        println!("deviation from the fault schedule: {note}");
     }
     for failure in &worked.failures {
         println!("FAILED: {failure}");
     }
     if worked.interrupted {
-        println!("the run was cut short");
+        println!("the run was interrupted");
     }
     println!("{}", worked.verdict);
     println!("history: {}", dir.display());
     let page = dir.join("report.html");
     match report::write(&dir, &page) {
         Ok(()) => println!("report:  {}", page.display()),
-        Err(error) => println!("there is no report: {error}"),
+        Err(error) => println!("cannot create the report: {error}"),
     }
-    println!("again:   {}", start.command);
+    println!("rerun:   {}", start.command);
     Ok(ExitCode::from(worked.verdict.result.status()))
 }
 
@@ -120,10 +120,10 @@ fn worked(options: &RunOptions, prepared: Prepared, settings: Settings) -> Resul
         }
     };
     line.end();
-    worked.map_err(|error| format!("{error}\nWhat there is lies in {}", dir.display()))
+    worked.map_err(|error| format!("{error}\nPartial output is in {}", dir.display()))
 }
 
-/// The kinds that were asked for, or all that can strike.
+/// Validates the requested fault kinds, or returns all supported kinds if none were requested.
 fn kinds(
     asked: &[FaultKind],
     topology: &Topology,
@@ -139,14 +139,13 @@ fn kinds(
         return Ok(FaultKind::ALL.into_iter().filter(can).collect());
     }
     for kind in &asked {
-        possible(*kind, topology, rf).map_err(|why| {
-            format!("--faults {kind}: {why}. A run that asks for it could only end as unknown")
-        })?;
+        possible(*kind, topology, rf)
+            .map_err(|why| format!("--faults {kind}: {why}. Remove this fault kind"))?;
     }
     Ok(asked.into_iter().collect())
 }
 
-/// Made, absolute and empty.
+/// Creates the run's directory and returns its absolute path. Fails if it is not empty.
 fn dir(options: &RunOptions) -> Result<PathBuf, String> {
     let dir = match &options.dir {
         Some(dir) => dir.clone(),
@@ -162,17 +161,17 @@ fn dir(options: &RunOptions) -> Result<PathBuf, String> {
     Ok(dir)
 }
 
-#[allow(clippy::disallowed_methods, reason = "files of the tool, and of no node")]
+#[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
 fn make(dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)
 }
 
-#[allow(clippy::disallowed_methods, reason = "files of the tool, and of no node")]
+#[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
 fn entries(dir: &Path) -> std::io::Result<usize> {
     Ok(std::fs::read_dir(dir)?.count())
 }
 
-#[allow(clippy::disallowed_methods, reason = "files of the tool, and of no node")]
+#[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
 fn write(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
@@ -188,7 +187,7 @@ fn start(options: &RunOptions, prepared: &Prepared) -> Start {
         options.rate,
         options.seed,
     );
-    // Whole seconds: readable times of items.
+    // Round to whole seconds to keep item timestamps readable.
     let start_unix_nano = Env::real().clock.now_unix_nanos() / 1_000_000_000 * 1_000_000_000;
     let roles = [("storage", &topology.storage), ("meta", &topology.meta), ("front", &topology.fronts)];
     let nodes: BTreeMap<String, Vec<String>> =
@@ -226,7 +225,7 @@ mod tests {
         for (asked, topology, rf, reason) in [
             (&[FaultKind::Kill, FaultKind::Store][..], &topology, 3, "object store"),
             (&[FaultKind::Meta], &without_meta, 3, "storage nodes"),
-            (&[FaultKind::Wipe], &topology, 2, "no minority"),
+            (&[FaultKind::Wipe], &topology, 2, "at least 3 replicas"),
             (&[], &topology, 7, "only 5 storage nodes"),
         ] {
             let error = of(asked, topology, rf).unwrap_err();

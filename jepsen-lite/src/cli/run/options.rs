@@ -8,40 +8,40 @@ use jepsen_lite::nemesis::fault::FaultKind;
 
 const EXAMPLES: &str = "Examples:
   jepsen-lite run --time 60s --rate 1k                     every kind of fault, five storage nodes
-  jepsen-lite run --nodes 3 --meta 0 --faults kill,power   three nodes with all roles but the front's
+  jepsen-lite run --nodes 3 --meta 0 --faults kill,power   three nodes with the storage and meta roles
   jepsen-lite run --nodes 5 --rf 3 --time 10m --faults kill,power,pause,partition,disk,clock --rate 20k --seed 7
   jepsen-lite run --driver compose --time 5m --faults kill,pause,partition --rate 1k --seed 7
-                                                           the containers of cluster.yml, in a project of their own
+                                                           the containers of cluster.yml, in a separate project
 
-With `power` among the kinds, unsynced bytes are lost at every kill.
-Ctrl-C ends the faults early; everything is read and judged all the same.
-Exit status: 0 every promise held, 1 a promise was broken, 2 it could not be told.";
+If --faults includes `power`, unsynced bytes are lost at every kill.
+Ctrl-C stops the nemesis early; the final reads and the checkers still run.
+Exit status: 0 valid (all guarantees held), 1 invalid (a guarantee was violated), 2 unknown (inconclusive).";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct RunOptions {
-    /// What runs the cluster
+    /// Run the cluster with this driver
     #[arg(long, value_enum, default_value = "local")]
     pub(super) driver: Driver,
-    /// How long to write, read and hurt, such as 90s, 10m or 2h
+    /// Run the workload and the nemesis for this long, such as 90s, 10m or 2h
     #[arg(long, default_value = "60s", value_parser = time)]
     pub(super) time: Duration,
-    /// Kinds of faults, each of which must be proven to have struck; all that can strike where none are named
+    /// Inject these kinds of faults; each must demonstrably take effect [default: all supported kinds]
     #[arg(long, value_delimiter = ',')]
     pub(super) faults: Vec<FaultKind>,
-    /// Items a second of all writers together, such as 500 or 20k
+    /// Write this many items per second in total, such as 500 or 20k
     #[arg(long, default_value = "2k", value_parser = rate)]
     pub(super) rate: u64,
-    /// Decides faults and items; processes and networks have chance of their own
+    /// Seed the fault schedule and the workload; process and network timing remain nondeterministic
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
-    /// Replicas of each shard
+    /// Set the replication factor
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub(super) rf: u32,
-    /// Shards, a power of two [default: local: 32, compose: as its nodes are configured]
+    /// Set the shard count, a power of two [default: 32 for local, the nodes' configuration for compose]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) shards: Option<u32>,
-    /// Where history and logs go, and the data of processes; must be new or empty [default: jepsen-lite-SEED-PID]
+    /// Write the history, logs and node data to this new or empty directory [default: jepsen-lite-SEED-PID]
     #[arg(long)]
     pub(super) dir: Option<PathBuf>,
     #[command(flatten)]
@@ -61,16 +61,16 @@ pub(super) enum Driver {
 #[derive(Args)]
 #[command(next_help_heading = "Options of --driver local")]
 pub(super) struct LocalOptions {
-    /// Storage nodes [default: 5]
+    /// Start this many storage nodes [default: 5]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=32))]
     pub(super) nodes: Option<u32>,
-    /// Nodes of the meta group alone; 0: the storage nodes are its members [default: 3]
+    /// Start this many dedicated meta nodes; with 0, the storage nodes form the meta group [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=7))]
     pub(super) meta: Option<u32>,
-    /// Front nodes [default: 2]
+    /// Start this many front nodes [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(super) fronts: Option<u32>,
-    /// The binary to test [default: beside this one]
+    /// Test this oteld binary [default: next to jepsen-lite]
     #[arg(long)]
     pub(super) oteld: Option<PathBuf>,
 }
@@ -78,43 +78,44 @@ pub(super) struct LocalOptions {
 #[derive(Args)]
 #[command(next_help_heading = "Options of --driver compose; OTELD_IMAGE names the image of cluster.yml")]
 pub(super) struct ComposeOptions {
-    /// Compose file with services storage-N, front-N and perhaps meta-N; several add up as for docker compose
+    /// Use this Compose file, with services storage-N, front-N and optionally meta-N; repeat to merge files
     /// [default: cluster.yml]
     #[arg(long, value_name = "FILE")]
     pub(super) compose_file: Vec<PathBuf>,
-    /// Name of the project, which must not exist; what it has is removed at the end [default: oteld-jepsen]
+    /// Create a new Compose project with this name; its containers and volumes are deleted at the end
+    /// [default: oteld-jepsen]
     #[arg(long, value_name = "NAME")]
     pub(super) project: Option<String>,
-    /// Leave containers and volumes at the end
+    /// Keep containers and volumes after the run
     #[arg(long)]
     pub(super) keep: bool,
 }
 
 impl RunOptions {
-    /// Whether all that was told is for the driver.
+    /// Validates the options against the selected driver.
     ///
     /// # Errors
-    /// What is for the other one.
+    /// Fails if an option belongs to the other driver or the shard count is not a power of two.
     pub(super) fn check(&self) -> Result<(), String> {
         let LocalOptions { nodes, meta, fronts, oteld } = &self.local;
         let ComposeOptions { compose_file, project, keep } = &self.compose;
         let of_local = [
-            ("--nodes", nodes.is_some(), "the Compose file says which nodes there are"),
-            ("--meta", meta.is_some(), "the Compose file says which nodes there are"),
-            ("--fronts", fronts.is_some(), "the Compose file says which nodes there are"),
+            ("--nodes", nodes.is_some(), "the Compose file defines the nodes"),
+            ("--meta", meta.is_some(), "the Compose file defines the nodes"),
+            ("--fronts", fronts.is_some(), "the Compose file defines the nodes"),
             ("--oteld", oteld.is_some(), "it tests an image: name it in OTELD_IMAGE"),
         ];
         let of_compose = [
-            ("--compose-file", !compose_file.is_empty(), "it starts processes"),
-            ("--project", project.is_some(), "it starts processes"),
-            ("--keep", *keep, "it keeps data and logs, and its processes end with it"),
+            ("--compose-file", !compose_file.is_empty(), "it runs processes, not containers"),
+            ("--project", project.is_some(), "it runs processes, not containers"),
+            ("--keep", *keep, "it always keeps data and logs and stops its processes"),
         ];
         let (driver, foreign) = match self.driver {
             Driver::Local => ("local", of_compose.as_slice()),
             Driver::Compose => ("compose", of_local.as_slice()),
         };
         match foreign.iter().find(|(_, is_told, _)| *is_told) {
-            Some((option, _, why)) => Err(format!("{option} is not for --driver {driver}: {why}")),
+            Some((option, _, why)) => Err(format!("{option} is not supported by --driver {driver}: {why}")),
             None if self.shards.is_some_and(|shards| !shards.is_power_of_two()) => {
                 Err(format!("--shards {} is not a power of two", self.shards.unwrap_or_default()))
             }
@@ -123,22 +124,24 @@ impl RunOptions {
     }
 }
 
-/// `90s`, `10m`, `2h`.
+/// Parses a duration such as `90s`, `10m` or `2h`.
 fn time(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text).ok().map(|duration| duration.as_secs()) {
         Some(seconds @ 10..=864_000) => Ok(Duration::from_secs(seconds)),
         Some(seconds) => Err(format!("{seconds} s is not between 10 s and 10 days")),
-        None => Err(format!("`{text}` is no time such as 90s, 10m or 2h")),
+        None => Err(format!("invalid duration `{text}`: expected a value such as 90s, 10m or 2h")),
     }
 }
 
-/// `500`, `20k`.
+/// Parses a rate such as `500` or `20k`.
 fn rate(text: &str) -> Result<u64, String> {
     let items = match text.strip_suffix('k') {
         Some(thousands) => thousands.parse::<u64>().ok().and_then(|thousands| thousands.checked_mul(1_000)),
         None => text.parse().ok(),
     };
-    items.filter(|items| *items > 0).ok_or_else(|| format!("`{text}` is no rate such as 500 or 20k"))
+    items
+        .filter(|items| *items > 0)
+        .ok_or_else(|| format!("invalid rate `{text}`: expected a value such as 500 or 20k"))
 }
 
 #[cfg(test)]
@@ -172,11 +175,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_another_driver_is_refused() {
+    fn options_of_the_other_driver_are_rejected() {
         for (arguments, reason) in [
-            (&["--keep"][..], "--keep is not for --driver local"),
-            (&["--compose-file", "x.yml"], "--compose-file is not for --driver local"),
-            (&["--driver", "compose", "--nodes", "5"], "--nodes is not for --driver compose"),
+            (&["--keep"][..], "--keep is not supported by --driver local"),
+            (&["--compose-file", "x.yml"], "--compose-file is not supported by --driver local"),
+            (&["--driver", "compose", "--nodes", "5"], "--nodes is not supported by --driver compose"),
             (&["--driver", "compose", "--oteld", "/bin/oteld"], "OTELD_IMAGE"),
             (&["--shards", "12"], "power of two"),
         ] {

@@ -1,4 +1,4 @@
-//! The clients' work in a run: targets, rates and patience.
+//! Workload configuration for a real cluster: targets, rates and timeouts.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use jepsen_lite::workload::item::Run;
 use oteld_env::{Env, Random};
 use tokio::sync::watch;
 
-/// How long after the last fault everything must be served.
+/// Time allowed for full recovery after the last fault.
 pub(super) const RECOVER_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn work_with(work: Work, members: &[String], run: Run, plan: Plan) -> Vec<String> {
@@ -30,7 +30,7 @@ pub(super) async fn work_with(work: Work, members: &[String], run: Run, plan: Pl
     let (phases, phase) = watch::channel(Phase::Work);
     let mut healing = work.healing.clone();
     tokio::task::spawn_local(async move {
-        // The driver goes only after the clients.
+        // The driver outlives the clients.
         if healing.wait_for(|healing| *healing).await.is_ok() {
             phases.send_replace(Phase::Heal);
         }
@@ -44,7 +44,7 @@ pub(super) fn plan(rate: u64) -> Plan {
     Plan {
         writers: 8,
         items_per_second: rate,
-        // About fifty requests a second, so that the rate is not that of connections.
+        // About 50 requests per second, so that connection setup does not limit the rate.
         items_per_request: 1..(rate / 25).clamp(8, 4_000),
         says_again: false,
         readers: 4,
@@ -52,9 +52,9 @@ pub(super) fn plan(rate: u64) -> Plan {
         cell: 4_096,
         meta_sessions: 3,
         move_pause_ms: 400..4_000,
-        // Copies take long under constant faults: without a bound, no shard would rest.
+        // Moves are slow under constant faults. Without a limit, every shard would always be moving.
         moving_max: 8,
-        // Two stores copy all that a shard has, which takes a while at tens of thousands of items a second.
+        // Growing a replica set copies the shard to two stores, which is slow at high write rates.
         grow_one_in: 60,
         later_shards: 0,
         probes: true,

@@ -1,4 +1,4 @@
-//! Scenarios that broke other stores.
+//! Scenarios based on known failures of other storage systems.
 
 use super::Scenario;
 use super::shapes::*;
@@ -29,7 +29,8 @@ pub(super) const KNOWN: &[Scenario] = &[
         what: "bits flip on one replica, then it is the only one that answers",
         shape: flushes_often_and_is_read_often,
         faults: |script| {
-            // Few, so that the store is not given up at once, and what they hit still decodes; then many.
+            // First flip few bits, so that the data still decodes and the store is not quarantined at once;
+            // then many.
             for (round, bits) in [3, 3, 3_000].into_iter().enumerate() {
                 let at_ms = 5_000 + 8_000 * round as u64;
                 let node = script.node(0);
@@ -43,7 +44,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "two-crashes-before-the-first-flush",
         known_from: "Loki 14848",
-        what: "a node crashes, replays its log, takes new rows, and crashes again before anything was flushed",
+        what: "a node crashes, replays its WAL, accepts new rows, and crashes again before its first flush",
         shape: never_flushes,
         faults: |script| {
             for place in 0..3 {
@@ -58,7 +59,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "replay-after-a-flush-that-was-cut-off",
         known_from: "Loki 3378",
-        what: "power is lost between a flush's commit and the log's release, so that rows are replayed that segments hold",
+        what: "power is lost between a flush commit and WAL truncation, so already flushed rows are replayed",
         shape: flushes_often,
         faults: |script| {
             let points = ["flush.after_commit", "flush.segment_written", "flush.before_commit"];
@@ -71,7 +72,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "a-retry-overtakes-its-original",
         known_from: "Elasticsearch 8788",
-        what: "what a front sends is held on its way, the client retries through the other, then the original arrives",
+        what: "a front's writes are delayed, the client retries through another front, then the original arrives",
         shape: three,
         faults: |script| {
             for round in 0..6 {
@@ -85,7 +86,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "reply-lost-then-power-lost",
         known_from: "ClickHouse 111196",
-        what: "replicas append, their answers are lost, they crash, and the retry must not be taken for applied",
+        what: "replicas append, lose their responses and crash; the retry must not be treated as already applied",
         shape: three,
         faults: |script| {
             for round in 0..5 {
@@ -102,7 +103,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "retries-outlive-restarts",
         known_from: "ClickHouse 121174",
-        what: "clients still retry after nodes were flushed, merged and restarted: no window of deduplication may be over",
+        what: "clients retry across flushes, compactions and restarts; deduplication must still work",
         shape: flushes_often,
         faults: |script| {
             for round in 0..4 {
@@ -117,7 +118,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "a-replica-fails-while-another-is-waited-for",
         known_from: "ClickHouse 54543",
-        what: "one replica is out of reach, a second fails its append, and the quorum is waited for again",
+        what: "one replica is unreachable and a second fails its append while the front waits for a quorum",
         shape: three,
         faults: |script| {
             for round in 0..5_usize {
@@ -133,7 +134,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "a-member-is-removed-and-added-again",
         known_from: "ClickHouse 118740",
-        what: "shards leave stores and come back to them, with no restart between, while stores miss some of it",
+        what: "shards leave stores and return without a restart, while the stores are intermittently partitioned",
         shape: four,
         faults: |script| {
             for round in 0..6_usize {
@@ -147,7 +148,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "a-node-returns-after-its-peers-forgot",
         known_from: "InfluxDB 4205",
-        what: "a node is away until its peers' logs no longer reach back, and must catch up by a snapshot",
+        what: "a node is down until its peers truncate their WALs, and must catch up from a snapshot",
         shape: flushes_often,
         faults: |script| {
             script.add(2_000, 20_000, Fault::Kill { nodes: vec![script.node(0)] });
@@ -174,13 +175,13 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "partial-answers-end-with-the-fault",
         known_from: "VictoriaMetrics 7332",
-        what: "fronts reach one replica only, which missed something, and answer partially; afterwards nothing of that may be left",
+        what: "fronts reach only one stale replica and return partial responses, which must stop after healing",
         shape: three,
         faults: |script| {
             for round in 0..2 {
                 let (at_ms, single) =
                     (1_500 + 14_500 * round, |cut| Fault::Partition { shape: Cut::Single, cut });
-                // What the others acknowledge meanwhile is missing where fronts look next.
+                // The only replica that fronts can reach next misses the writes acknowledged here.
                 script.add(at_ms, 3_000, single(script.both_ways(&script.node(2))));
                 let (one, other) = (script.node(0), script.node(1));
                 let cut = [script.both_ways(&one), script.both_ways(&other)].concat();
@@ -192,13 +193,13 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "fronts-that-know-nodes-in-another-order",
         known_from: "VictoriaMetrics 7898",
-        what: "fronts start at other times with other copies of the metadata, and must place everything alike",
+        what: "fronts restart with different copies of the metadata and must route data identically",
         shape: five,
         faults: |script| {
             for round in 0..6_usize {
                 let at_ms = 1_500 + 4_500 * round as u64;
                 let front = script.front(round % 2);
-                // Requests are under way in it when it dies.
+                // The front has requests in flight when it is killed.
                 let cut = script.both_ways(&front);
                 script.add(at_ms - 500, 500, Fault::Partition { shape: Cut::Single, cut });
                 script.add(at_ms, 800, Fault::Kill { nodes: vec![front] });
@@ -224,7 +225,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "late-answers-of-a-node-that-was-frozen",
         known_from: "etcd 20418",
-        what: "everything to and from a node is frozen, the others go on, and then it all arrives",
+        what: "all traffic of one node is buffered while the cluster continues, then delivered at once",
         shape: three,
         faults: |script| {
             for round in 0..6_usize {
@@ -237,7 +238,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "one-node-alone-crashes",
         known_from: "etcd 14370",
-        what: "a single replica acknowledges, loses power, and is the only one who can know",
+        what: "the only replica acknowledges writes and loses power at various crash points",
         shape: one,
         faults: |script| {
             let points = [
@@ -257,7 +258,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "one-node-alone-writes-and-crashes",
         known_from: "etcd 14370",
-        what: "a single replica loses power in the middle of its writes, so that groups of its log are torn",
+        what: "the only replica loses power mid-write, leaving torn WAL records",
         shape: one_that_never_flushes,
         faults: |script| {
             for round in 0..12 {
@@ -277,7 +278,7 @@ pub(super) const KNOWN: &[Scenario] = &[
                 for node in script.storage() {
                     script.add(at_ms, 1_700, Fault::Disk { node, how: DiskHow::FailedSync });
                 }
-                // Before the fault ends, with a restart.
+                // Lose power before the disk fault ends, since that restarts the node.
                 script.add(at_ms + 700, 600, Fault::Power { nodes: script.storage() });
             }
         },
@@ -286,7 +287,7 @@ pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
         name: "a-leader-that-was-deposed-answers",
         known_from: "etcd and Consul, Jepsen analysis of 2014",
-        what: "each meta member in turn hears nobody, while clients reach it and the others elect another leader",
+        what: "each meta member in turn is partitioned from its peers, which elect a new leader, but not from clients",
         shape: with_meta,
         faults: |script| {
             for round in 0..3_usize {

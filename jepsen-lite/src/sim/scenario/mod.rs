@@ -1,7 +1,7 @@
-//! Scenarios by name: what broke others, done to oteld on purpose.
+//! Named, scripted failure scenarios.
 //!
-//! Each fixes the cluster's shape and its faults; the seed decides their exact times, what clients do and every order.
-//! A scenario that did not really happen, by its own proof, is unknown.
+//! Each fixes the cluster configuration and the faults. The seed determines exact timing, the workload and
+//! scheduling. The result is unknown if the scenario's required events did not occur.
 
 mod known;
 mod rules;
@@ -16,15 +16,15 @@ use crate::nemesis::fault::{Fault, Link};
 use crate::nemesis::schedule::Timed;
 use crate::nemesis::topology::Topology;
 
-/// A scenario.
+/// A named cluster configuration and fault script.
 pub struct Scenario {
     pub name: &'static str,
-    /// Where it happened.
+    /// Origin of the scenario: another system's bug report or an oteld protocol rule.
     pub known_from: &'static str,
     pub what: &'static str,
     pub(super) shape: fn() -> Shape,
     faults: fn(&mut Script<'_>),
-    /// What must have happened at least once, by the names of [`crate::history::evidence`].
+    /// Counters from [`crate::history::evidence`] that must be nonzero for the scenario to count.
     pub proof: &'static [&'static str],
 }
 
@@ -37,7 +37,7 @@ impl Scenario {
         Scenario::all().find(|scenario| scenario.name == name)
     }
 
-    /// Its faults, from `from_ms` on.
+    /// Builds the scenario's fault schedule, starting at `from_ms`.
     pub(super) fn schedule(&self, topology: &Topology, seed: u64, from_ms: u64) -> Vec<Timed> {
         let random = Random::from_seed(seed ^ 0x5ce0);
         let mut script = Script { topology, random, from_ms, faults: Vec::new() };
@@ -49,7 +49,7 @@ impl Scenario {
     }
 }
 
-/// Faults that are being written down.
+/// Builder for a scenario's fault schedule.
 struct Script<'a> {
     topology: &'a Topology,
     random: Random,
@@ -58,7 +58,7 @@ struct Script<'a> {
 }
 
 impl Script<'_> {
-    /// Times are about so, after the start.
+    /// Schedules a fault `at_ms` after the scenario starts, plus random jitter.
     fn add(&mut self, at_ms: u64, lasts_ms: u64, fault: Fault) {
         let at_ms = self.from_ms + at_ms + self.random.in_range(0..90);
         self.faults.push(Timed { id: 0, at_ms, lasts_ms, fault });
@@ -74,7 +74,7 @@ impl Script<'_> {
         self.topology.storage[place].clone()
     }
 
-    /// Three storage nodes, with every round another one first.
+    /// Returns the first three storage nodes, rotated by `round`.
     fn in_turn(&self, round: usize) -> [String; 3] {
         [0, 1, 2].map(|place| self.node((round + place) % 3))
     }
@@ -95,20 +95,20 @@ impl Script<'_> {
         self.topology.storage.iter().map(|node| (front.to_owned(), node.clone())).collect()
     }
 
-    /// What storage nodes send to fronts.
+    /// Returns all links from storage nodes to fronts.
     fn links_from_storage(&self) -> Vec<Link> {
         let fronts = &self.topology.fronts;
         let links = self.topology.storage.iter();
         links.flat_map(|node| fronts.iter().map(move |front| (node.clone(), front.clone()))).collect()
     }
 
-    /// Between each of some and each of others, in both directions.
+    /// Returns all links between `some` and `others`, in both directions.
     fn between(&self, some: &[String], others: &[String]) -> Vec<Link> {
         let pairs = some.iter().flat_map(|one| others.iter().map(move |other| (one.clone(), other.clone())));
         pairs.flat_map(|(one, other)| [(one.clone(), other.clone()), (other, one)]).collect()
     }
 
-    /// Between a node and everybody else.
+    /// Returns all links to and from `node`.
     fn both_ways(&self, node: &str) -> Vec<Link> {
         let others = self.topology.all().into_iter().filter(|other| other != node);
         others.flat_map(|other| [(node.to_owned(), other.clone()), (other, node.to_owned())]).collect()

@@ -1,4 +1,4 @@
-//! Scenarios for the rules and promises of oteld, each where breaking one would show.
+//! Scenarios designed to expose violations of specific oteld protocol rules and guarantees.
 
 use super::Scenario;
 use super::shapes::*;
@@ -24,7 +24,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "one-node-alone-merges-and-crashes",
         known_from: "PROTOCOL, failure 9",
-        what: "a single replica loses power around the commits of its merges",
+        what: "the only replica loses power just before or after compaction commits",
         shape: one_that_flushes_often,
         faults: |script| {
             for round in 0..12_u64 {
@@ -37,7 +37,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "segments-move-to-an-object-store-that-fails",
         known_from: "PROTOCOL, failure 9",
-        what: "calls of the object store fail, some after they worked, a disk is lost, and stores lose power around the commits",
+        what: "object store calls fail, some after taking effect, a disk is lost, and stores lose power during tiering",
         shape: tiers,
         faults: |script| {
             for round in 0..5_usize {
@@ -47,7 +47,7 @@ pub(super) const RULES: &[Scenario] = &[
                 let points = ["tiering.uploaded", "tiering.before_commit", "tiering.uploaded", "shelf.named"];
                 script.crash_at(at_ms + 1_000, 1_500, round % 3, points[round % 4]);
             }
-            // Its replacement receives into the object store, and is the one that loses power in the fourth round.
+            // The replacement store stages segments in the object store, and loses power in the fourth round.
             script.add(18_700, 500, Fault::Wipe { node: script.node(0) });
         },
         proof: &[evidence::STORE_STRUCK, evidence::TIERINGS, evidence::WIPED],
@@ -55,10 +55,10 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "the-number-of-shards-changes",
         known_from: "PROTOCOL, LAYOUTS",
-        what: "new shards take over while fronts do not hear of it, requests are sent again across the change, and stores die",
+        what: "the shard count changes while a front has stale metadata, requests are retried, and stores are killed",
         shape: changes_its_shards,
         faults: |script| {
-            // A front that has not heard of it when the first rows come that belong to the new shards.
+            // One front is unaware of the change when the first rows for the new shards arrive.
             let (front, meta) = (vec![script.topology.fronts[0].clone()], script.topology.meta.clone());
             let cut = script.between(&front, &meta);
             script.add(0, 20_000, Fault::Partition { shape: Cut::Halves, cut });
@@ -71,8 +71,8 @@ pub(super) const RULES: &[Scenario] = &[
     },
     Scenario {
         name: "the-only-holder-is-lost",
-        known_from: "promise P1",
-        what: "fronts reach one replica alone, and then its disk is gone: it must not have been enough",
+        known_from: "guarantee P1",
+        what: "fronts reach only one replica, which then loses its disk; its writes must not have been acknowledged",
         shape: with_meta,
         faults: |script| {
             let (alone, others) = (script.node(0), [script.node(1), script.node(2)]);
@@ -86,7 +86,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "fronts-that-lag-behind-moves",
         known_from: "PROTOCOL, failure 4",
-        what: "shards move while fronts and restarted stores hear nothing of the metadata, and go by old maps",
+        what: "shards move while fronts and restarted stores are cut off from the meta group and use stale shard maps",
         shape: five_with_meta,
         faults: |script| {
             for round in 0..4_usize {
@@ -107,7 +107,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "moves-to-stores-that-fronts-do-not-reach",
         known_from: "PROTOCOL, F1",
-        what: "shards move from stores that fronts reach to others that they do not: both sets must have a majority",
+        what: "shards move to stores that fronts cannot reach; writes need a quorum of both replica sets",
         shape: five_with_meta,
         faults: |script| {
             for round in 0..7_usize {
@@ -121,7 +121,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "crashes-in-the-middle-of-moves",
         known_from: "PROTOCOL, M2 to M6",
-        what: "shards move while those that come, those that leave, and the one who drives are killed in turn",
+        what: "shards move while new replicas, old replicas and the leader lose power in turn",
         shape: five,
         faults: |script| {
             for round in 0..12_usize {
@@ -133,8 +133,8 @@ pub(super) const RULES: &[Scenario] = &[
     },
     Scenario {
         name: "shards-move-and-nothing-else-happens",
-        known_from: "promise P7",
-        what: "all shards move again and again while nothing fails: nobody may wait for an acknowledgement",
+        known_from: "guarantee P7",
+        what: "shards move constantly without faults; writes must not stall",
         shape: four,
         faults: |_| {},
         proof: &[evidence::MOVES_FINISHED],
@@ -155,8 +155,8 @@ pub(super) const RULES: &[Scenario] = &[
     },
     Scenario {
         name: "no-meta-majority",
-        known_from: "promise P10",
-        what: "the meta group has no majority for long, and nothing else is wrong: data must flow",
+        known_from: "guarantee P10",
+        what: "the meta group loses its quorum for a long time; writes and reads must continue",
         shape: with_meta,
         faults: |script| {
             let nodes = vec![script.meta(0), script.meta(1)];
@@ -169,7 +169,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "retries-reach-stores-that-still-write",
         known_from: "PROTOCOL, A1",
-        what: "disks are slow, fronts die over what they sent, clients retry through the other, and all lose power",
+        what: "disks are slow, a front dies with writes in flight, clients retry elsewhere, and all stores lose power",
         shape: three,
         faults: |script| {
             for round in 0..6_usize {
@@ -187,7 +187,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "programs-say-the-same-again",
         known_from: "PROTOCOL, F4",
-        what: "requests with the same bytes come to both fronts, which lose their stores: some are retries, and all others count",
+        what: "identical requests reach both fronts while stores are down; only true retries may be deduplicated",
         shape: says_again,
         faults: |script| {
             for round in 0..5_usize {
@@ -201,23 +201,23 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "seen-before-others-hold-it",
         known_from: "PROTOCOL, failure 11",
-        what: "one replica has what the others still write and clients read it; then it is gone, and they lose power",
+        what: "clients read rows that only one replica has synced; that replica is killed and the others lose power",
         shape: one_shard,
         faults: |script| {
-            // Fronts ask a node last for some seconds after it failed: between two rounds that is forgotten.
+            // Fronts deprioritize a failed node for a few seconds, so space the rounds further apart.
             for round in 0..3_usize {
                 let at_ms = 1_500 + 10_000 * round as u64;
                 let [first, second, third] = script.in_turn(round);
                 let others = [second, third];
-                // Beyond the loss of power, which comes up to 375 ms late: what waits for the first sync would be written
-                // at once when it ends.
+                // Outlast the power loss, which may be up to 375 ms late. Otherwise, queued writes would be
+                // synced as soon as the slowdown ends.
                 for node in others.clone() {
                     script.add(at_ms, 1_200, Fault::Disk { node, how: DiskHow::Slow { ms: 1_500 } });
                 }
                 script.add(at_ms + 1_000, 5_500, Fault::Kill { nodes: vec![first] });
-                // Until clients gave up what they would send again.
+                // Stay down until the clients stop retrying.
                 script.add(at_ms + 1_000, 1_500, Fault::Power { nodes: others.into() });
-                // New connections are found dead sooner than those that were good.
+                // Failures are detected sooner on new connections than on established ones.
                 script.add(at_ms + 1_000, 1_200, Fault::Kill { nodes: script.topology.fronts.clone() });
             }
         },
@@ -226,7 +226,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "rows-that-came-by-snapshot-go-on",
         known_from: "PROTOCOL, T2",
-        what: "one replica alone takes rows, another gets them from it by a snapshot and is the only one left to pass them on",
+        what: "a replica receives rows only by snapshot and becomes the only source for the third replica",
         shape: short_logs,
         faults: |script| {
             let (first, second, third) = (script.node(0), script.node(1), script.node(2));
@@ -234,7 +234,8 @@ pub(super) const RULES: &[Scenario] = &[
             let single = |cut| Fault::Partition { shape: Cut::Single, cut };
             let one = std::slice::from_ref(&first);
             script.add(1_500, 8_000, single(script.between(one, &[second.clone(), third.clone()])));
-            // It has them by a snapshot alone, and its log stays where the third one knows it.
+            // The second replica gets the rows only by snapshot, so its WAL stays at the position the third
+            // one knows.
             script.add(1_500, 15_500, single(script.between(&fronts, &[second])));
             let away = [vec![first.clone()], fronts].concat();
             script.add(1_500, 15_500, single(script.between(&[third], &away)));
@@ -245,7 +246,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "single-copies-move-on-slow-disks",
         known_from: "PROTOCOL, M2",
-        what: "shards with one replica move away while what was sent to it still waits for its disk",
+        what: "single-replica shards move while their writes still wait for a slow disk",
         shape: single_copies,
         faults: |script| {
             for round in 0..7_usize {
@@ -258,7 +259,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "fronts-miss-the-end-of-moves",
         known_from: "PROTOCOL, E2 and F1",
-        what: "shards leave the one slow store that fronts reach, for stores that they do not, and nobody tells them",
+        what: "shards move from the one slow store that fronts reach to unreachable stores, unknown to the fronts",
         shape: single_copies,
         faults: |script| {
             for round in 0..5_usize {
@@ -276,7 +277,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "fronts-reach-only-a-store-that-is-left",
         known_from: "PROTOCOL, F1",
-        what: "shards are about to leave a store when it and the fronts are cut off from everybody else",
+        what: "shards are about to leave a store when that store and the fronts are partitioned from all other nodes",
         shape: single_copies_always_moving,
         faults: |script| {
             for round in 0..5_usize {
@@ -297,7 +298,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "a-fence-outlives-its-store",
         known_from: "PROTOCOL, E3",
-        what: "a store is fenced and loses power; what fronts sent before arrives when it is back, and hears nobody else",
+        what: "a fenced store loses power, restarts in isolation, and receives delayed writes from the fronts",
         shape: single_copies,
         faults: |script| {
             for round in 0..4_usize {
@@ -320,7 +321,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "a-store-is-fenced-while-its-disk-is-full",
         known_from: "PROTOCOL, failure 3",
-        what: "a store with a full disk is fenced, loses power, and comes back where only fronts with old maps reach it",
+        what: "a store with a full disk is fenced, loses power, and is then reachable only by fronts with stale maps",
         shape: single_copies_in_logs,
         faults: |script| {
             for round in 0..4_usize {
@@ -330,7 +331,7 @@ pub(super) const RULES: &[Scenario] = &[
                 script.add(at_ms, 5_800, Fault::Partition { shape: Cut::Halves, cut });
                 let links = script.between(&fronts, std::slice::from_ref(&fenced));
                 script.add(at_ms + 100, 3_800, Fault::Link { links, how: LinkHow::Hold });
-                // Until it is off: with space, it would save what it knows of the shard map.
+                // Keep the disk full until the power loss, so that the node cannot persist its shard map.
                 script.add(at_ms + 200, 3_300, Fault::Disk { node: fenced.clone(), how: DiskHow::NoSpace });
                 let others = script.topology.all().into_iter();
                 let others =
@@ -345,7 +346,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "sets-shrink-to-those-that-missed-something",
         known_from: "PROTOCOL, failure 1",
-        what: "shards go from three replicas to one while one store gets nothing of what the others acknowledge",
+        what: "shards shrink from three replicas to one while one store misses all acknowledged writes",
         shape: one_copy_or_three,
         faults: |script| {
             for round in 0..5_usize {
@@ -360,7 +361,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "a-store-acknowledges-and-comes-back-empty",
         known_from: "PROTOCOL, failure 4",
-        what: "one store alone takes a part, leaves the set and comes back without it; then another one alone takes the part",
+        what: "one store accepts a write, leaves the replica set and rejoins empty; then a second store accepts it",
         shape: four_with_patient_clients,
         faults: |script| {
             for round in 0..3_usize {
@@ -377,14 +378,15 @@ pub(super) const RULES: &[Scenario] = &[
                     shape: Cut::Halves,
                     cut: script.between(&fronts, stores),
                 };
-                // Messages that wait, and are not lost: who is heard again answers at once.
+                // Buffer messages instead of dropping them, so that the node responds as soon as the link
+                // recovers.
                 let links = script.between(&fronts, std::slice::from_ref(&second));
                 let faults = [
                     (0, 1_600, alone(&first)),
                     (0, 7_500, unheard(&rest)),
                     (0, 5_500, Fault::Link { links, how: LinkHow::Hold }),
                     (200, 1_300, Fault::Drain { node: first.clone() }),
-                    // Its connections are cut: those of another process are new.
+                    // Restart the node to replace its partitioned connections.
                     (1_600, 300, Fault::Kill { nodes: vec![first.clone()] }),
                     (1_600, 5_900, unheard(std::slice::from_ref(&first))),
                     (5_400, 3_000, alone(&second)),
@@ -399,7 +401,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "old-sets-are-asked-after-a-move",
         known_from: "PROTOCOL, failure 2",
-        what: "a front and a store miss a move; then they reach one store of the old set, and others acknowledge in the new",
+        what: "a front and a store miss a move and query the old replica set while the new set accepts writes",
         shape: four_with_one_shard,
         faults: |script| {
             for round in 0..3_usize {
@@ -420,7 +422,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "one-clock-runs-far-ahead",
         known_from: "PROTOCOL, failure 13",
-        what: "data is kept for an hour, and the clock of one storage node after the other is hours ahead",
+        what: "retention is one hour, and each storage node's clock in turn jumps hours ahead",
         shape: kept_for_an_hour,
         faults: |script| {
             for round in 0..3_usize {
@@ -434,7 +436,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "who-elected-a-leader-restarts-beside-the-old-one",
         known_from: "PROTOCOL, failure 15",
-        what: "a leader is cut off, another is elected, and one who voted for it restarts where only the old one reaches it",
+        what: "a leader is partitioned and replaced; a member that voted restarts and can reach only the old leader",
         shape: with_many_sessions,
         faults: |script| {
             for round in 0..3_usize {
@@ -451,7 +453,7 @@ pub(super) const RULES: &[Scenario] = &[
                 cut(3_400, 9_400, &old, &new);
                 cut(3_400, 6_400, &old, &voter);
                 cut(6_400, 9_400, &voter, &new);
-                // Who stays up is the first to ask for votes.
+                // The member that stays up starts an election first.
                 script.add(at_ms, 1_500, Fault::Power { nodes: vec![voter.clone(), new] });
                 script.add(at_ms + 6_500, 100, Fault::Power { nodes: vec![voter] });
             }
@@ -461,7 +463,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "meta-members-restart-in-an-instant",
         known_from: "track record, seed 34",
-        what: "each meta member in turn loses power and is back at once, so that a leader goes on leading within its term",
+        what: "each meta member in turn loses power and restarts at once, so a leader resumes in the same term",
         shape: with_many_sessions,
         faults: |script| {
             for round in 0..13_usize {

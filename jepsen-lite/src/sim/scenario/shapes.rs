@@ -1,4 +1,4 @@
-//! Clusters that scenarios ask for, each with what its clients do.
+//! Cluster and workload configurations for the scenarios.
 
 use std::time::Duration;
 
@@ -10,19 +10,20 @@ pub(super) fn three() -> Shape {
     Shape::of(Topology::new(3, 0, 2), 3)
 }
 
-/// Programs log the same line several times in a millisecond.
+/// A workload that logs the same line several times per millisecond, in identical requests.
 pub(super) fn says_again() -> Shape {
     let shape = three();
     Shape { plan: Plan { says_again: true, ..shape.plan }, ..shape }
 }
 
-/// Shards move so often that each comes back to where it was.
+/// Four storage nodes, with moves so frequent that shards return to earlier replicas.
 pub(super) fn four() -> Shape {
     let shape = Shape { shards: 4, ..Shape::of(Topology::new(4, 0, 2), 3) };
     Shape { plan: Plan { move_pause_ms: 100..800, ..shape.plan }, ..shape }
 }
 
-/// With one shard, an answer is complete where that one is. It moves once while a partition lasts, or twice.
+/// Four storage nodes and one shard, so that a response is complete if that shard is. The shard moves once or
+/// twice per partition.
 pub(super) fn four_with_one_shard() -> Shape {
     let shape = Shape { shards: 1, ..Shape::of(Topology::new(4, 3, 2), 3) }.impatient();
     Shape { plan: Plan { move_pause_ms: 2_000..5_000, ..shape.plan }, ..shape }
@@ -40,20 +41,20 @@ pub(super) fn with_meta() -> Shape {
     Shape::of(Topology::new(3, 3, 2), 3)
 }
 
-/// Something is asked of whoever leads at every moment.
+/// A workload with enough metadata sessions to keep the leader constantly busy.
 pub(super) fn with_many_sessions() -> Shape {
     let shape = with_meta();
     Shape { plan: Plan { meta_sessions: 12, ..shape.plan }, ..shape }
 }
 
-/// All sets of replicas grow and shrink all the time.
+/// A cluster whose replica sets constantly switch between one and three replicas.
 pub(super) fn one_copy_or_three() -> Shape {
     let shape = single_copies();
     Shape { plan: Plan { grow_one_in: 1, move_pause_ms: 100..600, ..shape.plan }, ..shape }
 }
 
-/// Shards stay where they are until a node is drained, whose log then has nothing of them either. What was sent meanwhile
-/// still waits, and each request is one part.
+/// Four storage nodes whose shards move only on a drain, with no WAL retention. Requests have one item each
+/// and timeouts long enough to outlast the drain.
 pub(super) fn four_with_patient_clients() -> Shape {
     let shape = Shape { shards: 4, ..Shape::of(Topology::new(4, 3, 2), 3) };
     let wait = Duration::from_secs(20);
@@ -75,23 +76,24 @@ pub(super) fn one() -> Shape {
     Shape::of(Topology::new(1, 0, 2), 1)
 }
 
-/// Two sets of replicas that share none.
+/// A cluster with replication factor 1, so that a move's old and new replica sets are disjoint.
 pub(super) fn single_copies() -> Shape {
     Shape::of(Topology::new(3, 3, 2), 1)
 }
 
-/// At every moment some shard is at each step of a move.
+/// Replication factor 1, with moves so frequent that some shard is always at each step of a move.
 pub(super) fn single_copies_always_moving() -> Shape {
     let shape = Shape { shards: 24, ..single_copies() };
     Shape { plan: Plan { move_pause_ms: 50..250, ..shape.plan }, ..shape }
 }
 
-/// Their logs reach back to the start, so that newcomers pull all they need from a store that can write nothing.
+/// Constantly moving single replicas that never flush, so that a new replica can catch up from the WAL of a
+/// store with a full disk.
 pub(super) fn single_copies_in_logs() -> Shape {
     Shape { memtable_bytes_max: 256 << 20, ..single_copies_always_moving() }
 }
 
-/// All that it knows is in its log.
+/// A single storage node that never flushes, so that all its data is in the WAL.
 pub(super) fn one_that_never_flushes() -> Shape {
     Shape { memtable_bytes_max: 256 << 20, ..one() }
 }
@@ -104,28 +106,28 @@ pub(super) fn flushes_often() -> Shape {
     Shape { memtable_bytes_max: 16 << 10, wal_keep_bytes: 4 << 10, ..three() }
 }
 
-/// What is on the disk of whoever answers is read before it is merged.
+/// Frequent flushes and reads, so that segments are read before they are compacted.
 pub(super) fn flushes_often_and_is_read_often() -> Shape {
     flushes_often().impatient()
 }
 
-/// The log of a replica that takes rows for some seconds does not reach back to what came before; that of one that
-/// takes none does.
+/// WAL retention so short that a few seconds of writes truncate it, while an idle replica keeps its entries.
 pub(super) fn short_logs() -> Shape {
     Shape { memtable_bytes_max: 4 << 10, wal_keep_bytes: 16 << 10, ..three() }.impatient()
 }
 
-/// Whoever answers has all rows, and waits for no other replica's disk that it need not wait for.
+/// A single shard, so that the queried replica has all rows and does not needlessly wait for another
+/// replica's disk.
 pub(super) fn one_shard() -> Shape {
     Shape { shards: 1, ..three() }.impatient()
 }
 
-/// Segments are in the object store as soon as they are written, and are merged there.
+/// A cluster that tiers segments to the object store immediately and compacts them there.
 pub(super) fn tiers() -> Shape {
     Shape { tiers: true, ..flushes_often() }
 }
 
-/// Rows of the run's first moments are in other shards than the rest.
+/// A cluster whose shard count changes shortly after the run starts.
 pub(super) fn changes_its_shards() -> Shape {
     let shape = with_meta();
     Shape { plan: Plan { later_shards: 12, ..shape.plan }, ..shape }

@@ -1,7 +1,7 @@
 //! Jaeger's query API (its UI's `/api`), under `/jaeger/api`.
 //!
-//! Source: jaeger `cmd/query/app/http_handler.go` and its documentation of the HTTP JSON API. A result that may
-//! miss rows says so in `errors`, beside its data.
+//! Source: jaeger `cmd/query/app/http_handler.go` and its documentation of the HTTP JSON API. A partial result
+//! carries both `data` and `errors`.
 
 mod params;
 mod shape;
@@ -27,7 +27,7 @@ use super::traces::{self, EVER, Failure, NOT_FOUND, Params};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
-/// The routes, with their prefix.
+/// Returns the Jaeger API routes, under `/jaeger/api`.
 pub fn router() -> Router<ReadState> {
     Router::new()
         .route("/jaeger/api/services", get(services))
@@ -40,7 +40,7 @@ pub fn router() -> Router<ReadState> {
         .route("/jaeger/api/v3/{*path}", get(v3))
 }
 
-/// A failure, as Jaeger writes it.
+/// An error rendered in Jaeger's JSON format.
 #[derive(Debug)]
 struct Failed(Failure);
 
@@ -59,7 +59,8 @@ impl IntoResponse for Failed {
     }
 }
 
-/// Data with its count, and what may be missing.
+/// Builds a successful response. Partial-result warnings in `incomplete` are added to `errors` and disable
+/// caching.
 fn success<T: Serialize>(
     data: T,
     total: usize,
@@ -92,7 +93,7 @@ async fn services(
     Ok(success(names, total, Vec::new(), found.incomplete))
 }
 
-/// Span names and kinds of a service in Jaeger's words.
+/// Returns a service's operations as (span name, span kind) pairs, and any partial-result warnings.
 async fn operations_of(
     state: &ReadState,
     context: &RequestContext,
@@ -129,7 +130,7 @@ async fn operations(
         return Err(QueryError::bad("parameter 'service' is required").into());
     };
     let kind = params.read("spanKind", |text| {
-        KIND_NAMES.iter().position(|name| *name == text).ok_or("it is not the name of a span kind")
+        KIND_NAMES.iter().position(|name| *name == text).ok_or("unknown span kind")
     })?;
     let (operations, incomplete) = operations_of(&state, &context, service).await?;
     let operations: Vec<Operation> = operations

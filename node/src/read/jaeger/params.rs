@@ -11,10 +11,10 @@ use oteld_query::traceql::ast::{AttributeScope, Expr, Field, KIND_NAMES, Op, Spa
 use super::shape::NO_SERVICE_NAME;
 use crate::read::traces::{EVER, Params, trace_id};
 
-/// Time that Jaeger looks back when no start is given: two days, in nanoseconds.
+/// Default search lookback, as in Jaeger: two days.
 const LOOKBACK_NANOS: u64 = 2 * 86_400 * 1_000_000_000;
 
-/// Traces that are found when no limit is given.
+/// Default maximum number of traces in a search result.
 const LIMIT: usize = 20;
 
 /// A request for `/api/traces`: a search, or traces by their ids.
@@ -24,19 +24,19 @@ pub(super) enum TracesQuery {
     Get { trace_ids: BTreeSet<[u8; 16]>, time_unix_nano: Range<u64> },
 }
 
-/// Reads the parameters of a search; `now` in nanoseconds since the Unix epoch.
+/// Parses the parameters of `/api/traces`. `now` is in Unix nanoseconds.
 pub(super) fn traces_query(params: &Params, now: u64) -> Result<TracesQuery, QueryError> {
     let start = params.read("start", micros)?;
     let end = params.read("end", micros)?;
     let trace_ids = params.all("traceID").map(trace_id).collect::<Result<BTreeSet<_>, _>>()?;
     if !trace_ids.is_empty() {
-        // The end is included in Jaeger.
+        // Jaeger's end time is inclusive.
         let time_unix_nano =
             start.unwrap_or(EVER.start)..end.map_or(EVER.end, |end| end.saturating_add(1_000));
         return Ok(TracesQuery::Get { trace_ids, time_unix_nano });
     }
     let end = end.unwrap_or(now);
-    // Jaeger's UI sends "custom" beside a start and an end of its own.
+    // Jaeger's UI sends `lookback=custom` along with an explicit start and end.
     let lookback = match start {
         Some(_) => None,
         None => params.read("lookback", duration)?,
@@ -44,7 +44,7 @@ pub(super) fn traces_query(params: &Params, now: u64) -> Result<TracesQuery, Que
     let start = start.unwrap_or_else(|| end.saturating_sub(lookback.unwrap_or(LOOKBACK_NANOS)));
     let limit = params.read("limit", str::parse::<usize>)?.unwrap_or(LIMIT);
     if limit == 0 {
-        return Err(QueryError::bad("invalid parameter limit: it has to be positive"));
+        return Err(QueryError::bad("invalid parameter limit: must be positive"));
     }
     Ok(TracesQuery::Find(SearchRequest {
         query: Spanset::Filter(Expr::And(conditions(params)?)),
@@ -55,7 +55,7 @@ pub(super) fn traces_query(params: &Params, now: u64) -> Result<TracesQuery, Que
     }))
 }
 
-/// The conditions of a search, all of which one span of a trace has to fulfil.
+/// Builds the search predicates. A trace matches if a single span satisfies all of them.
 fn conditions(params: &Params) -> Result<Vec<Expr>, QueryError> {
     let Some(service) = params.get("service") else {
         return Err(QueryError::bad("parameter 'service' is required"));
@@ -81,7 +81,7 @@ fn conditions(params: &Params) -> Result<Vec<Expr>, QueryError> {
     Ok(all)
 }
 
-/// `tag=key:value`, repeated, and `tags={"key":"value"}`.
+/// Parses tag filters from the repeatable parameters `tag=key:value` and `tags={"key":"value"}`.
 fn tags(params: &Params) -> Result<BTreeMap<String, String>, QueryError> {
     let mut tags = BTreeMap::new();
     for tag in params.all("tag") {
@@ -116,7 +116,8 @@ fn service_is(service: &str) -> Expr {
     }
 }
 
-/// A tag by its text. Tags that Jaeger's view makes out of a span's own fields are looked for there too.
+/// Builds the predicate for a tag filter. Tags that Jaeger derives from span fields, such as `error`, also
+/// match those fields.
 fn tag_is(key: String, value: String) -> Expr {
     let text = |field| Some(compare(field, Op::Eq, Value::Text(value.clone())));
     let own = match key.as_str() {
@@ -143,8 +144,9 @@ fn tag_is(key: String, value: String) -> Expr {
     }
 }
 
-/// The time range of `/api/traces/{id}`. Jaeger's own UI sends microseconds and Grafana milliseconds: a number
-/// below 10^14 (the year 5138 in milliseconds, 1973 in microseconds) is the latter.
+/// Parses the time range of `/api/traces/{id}` into nanoseconds. Jaeger's UI sends microseconds and Grafana
+/// milliseconds, so values below 10^14 (year 5138 in milliseconds, 1973 in microseconds) are treated as
+/// milliseconds.
 pub(super) fn time_of_trace(params: &Params) -> Result<Range<u64>, QueryError> {
     let read = |text: &str| {
         let number: u64 = text.parse()?;
@@ -156,7 +158,8 @@ pub(super) fn time_of_trace(params: &Params) -> Result<Range<u64>, QueryError> {
     Ok(start..end)
 }
 
-/// The time range of `/api/dependencies`: `lookback` (a day, when not given) up to `endTs` (now), in milliseconds.
+/// Parses the time range of `/api/dependencies` into nanoseconds, from the millisecond parameters `endTs`
+/// (default: now) and `lookback` (default: one day).
 pub(super) fn dependencies_time(params: &Params, now: u64) -> Result<Range<u64>, QueryError> {
     let nanos = |text: &str| text.parse::<u64>().map(|millis| millis.saturating_mul(1_000_000));
     let end = params.read("endTs", nanos)?.map_or(now, |end| end.saturating_add(1_000_000));
@@ -164,12 +167,12 @@ pub(super) fn dependencies_time(params: &Params, now: u64) -> Result<Range<u64>,
     Ok(end.saturating_sub(lookback)..end)
 }
 
-/// Nanoseconds of a time in microseconds.
+/// Parses a microsecond timestamp into nanoseconds.
 fn micros(text: &str) -> Result<u64, std::num::ParseIntError> {
     text.parse::<u64>().map(|micros| micros.saturating_mul(1_000))
 }
 
-/// Nanoseconds of a duration that is not negative.
+/// Parses a non-negative duration into nanoseconds.
 fn duration(text: &str) -> Result<u64, QueryError> {
     let nanos = parse_duration(text)?;
     u64::try_from(nanos).map_err(|_| QueryError::bad("a duration cannot be negative"))

@@ -12,20 +12,20 @@ use oteld_store::model::{AnyValue, Attributes, Resource, SpanEvent, SpanRow, Str
 use serde::Serialize;
 use serde_json::Value as Json;
 
-/// The service of resources that name none, as the Collector calls it.
+/// Placeholder service name for resources without `service.name`, same as in the OpenTelemetry Collector.
 pub(super) const NO_SERVICE_NAME: &str = "OTLPResourceNoServiceName";
 
-/// Integers up to here are exact in JavaScript; larger ones are written as strings.
+/// Largest integer that JavaScript represents safely. Larger values are serialized as strings.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// The body of every answer.
+/// JSON envelope of every Jaeger API response.
 #[derive(Debug, Serialize)]
 pub(super) struct Response<T> {
     pub(super) data: T,
     pub(super) total: usize,
     pub(super) limit: usize,
     pub(super) offset: usize,
-    /// `null` where there are none.
+    /// Errors and warnings; `null` if there are none.
     pub(super) errors: Option<Vec<ResponseError>>,
 }
 
@@ -76,7 +76,7 @@ struct Span {
     references: Vec<Reference>,
     /// Microseconds since the Unix epoch.
     start_time: u64,
-    /// Microseconds.
+    /// Span duration in microseconds.
     duration: u64,
     tags: Vec<Tag>,
     logs: Vec<Log>,
@@ -121,23 +121,23 @@ struct Process {
     tags: Vec<Tag>,
 }
 
-/// A trace id with all its digits. Jaeger leaves out an upper half of zeros, and breaks with that what looks for the id
-/// elsewhere, such as in logs.
+/// Formats a trace id as 32 hexadecimal digits. Jaeger omits an all-zero upper half, which breaks correlation
+/// with logs.
 pub(super) fn trace_id_text(trace_id: &[u8; 16]) -> String {
     hex::encode(trace_id)
 }
 
-/// The service of a resource in Jaeger's words.
+/// Returns the service name, or a placeholder if it is empty.
 pub(super) fn jaeger_service(name: &str) -> &str {
     if name.is_empty() { NO_SERVICE_NAME } else { name }
 }
 
-/// The kind of a span in Jaeger's words: empty where it has none.
+/// Returns Jaeger's name for an OTLP span kind; empty if the kind is unspecified.
 pub(super) fn jaeger_kind(kind: u8) -> &'static str {
     if (1..=5).contains(&kind) { kind_name(kind) } else { "" }
 }
 
-/// A trace of at least one span.
+/// Converts the spans of one trace to Jaeger's model. `rows` must not be empty.
 pub(super) fn trace(rows: &[SpanRow]) -> Trace {
     let mut processes: Vec<&Resource> = Vec::new();
     let mut process_of: BTreeMap<StreamId, usize> = BTreeMap::new();
@@ -177,7 +177,7 @@ fn span(row: &SpanRow, id: &[u8; 8], parent: &[u8; 8], process_id: String) -> Sp
     Span {
         trace_id: trace_id_text(&span.trace_id),
         span_id: hex::encode(id),
-        // The lower byte is W3C's trace flags; Jaeger knows no others.
+        // Jaeger supports only the W3C trace flags, in the low byte.
         flags: span.flags & 0xff,
         operation_name: span.name.to_string(),
         references: references(row, parent),
@@ -205,7 +205,8 @@ fn references(row: &SpanRow, parent: &[u8; 8]) -> Vec<Reference> {
     parent.into_iter().chain(links).collect()
 }
 
-/// Scope first, then attributes, then what OTLP has fields for: the Collector's order.
+/// Builds a span's Jaeger tags in the Collector's order: scope, attributes, then kind, status and trace
+/// state.
 fn span_tags(row: &SpanRow) -> Vec<Tag> {
     let span = &row.span;
     let mut tags = Vec::with_capacity(span.attributes.len() + 6);

@@ -1,4 +1,5 @@
-//! `drilldown-limits`: the limits by which Grafana's app for logs decides what to ask for and what to show.
+//! The `drilldown-limits` endpoint, from which Grafana Logs Drilldown learns the server's limits and
+//! features.
 
 use axum::Json;
 use axum::extract::State;
@@ -6,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::read::leaf_client::ReadState;
 
-/// Names as in Loki's configuration, `limits_config`. Patterns are not built, and the app does not ask for them then.
+/// Returns the query limits under Loki's `limits_config` names. Reports patterns as disabled, so that Grafana
+/// does not request them.
 pub(super) async fn limits(State(state): State<ReadState>) -> Json<Value> {
     Json(json!({
         "limits": {

@@ -1,4 +1,4 @@
-//! Errors as Loki sends them.
+//! Error responses in Loki's format.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -6,10 +6,10 @@ use http::StatusCode;
 use oteld_query::{QueryError, QueryErrorKind};
 use serde_json::json;
 
-/// Loki's status for a client that has gone away.
+/// HTTP status that Loki uses when the client disconnects.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// An HTTP status and the reason for it.
+/// A Loki API error: HTTP status and message.
 #[derive(Debug)]
 pub(super) struct LokiError {
     status: StatusCode,
@@ -39,7 +39,7 @@ impl std::fmt::Display for LokiError {
 impl From<QueryError> for LokiError {
     fn from(error: QueryError) -> Self {
         let status = match error.kind {
-            // Loki's limits are the query's fault too.
+            // Loki also reports exceeded limits as client errors.
             QueryErrorKind::BadQuery | QueryErrorKind::Limit => StatusCode::BAD_REQUEST,
             QueryErrorKind::NotSupported => StatusCode::NOT_IMPLEMENTED,
             QueryErrorKind::Timeout => StatusCode::GATEWAY_TIMEOUT,

@@ -1,4 +1,4 @@
-//! `detected_fields` and the values of one, from a sample of the newest entries.
+//! The `detected_fields` and `detected_field/{name}/values` endpoints, which sample the newest log entries.
 
 use axum::extract::{Path, State};
 use axum::response::Response;
@@ -12,13 +12,14 @@ use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{ask, respond};
 use crate::read::leaf_client::ReadState;
 
-/// Entries that are looked at without `line_limit`.
+/// Default `line_limit`: the number of log entries sampled for field detection.
 const LINES_DEFAULT: usize = 100;
 
-/// Fields or values that are shown without `limit`.
+/// Default maximum number of fields or values returned.
 const LIMIT_DEFAULT: usize = 1000;
 
-/// Names, kinds and cardinalities of the fields in the sample.
+/// Handles `detected_fields`: returns the name, type and cardinality of each field in the sampled log
+/// entries.
 pub(super) async fn names(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -42,7 +43,7 @@ pub(super) async fn names(
     respond::top_level(body, incomplete)
 }
 
-/// Values of one field in the sample.
+/// Returns the values of one detected field in the sampled log entries.
 pub(super) async fn values(
     State(state): State<ReadState>,
     Path(name): Path<String>,

@@ -1,4 +1,5 @@
-//! `index/stats` and `index/volume`. There is no index to ask: both count the rows in range.
+//! The `index/stats` and `index/volume` endpoints. oteld has no Loki index, so both scan the rows in the time
+//! range.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,10 +15,11 @@ use super::parameters::{LABELS_SINCE_NANOS, Parameters, QUERY_SINCE_NANOS};
 use super::{Found, ask, respond, wrong_reply};
 use crate::read::leaf_client::ReadState;
 
-/// Entries and bytes of each stream.
+/// Entry count and total line bytes of each log stream.
 type Volumes = BTreeMap<Labels, (u64, u64)>;
 
-/// Streams, entries and bytes of lines. `chunks` is 0: oteld has none.
+/// Handles `index/stats`: counts streams, entries and line bytes. `chunks` is always 0, since oteld has no
+/// Loki chunks.
 pub(super) async fn stats(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -30,8 +32,8 @@ pub(super) async fn stats(
     respond::top_level(body, found.incomplete)
 }
 
-/// Bytes by label set: of the labels that `targetLabels` names, else of those that the selector names; with
-/// `aggregateBy=labels` by label name.
+/// Handles `index/volume`: sums log bytes grouped by `targetLabels` (default: the selector's labels), or by
+/// label name with `aggregateBy=labels`.
 pub(super) async fn volume(
     State(state): State<ReadState>,
     parameters: Parameters,

@@ -1,4 +1,4 @@
-//! Label names and values, series, detected labels: all from the label sets of the streams in range.
+//! Loki's label and series endpoints, computed from the label sets of the streams in the time range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::parameters::{LABELS_SINCE_NANOS, Parameters};
 use super::{Found, ask, respond, wrong_reply};
 use crate::read::leaf_client::ReadState;
 
-/// Names of stream labels.
+/// Handles `labels`: returns the names of all stream labels.
 pub(super) async fn names(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -23,7 +23,7 @@ pub(super) async fn names(
     respond::data(&names, incomplete)
 }
 
-/// Values of one stream label.
+/// Handles `label/{name}/values`: returns the values of one stream label.
 pub(super) async fn values(
     State(state): State<ReadState>,
     Path(name): Path<String>,
@@ -35,7 +35,7 @@ pub(super) async fn values(
     respond::data(&values, incomplete)
 }
 
-/// Label sets of the streams that fit one of `match[]`.
+/// Handles `series`: returns the label sets of the streams that match any `match[]` selector.
 pub(super) async fn series(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -45,7 +45,7 @@ pub(super) async fn series(
     respond::data(&streams, incomplete)
 }
 
-/// Stream labels with the number of their values.
+/// Handles `detected_labels`: returns each stream label with its cardinality.
 pub(super) async fn detected(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -60,7 +60,7 @@ pub(super) async fn detected(
     respond::top_level(json!({"detectedLabels": labels.collect::<Vec<_>>()}), incomplete)
 }
 
-/// Label sets over all leaves, each once.
+/// Returns the distinct label sets of the matching streams, and any partial-result warnings.
 async fn streams(
     state: &ReadState,
     parameters: &Parameters,

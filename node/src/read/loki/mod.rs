@@ -1,8 +1,8 @@
-//! Loki's HTTP API over the logs (grafana.com/docs/loki, "Loki HTTP API").
+//! Loki's HTTP query API (grafana.com/docs/loki, "Loki HTTP API").
 //!
-//! Paths, parameters, shapes and status codes are Loki's. Push is not there yet. Where a result is partial, the body
-//! has `warnings` at its top (Loki 3 has them there for queries; elsewhere they are an addition that its clients skip)
-//! and may not be cached. Errors are JSON with `code`, `status` and `message`.
+//! Paths, parameters, response formats and status codes follow Loki. Push is not supported. A partial result
+//! has top-level `warnings` and must not be cached. Loki 3 has that field only for queries; its clients
+//! ignore it elsewhere. Errors are JSON with `code`, `status` and `message`.
 
 mod time;
 mod parameters;
@@ -27,10 +27,10 @@ use error::LokiError;
 
 use crate::read::leaf_client::{Answer, LeafOptions, ReadState};
 
-/// Prefix of all paths.
+/// Path prefix of all Loki endpoints.
 const PREFIX: &str = "/loki/api/v1";
 
-/// Calls of Loki's API that are not built: an error names them, where an empty answer would mislead.
+/// Unsupported Loki endpoints. They return an explicit error, because an empty result would be misleading.
 const NOT_BUILT: [&str; 7] = [
     "format_query",
     "index/shards",
@@ -70,7 +70,7 @@ pub fn router() -> Router<ReadState> {
     router
 }
 
-/// The replies of the leaves, with how much they looked at.
+/// The storage nodes' replies to a LogQL request, with warnings and scan statistics.
 #[derive(Default)]
 struct Found {
     replies: Vec<LeafReply>,
@@ -80,7 +80,7 @@ struct Found {
     budget: Arc<ScanBudget>,
 }
 
-/// Asks all leaves.
+/// Sends a LogQL request to the storage nodes and collects their replies.
 async fn ask(
     state: &ReadState,
     parameters: &parameters::Parameters,
@@ -97,7 +97,7 @@ async fn ask(
 }
 
 fn wrong_reply() -> LokiError {
-    LokiError::internal("a leaf gave a reply of another kind than it was asked for")
+    LokiError::internal("a storage node returned the wrong reply type for a LogQL request")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The parameters of a request, from its URL and from a form in its body.
+//! Parses Loki request parameters from the URL and the form body.
 
 use std::ops::Range;
 
@@ -15,18 +15,18 @@ use super::time::{parse_step, parse_time};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
-/// Says that clients want structured metadata and parsed labels apart from stream labels.
+/// Header with which clients request structured metadata and parsed labels separately from stream labels.
 const ENCODING_FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
 
 const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 
-/// Time that a query looks back without `start` and `since`.
+/// Default lookback of queries that set neither `start` nor `since`.
 pub(super) const QUERY_SINCE_NANOS: u64 = HOUR_NANOS;
 
-/// Time over which labels and series are looked for without `start` and `since`.
+/// Default lookback of label and series requests that set neither `start` nor `since`.
 pub(super) const LABELS_SINCE_NANOS: u64 = 6 * HOUR_NANOS;
 
-/// The parameters of a request, and what its headers say.
+/// Parameters and relevant headers of a Loki API request.
 pub(super) struct Parameters {
     pub(super) tenant: Tenant,
     /// True when the client sent `categorize-labels`.
@@ -64,19 +64,20 @@ impl FromRequest<ReadState> for Parameters {
 }
 
 impl Parameters {
-    /// The first value of a name; an empty one counts as absent.
+    /// Returns the first non-empty value of parameter `name`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let found = self.pairs.iter().find(|(key, value)| key == name && !value.is_empty());
         found.map(|(_, value)| value.as_str())
     }
 
-    /// All values of a name that are not empty.
+    /// Returns all non-empty values of parameter `name`.
     pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         let found = self.pairs.iter().filter(move |(key, value)| key == name && !value.is_empty());
         found.map(|(_, value)| value.as_str())
     }
 
-    /// `start` to `end`: without `end` now, without `start` as long before as `since` or `since_nanos` says.
+    /// Returns the request's time range in Unix nanoseconds. `end` defaults to now, `start` to `since` before
+    /// the end, and `since` to `since_nanos`.
     pub(super) fn times(&self, since_nanos: u64) -> Result<Range<u64>, LokiError> {
         let end = self.time("end")?.unwrap_or(self.now_unix_nano);
         let since = self.duration("since")?.unwrap_or(since_nanos);
@@ -90,12 +91,12 @@ impl Parameters {
         Ok(start..end)
     }
 
-    /// `time`, else now.
+    /// Returns the `time` parameter in Unix nanoseconds; defaults to now.
     pub(super) fn instant(&self) -> Result<u64, LokiError> {
         Ok(self.time("time")?.unwrap_or(self.now_unix_nano))
     }
 
-    /// A duration, in nanoseconds.
+    /// Parses parameter `name` as a duration in nanoseconds.
     pub(super) fn duration(&self, name: &str) -> Result<Option<u64>, LokiError> {
         let Some(text) = self.get(name) else { return Ok(None) };
         parse_step(text).map(Some).ok_or_else(|| cannot_parse(name, text))
@@ -106,7 +107,7 @@ impl Parameters {
         parse_time(text).map(Some).ok_or_else(|| cannot_parse(name, text))
     }
 
-    /// `step`, else a 250th of the range in whole seconds, at least one.
+    /// Returns the `step` parameter. Defaults to 1/250 of the range in whole seconds, at least one second.
     pub(super) fn step_nanos(&self, times: &Range<u64>) -> Result<u64, LokiError> {
         match self.get("step") {
             Some(text) => parse_step(text).ok_or_else(|| cannot_parse("step", text)),
@@ -114,17 +115,17 @@ impl Parameters {
         }
     }
 
-    /// `limit`, else 100.
+    /// Returns the `limit` parameter; defaults to 100.
     pub(super) fn limit(&self) -> Result<usize, LokiError> {
         self.limit_or(100)
     }
 
-    /// `limit`, else `default`.
+    /// Returns the `limit` parameter, or `default` if it is absent.
     pub(super) fn limit_or(&self, default: usize) -> Result<usize, LokiError> {
         Ok(self.count("limit")?.unwrap_or(default))
     }
 
-    /// A parameter that counts, from 1.
+    /// Parses parameter `name` as a positive integer.
     pub(super) fn count(&self, name: &str) -> Result<Option<usize>, LokiError> {
         match self.get(name).map(str::parse) {
             None => Ok(None),
@@ -133,7 +134,7 @@ impl Parameters {
         }
     }
 
-    /// `direction`, else backward.
+    /// Returns the `direction` parameter; defaults to backward.
     pub(super) fn direction(&self) -> Result<Direction, LokiError> {
         match self.get("direction").map(str::to_ascii_lowercase).as_deref() {
             None | Some("backward") => Ok(Direction::Backward),
@@ -142,24 +143,24 @@ impl Parameters {
         }
     }
 
-    /// `query`, which must be there.
+    /// Returns the required `query` parameter.
     pub(super) fn query(&self) -> Result<String, LokiError> {
         self.get("query").map(str::to_owned).ok_or_else(|| LokiError::bad("the parameter `query` is missing"))
     }
 
-    /// `query` as a stream selector; `None` where there is none.
+    /// Parses the `query` parameter as a stream selector; `None` if it is absent.
     pub(super) async fn selector(&self, tasks: &Tasks) -> Result<Option<Vec<Matcher>>, LokiError> {
         let texts = self.get("query").map(str::to_owned).into_iter().collect();
         Ok(self.parsed(tasks, texts).await?.pop())
     }
 
-    /// The stream selectors of all `match[]` (also `match`).
+    /// Parses all `match[]` and `match` parameters as stream selectors.
     pub(super) async fn selectors(&self, tasks: &Tasks) -> Result<Vec<Vec<Matcher>>, LokiError> {
         let texts = self.all("match[]").chain(self.all("match")).map(str::to_owned).collect();
         self.parsed(tasks, texts).await
     }
 
-    /// Reads selectors away from the reactor: their expressions take milliseconds to compile.
+    /// Parses selectors on the blocking pool, because compiling their regexes can take milliseconds.
     async fn parsed(&self, tasks: &Tasks, texts: Vec<String>) -> Result<Vec<Vec<Matcher>>, LokiError> {
         let length_max = self.query_length_max;
         if texts.iter().map(String::len).sum::<usize>() > length_max {
@@ -172,7 +173,7 @@ impl Parameters {
         Ok(tasks.blocking(parse).await?)
     }
 
-    /// Refuses a parameter that would change the answer and is not built.
+    /// Fails if the unsupported parameter `name` is set, because ignoring it would give a wrong result.
     pub(super) fn refuse(&self, name: &str) -> Result<(), LokiError> {
         match self.get(name) {
             None | Some("0" | "0s") => Ok(()),

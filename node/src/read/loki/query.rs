@@ -1,4 +1,4 @@
-//! `query` and `query_range`.
+//! Loki's `query` and `query_range` endpoints.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -11,7 +11,7 @@ use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{Found, ask, respond};
 use crate::read::leaf_client::ReadState;
 
-/// A metric query at one time.
+/// Handles `query`: evaluates a metric query at a single timestamp.
 pub(super) async fn instant(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -20,7 +20,7 @@ pub(super) async fn instant(
     run(state, parameters, kind).await
 }
 
-/// A log query, or a metric query at many times.
+/// Handles `query_range`: runs a log or metric query over a time range.
 pub(super) async fn range(
     State(state): State<ReadState>,
     parameters: Parameters,
@@ -41,7 +41,7 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     let (limit, direction) = (parameters.limit()?, parameters.direction()?);
     let limits = state.limits.clone();
     let planning = state.env.stages.time(Stage::Plan);
-    // Compiling the expressions of a hostile query takes a while.
+    // Plan on the blocking pool: a malicious query's regexes can be slow to compile.
     let planned = state.env.tasks.blocking(move || {
         let plan = logql::plan(&text, QueryParameters { kind, limit, direction }, &limits)?;
         Ok::<_, LokiError>((plan.request(), plan))

@@ -1,5 +1,5 @@
-//! The bodies of answers, byte for byte in Loki's order of fields: its clients read them as they stream in, and
-//! must know the encoding before the values.
+//! Loki response bodies. Field order matches Loki's, because clients parse the stream incrementally and need
+//! the encoding flags before the values.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::error::LokiError;
 
-/// The cost of a query.
+/// Execution statistics of a query.
 pub(super) struct Spent {
     pub(super) rows_scanned: u64,
     pub(super) bytes_scanned: u64,
@@ -63,7 +63,8 @@ struct MatrixBody {
     values: Vec<Sample>,
 }
 
-/// An entry as `["<ns>", "<line>"]`, and with `categorized` a third element.
+/// A log entry serialized as `["<ns>", "<line>"]`. If `categorized`, a third element holds structured
+/// metadata and parsed labels.
 struct EntryBody {
     entry: Entry,
     categorized: bool,
@@ -78,7 +79,7 @@ struct EntryLabels<'a> {
     parsed: &'a Labels,
 }
 
-/// A sample as `[<seconds>, "<value>"]`, to the millisecond.
+/// A sample serialized as `[<seconds>, "<value>"]`, with millisecond precision.
 struct Sample {
     time_unix_nano: u64,
     value: f64,
@@ -110,7 +111,7 @@ impl Serialize for Sample {
     }
 }
 
-/// A value as Go's `strconv.FormatFloat(value, 'f', -1, 64)` writes it.
+/// Formats a value like Go's `strconv.FormatFloat(value, 'f', -1, 64)`.
 fn number(value: f64) -> String {
     match value {
         _ if value.is_nan() => "NaN".to_owned(),
@@ -120,7 +121,7 @@ fn number(value: f64) -> String {
     }
 }
 
-/// The answer to a query.
+/// Builds the HTTP response for a LogQL query result.
 pub(super) fn query(
     result: QueryResult,
     categorized: bool,
@@ -164,7 +165,7 @@ pub(super) fn query(
     send(&Body { status: "success", warnings, data }, partial)
 }
 
-/// A message of a live tail. `dropped` is the stream and time of an entry before which others were left out.
+/// Serializes one live tail message. `dropped` holds the labels and timestamp to report in `dropped_entries`.
 pub(super) fn tail(
     entries: Vec<Entry>,
     categorized: bool,
@@ -192,7 +193,8 @@ fn stream_body(LogStream { labels, entries }: LogStream, categorized: bool) -> S
     StreamBody { stream: labels, values }
 }
 
-/// The summary that Grafana shows; Loki's breakdown by component has no counterpart here.
+/// Builds the `stats.summary` object that Grafana displays. Loki's per-component statistics have no
+/// equivalent in oteld.
 fn stats(spent: &Spent, entries_returned: usize) -> Value {
     let seconds = spent.elapsed.as_secs_f64();
     let per_second = |count: u64| if seconds > 0.0 { (count as f64 / seconds) as u64 } else { 0 };
@@ -207,13 +209,13 @@ fn stats(spent: &Spent, entries_returned: usize) -> Value {
     }})
 }
 
-/// `{"status":"success","data":…}`
+/// Builds a response of the form `{"status":"success","data":...}`.
 pub(super) fn data(data: impl Serialize, warnings: Vec<String>) -> Result<Response, LokiError> {
     let partial = !warnings.is_empty();
     send(&Body { status: "success", warnings, data }, partial)
 }
 
-/// A body that has its fields at the top.
+/// Builds a response without the `status`/`data` envelope, adding `warnings` if there are any.
 pub(super) fn top_level(mut body: Value, warnings: Vec<String>) -> Result<Response, LokiError> {
     let partial = !warnings.is_empty();
     if let (Value::Object(fields), true) = (&mut body, partial) {
@@ -227,7 +229,7 @@ fn send(body: &impl Serialize, partial: bool) -> Result<Response, LokiError> {
     let json = (header::CONTENT_TYPE, HeaderValue::from_static("application/json; charset=UTF-8"));
     let mut response = (StatusCode::OK, [json], body).into_response();
     if partial {
-        // P5: a partial result is never kept as the complete one.
+        // Guarantee P5: a partial result must not be cached as if it were complete.
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
     Ok(response)

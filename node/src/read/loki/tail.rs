@@ -1,10 +1,10 @@
-//! `tail`: lines as they come, over a WebSocket. Grafana's "Live" and `logcli query --tail` ask for it.
+//! Live log tailing over a WebSocket, used by Grafana's "Live" mode and `logcli query --tail`.
 //!
-//! A tail asks the cluster again and again, so it sees what any query sees, wherever a line arrived. It begins with the
-//! newest `limit` lines since `start`. From then on it sends every line once whose time is at most [`LATE`] before the
-//! moment at which it can be found, or [`AHEAD`] after it, in order of time within a message. Lines that are later than
-//! that are only found by queries. Of a stream too fast to follow the newest lines come, and `dropped_entries` says where
-//! others are missing; so it does where shards did not answer.
+//! A tail polls the cluster with ordinary queries, so it sees lines ingested by any front. It starts with the
+//! newest `limit` lines since `start`. It then sends each new line once, in time order within a message, if
+//! the timestamp is at most `LATENESS_MAX` in the past or `CLOCK_SKEW_MAX` in the future. Lines that arrive
+//! later are only visible to queries. If lines arrive too fast, only the newest are sent. `dropped_entries`
+//! reports such gaps, and gaps caused by unavailable shards.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,51 +30,52 @@ use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{ask, respond};
 use crate::read::leaf_client::ReadState;
 
-/// Most tails of one front: each is a query every [`PAUSE`], beside those that wait for their turn.
+/// Maximum concurrent tails per front. Each tail polls the cluster outside the query concurrency limit.
 const TAILS_MAX: usize = 32;
 
-/// Time between an answer of the cluster and the next question.
+/// Delay between two polls of a live tail.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// How much older than the moment at which it is found a line may be.
+/// Maximum ingestion delay of a log line that a tail still delivers.
 const LATE: Duration = Duration::from_secs(10);
 
-/// How far a sender's clock may be ahead.
+/// How far into the future a tail queries, to allow for clock skew of log producers.
 const AHEAD: Duration = Duration::from_secs(10);
 
-/// Greatest `delay_for`, as in Loki.
+/// Maximum value of the `delay_for` parameter, as in Loki.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// A tail ends after this time; clients then begin another.
+/// Maximum duration of a tail; the client must then reconnect.
 const TAIL_MAX: Duration = Duration::from_secs(3600);
 
-/// Time for which the cluster may fail to answer before a tail ends.
+/// How long a tail tolerates failed or partial queries before it closes or reports a gap.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 
-/// Time that a client has to take a message.
+/// Timeout for sending one WebSocket message.
 const SEND_MAX: Duration = Duration::from_secs(10);
 
-/// Silence after which a ping is sent, so that nothing on the way takes the connection for dead.
+/// Idle time after which a WebSocket ping is sent, so that proxies keep the connection open.
 const PING_AFTER: Duration = Duration::from_secs(20);
 
-/// Clients have nothing to say but pings and a close.
+/// Maximum size of an incoming WebSocket message. Clients send only control frames.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// The route, with the places for tails.
+/// Returns the `tail` route, with a semaphore that limits concurrent tails.
 pub(super) fn route() -> MethodRouter<ReadState> {
     get(tail).layer(Extension(Arc::new(Semaphore::new(TAILS_MAX))))
 }
 
 async fn tail(
     State(state): State<ReadState>,
-    Extension(places): Extension<Arc<Semaphore>>,
+    Extension(permits): Extension<Arc<Semaphore>>,
     headers: HeaderMap,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     refuse_other_sites(&headers)?;
-    let upgrade = upgrade
-        .map_err(|error| LokiError::bad(format!("a tail needs a WebSocket: {}", error.body_text())))?;
+    let upgrade = upgrade.map_err(|error| {
+        LokiError::bad(format!("tailing requires a WebSocket connection: {}", error.body_text()))
+    })?;
     let delay = parameters.duration("delay_for")?.unwrap_or(0);
     if delay > nanos(DELAY_MAX) {
         return Err(LokiError::bad(format!("delay_for can't be greater than {}", DELAY_MAX.as_secs())));
@@ -87,16 +88,20 @@ async fn tail(
     if !matches!(plan, Plan::Entries(_)) {
         return Err(LokiError::bad("only log queries can be tailed"));
     }
-    let busy =
-        || LokiError::status(StatusCode::SERVICE_UNAVAILABLE, format!("{TAILS_MAX} tails are open already"));
-    let place = places.try_acquire_owned().map_err(|_| busy())?;
+    let busy = || {
+        LokiError::status(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("too many concurrent tail requests (limit: {TAILS_MAX})"),
+        )
+    };
+    let permit = permits.try_acquire_owned().map_err(|_| busy())?;
     let follower =
-        Follower { state, parameters, plan, cursor: Cursor::new(times.start, delay), _place: place };
+        Follower { state, parameters, plan, cursor: Cursor::new(times.start, delay), _permit: permit };
     Ok(upgrade.max_message_size(MESSAGE_BYTES_MAX).on_upgrade(|socket| follower.follow(socket)))
 }
 
-/// Refuses what a web page of another site asks for. Browsers let every page open a WebSocket to any server that its reader
-/// can reach, and say only where the page is from.
+/// Rejects cross-origin requests. Browsers do not apply the same-origin policy to WebSockets, so the server
+/// must check `Origin`.
 fn refuse_other_sites(headers: &HeaderMap) -> Result<(), LokiError> {
     let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
     let of_page = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
@@ -104,24 +109,24 @@ fn refuse_other_sites(headers: &HeaderMap) -> Result<(), LokiError> {
     if of_page.is_some() && of_page == asked {
         return Ok(());
     }
-    Err(LokiError::status(StatusCode::FORBIDDEN, "web pages of other sites may not tail logs"))
+    Err(LokiError::status(StatusCode::FORBIDDEN, "cross-origin tail requests are not allowed"))
 }
 
 fn nanos(duration: Duration) -> u64 {
     duration.as_nanos() as u64
 }
 
-/// One tail.
+/// State of one live tail connection.
 struct Follower {
     state: ReadState,
     parameters: Parameters,
     plan: Plan,
     cursor: Cursor,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Follower {
-    /// Sends what comes until the client goes away.
+    /// Polls for new log lines and sends them until the client disconnects or the tail ends.
     async fn follow(mut self, mut socket: WebSocket) {
         let end = Instant::now() + TAIL_MAX;
         let mut answered = Instant::now();
@@ -132,7 +137,7 @@ impl Follower {
                     answered = Instant::now();
                     message.map(|text| Message::Text(text.into()))
                 }
-                // Nothing is lost: the same time is asked for again.
+                // No lines are lost: the next poll covers the same range.
                 Err(_) if answered.elapsed() < FAILING_MAX => None,
                 Err(error) => return close(socket, close_code::ERROR, &error.to_string()).await,
             };
@@ -150,10 +155,10 @@ impl Follower {
                 }
             }
         }
-        close(socket, close_code::AWAY, "a tail ends after an hour; begin another").await;
+        close(socket, close_code::AWAY, "reached the maximum tail duration of one hour; reconnect").await;
     }
 
-    /// The message with the lines that came since the last; `None` when there are none.
+    /// Queries the cluster and returns a message with the unsent lines; `None` if there is nothing to report.
     async fn news(&mut self) -> Result<Option<String>, LokiError> {
         let now = self.state.env.clock.now_unix_nanos();
         let Plan::Entries(request) = &mut self.plan else { return Ok(None) };
@@ -163,11 +168,11 @@ impl Follower {
         let (plan, limits) = (Plan::Entries(request), self.state.limits.clone());
         let entries = self.state.env.tasks.blocking(move || plan.finish(found.replies, &limits)).await?;
         let QueryResult::Entries(entries) = entries else { return Ok(None) };
-        let was_cut = entries.len() >= limit;
+        let is_truncated = entries.len() >= limit;
         let missing = (!found.incomplete.is_empty()).then(|| found.incomplete.join("; "));
-        let (entries, dropped) = self.cursor.take(now, entries, was_cut, missing);
+        let (entries, dropped) = self.cursor.take(now, entries, is_truncated, missing);
         if let Plan::Entries(request) = &mut self.plan {
-            // The client's limit is for the lines that it begins with.
+            // The client's limit applies only to the initial lines.
             request.limit = self.state.limits.entries_max;
         }
         if entries.is_empty() && dropped.is_none() {
@@ -184,17 +189,17 @@ async fn close(mut socket: WebSocket, code: u16, reason: &str) {
     let _ = timeout(SEND_MAX, socket.send(Message::Close(Some(frame)))).await;
 }
 
-/// The lines of a tail that were sent, as far back as more can come.
+/// Position of a live tail, with the recently sent lines for deduplication.
 struct Cursor {
-    /// Nothing older is asked for.
+    /// Start of the time range of the next poll.
     from_unix_nano: u64,
     delay_nanos: u64,
     sent: BTreeSet<(u64, (RequestId, u32))>,
     has_begun: bool,
-    /// When the last complete answer was asked for. Lines of shards that are away come when these are back, if it does not
-    /// take longer than [`FAILING_MAX`].
+    /// Time of the last poll with a complete result. Lines from unavailable shards are still delivered if the
+    /// shards return within `OUTAGE_MAX`.
     complete_unix_nano: u64,
-    /// True once the client knows that lines are missing since then.
+    /// True once the client has been notified of the current gap.
     is_told: bool,
 }
 
@@ -210,7 +215,7 @@ impl Cursor {
         }
     }
 
-    /// The time to ask for.
+    /// Returns the time range for the next poll.
     fn times(&self, now_unix_nano: u64) -> Range<u64> {
         let end = match self.delay_nanos {
             0 => now_unix_nano.saturating_add(nanos(AHEAD)),
@@ -219,26 +224,27 @@ impl Cursor {
         self.from_unix_nano..end.max(self.from_unix_nano)
     }
 
-    /// Takes the newest entries of the time that was asked for, the newest first; `was_cut` says that there may be more,
-    /// `missing` why an answer is not complete. Returns those that were not sent, oldest first, and the place before which
-    /// lines are missing.
+    /// Advances the cursor past a poll's `entries` (newest first). `is_truncated` means that the limit was
+    /// reached; `missing` is the reason for a partial result. Returns the unsent entries, oldest first, and
+    /// the labels and timestamp of any gap.
     fn take(
         &mut self,
         asked_unix_nano: u64,
         entries: Vec<Entry>,
-        was_cut: bool,
+        is_truncated: bool,
         missing: Option<String>,
     ) -> (Vec<Entry>, Option<(Labels, u64)>) {
         let key = |entry: &Entry| (entry.time_unix_nano, entry.key);
         let shown_unix_nano = asked_unix_nano.saturating_sub(self.delay_nanos);
         let mut dropped = None;
-        if let (true, Some(oldest)) = (was_cut, entries.last()) {
+        if let (true, Some(oldest)) = (is_truncated, entries.last()) {
             let time = oldest.time_unix_nano;
             if !self.has_begun {
-                // A tail begins where its limit says. Senders whose clocks are ahead hold up no others.
+                // Skip lines beyond the initial limit, but never advance past now: a fast clock must not hide
+                // other producers' lines.
                 self.from_unix_nano = self.from_unix_nano.max(time.saturating_add(1).min(shown_unix_nano));
             } else if !self.sent.contains(&key(oldest)) || time > shown_unix_nano {
-                // A new line at the cut follows on others that were not seen, one that is ahead hides the present.
+                // Lines may have been truncated unseen if the oldest returned line is new or in the future.
                 dropped = Some(((*oldest.stream).clone(), time));
             }
         }
@@ -272,12 +278,13 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// A cluster of these times, each a line of its own request.
+    /// Simulates a poll at `now` over log lines with timestamps `times`, in seconds. Returns the delivered
+    /// timestamps and any gap.
     fn ask(cursor: &mut Cursor, now: u64, times: &[u64], limit: usize) -> (Vec<u64>, Option<u64>) {
         ask_some(cursor, now, times, limit, None)
     }
 
-    /// The same, with an answer that lacks something.
+    /// Simulates a poll whose result is partial if `missing` is set.
     fn ask_some(
         cursor: &mut Cursor,
         now: u64,
@@ -298,8 +305,8 @@ mod tests {
         entries.retain(|entry| asked.contains(&entry.time_unix_nano));
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.time_unix_nano, entry.key)));
         entries.truncate(limit);
-        let was_cut = entries.len() == limit;
-        let (new, dropped) = cursor.take(now * SECOND, entries, was_cut, missing.map(str::to_owned));
+        let is_truncated = entries.len() == limit;
+        let (new, dropped) = cursor.take(now * SECOND, entries, is_truncated, missing.map(str::to_owned));
         (
             new.iter().map(|entry| entry.time_unix_nano / SECOND).collect(),
             dropped.map(|(_, time)| time / SECOND),
@@ -357,7 +364,7 @@ mod tests {
         let told: Vec<_> = (121..200)
             .filter_map(|now| ask_some(&mut cursor, now, &[99, 101], 10, Some("a shard is away")).1)
             .collect();
-        assert_eq!(told, [151], "once, when it is given up");
+        assert_eq!(told, [151], "the gap is reported once");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Requests through the router, answered from a set of rows.
+//! Tests of the Loki API routes against in-memory rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tower::ServiceExt;
 use super::*;
 use crate::read::leaf_client::LeafClient;
 
-/// 2020-05-07T22:07:01Z
+/// Timestamp of the first test row in Unix seconds: 2020-05-07T22:07:01Z.
 const BASE: u64 = 1_588_889_221;
 
-/// Two leaves over one row set.
+/// Mock cluster that serves two shards from in-memory rows.
 struct Leaves {
     rows: RowSet,
     incomplete: Vec<String>,
@@ -48,7 +48,7 @@ impl LeafClient for Leaves {
                 limits: &limits,
             };
             let reply = oteld_query::leaf(&context, &request)?;
-            // Replies travel between nodes, so they must survive it.
+            // Round-trip the reply through serialization, as between real nodes.
             let bytes = rmp_serde::to_vec(&reply).expect("a reply encodes");
             answer.replies.push(rmp_serde::from_slice::<LeafReply>(&bytes).expect("a reply decodes"));
         }
@@ -106,7 +106,7 @@ fn encoded(text: &str) -> String {
         .collect()
 }
 
-/// A GET of a path with these parameters.
+/// Builds a GET request for a Loki endpoint with the given query parameters.
 fn get_of(path: &str, pairs: &[(&str, &str)]) -> Request<Body> {
     let pairs: Vec<_> =
         pairs.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();
@@ -124,7 +124,7 @@ async fn json(path: &str, pairs: &[(&str, &str)]) -> Value {
     serde_json::from_str(&text(path, pairs).await).expect("JSON")
 }
 
-/// The parameters of a query over all rows, from before the first to behind the last.
+/// Returns query parameters whose time range covers all test rows.
 fn over_all<'a>(query: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let mut pairs = vec![("query", query), ("start", "1588889220"), ("end", "2020-05-07T22:08:01Z")];
     pairs.extend_from_slice(more);
@@ -350,7 +350,7 @@ async fn errors_have_lokis_codes_and_a_message() {
 }
 
 #[tokio::test]
-async fn what_the_cluster_refuses_keeps_its_kind() {
+async fn query_errors_map_to_http_statuses() {
     for (kind, status) in [
         (QueryErrorKind::Timeout, 504),
         (QueryErrorKind::Cancelled, 499),

@@ -1,13 +1,13 @@
-//! Times and steps as Loki's parameters write them.
+//! Parses timestamps and steps in Loki's parameter formats.
 
 use chrono::DateTime;
 use oteld_query::duration::duration_nanos;
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 
-/// Nanoseconds since the Unix epoch of a time: a whole number of at most ten digits is seconds, a longer one
-/// nanoseconds, one with a point seconds (to the millisecond), else RFC 3339. `None` when it is none of these or
-/// lies before 1970 or after 2554.
+/// Parses a timestamp into Unix nanoseconds. Accepts integer seconds (up to ten digits), integer nanoseconds
+/// (longer), fractional seconds (millisecond precision) and RFC 3339. Returns `None` if invalid or outside
+/// the years 1970 to 2554.
 pub(super) fn parse_time(text: &str) -> Option<u64> {
     if let Ok(number) = text.parse::<u64>() {
         return if text.len() <= 10 { number.checked_mul(SECOND_NANOS) } else { Some(number) };
@@ -22,7 +22,7 @@ pub(super) fn parse_time(text: &str) -> Option<u64> {
     seconds.checked_mul(SECOND_NANOS)?.checked_add(time.timestamp_subsec_nanos().into())
 }
 
-/// Nanoseconds of a step: seconds as a number, or a duration. `None` when it is neither, or negative.
+/// Parses a step, given in seconds or as a duration, into nanoseconds. Returns `None` if invalid or negative.
 pub(super) fn parse_step(text: &str) -> Option<u64> {
     if let Ok(seconds) = text.parse::<f64>() {
         let nanos = (seconds * 1e9).round();

@@ -1,4 +1,4 @@
-//! Lists of what is stored: `labels`, `label/…/values`, `series`, `metadata`.
+//! Prometheus metadata endpoints: `labels`, `label/{name}/values`, `series` and `metadata`.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use super::query::{TRUNCATED, ask, now_ms, prom_replies, within};
 use super::respond::{Answered, Success, series_data, strings_data};
 use crate::read::leaf_client::ReadState;
 
-/// Metadata cover the metrics that reported in this time: there is no scrape that would know them.
+/// Lookback of the `metadata` endpoint. oteld has no scrape targets, so it lists the metrics with recent
+/// samples.
 const METADATA_MS: i64 = 6 * 3600 * 1000;
 
 pub(super) async fn labels(State(state): State<ReadState>, params: Params) -> Answered {
@@ -40,7 +41,7 @@ pub(super) async fn metadata(State(state): State<ReadState>, params: Params) -> 
 async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> Answered {
     let (start_ms, end_ms) = match &what {
         CatalogWhat::Metadata(_) => (now_ms(state) - METADATA_MS, now_ms(state)),
-        // Without a time everything is meant.
+        // The range defaults to all time.
         _ => (params.time_ms("start")?.unwrap_or(0), params.time_ms("end")?.unwrap_or(i64::MAX)),
     };
     if end_ms < start_ms {

@@ -1,10 +1,10 @@
-//! Errors as the Prometheus API gives them: `{"status":"error","errorType":…,"error":…}`.
+//! Error responses in Prometheus format: `{"status":"error","errorType":…,"error":…}`.
 
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use oteld_query::{QueryError, QueryErrorKind};
 
-/// nginx's status for a client that went away, which Prometheus uses for a cancelled query.
+/// nginx's "client closed request" status, which Prometheus uses for cancelled queries.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// An error with Prometheus' type and HTTP status.
@@ -16,7 +16,7 @@ pub(super) struct ApiError {
 }
 
 impl ApiError {
-    /// A parameter is wrong.
+    /// Creates a 400 `bad_data` error for an invalid request.
     pub(super) fn bad_data(message: impl Into<String>) -> Self {
         ApiError { kind: "bad_data", status: 400, message: message.into() }
     }
@@ -34,7 +34,7 @@ impl ApiError {
         ApiError { kind: "internal", status: 500, message: message.into() }
     }
 
-    /// An error of parsing and planning.
+    /// Converts an error from parsing or planning a query.
     pub(super) fn planning(error: QueryError) -> Self {
         match error.kind {
             QueryErrorKind::BadQuery => ApiError::bad_data(error.message),
@@ -42,7 +42,7 @@ impl ApiError {
         }
     }
 
-    /// An error of evaluation: the query was right, and the data or the limits did not allow it.
+    /// Converts an error from evaluating a syntactically valid query.
     pub(super) fn execution(error: QueryError) -> Self {
         let (kind, status) = match error.kind {
             QueryErrorKind::BadQuery | QueryErrorKind::NotSupported | QueryErrorKind::Limit => {

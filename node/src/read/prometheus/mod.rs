@@ -1,7 +1,7 @@
 //! The Prometheus HTTP API (prometheus.io/docs/prometheus/latest/querying/api), under `/prometheus/api/v1` and
 //! `/api/v1`, by GET and by form POST.
 //!
-//! One thing is oteld's own: `consistency=eventual` skips the completeness check. An answer that may miss rows says so
+//! As an oteld extension, `consistency=eventual` skips the read barrier. Partial results are flagged
 //! in `warnings`.
 
 mod catalog;
@@ -16,7 +16,7 @@ use axum::routing::{MethodRouter, get};
 
 use crate::read::leaf_client::ReadState;
 
-/// All routes, with their full paths.
+/// Returns the Prometheus API routes, under both `/prometheus/api/v1` and `/api/v1`.
 pub fn router() -> Router<ReadState> {
     let routes: [(&str, MethodRouter<ReadState>); 12] = [
         ("query", get(query::query).post(query::query)),

@@ -1,4 +1,5 @@
-//! Parameters of a request: from the URL and, for POST, from the form, which comes first as in Go.
+//! Parses Prometheus request parameters from the URL and the POST form. Form values take precedence, as in
+//! Go.
 
 use axum::Form;
 use axum::extract::{FromRequest, Query, Request};
@@ -13,7 +14,7 @@ use super::error::ApiError;
 use crate::read::leaf_client::LeafOptions;
 use crate::tenancy::RequestContext;
 
-/// Milliseconds farther from the epoch than this are refused: far beyond what a point's time can say.
+/// Largest accepted magnitude of a timestamp or duration in milliseconds; far beyond any sample's timestamp.
 const TIME_MS_MAX: f64 = 1e17;
 
 /// The parameters of a request, and its tenant.
@@ -57,12 +58,12 @@ impl Params {
             .filter(|v| !v.is_empty())
     }
 
-    /// The query text. Whether it is a query is for the parser to say.
+    /// Returns the `query` parameter unvalidated; empty if absent.
     pub(super) fn query(&self) -> String {
         self.get("query").unwrap_or_default().to_owned()
     }
 
-    /// A time in milliseconds since the Unix epoch, when it is given.
+    /// Parses the optional parameter `name` as a timestamp in Unix milliseconds.
     pub(super) fn time_ms(&self, name: &str) -> Result<Option<i64>, ApiError> {
         let Some(text) = self.get(name) else { return Ok(None) };
         parse_time_ms(text).map(Some).ok_or_else(|| {
@@ -75,7 +76,7 @@ impl Params {
             .ok_or_else(|| ApiError::bad_parameter(name, "cannot parse \"\" to a valid timestamp"))
     }
 
-    /// A duration in milliseconds, when it is given.
+    /// Parses the optional parameter `name` as a duration in milliseconds.
     pub(super) fn duration_ms(&self, name: &str) -> Result<Option<i64>, ApiError> {
         let Some(text) = self.get(name) else { return Ok(None) };
         parse_duration_ms(text).map(Some).ok_or_else(|| {
@@ -83,7 +84,7 @@ impl Params {
         })
     }
 
-    /// `limit` and its like; 0 is no limit.
+    /// Parses parameter `name` as a result limit. Returns `None` (unlimited) if it is absent or 0.
     pub(super) fn limit(&self, name: &str) -> Result<Option<usize>, ApiError> {
         let Some(text) = self.get(name) else { return Ok(None) };
         let limit = text.parse::<usize>();
@@ -92,7 +93,7 @@ impl Params {
         Ok((limit > 0).then_some(limit))
     }
 
-    /// The texts of all `match[]`.
+    /// Returns the values of all `match[]` parameters.
     pub(super) fn matches(&self) -> Vec<String> {
         self.pairs.iter().filter(|(name, _)| name == "match[]").map(|(_, text)| text.clone()).collect()
     }
@@ -110,13 +111,13 @@ impl Params {
     }
 }
 
-/// The series selectors of `match[]`. Parsing may take milliseconds: not for the reactor.
+/// Parses `match[]` series selectors. Can take milliseconds, so call it on the blocking pool.
 pub(super) fn parse_selectors(texts: &[String], limits: &Limits) -> Result<Vec<Vec<Matcher>>, ApiError> {
     let parsed: Result<_, QueryError> = texts.iter().map(|text| parse_selector(text, limits)).collect();
     parsed.map_err(|error| ApiError::bad_parameter("match[]", error))
 }
 
-/// Seconds since the Unix epoch with decimals, or RFC 3339.
+/// Parses fractional Unix seconds or RFC 3339 into Unix milliseconds.
 fn parse_time_ms(text: &str) -> Option<i64> {
     if let Ok(seconds) = text.parse::<f64>() {
         let ms = (seconds * 1000.0).round();
@@ -127,7 +128,8 @@ fn parse_time_ms(text: &str) -> Option<i64> {
     Some(time.timestamp_millis())
 }
 
-/// Seconds with decimals, or a Prometheus duration such as `1h30m`: units from the greatest to the least, each once.
+/// Parses fractional seconds or a Prometheus duration such as `1h30m` into milliseconds. Units must be in
+/// descending order, without repeats.
 fn parse_duration_ms(text: &str) -> Option<i64> {
     if let Ok(seconds) = text.parse::<f64>() {
         let ms = seconds * 1000.0;
@@ -136,8 +138,8 @@ fn parse_duration_ms(text: &str) -> Option<i64> {
     prometheus_duration_ms(text)
 }
 
-/// A label name in a URL: `U__` marks one with escaped characters, `_2E_` for a dot and `__` for an underscore
-/// (Prometheus, "values" escaping of UTF-8 names).
+/// Decodes Prometheus' "values" escaping of UTF-8 label names: after a `U__` prefix, `_2E_` is a dot and `__`
+/// an underscore.
 pub(super) fn unescape_label_name(name: &str) -> String {
     let Some(escaped) = name.strip_prefix("U__") else { return name.to_owned() };
     let mut plain = String::new();
@@ -154,7 +156,7 @@ pub(super) fn unescape_label_name(name: &str) -> String {
             let code = u32::from_str_radix(hex, 16).ok()?;
             Some((char::from_u32(code)?, more))
         });
-        // What is not an escape after all is the name itself.
+        // Return a name with an invalid escape unchanged.
         let Some((c, more)) = decoded else { return name.to_owned() };
         plain.push(c);
         rest = more;

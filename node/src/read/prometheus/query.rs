@@ -1,4 +1,4 @@
-//! Queries: `query`, `query_range`, `query_exemplars`, `format_query`.
+//! Prometheus query endpoints: `query`, `query_range`, `query_exemplars`, `format_query`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::params::Params;
 use super::respond::{Answered, Success, exemplar_data};
 use crate::read::leaf_client::{Answer, LeafOptions, ReadState};
 
-/// The warning of an answer that `limit` cut, in Prometheus' words.
+/// Prometheus' warning text for a result truncated by `limit`.
 pub(super) const TRUNCATED: &str = "results truncated due to limit";
 
 pub(super) async fn query(State(state): State<ReadState>, params: Params) -> Answered {
@@ -70,7 +70,8 @@ pub(super) async fn format_query(State(state): State<ReadState>, params: Params)
     Ok(Success::plain(&formatted.map_err(ApiError::planning)?.into()))
 }
 
-/// The time that instant selectors look back. One that is not positive is none, as in Prometheus.
+/// Returns the `lookback_delta` for instant selectors. A non-positive value selects the default, as in
+/// Prometheus.
 fn lookback_ms(params: &Params) -> Result<i64, ApiError> {
     Ok(params.duration_ms("lookback_delta")?.filter(|ms| *ms > 0).unwrap_or(LOOKBACK_MS))
 }
@@ -79,7 +80,8 @@ pub(super) fn now_ms(state: &ReadState) -> i64 {
     (state.env.clock.now_unix_nanos() / 1_000_000) as i64
 }
 
-/// Plans, asks and evaluates; parsing and evaluation away from the reactor.
+/// Plans a query, fetches its data from the storage nodes and evaluates it. Planning and evaluation run on
+/// the blocking pool.
 async fn evaluate(
     state: &ReadState,
     params: &Params,
@@ -122,7 +124,7 @@ async fn evaluate(
     .await
 }
 
-/// Keeps the first series; true when there were more.
+/// Truncates the result to `series_max` series. Returns true if any were dropped.
 fn truncate(data: &mut Data, series_max: usize) -> bool {
     let before = match data {
         Data::Vector { samples, .. } => {
@@ -140,7 +142,7 @@ fn truncate(data: &mut Data, series_max: usize) -> bool {
     before > series_max
 }
 
-/// Ends the evaluation when nobody waits for it any more.
+/// Guard that cancels query evaluation when the request future is dropped.
 struct CancelledOnDrop(Arc<ScanBudget>);
 
 impl Drop for CancelledOnDrop {
@@ -149,7 +151,7 @@ impl Drop for CancelledOnDrop {
     }
 }
 
-/// The answer of `work`, or a time-out once the request's time is over.
+/// Runs `work`, failing with a timeout error after the request's timeout.
 pub(super) async fn within(options: LeafOptions, work: impl Future<Output = Answered>) -> Answered {
     match options.timeout_ms {
         None => work.await,
@@ -169,12 +171,12 @@ pub(super) async fn ask(
     state.ask.ask(&params.tenant, LeafRequest::Prom(request), options).await.map_err(ApiError::execution)
 }
 
-/// The replies, and the reasons why some may be missing.
+/// Extracts the PromQL replies and the partial-result warnings from the storage nodes' responses.
 pub(super) fn prom_replies(answer: Answer) -> Result<(Vec<promql::LeafReply>, BTreeSet<String>), ApiError> {
     let replies = answer.replies.into_iter().map(|reply| match reply {
         LeafReply::Prom(reply) => Ok(reply),
         LeafReply::Log(_) | LeafReply::Trace(_) => {
-            Err(ApiError::internal("a leaf answered another question"))
+            Err(ApiError::internal("a storage node returned the wrong reply type for a PromQL request"))
         }
     });
     Ok((replies.collect::<Result<_, _>>()?, answer.incomplete.into_iter().collect()))

@@ -1,5 +1,5 @@
-//! The JSON of an answer, written by hand: an answer may have millions of samples. A long one is written while it is
-//! sent.
+//! Prometheus JSON responses, serialized by hand because a result can have millions of samples. Large
+//! responses are streamed.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -16,17 +16,17 @@ use super::error::ApiError;
 
 const BEGIN: &str = "{\"status\":\"success\",\"data\":";
 
-/// Bytes that are written before they are sent, roughly.
+/// Approximate chunk size of a streamed response.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A body with `status` success: what was written so far, and what writes the rest.
+/// A successful response: the JSON serialized so far, and an optional writer that streams the rest.
 pub(super) struct Success(String, Option<WriteNext>);
 
-/// Writes the next part of a body; false once there is none left.
+/// Appends the next part of a response body to the buffer. Returns false when the body is complete.
 type WriteNext = Box<dyn FnMut(&mut String) -> bool + Send>;
 
 impl Success {
-    /// `data` is JSON already.
+    /// Builds a response from `data`, which is already serialized JSON.
     pub(super) fn new(data: &str, warnings: &BTreeSet<String>, infos: &BTreeSet<String>) -> Self {
         let mut body = String::with_capacity(data.len() + 64);
         body.push_str(BEGIN);
@@ -35,7 +35,8 @@ impl Success {
         Success(body, None)
     }
 
-    /// The answer to a query. `held` stays until all of it is written.
+    /// Builds the response for a query result. Keeps `held`, the memory reservation, alive until
+    /// serialization ends.
     pub(super) fn of_query(answer: Answer, held: impl Send + 'static) -> Self {
         let Answer { data, warnings, infos } = answer;
         let (kind, mut write_result) = query_result(data);
@@ -78,7 +79,7 @@ impl IntoResponse for Success {
     }
 }
 
-/// Appends parts until there are [`CHUNK_BYTES`]; false once there is none left.
+/// Fills `chunk` to at least [`CHUNK_BYTES`]. Returns false when the body is complete.
 fn write_chunk(write_next: &mut WriteNext, chunk: &mut String) -> bool {
     while chunk.len() < CHUNK_BYTES {
         if !write_next(chunk) {
@@ -88,7 +89,7 @@ fn write_chunk(write_next: &mut WriteNext, chunk: &mut String) -> bool {
     true
 }
 
-/// Ends a body after its data.
+/// Appends the warnings, infos and closing brace of a response.
 fn write_end(body: &mut String, warnings: &BTreeSet<String>, infos: &BTreeSet<String>) {
     for (name, notes) in [("warnings", warnings), ("infos", infos)] {
         if !notes.is_empty() {
@@ -101,10 +102,10 @@ fn write_end(body: &mut String, warnings: &BTreeSet<String>, infos: &BTreeSet<St
     body.push('}');
 }
 
-/// The result of a handler.
+/// Result of a Prometheus API handler.
 pub(super) type Answered = Result<Success, ApiError>;
 
-/// The type of a query's result, and what writes it.
+/// Returns the `resultType` of a query result and a writer that serializes the result.
 fn query_result(data: Data) -> (&'static str, WriteNext) {
     let one = |time_ms, text: String| -> WriteNext {
         Box::new(move |json| {
@@ -122,7 +123,7 @@ fn query_result(data: Data) -> (&'static str, WriteNext) {
     }
 }
 
-/// Writes a list, an item at a time.
+/// Returns a writer that serializes `items` as a JSON array, one item per call.
 fn write_items<T: Send + 'static>(
     items: Vec<T>,
     write: impl Fn(&mut String, &T) + Send + 'static,
@@ -174,7 +175,7 @@ fn write_series(json: &mut String, series: &MatrixSeries) {
     json.push('}');
 }
 
-/// The `data` of an exemplar query.
+/// Serializes the `data` field of an exemplar query response.
 pub(super) fn exemplar_data(all: &[ExemplarSeries]) -> String {
     let mut json = String::new();
     write_list(&mut json, all.iter(), |json, series| {
@@ -195,14 +196,14 @@ pub(super) fn exemplar_data(all: &[ExemplarSeries]) -> String {
     json
 }
 
-/// A list of label sets.
+/// Serializes label sets as a JSON array.
 pub(super) fn series_data<'a>(series: impl Iterator<Item = &'a Labels>) -> String {
     let mut json = String::new();
     write_list(&mut json, series, write_labels);
     json
 }
 
-/// A list of strings.
+/// Serializes strings as a JSON array.
 pub(super) fn strings_data<'a>(strings: impl Iterator<Item = &'a String>) -> String {
     let mut json = String::new();
     write_list(&mut json, strings, |json, text| write_string(json, text));
@@ -241,8 +242,9 @@ fn write_sample(json: &mut String, time_ms: i64, value: &str) {
     json.push(']');
 }
 
-/// `[time, {count, sum, buckets: [[boundaries, lower, upper, count], …]}]`, where boundaries are 0 for an interval that
-/// is open on the left, 1 on the right, 2 on both sides and 3 on none.
+/// Writes a native histogram sample as
+/// `[time, {count, sum, buckets: [[boundaries, lower, upper, count], ...]}]`. `boundaries` is 0 for
+/// left-open, 1 for right-open, 2 for open and 3 for closed buckets.
 fn write_histogram(json: &mut String, time_ms: i64, histogram: &NativeHistogram) {
     json.push('[');
     write_time(json, time_ms);
@@ -270,13 +272,13 @@ fn write_histogram(json: &mut String, time_ms: i64, histogram: &NativeHistogram)
     json.push_str("}]");
 }
 
-/// Seconds, with three decimals where they are not zero.
+/// Writes a timestamp in seconds, with three decimals unless it is a whole second.
 fn write_time(json: &mut String, time_ms: i64) {
     let sign = if time_ms < 0 { "-" } else { "" };
     let (seconds, ms) = (time_ms.unsigned_abs() / 1000, time_ms.unsigned_abs() % 1000);
     let written =
         if ms == 0 { write!(json, "{sign}{seconds}") } else { write!(json, "{sign}{seconds}.{ms:03}") };
-    written.expect("a string takes everything");
+    written.expect("writing to a String cannot fail");
 }
 
 fn write_string(json: &mut String, text: &str) {

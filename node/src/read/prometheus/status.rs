@@ -1,11 +1,11 @@
-//! Answers about the server itself. oteld has no rules and no alerts.
+//! Prometheus status endpoints. The rule and alert lists are always empty.
 
 use super::respond::Success;
 
-/// The version of the Prometheus API that clients may count on; Grafana reads it to know which calls exist.
+/// Prometheus version reported to clients. Grafana uses it to detect API features.
 const API_VERSION: &str = "3.5.0";
 
-/// Build information without `features`: with them Grafana takes the server for Mimir.
+/// Returns build information. Omits `features`, which would make Grafana treat the server as Mimir.
 pub(super) async fn buildinfo() -> Success {
     Success::plain(&serde_json::json!({
         "version": API_VERSION,

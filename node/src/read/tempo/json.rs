@@ -8,7 +8,7 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
 use serde_json::{Map, Value as Json, json};
 
-/// A JSON object that keeps protobuf's rule: what is zero is not there.
+/// JSON object builder that omits default values, as protobuf JSON does.
 #[derive(Default)]
 struct Object(Map<String, Json>);
 
@@ -156,7 +156,7 @@ fn any_value(value: &AnyValue) -> Json {
     }
 }
 
-/// A double as JSON, which has no number for NaN and the infinities.
+/// Converts a double to JSON. NaN and infinities become strings, since JSON numbers cannot represent them.
 fn double(value: f64) -> Json {
     if value.is_nan() {
         "NaN".into()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oteld_query::QueryError;
 
-/// Reads pairs; a key without a value has the empty one. A key that comes twice is refused, as by Tempo.
+/// Parses logfmt pairs. A bare key has an empty value. Duplicate keys are an error, as in Tempo.
 pub(super) fn tags(text: &str) -> Result<BTreeMap<String, String>, QueryError> {
     let bad = |why: String| QueryError::bad(format!("invalid tags: {why}"));
     let mut tags = BTreeMap::new();
@@ -36,7 +36,7 @@ pub(super) fn tags(text: &str) -> Result<BTreeMap<String, String>, QueryError> {
     Ok(tags)
 }
 
-/// A string in double quotes, with what follows it.
+/// Parses a leading double-quoted string. Returns its unescaped value and the remaining input.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut chars = text.char_indices().skip(1);

@@ -1,4 +1,4 @@
-//! Series of numbers out of spans: `metrics/query_range` and `metrics/query`.
+//! TraceQL metrics endpoints: `metrics/query_range` and `metrics/query`.
 //!
 //! Source: Tempo's documentation of TraceQL metrics, `tempopb.QueryRangeResponse` and `QueryInstantResponse`.
 
@@ -18,20 +18,20 @@ use crate::read::traces::{Found, Params};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Time that is looked back when no start is given.
+/// Default lookback of a query without `start` or `since`.
 const LOOKBACK_NANOS: u64 = 3600 * SECOND;
 
-/// Steps of a range whose request gives none, roughly.
+/// Approximate number of steps in a range query without a `step` parameter.
 const STEPS: u64 = 120;
 
-/// A query with the times that it is about.
+/// A parsed TraceQL metrics query and its evaluation intervals.
 pub(super) struct Question {
     pub(super) query: MetricsQuery,
     pub(super) intervals: Intervals,
     is_range: bool,
 }
 
-/// Reads the parameters of either request; `now` in nanoseconds since the Unix epoch.
+/// Parses the parameters of an instant or range metrics query. `now` is in Unix nanoseconds.
 pub(super) fn question(
     params: &Params,
     limits: &Limits,
@@ -53,7 +53,7 @@ pub(super) fn question(
     Ok(Question { query, intervals, is_range })
 }
 
-/// `start` and `end`, else the time `since` before the end, which is now.
+/// Parses the time range into Unix nanoseconds. `end` defaults to now, and `start` to `since` before the end.
 fn time(params: &Params, now: u64) -> Result<Range<u64>, QueryError> {
     let end = params.read("end", unix_time)?.unwrap_or(now);
     let since = params.read("since", seconds_or_duration)?.unwrap_or(LOOKBACK_NANOS);
@@ -64,28 +64,27 @@ fn time(params: &Params, now: u64) -> Result<Range<u64>, QueryError> {
     Ok(start..end)
 }
 
-/// Nanoseconds since the Unix epoch of a time in seconds, with or without a fraction, or in nanoseconds already: Grafana
-/// sends both.
+/// Parses a Unix timestamp in (fractional) seconds or nanoseconds into nanoseconds. Grafana sends both units.
 fn unix_time(text: &str) -> Result<u64, QueryError> {
-    let bad = || QueryError::bad("it is no Unix time");
+    let bad = || QueryError::bad("expected a Unix timestamp");
     if let Ok(number) = text.parse::<u64>() {
-        // Seconds have so many digits in the year 33658 only.
+        // As seconds, 10^12 would be the year 33658.
         return Ok(if number < 1_000_000_000_000 { number.saturating_mul(SECOND) } else { number });
     }
     let seconds: f64 = text.parse().map_err(|_| bad())?;
     if seconds.is_finite() && seconds >= 0.0 { Ok((seconds * SECOND as f64) as u64) } else { Err(bad()) }
 }
 
-/// Nanoseconds of `60s`, or of `60`, which is in seconds.
+/// Parses a positive duration (`60s`) or number of seconds (`60`) into nanoseconds.
 fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
     let nanos = match text.parse::<f64>() {
         Ok(seconds) => seconds * SECOND as f64,
         Err(_) => parse_duration(text)? as f64,
     };
-    if nanos >= 1.0 { Ok(nanos as u64) } else { Err(QueryError::bad("it has to be positive")) }
+    if nanos >= 1.0 { Ok(nanos as u64) } else { Err(QueryError::bad("must be positive")) }
 }
 
-/// The reply to a question.
+/// Builds the response to a TraceQL metrics query from the merged replies.
 pub(super) fn response(
     question: &Question,
     found: &Found<MetricsReply>,
@@ -104,14 +103,14 @@ pub(super) fn response(
     Ok(Response { series, metrics })
 }
 
-/// `tempopb.QueryRangeResponse` or `QueryInstantResponse`.
+/// JSON form of Tempo's `QueryRangeResponse` or `QueryInstantResponse` message.
 #[derive(Serialize)]
 pub(super) struct Response {
     series: Vec<Shown>,
     metrics: SearchMetrics,
 }
 
-/// `tempopb.TimeSeries` or `InstantSeries`.
+/// JSON form of Tempo's `TimeSeries` or `InstantSeries` message.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Shown {

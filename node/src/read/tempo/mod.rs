@@ -1,8 +1,8 @@
 //! Tempo's query API, under `/tempo/api`.
 //!
-//! Source: Tempo's HTTP API documentation, `pkg/api/http.go` and `pkg/tempopb/tempo.proto`. A result that may miss
-//! rows says so by `status` and `message` where the message has them (v2 traces), by 206 for v1 traces and
-//! for searches that found some, by 503 where nothing was found, and always in a `Warning` header.
+//! Source: Tempo's HTTP API documentation, `pkg/api/http.go` and `pkg/tempopb/tempo.proto`. Partial results
+//! carry a `Warning` header. In addition, v2 traces set `status` and `message`, and v1 traces and searches
+//! return 206. A partial trace lookup or search that found nothing returns 503.
 
 mod json;
 mod logfmt;
@@ -28,7 +28,7 @@ use crate::tenancy::RequestContext;
 
 const PROTOBUF: &str = "application/protobuf";
 
-/// The routes, with their prefix.
+/// Returns the Tempo API routes, under `/tempo/api`.
 pub fn router() -> Router<ReadState> {
     Router::new()
         .route("/tempo/api/echo", get(|| async { "echo" }))
@@ -56,7 +56,7 @@ pub fn router() -> Router<ReadState> {
         )
 }
 
-/// A failure: Tempo answers with plain text.
+/// An error rendered as plain text, as in Tempo.
 #[derive(Debug)]
 struct Failed(Failure);
 
@@ -72,7 +72,7 @@ impl IntoResponse for Failed {
     }
 }
 
-/// Marks a reply that may miss something: headers say what, and that it is not to be kept.
+/// Adds `Warning` and `Cache-Control: no-store` headers if the result is partial.
 fn marked(mut response: Response, incomplete: &[String]) -> Response {
     if incomplete.is_empty() {
         return response;
@@ -99,7 +99,7 @@ async fn buildinfo() -> Response {
     .into_response()
 }
 
-/// The spans of one trace that start in the range that the request gives, if any.
+/// Fetches one trace by id, restricted to the request's time range if it has one.
 async fn found_trace(
     state: &ReadState,
     trace_id: &str,
@@ -128,7 +128,7 @@ fn protobuf(message: &impl Message) -> Response {
     ([(header::CONTENT_TYPE, PROTOBUF)], message.encode_to_vec()).into_response()
 }
 
-/// `tempopb.Trace`, whose only field is called `batches` in JSON here, as it was when this version was current.
+/// Handles the v1 trace lookup. Returns a `tempopb.Trace`, whose JSON uses the legacy field name `batches`.
 async fn trace_v1(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
@@ -149,7 +149,7 @@ async fn trace_v1(
     Ok(marked(response, &found.incomplete))
 }
 
-/// `tempopb.TraceByIDResponse`
+/// Handles the v2 trace lookup. Returns a `tempopb.TraceByIDResponse`.
 async fn trace_v2(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
@@ -180,7 +180,7 @@ async fn trace_v2(
     Ok(marked(response, &found.incomplete))
 }
 
-/// Reads a question away from the reactor: its expressions take milliseconds to compile.
+/// Parses request parameters on the blocking pool, because compiling regexes can take milliseconds.
 async fn read<T: Send + 'static>(
     state: &ReadState,
     params: &Params,
@@ -202,8 +202,9 @@ async fn search(
     list(body.into_response(), found.value.traces.is_empty(), &found.incomplete)
 }
 
-/// The answer of a list. Tempo's replies have no word for a partial result, and Grafana shows no headers. "None" would
-/// be a lie, so it is an error; what was found is not withheld, with the status that Tempo gives a partial trace.
+/// Sets the status of a search or metrics response: 206 if partial, 503 if partial and empty. Tempo's format
+/// cannot flag these as partial and Grafana hides headers, so an empty result would wrongly read as "no
+/// matches".
 fn list(mut response: Response, is_empty: bool, incomplete: &[String]) -> Result<Response, Failed> {
     if !incomplete.is_empty() {
         if is_empty {
@@ -250,7 +251,7 @@ async fn tags_v2(
     Ok(marked(Json(tags::tags_v2(found.value, query.with_intrinsics)).into_response(), &found.incomplete))
 }
 
-/// Values of a tag in the shape of one of the versions.
+/// Handles a tag values request. `shape` renders the v1 or v2 response.
 async fn values(
     State(state): State<ReadState>,
     Path(tag): Path<String>,
@@ -265,7 +266,7 @@ async fn values(
     Ok(marked(Json(shape(found.value)).into_response(), &found.incomplete))
 }
 
-/// Numbers over a time range, or one for all of it.
+/// Handles a TraceQL metrics query, either range or instant.
 async fn metrics(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
@@ -280,7 +281,7 @@ async fn metrics(
     let found = traces::metrics(&state, &context.tenant()?, request).await?;
     let (is_empty, incomplete) = (found.value.series.is_empty(), found.incomplete.clone());
     let limits = state.limits.clone();
-    // Millions of samples take seconds to write.
+    // Serializing millions of samples takes seconds, so use the blocking pool.
     let respond =
         move || metrics::response(&question, &found, &limits).map(|body| Json(body).into_response());
     list(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)

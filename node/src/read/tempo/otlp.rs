@@ -1,4 +1,4 @@
-//! Traces as Tempo's protobuf messages, which hold OTLP's (tempo `pkg/tempopb/tempo.proto`).
+//! Converts traces to Tempo's protobuf messages, which wrap OTLP spans (tempo `pkg/tempopb/tempo.proto`).
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Sta
 use oteld_store::model::{self, SpanRow, StreamId};
 use prost::Message;
 
-/// `tempopb.Trace`
+/// Tempo's `tempopb.Trace` message: the spans of one trace.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Trace {
     #[prost(message, repeated, tag = "1")]
     pub(super) resource_spans: Vec<ResourceSpans>,
 }
 
-/// `tempopb.TraceByIDResponse`
+/// Tempo's `tempopb.TraceByIDResponse` message, returned by the v2 trace lookup.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct TraceByIdResponse {
     #[prost(message, optional, tag = "1")]
@@ -30,11 +30,11 @@ pub(super) struct TraceByIdResponse {
     pub(super) message: String,
 }
 
-/// `tempopb.TraceByIDMetrics`
+/// Tempo's `tempopb.TraceByIDMetrics` message, which oteld leaves empty.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct TraceByIdMetrics {}
 
-/// `tempopb.PartialStatus`
+/// Tempo's `tempopb.PartialStatus` enum: whether a returned trace is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum PartialStatus {
@@ -42,12 +42,12 @@ pub(super) enum PartialStatus {
     Partial = 1,
 }
 
-/// Groups spans by resource and scope, each in order of its first span.
+/// Builds a Tempo trace, grouping spans by resource and scope in order of first appearance.
 pub(super) fn trace(rows: &[SpanRow]) -> Trace {
     let mut groups: Vec<(&model::Resource, ResourceSpans)> = Vec::new();
-    let mut places: BTreeMap<StreamId, (usize, usize)> = BTreeMap::new();
+    let mut indices: BTreeMap<StreamId, (usize, usize)> = BTreeMap::new();
     for row in rows {
-        let (group, scope) = *places.entry(row.stream.id).or_insert_with(|| {
+        let (group, scope) = *indices.entry(row.stream.id).or_insert_with(|| {
             let resource = &*row.stream.resource;
             let group = groups.iter().position(|(known, _)| *known == resource).unwrap_or_else(|| {
                 groups.push((resource, resource_spans(resource)));
@@ -133,7 +133,7 @@ fn key_values(attributes: &model::Attributes) -> Vec<KeyValue> {
     attributes.iter().map(|(key, value)| key_value(key, value)).collect()
 }
 
-/// An attribute in OTLP's form.
+/// Converts an attribute to an OTLP `KeyValue`.
 pub(super) fn key_value(key: &str, value: &model::AnyValue) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(any_value(value)), ..KeyValue::default() }
 }

@@ -1,5 +1,5 @@
-//! Tempo's trace search: its parameters, and its reply. Grafana reads the reply with strict protobuf JSON, so
-//! that it has no other fields than `tempopb.SearchResponse`.
+//! Parameters and response of Tempo's trace search. Grafana parses the response as strict protobuf JSON, so
+//! it must contain only the fields of `tempopb.SearchResponse`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,19 +16,19 @@ use serde_json::Value as Json;
 use super::{json, logfmt, otlp};
 use crate::read::traces::{EVER, Found, Params};
 
-/// Traces that are found when no limit is given.
+/// Default maximum number of traces in a search result.
 const LIMIT: usize = 20;
 
-/// Spans that each trace shows when the request does not say.
+/// Default number of spans returned per span set (the `spss` parameter).
 const SPANS_PER_SPAN_SET: usize = 3;
 
-/// Tempo's word for a root that it does not have.
+/// Tempo's placeholder service name for a trace without a root span.
 const NO_ROOT: &str = "<root span not yet received>";
 
-/// Parameters that are no tags, where tags are given as parameters of their own.
+/// Search parameters that are never interpreted as tag filters.
 const RESERVED: [&str; 8] = ["q", "tags", "minDuration", "maxDuration", "limit", "spss", "start", "end"];
 
-/// `tempopb.SearchResponse`
+/// JSON form of Tempo's `tempopb.SearchResponse` message.
 #[derive(Debug, Serialize)]
 pub(super) struct SearchResponse {
     traces: Vec<TraceSearchMetadata>,
@@ -47,7 +47,7 @@ struct TraceSearchMetadata {
     start_time_unix_nano: String,
     #[serde(skip_serializing_if = "is_zero")]
     duration_ms: u32,
-    /// The first of `span_sets`; deprecated, and still read.
+    /// Copy of the first element of `span_sets`. Deprecated in Tempo, but clients still read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     span_set: Option<SpanSet>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -62,7 +62,7 @@ fn is_zero(number: &u32) -> bool {
 struct SpanSet {
     spans: Vec<Span>,
     matched: u32,
-    /// What stages of the query grouped it by and compared it with.
+    /// Grouping keys and aggregate values that the query's pipeline computed for this span set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     attributes: Vec<Json>,
 }
@@ -86,13 +86,13 @@ pub(super) struct SearchMetrics {
     #[serde(skip_serializing_if = "is_zero")]
     inspected_traces: u32,
     inspected_bytes: String,
-    /// Fewer than `total_jobs` when the result may miss traces.
+    /// Number of completed search jobs; less than `total_jobs` signals a partial result.
     #[serde(skip_serializing_if = "is_zero")]
     completed_jobs: u32,
     total_jobs: u32,
 }
 
-/// Reads the parameters of a search.
+/// Parses the parameters of a Tempo trace search.
 pub(super) fn search_request(params: &Params, limits: &Limits) -> Result<SearchRequest, QueryError> {
     let query = match (params.get("q"), params.get("tags")) {
         (Some(_), Some(_)) => return Err(QueryError::bad("q and tags cannot both be given")),
@@ -122,12 +122,13 @@ pub(super) fn search_request(params: &Params, limits: &Limits) -> Result<SearchR
         time_unix_nano: time(params)?,
         trace_duration_nanos: (shortest, longest),
         limit,
-        // Zero asks for all of them.
+        // `spss=0` requests all matching spans.
         spans_per_trace: if shown == 0 && params.get("q").is_some() { SPANS_PER_TRACE_MAX } else { shown },
     })
 }
 
-/// `start` and `end` in seconds, both included; all of time where they are not given.
+/// Parses the inclusive `start` and `end` parameters (Unix seconds) into a nanosecond range. A missing bound
+/// is unlimited.
 pub(super) fn time(params: &Params) -> Result<Range<u64>, QueryError> {
     let seconds = |text: &str| text.parse::<u64>();
     let start = params.read("start", seconds)?.filter(|start| *start > 0);
@@ -143,12 +144,13 @@ pub(super) fn time(params: &Params) -> Result<Range<u64>, QueryError> {
     Ok(start.map_or(EVER.start, nanos)..end.map_or(EVER.end, |end| nanos(end.saturating_add(1))))
 }
 
-/// Nanoseconds of a duration that is not negative.
+/// Parses a non-negative duration into nanoseconds.
 fn duration(text: &str) -> Result<u64, QueryError> {
     u64::try_from(parse_duration(text)?).map_err(|_| QueryError::bad("a duration cannot be negative"))
 }
 
-/// The tags of `tags`, else of all parameters that have no other meaning: older Grafana sends them so.
+/// Returns the tag filters from the `tags` parameter, or else from all non-reserved parameters, as older
+/// Grafana versions send them.
 fn tags(params: &Params) -> Result<BTreeMap<String, String>, QueryError> {
     match params.get("tags") {
         Some(text) => logfmt::tags(text),
@@ -161,8 +163,8 @@ fn tags(params: &Params) -> Result<BTreeMap<String, String>, QueryError> {
     }
 }
 
-/// Traces that have all tags, on whichever of their spans. Columns that Tempo knows by name match parts of their
-/// values, other attributes whole values (tempo `tempodb/encoding/vparquet*/block_search.go`).
+/// Builds a query for traces that have all `tags`, possibly on different spans. Tempo's dedicated columns
+/// match by substring, other attributes exactly (tempo `tempodb/encoding/vparquet*/block_search.go`).
 fn tagged(tags: BTreeMap<String, String>) -> Spanset {
     let mut filters: Vec<Spanset> =
         tags.into_iter().map(|(key, value)| Spanset::Filter(tag(key, value))).collect();
@@ -204,7 +206,7 @@ fn tag(key: String, value: String) -> Expr {
     }
 }
 
-/// The reply; `with_spans` where the search was by TraceQL.
+/// Builds the search response. `with_spans` includes the matching spans, for TraceQL searches.
 pub(super) fn response(found: &Found<SearchReply>, with_spans: bool) -> SearchResponse {
     let mut traces: Vec<&TraceSummary> = found.value.traces.iter().collect();
     traces.sort_by_key(|trace| (std::cmp::Reverse(trace.start_unix_nano), trace.trace_id));
@@ -214,7 +216,7 @@ pub(super) fn response(found: &Found<SearchReply>, with_spans: bool) -> SearchRe
     }
 }
 
-/// What was read for an answer; an incomplete one has jobs that were not completed.
+/// Builds the scan statistics of a response. A partial result is reported as an uncompleted job.
 pub(super) fn search_metrics(
     inspected_traces: u64,
     bytes_scanned: u64,
@@ -246,7 +248,7 @@ fn metadata(trace: &TraceSummary, with_spans: bool) -> TraceSearchMetadata {
         .collect();
     let root = trace.root.as_ref();
     TraceSearchMetadata {
-        // Tempo leaves out leading zeros, and breaks with that what looks for the id elsewhere, such as in logs.
+        // Unlike Tempo, keep leading zeros: dropping them breaks correlation with logs.
         trace_id: hex::encode(trace.trace_id),
         root_service_name: root.map_or(NO_ROOT, |root| &root.service_name).to_owned(),
         root_trace_name: root.map(|root| root.name.clone()).unwrap_or_default(),
@@ -267,7 +269,7 @@ fn span(span: &SpanSummary) -> Span {
     }
 }
 
-/// Attributes, as all of Tempo's messages have them.
+/// Converts attributes to OTLP `KeyValue` JSON objects.
 pub(super) fn attributes(of: &[(String, AnyValue)]) -> Vec<Json> {
     of.iter().map(|(key, value)| json::key_value(&otlp::key_value(key, value))).collect()
 }

@@ -1,4 +1,4 @@
-//! Tempo's attribute names and values, in both versions of its API.
+//! Tempo's tag name and tag value endpoints, v1 and v2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use super::search;
 use crate::read::traces::Params;
 
-/// Intrinsics that can be searched by, as Tempo lists them.
+/// Searchable TraceQL intrinsics, as listed by Tempo.
 const INTRINSICS: [&str; 20] = [
     "duration",
     "event:name",
@@ -35,7 +35,7 @@ const INTRINSICS: [&str; 20] = [
     "traceDuration",
 ];
 
-/// Scopes by their names in the API, in the order of its answers.
+/// Attribute scopes with their Tempo API names, in response order.
 const SCOPES: [(&str, AttributeScope); 5] = [
     ("resource", AttributeScope::Resource),
     ("span", AttributeScope::Span),
@@ -46,20 +46,20 @@ const SCOPES: [(&str, AttributeScope); 5] = [
 
 const INTRINSIC: &str = "intrinsic";
 
-/// A request for names of attributes.
+/// A parsed request for attribute names.
 pub(super) struct TagsQuery {
-    /// `None` when only intrinsics are wanted, which need no asking.
+    /// Request for the storage nodes; `None` if only the static list of intrinsics is needed.
     pub(super) request: Option<NamesRequest>,
     pub(super) with_intrinsics: bool,
 }
 
-/// The most names that the request wants.
+/// Returns the `limit` parameter, or `usize::MAX` if it is absent or 0.
 pub(super) fn limit(params: &Params) -> Result<usize, QueryError> {
     let limit = params.read("limit", str::parse::<usize>)?;
     Ok(limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX))
 }
 
-/// The query that is being typed, of whose spans names and values are offered.
+/// Parses the possibly unfinished query `q`, which restricts autocompletion to matching spans.
 fn typed_query(params: &Params, limits: &Limits) -> Option<Spanset> {
     params.get("q").map(|text| traceql::parse_unfinished(text, limits.query_length_max))
 }
@@ -83,7 +83,7 @@ pub(super) fn tags_query(params: &Params, limits: &Limits) -> Result<TagsQuery, 
     })
 }
 
-/// `tempopb.SearchTagsResponse`: names of all scopes, each once. Intrinsics only where they were asked for.
+/// Builds the v1 tag names response: the distinct attribute names of all scopes, or only the intrinsics.
 pub(super) fn tags_v1(reply: NamesReply, only_intrinsics: bool) -> Json {
     if only_intrinsics {
         return json!({ "tagNames": INTRINSICS });
@@ -96,7 +96,7 @@ pub(super) fn tags_v1(reply: NamesReply, only_intrinsics: bool) -> Json {
     json!({ "tagNames": names })
 }
 
-/// `tempopb.SearchTagsV2Response`
+/// Builds the v2 tag names response, grouped by scope (`tempopb.SearchTagsV2Response`).
 pub(super) fn tags_v2(reply: NamesReply, with_intrinsics: bool) -> Json {
     let mut keys: BTreeMap<AttributeScope, Vec<String>> = BTreeMap::new();
     for name in reply.names {
@@ -128,13 +128,13 @@ pub(super) fn values_request(
     Ok(NamesRequest { of: NamesOf::Values { field, query }, time_unix_nano: search::time(params)? })
 }
 
-/// `tempopb.SearchTagValuesResponse`
+/// Builds the v1 tag values response (`tempopb.SearchTagValuesResponse`).
 pub(super) fn values_v1(reply: NamesReply) -> Json {
     let texts: BTreeSet<String> = values(reply).map(|(_, text)| text).collect();
     json!({ "tagValues": texts })
 }
 
-/// `tempopb.SearchTagValuesV2Response`
+/// Builds the v2 tag values response, which includes types (`tempopb.SearchTagValuesV2Response`).
 pub(super) fn values_v2(reply: NamesReply) -> Json {
     let kind_name = |kind| match kind {
         ValueKind::String => "string",
@@ -149,8 +149,8 @@ pub(super) fn values_v2(reply: NamesReply) -> Json {
     json!({ "tagValues": values })
 }
 
-/// Values with their kinds. Empty ones are left out: they do not help to complete a query, and stand for "none" in root
-/// names.
+/// Returns the tag values with their types. Skips empty values, which are useless for autocompletion and also
+/// represent a missing root span.
 fn values(reply: NamesReply) -> impl Iterator<Item = (ValueKind, String)> {
     reply.names.into_iter().filter_map(|name| match name {
         Name::Value { kind, text } if !text.is_empty() => Some((kind, text)),

@@ -1,8 +1,8 @@
-//! Catches up with a peer whose log no longer reaches back: finds the segments with parts that are lacking here, copies
-//! and installs them, and goes on tailing (PROTOCOL, T2).
+//! Snapshot catch-up, used when a peer's WAL no longer reaches back far enough. Finds the peer's segments
+//! that hold missing parts, copies and installs them, then resumes tailing (PROTOCOL, T2).
 //!
-//! A copy that was interrupted starts again with a new snapshot: ids are compared anew, and segments that came whole
-//! before are found on disk and not asked for again.
+//! An interrupted catch-up restarts with a new snapshot. Request ids are compared again, and segments that
+//! were already downloaded completely are reused.
 
 use std::collections::btree_map;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,27 +30,27 @@ use crate::storage::replication::fetch_groups::Memberships;
 use crate::storage::replication::fetcher::{FetchError, Fetcher};
 use crate::storage::replication::snapshots::{LEASE, held_log_from_wire, id_from_wire, offer_from_wire};
 
-/// Silence of a peer after which a stream is given up.
+/// Idle timeout of a stream from a peer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const OPENING_MAX: Duration = Duration::from_secs(120);
 
-/// The least time between two log lines about progress.
+/// Minimum interval between progress log messages.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
-/// Parts that a front was sending to all replicas when the snapshot was taken reach this one too: what seems to be
-/// lacking is looked at again after so long, before it is copied.
+/// Delay before rechecking writes that seem to be missing. Writes that were in flight at snapshot time
+/// usually arrive from the front and need no copy.
 const IN_FLIGHT_WAIT: Duration = Duration::from_millis(500);
 
-/// With more missing ids than this, nobody waits for them to come by themselves.
+/// With this many missing request ids, segments are copied without waiting for in-flight writes.
 const IDS_MAX: usize = 1 << 20;
 
-/// Bytes that a peer cuts out of its segments at a time.
+/// Target bytes per request for a peer to export selected shards from its segments.
 const CUT_BYTES_MAX: usize = 512 << 20;
 
-/// Ids that are held here, of the windows that were looked at.
+/// Cache of the request ids stored locally, by signal and window.
 type HeldWindows = BTreeMap<(Signal, Window), HeldIds>;
 
-/// Bytes of the copies under way in this node; both 0 when there are none. And how fast the last one was.
+/// Byte progress of the current segment transfer (0 when idle), and the throughput of the last one.
 #[derive(Debug, Default)]
 pub struct Progress {
     done: AtomicU64,
@@ -58,16 +58,17 @@ pub struct Progress {
     bytes_per_second: AtomicU64,
 }
 
-/// Smaller copies say nothing about the speed of large ones.
+/// Minimum transfer size for measuring throughput, in bytes. Smaller transfers are not representative.
 const MEASURED_MIN: u64 = 1 << 20;
 
 impl Progress {
-    /// Bytes that came, and bytes that are to come in all.
+    /// Returns the bytes received so far and the total bytes expected.
     pub fn bytes(&self) -> (u64, u64) {
         (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
     }
 
-    /// The speed of the last copy that was large enough to tell, from the first file to the end; `None` before one.
+    /// Throughput of the last transfer large enough to measure, including installation; `None` if there was
+    /// none.
     pub fn bytes_per_second(&self) -> Option<u64> {
         Some(self.bytes_per_second.load(Ordering::Relaxed)).filter(|speed| *speed > 0)
     }
@@ -84,7 +85,7 @@ impl Progress {
     }
 }
 
-/// Shows no progress any more when the copy is over, however it ended.
+/// Guard that resets the progress counters when a transfer ends, whether or not it succeeded.
 struct Ended<'a>(&'a Progress);
 
 impl Drop for Ended<'_> {
@@ -100,38 +101,39 @@ pub struct CaughtUp {
     pub bytes: u64,
 }
 
-/// One catch-up, over the connection of a fetcher.
+/// One snapshot catch-up from a peer, using a fetcher's connection.
 pub struct CatchUp<'a, 'b> {
     pub env: &'a Env,
     pub fetcher: &'a mut Fetcher<'b>,
-    /// Name of the peer, for messages.
+    /// Name of the peer, for log messages.
     pub name: &'a str,
     pub progress: &'a Progress,
 }
 
-/// A peer's pinned segments.
+/// A snapshot pinned by a peer: its WAL positions and the segments available for copying.
 struct Offered {
     snapshot: Bytes,
     covered: LogPrefix,
     published: LogPrefix,
     held_logs: Vec<HeldLog>,
     segments: Vec<SegmentOffer>,
-    /// Time by which parts that were on their way to all replicas should have come.
+    /// Time by which writes that were in flight at snapshot time should have arrived.
     settled: Instant,
 }
 
 impl CatchUp<'_, '_> {
-    /// Catches up. When this returns, all that the peer had is durable here, and the cursors of its log and of others
-    /// say so.
+    /// Runs the catch-up. On success, all data in the peer's snapshot is durable locally and the replication
+    /// cursors reflect that.
     ///
     /// # Errors
-    /// Errors of the peer and of the store; another catch-up goes on where this one failed.
+    /// Peer or store errors. The next catch-up reuses the segments already downloaded.
     pub async fn run(&mut self) -> Result<CaughtUp, FetchError> {
-        // Only shards whose entry is known can be asked about, so only they are answered for.
+        // Requests can only name shards with a known configuration, so limit the catch-up to those.
         self.fetcher.shards.retain(|shard, _| self.fetcher.fence.entry(*shard).is_some());
         let shards: BTreeSet<Shard> = self.fetcher.shards.keys().copied().collect();
         let compared = self.fetcher.store.dropped_before(&shards);
-        // Before the peer is asked: should it leave one and come back, this is the earlier epoch.
+        // Read before contacting the peer, so that this is the earlier epoch if the peer leaves a shard and
+        // rejoins.
         let of_peer = self.fetcher.fence.memberships(self.fetcher.peer, &shards);
         if let Some(shard) = shards.iter().find(|shard| !of_peer.contains_key(shard)) {
             return Err(FetchError::NotHeld { shard: shard.0 });
@@ -149,7 +151,7 @@ impl CatchUp<'_, '_> {
                 segments = lacking.len(),
                 of = offered.segments.len(),
                 bytes = lacking.iter().map(|offer| bytes_of(offer, &shards)).sum::<u64>(),
-                "the peer's log is not enough: copying rows that this replica lacks"
+                "cannot catch up from the peer's WAL alone: copying missing segments"
             );
             let (shared, lacking) = self.take_shared(&offered.snapshot, lacking).await?;
             let copying = Instant::now();
@@ -163,27 +165,28 @@ impl CatchUp<'_, '_> {
             installed.map_err(store_failed)?;
             self.progress.took(bytes, copying.elapsed().as_millis() as u64);
             let ms = begun.elapsed().as_millis() as u64;
-            info!(peer = self.name, segments, bytes, ms, "segments are installed");
+            info!(peer = self.name, segments, bytes, ms, "installed segments from the peer");
         }
         self.fetcher.advance(offered.covered).await?;
         self.take_over(&offered, &of_peer).await?;
-        debug!(peer = self.name, ms = begun.elapsed().as_millis() as u64, "all that the peer held is here");
+        debug!(peer = self.name, ms = begun.elapsed().as_millis() as u64, "snapshot catch-up finished");
         Ok(caught_up)
     }
 
-    /// Pulls the peer's log up to the snapshot. Then this replica holds all that the peer held, and with it as much of
-    /// other logs: they need no snapshots of their own. `of_peer`: the epochs since which the peer is a replica of the
-    /// shards.
+    /// Tails the peer's WAL up to the snapshot, then adopts the peer's cursors for other replicas, which
+    /// avoids a snapshot from each of them. `of_peer` holds the epoch at which the peer joined each shard.
     async fn take_over(&mut self, offered: &Offered, of_peer: &Memberships) -> Result<(), FetchError> {
         while !self.fetcher.cursor().covers(&offered.published) {
-            // Other peers wait until this one is done.
+            // Use a timeout, because catch-ups from other peers wait for this one.
             match timeout(OPENING_MAX, self.fetcher.step()).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => self.fetcher.learn(error).await?,
-                Err(_) => return Err(tonic::Status::deadline_exceeded("it did not answer").into()),
+                Err(_) => {
+                    return Err(tonic::Status::deadline_exceeded("the peer did not respond in time").into());
+                }
             }
         }
-        // A peer that left a shard and came back may not hold what it held at the snapshot, nor list it.
+        // A peer that left a shard and rejoined may no longer hold or list the rows it had at snapshot time.
         if self.fetcher.fence.memberships(self.fetcher.peer, &of_peer.keys().copied().collect()) != *of_peer {
             return Ok(());
         }
@@ -230,10 +233,11 @@ impl CatchUp<'_, '_> {
             });
             offered.segments.extend(offers_from_wire(&segments)?);
         }
-        offered.ok_or_else(|| FetchError::Malformed("an empty snapshot".into()))
+        offered.ok_or_else(|| FetchError::Malformed("the snapshot response is empty".into()))
     }
 
-    /// The segments with parts of the shared shards that are not here, and do not come by themselves.
+    /// Returns the peer's segments that contain writes to `shards` still missing locally after waiting for
+    /// in-flight writes.
     async fn lacking(
         &mut self,
         offered: &Offered,
@@ -250,7 +254,8 @@ impl CatchUp<'_, '_> {
                 lacking.push((offer, if left < IDS_MAX { ids } else { Vec::new() }));
             }
         }
-        // While most come by other ways, all may: what fronts are sending, and what other peers have in their logs.
+        // Keep waiting while most missing parts arrive by other routes: from fronts, or from other peers'
+        // WALs.
         let mut next = offered.settled;
         while (1..IDS_MAX).contains(&left) {
             sleep_until(next).await;
@@ -268,7 +273,7 @@ impl CatchUp<'_, '_> {
         Ok(lacking.into_iter().map(|(offer, _)| offer.clone()).collect())
     }
 
-    /// Drops the ids that are held here. Those of a window are read once; more may be held by now.
+    /// Removes from `ids` the request ids stored locally. `held` caches them per window and may be stale.
     async fn forget_held(
         &self,
         offer: &SegmentOffer,
@@ -306,7 +311,7 @@ impl CatchUp<'_, '_> {
             if let Some(refusal) = reply.refusal {
                 return Err(FetchError::Refused(refusal));
             }
-            let malformed = || FetchError::Malformed("an id of a segment has another shape".into());
+            let malformed = || FetchError::Malformed("invalid request id in a segment".into());
             for id in &reply.ids {
                 ids.push(id_from_wire(id).ok_or_else(malformed)?);
             }
@@ -314,7 +319,8 @@ impl CatchUp<'_, '_> {
         Ok(ids)
     }
 
-    /// The files to copy for the lacking segments.
+    /// Asks the peer to export the relevant shards from the `lacking` segments. Returns the files to
+    /// download.
     async fn cut(
         &mut self,
         snapshot: &Bytes,
@@ -348,8 +354,9 @@ impl CatchUp<'_, '_> {
         Ok(offers)
     }
 
-    /// Copies what the segments have of `shards`, some windows at a time: the files that the peer cuts out of its own take
-    /// space there until the next are asked for. Returns what came; `shared` needs no copy.
+    /// Downloads the rows of `shards` in the `lacking` segments and returns the received files. Works a few
+    /// windows at a time, because exported files use the peer's disk until the next request. `shared`
+    /// segments need no download.
     async fn copy(
         &mut self,
         snapshot: &Bytes,
@@ -385,8 +392,8 @@ impl CatchUp<'_, '_> {
         Ok(received)
     }
 
-    /// Takes a part in what the peer shares with other replicas, without a copy of its rows. Returns those segments, and the
-    /// rest.
+    /// Adopts the segments that the peer keeps in shared objects, without copying their rows. Returns the
+    /// adopted segments and the remaining ones.
     async fn take_shared(
         &mut self,
         snapshot: &Bytes,
@@ -404,7 +411,7 @@ impl CatchUp<'_, '_> {
         info!(
             peer = self.name,
             segments = shared.len(),
-            "rows of old windows stay in the object store that replicas share"
+            "adopted tiered segments in the shared object store without copying them"
         );
         Ok((shared, rest))
     }
@@ -430,15 +437,15 @@ impl CatchUp<'_, '_> {
         opened(self.fetcher.client.snapshot_file(request)).await
     }
 
-    /// Moves a received segment on to the object store, if it belongs there.
+    /// Stages a received segment in the object store if it is due for tiering.
     async fn shelve(&mut self, snapshot: &Bytes, offer: &SegmentOffer) {
         let begun = Instant::now();
         if let Err(error) = self.fetcher.store.shelve_received(&offer.info).await {
-            // It stays on the disk as long as there is room.
-            warn!(%error, "a segment of a peer cannot be moved into the object store now");
+            // The segment stays on local disk as long as there is space.
+            warn!(%error, "cannot stage a received segment in the object store; keeping it on disk");
         }
         if begun.elapsed() >= LEASE / 4 {
-            // The peer lets go of snapshots that are not asked for anything; if it did, the next request will tell.
+            // Renew the snapshot's lease. If it already expired, the next request fails.
             let _ = self.ids(snapshot, offer.id).await;
         }
     }
@@ -457,8 +464,8 @@ impl CatchUp<'_, '_> {
             }
             self.env.tasks.blocking(move || incoming.finish()).await.map_err(store_failed)?;
         } else {
-            // The file was here and was read whole to see whether it is sound. The peer lets go of snapshots that are
-            // not asked for anything; if it did, the next request will tell.
+            // Verifying the existing file took time, so renew the snapshot's lease. If it already expired,
+            // the next request fails.
             let _ = self.ids(snapshot, offer.id).await;
         }
         self.progress.done.store(before + offer.info.bytes, Ordering::Relaxed);
@@ -466,13 +473,14 @@ impl CatchUp<'_, '_> {
     }
 }
 
-/// About how much a segment has of some shards.
+/// Estimates how many bytes of a segment belong to `shards`.
 fn bytes_of(offer: &SegmentOffer, shards: &BTreeSet<Shard>) -> u64 {
     let asked = offer.info.shards.iter().filter(|shard| shards.contains(shard)).count() as u64;
     offer.info.bytes * asked / (offer.info.shards.len() as u64).max(1)
 }
 
-/// Groups of whole windows with about `bytes_max` of `shards` each, or of one window that has more.
+/// Groups segments into batches with about `bytes_max` bytes of `shards`. A window is never split across
+/// batches.
 fn in_groups(
     mut offers: Vec<SegmentOffer>,
     shards: &BTreeSet<Shard>,
@@ -495,20 +503,21 @@ fn in_groups(
     groups
 }
 
-/// The stream that answers a request; the first one waits for the peer's flush.
+/// Waits for a response stream to open. The timeout is long because the peer may have to flush first.
 async fn opened<T>(
     request: impl Future<Output = Result<tonic::Response<Streaming<T>>, tonic::Status>>,
 ) -> Result<Streaming<T>, FetchError> {
-    let silent = |_| tonic::Status::deadline_exceeded("it did not answer");
+    let silent = |_| tonic::Status::deadline_exceeded("the peer did not respond in time");
     Ok(timeout(OPENING_MAX, request).await.map_err(silent)??.into_inner())
 }
 
 async fn next<T>(replies: &mut Streaming<T>) -> Result<Option<T>, FetchError> {
-    let silent = |_| FetchError::Rpc(tonic::Status::deadline_exceeded("the peer sent nothing for too long"));
+    let silent = |_| FetchError::Rpc(tonic::Status::deadline_exceeded("the stream from the peer timed out"));
     Ok(timeout(SILENCE_MAX, replies.message()).await.map_err(silent)??)
 }
 
-/// The next bytes of a file, of which `offset` came; `None` after the last ones.
+/// Reads and verifies the next file chunk, which must start at `offset`. Returns `None` at the end of the
+/// file.
 async fn next_piece(
     pieces: &mut Streaming<SnapshotFileReply>,
     offset: u64,
@@ -520,14 +529,14 @@ async fn next_piece(
         return Err(FetchError::Refused(refusal));
     }
     if at != offset || xxh3_64(&data) != checksum {
-        return Err(FetchError::Malformed(format!("a piece of a segment is damaged at {offset}")));
+        return Err(FetchError::Malformed(format!("corrupt segment chunk at offset {offset}")));
     }
     Ok(Some(data))
 }
 
 fn offers_from_wire(segments: &[SnapshotSegment]) -> Result<Vec<SegmentOffer>, FetchError> {
     let offers = segments.iter().map(offer_from_wire).collect::<Option<_>>();
-    offers.ok_or_else(|| FetchError::Malformed("an offered segment has another shape".into()))
+    offers.ok_or_else(|| FetchError::Malformed("invalid segment metadata in the snapshot".into()))
 }
 
 fn store_failed(error: StoreError) -> FetchError {

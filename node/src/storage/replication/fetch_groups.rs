@@ -1,35 +1,35 @@
-//! Fetch groups: the shards of a peer that are tailed together. Shards that this store just came to hold start at the
-//! beginning of the peer's log, and must not take those back with them that are level.
+//! Fetch groups: sets of shards tailed together from one peer. Newly assigned shards start at the beginning
+//! of the peer's WAL, so they get a separate group and do not delay shards that are caught up.
 
 use std::collections::BTreeMap;
 
 use oteld_store::model::Shard;
 
-/// Shards, each with the epoch since which this store is a replica of it.
+/// Maps each shard to the epoch at which this store became its replica.
 pub type Memberships = BTreeMap<Shard, u64>;
 
-/// The progress of a group in the peer's log.
+/// How far a fetch group has replicated the peer's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Standing {
-    /// Nothing came yet, so that nothing is lost when it stops.
+    /// Nothing was fetched yet, so restarting the group loses no work.
     #[default]
     New,
     Behind,
-    /// The peer's whole log is held.
+    /// The group has replicated the peer's entire WAL.
     Level,
 }
 
-/// Changes to the groups of a peer.
+/// The fetch groups to keep, stop and start for one peer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Arrangement {
-    /// True for each running group that goes on, false for each that stops.
+    /// For each running group, whether it keeps running.
     pub keep: Vec<bool>,
     /// Groups to start.
     pub start: Vec<Memberships>,
 }
 
-/// Arranges the groups of one peer: those that are level become one, those that are behind go on by themselves, and
-/// what is new is together in another one, so that a snapshot is copied once for all of it.
+/// Plans one peer's fetch groups. Caught-up groups are merged, lagging groups continue separately, and all
+/// new shards share one group, so that they need only one snapshot.
 pub fn arrange(wanted: &Memberships, running: &[(&Memberships, Standing)]) -> Arrangement {
     let is_wanted = |(shard, since): &(&Shard, &u64)| wanted.get(shard) == Some(since);
     let stays_whole = |group: &Memberships| group.iter().all(|held| is_wanted(&held));
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn new_shards_start_apart_and_join_the_others_when_they_are_level() {
+    fn new_shards_start_apart_and_join_the_others_when_caught_up() {
         let (old, new, both) = (held(&[(1, 1), (2, 1)]), held(&[(3, 5)]), held(&[(1, 1), (2, 1), (3, 5)]));
         let (rejoined, without) = (held(&[(1, 1), (2, 7)]), held(&[(1, 1)]));
         let (newer, all) = (held(&[(4, 6)]), held(&[(1, 1), (2, 1), (3, 5), (4, 6)]));

@@ -1,5 +1,5 @@
-//! A fetcher tails one peer: it reads the peer's list of published parts, pulls what is lacking, appends it here, and
-//! advances the cursor (PROTOCOL, T1).
+//! A fetcher tails one peer: it lists the parts in the peer's WAL, fetches the missing ones, appends them
+//! locally and advances the cursor (PROTOCOL, T1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,77 +28,78 @@ use crate::peers::envelope::{envelope, needed, replica_of, shard_epochs};
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::fence::Fence;
 
-/// Entries of a peer's list asked for at once.
+/// Maximum WAL entries listed per `Tail` request.
 const ENTRIES_MAX: u32 = 4096;
 
-/// Parts fetched at once.
+/// Maximum parts per `Fetch` request.
 const FETCH_MAX: usize = 256;
 
-/// Batches of parts that came and are not in the log yet.
+/// Maximum fetched batches being appended to the WAL concurrently.
 const APPENDS_MAX: usize = 64;
 
-/// Longest time that a peer may keep a request waiting for news.
+/// Long-poll timeout: how long a peer may hold a `Tail` request while waiting for new entries.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// Longest wait for the log of a third replica to be held as far as the peer installed rows of it.
+/// If the peer installed a third replica's snapshot, how long to wait for the same rows to arrive from that
+/// replica.
 const SOURCE_WAIT: Duration = Duration::from_secs(1);
 
-/// The result of an exchange with the peer.
+/// Result of one replication round with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// This store holds all that the peer had published.
+    /// This store has caught up with the peer's WAL.
     Level,
-    /// There is more to pull.
+    /// The peer has more entries to fetch.
     More,
 }
 
-/// Reasons why an exchange failed; it is tried again.
+/// Errors of a replication round. All are retried.
 #[derive(Debug, Error)]
 pub enum FetchError {
-    #[error("asking the peer: {0}")]
+    #[error("request to the peer failed: {0}")]
     Rpc(#[from] tonic::Status),
-    #[error("the peer refused: {}", .0.message)]
+    #[error("the peer rejected the request: {}", .0.message)]
     Refused(Refusal),
-    #[error("keeping what was pulled: {0}")]
+    #[error("cannot replicate data from the peer: {0}")]
     Append(String),
-    #[error("the peer sent what does not parse: {0}")]
+    #[error("malformed response from the peer: {0}")]
     Malformed(String),
-    #[error("the entry of shard {shard} is not durable here yet")]
+    #[error("the configuration of shard {shard} is not persisted on this node yet")]
     NoEntry { shard: u32 },
-    #[error("the peer is no replica of shard {shard}, as far as is known here")]
+    #[error("the peer is not a replica of shard {shard} according to the local shard map")]
     NotHeld { shard: u32 },
-    #[error("the peer did not send {parts} of the parts that it lists")]
+    #[error("the peer did not return {parts} of the requested WAL entries")]
     NotAll { parts: usize },
     #[error(
-        "the peer has rows of a snapshot of {replica}, and this replica does not hold as much of that log"
+        "the peer installed a snapshot from replica {replica} with rows that this replica may be missing"
     )]
     Installed { replica: ReplicaId },
 }
 
-/// Pulls from one peer what it has of the shards that this store and it are both replicas of.
+/// Replicates from one peer the shards that this store has in common with it.
 pub struct Fetcher<'a> {
     pub store: &'a Store,
     pub fence: &'a Fence,
     pub view: &'a ClusterView,
     pub peer: ReplicaId,
-    /// The shards, each with the epoch since which this store is a replica of it.
+    /// The shards to replicate, each with the epoch at which this store became its replica.
     pub shards: BTreeMap<Shard, u64>,
     pub client: NodeClient<Channel>,
-    /// Counts advances of cursors; queries wait on it.
+    /// Incremented whenever a replication cursor advances, to wake waiting queries.
     pub changes: &'a watch::Sender<u64>,
-    /// Shards whose entries the peer asked for.
+    /// Shards whose full configuration the peer asked to be included in requests.
     pub carried: BTreeSet<Shard>,
 }
 
 impl Fetcher<'_> {
-    /// The prefix of the peer's log that is held for all of the shards.
+    /// Returns the position in the peer's WAL up to which all of the fetcher's shards are replicated.
     pub fn cursor(&self) -> LogPrefix {
         let peer = self.peer;
         let cursors = self.shards.iter().map(|(shard, since)| self.store.cursor(peer, *shard, *since));
         cursors.min_by_key(LogPrefix::position).unwrap_or_default()
     }
 
-    /// One exchange: everything that the peer's next page lists is durable here when this returns.
+    /// Runs one replication round: lists the peer's next WAL entries and durably stores the missing parts.
     pub async fn step(&mut self) -> Result<Progress, FetchError> {
         let after = self.cursor();
         let reply = self.page(after).await?;
@@ -107,11 +108,11 @@ impl Fetcher<'_> {
             .iter()
             .map(entry_from_wire)
             .collect::<Option<_>>()
-            .ok_or_else(|| FetchError::Malformed("an entry of its list has another shape".into()))?;
+            .ok_or_else(|| FetchError::Malformed("invalid WAL entry in the tail response".into()))?;
         let lacking = self.store.missing_parts(&listed).await;
         let lacking = lacking.map_err(|error| FetchError::Append(error.to_string()))?;
         if !lacking.is_empty() {
-            debug!(peer = %self.peer, parts = lacking.len(), "pulling what this replica lacks");
+            debug!(peer = %self.peer, parts = lacking.len(), "fetching missing parts");
         }
         let covered = reply.covered.map(from_wire).unwrap_or(after);
         if !lacking.is_empty() && oteld_env::mutant("cursor-before-pull") {
@@ -121,8 +122,8 @@ impl Fetcher<'_> {
         for entries in lacking.chunks(bound("fetched parts", FETCH_MAX)) {
             self.fetch(entries, &mut came).await?;
         }
-        // By what came, and not by what the store has: of a part below the retention floor nothing is kept, and nothing
-        // lacks.
+        // Check against the received parts, not the store: parts below the retention floor are not stored,
+        // yet not missing.
         let parts = lacking
             .iter()
             .filter(|entry| !came.contains(&(entry.request, entry.digest, entry.shard)))
@@ -132,7 +133,7 @@ impl Fetcher<'_> {
         }
         let installs = reply.installs.iter().map(install_from_wire).collect::<Option<Vec<_>>>();
         let installs = installs
-            .ok_or_else(|| FetchError::Malformed("an install of its list has another shape".into()))?;
+            .ok_or_else(|| FetchError::Malformed("invalid snapshot record in the tail response".into()))?;
         if let Some(install) = installs.into_iter().find(|install| !self.holds(install)) {
             self.pass(&install, after).await?;
             return Ok(Progress::More);
@@ -143,8 +144,8 @@ impl Fetcher<'_> {
         Ok(if reply.has_more { Progress::More } else { Progress::Level })
     }
 
-    /// Advances up to an install, and waits there until as much is held of the log that its rows are from: mostly there
-    /// is a fetcher for that one too.
+    /// Handles a snapshot installation in the peer's WAL. Advances the cursor up to it, then waits for the
+    /// same rows to arrive from the snapshot's source replica, which usually has its own fetcher.
     async fn pass(&self, install: &TailInstall, after: LogPrefix) -> Result<(), FetchError> {
         if !after.covers(&install.before) {
             return self.advance(install.before).await;
@@ -157,18 +158,19 @@ impl Fetcher<'_> {
         }
     }
 
-    /// True when the rows that the peer installed are durable here, by the cursor of the log that they are from.
+    /// Whether this store already has the rows of a snapshot that the peer installed, judging by the cursor
+    /// for its source.
     fn holds(&self, install: &TailInstall) -> bool {
         let Source { replica, held, shards } = &install.source;
         let asked: BTreeSet<Shard> = shards.keys().copied().collect();
-        // A replica that left a shard and came back holds other rows of it than it did.
+        // A replica that left a shard and rejoined no longer holds the same rows.
         let has_stayed = self.fence.memberships(*replica, &asked) == *shards;
         let own = self.shards.iter().filter(|(shard, _)| asked.contains(shard));
         let own = own.map(|(shard, since)| (*shard, *since)).collect();
         has_stayed && self.store.holds_log(*replica, held, &own)
     }
 
-    /// Asks for the page of the peer's list that follows `after`. Entries of the shard map go along where the peer
+    /// Lists the peer's WAL entries following `after`. Retries with shard configurations attached if the peer
     /// lacks them.
     async fn page(&mut self, after: LogPrefix) -> Result<TailReply, FetchError> {
         loop {
@@ -186,11 +188,11 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Learns from a refusal, so that the same request may succeed now: newer entries, or that the next envelope has to
-    /// have those that the peer lacks. Epochs only grow, so that this comes to an end.
+    /// Resolves an epoch mismatch so that the request can be retried: adopts the peer's newer shard
+    /// configurations, or notes which ones to send it. Epochs only increase, so retries terminate.
     ///
     /// # Errors
-    /// `error` itself where there is nothing to learn from it.
+    /// Returns `error` unchanged if a retry would not help.
     pub(super) async fn learn(&mut self, error: FetchError) -> Result<(), FetchError> {
         let FetchError::Refused(refusal) = &error else { return Err(error) };
         let needed = needed(refusal);
@@ -206,7 +208,8 @@ impl Fetcher<'_> {
         self.fence.learn(&entries).await.map_err(|error| FetchError::Append(error.to_string()))
     }
 
-    /// Advances the cursor: everything of the shards in the peer's log up to `to` is durable here.
+    /// Advances the cursor, recording that the peer's WAL is durably replicated up to `to` for the fetcher's
+    /// shards.
     pub(super) async fn advance(&self, to: LogPrefix) -> Result<(), FetchError> {
         let advanced = self.store.advance_cursor(self.peer, &self.shards, to).await;
         advanced.map_err(|error| FetchError::Append(error.to_string()))?;
@@ -214,7 +217,8 @@ impl Fetcher<'_> {
         Ok(())
     }
 
-    /// Pulls the parts of these entries; `came` gets those that are durable here now, or below the floor.
+    /// Fetches the parts listed in `entries`. Adds to `came` each part that is now durable or below the
+    /// retention floor.
     async fn fetch(
         &mut self,
         entries: &[TailEntry],
@@ -223,7 +227,7 @@ impl Fetcher<'_> {
         let positions = entries.iter().map(|entry| position_to_wire(entry.position)).collect();
         let request = FetchRequest { envelope: Some(self.envelope()?), positions };
         let replies = self.client.fetch(request).await?.into_inner();
-        // Together, so that one sync of the log is for many of them.
+        // Append concurrently, so that many batches share one WAL fsync.
         let mut kept = replies.map(|reply| self.keep(reply)).buffer_unordered(APPENDS_MAX);
         while let Some(parts) = kept.next().await {
             came.extend(parts?);
@@ -231,7 +235,7 @@ impl Fetcher<'_> {
         Ok(())
     }
 
-    /// Appends what a reply has of the shards, and gives those parts.
+    /// Appends the fetched parts that belong to the fetcher's shards, and returns their keys.
     async fn keep(
         &self,
         reply: Result<FetchReply, tonic::Status>,
@@ -244,16 +248,17 @@ impl Fetcher<'_> {
         let wanted: Vec<usize> = (0..batch.parts().len())
             .filter(|index| self.shards.contains_key(&batch.parts()[*index].shard))
             .collect();
-        // A pulled part is a copy of what its peer accepted: it needs no fence of its own, only the store's
-        // rules (PROTOCOL, A1 to A4), which make a repeat harmless; another body under the same id stays beside it.
+        // The peer already accepted these parts, so no epoch check is needed. The store's rules
+        // (PROTOCOL, A1 to A4) make duplicates harmless; a different body with the same id is stored
+        // alongside.
         let appended = self.store.append_pulled(&batch, &wanted).await;
         appended.map_err(|error| FetchError::Append(error.to_string()))?;
         let parts = wanted.iter().map(|index| &batch.parts()[*index]);
         Ok(parts.map(|part| (part.request, part.digest, part.shard)).collect())
     }
 
-    /// The envelope of a request. It names every shard that is tailed: a cursor may advance only over shards that the
-    /// peer was asked about.
+    /// Builds a request envelope. It must list every tailed shard, because a cursor may advance only for
+    /// shards included in the request.
     pub(super) fn envelope(&self) -> Result<Envelope, FetchError> {
         let entry = |shard: &Shard| {
             Ok((*shard, self.fence.entry(*shard).ok_or(FetchError::NoEntry { shard: shard.0 })?))
@@ -265,13 +270,14 @@ impl Fetcher<'_> {
 }
 
 impl FetchError {
-    /// True when the peer lost synced data and serves nobody any more (PROTOCOL, LOSS).
+    /// Whether the peer lost synced data and no longer serves requests (PROTOCOL, LOSS).
     pub fn is_lost(&self) -> bool {
         let lost = [Reason::BeyondEnd, Reason::Lost];
         matches!(self, FetchError::Refused(refusal) if lost.contains(&refusal.reason()))
     }
 
-    /// True when the peer has rows that cannot be had by its log any more, and have to be compared (PROTOCOL, T2).
+    /// Whether the peer has rows that are not available from its WAL, so a snapshot catch-up is needed
+    /// (PROTOCOL, T2).
     pub fn needs_snapshot(&self) -> bool {
         match self {
             FetchError::Refused(refusal) => refusal.reason() == Reason::BelowStart,
@@ -281,7 +287,7 @@ impl FetchError {
     }
 }
 
-/// A page of a replica's list as messages carry it.
+/// Converts a page of WAL entries to its protobuf message.
 pub fn page_to_wire(page: &TailPage) -> TailReply {
     TailReply {
         refusal: None,

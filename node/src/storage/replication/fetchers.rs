@@ -1,4 +1,5 @@
-//! All fetchers of a storage node: a task for each fetch group of each peer, started and stopped as the shard map says.
+//! Manages a storage node's fetchers: one task per peer and fetch group, started and stopped as the shard map
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::storage::replication::catch_up::CatchUp;
 use crate::storage::replication::fetch_groups::{Arrangement, Memberships, Standing, arrange};
 use crate::storage::replication::fetcher::{FetchError, Fetcher, Progress};
 
-/// Pauses after a peer could not be tailed.
+/// Initial and maximum backoff after a failure to tail a peer.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -40,11 +41,11 @@ struct FetchGroup {
     shards: Memberships,
     stop: CancellationToken,
     standing: Arc<Mutex<Standing>>,
-    /// True when the last exchange failed or showed that there is more to pull, and before the first one.
+    /// Whether the group is lagging: true initially, and if the last round failed or left entries to fetch.
     behind: Arc<AtomicBool>,
 }
 
-/// The fetchers of a storage node.
+/// Manages the tasks that replicate data from a storage node's peers.
 pub struct Fetchers {
     env: Env,
     store: Store,
@@ -52,12 +53,12 @@ pub struct Fetchers {
     view: ClusterView,
     connections: Peers,
     peers: RwLock<BTreeMap<ReplicaId, Peer>>,
-    /// Held while segments of a peer are copied: what one peer sends need not come from the next.
+    /// Allows one snapshot catch-up at a time, so that the same data is not copied from several peers.
     catching_up: tokio::sync::Mutex<()>,
     progress: catch_up::Progress,
-    /// Counts advances of cursors and changes of memberships, for those who wait for either.
+    /// Incremented when a cursor advances or shard membership changes, to wake waiters.
     changes: watch::Sender<u64>,
-    /// True when the log said last that this store may lack rows.
+    /// Whether the last logged state was "catching up". Used to log only transitions.
     said_behind: AtomicBool,
 }
 
@@ -92,8 +93,8 @@ impl Fetchers {
         fetchers
     }
 
-    /// Waits until this store durably holds what `peer`'s log has of `shards` up to the end of `prefix`; false when
-    /// it does not by `deadline`.
+    /// Waits until `peer`'s WAL is durably replicated up to `prefix` for `shards`. Returns false if
+    /// `deadline` passes.
     pub async fn await_caught_up(
         &self,
         peer: ReplicaId,
@@ -106,10 +107,10 @@ impl Fetchers {
         matches!(timeout_at(deadline, is_held).await, Ok(Ok(_)))
     }
 
-    /// True when this store durably holds what `peer`'s log has of `shards` up to the end of `prefix`. What it held in
-    /// an earlier membership of a shard does not count.
+    /// Whether `peer`'s WAL is durably replicated up to `prefix` for `shards`. Progress from before this
+    /// store last joined a shard does not count.
     pub fn is_caught_up(&self, peer: ReplicaId, shards: &BTreeSet<Shard>, prefix: &LogPrefix) -> bool {
-        // Memberships are those of the fence: groups learn of a new one only later.
+        // Read memberships from the fence, because fetch groups are updated later.
         let own = self.fence.memberships(self.fence.me(), shards);
         let cursor = |(shard, since): (&Shard, &u64)| self.store.cursor(peer, *shard, *since);
         own.len() == shards.len() && own.iter().all(|own| cursor(own).covers(prefix))
@@ -140,9 +141,9 @@ impl Fetchers {
         let is_catching_up = self.is_catching_up();
         if self.said_behind.swap(is_catching_up, Ordering::Relaxed) != is_catching_up {
             match is_catching_up {
-                true => info!("this replica may lack rows that a majority has: catching up with its peers"),
+                true => info!("this replica may be missing acknowledged writes: catching up with its peers"),
                 false => {
-                    info!("caught up: this replica has all that a majority of its shards' replicas have")
+                    info!("caught up: this replica is in sync with a quorum for every shard")
                 }
             }
         }
@@ -154,17 +155,18 @@ impl Fetchers {
         others.any(|other| !Arc::ptr_eq(&other.behind, &group.behind) && other.behind.load(Ordering::Relaxed))
     }
 
-    /// How fast the last copy from a peer was; `None` before one.
+    /// Throughput of the last segment transfer from a peer; `None` if none was measured.
     pub fn copy_bytes_per_second(&self) -> Option<u64> {
         self.progress.bytes_per_second()
     }
 
-    /// Bytes of the segments that are being copied: those that came, and all.
+    /// Returns the received and total bytes of the current segment transfer.
     pub fn catch_up_bytes(&self) -> (u64, u64) {
         self.progress.bytes()
     }
 
-    /// Learns entries from the metadata, and starts and stops fetchers when the fence changes, whoever taught it.
+    /// Adopts shard configurations from the metadata, and starts and stops fetchers whenever a configuration
+    /// changes.
     async fn follow(self: &Arc<Self>) {
         let (mut metadata, mut fence) = (self.view.changes(), self.fence.changes());
         loop {
@@ -185,7 +187,7 @@ impl Fetchers {
         let state = self.view.state();
         let entries = state.shards.iter().map(|shard| (Shard(shard.shard.0), shard.entry.clone())).collect();
         self.fence.learn(&entries).await.inspect_err(|error| {
-            warn!(%error, "cannot make the shard map's entries durable; trying again");
+            warn!(%error, "cannot persist shard configurations; retrying");
         })
     }
 
@@ -249,7 +251,7 @@ impl Fetchers {
     async fn run_group(&self, replica: ReplicaId, node: NodeId, group: FetchGroup) {
         let mut pause = RETRY_PAUSE;
         let mut said_lost = false;
-        // A replica that lost data may say nothing under its name any more, so nobody needs what it would pull.
+        // A replica that lost data no longer serves requests, so it need not replicate.
         while self.store.lost().is_none() {
             match self.step(replica, node, &group).await {
                 Ok(progress) => {
@@ -266,9 +268,9 @@ impl Fetchers {
                         self.learn_from(refusal).await;
                     }
                     if error.is_lost() && !std::mem::replace(&mut said_lost, true) {
-                        warn!(peer = %self.view.name_of(replica), %error, "the peer lost data and serves nobody");
+                        warn!(peer = %self.view.name_of(replica), %error, "the peer lost data and is out of service");
                     } else {
-                        debug!(peer = %self.view.name_of(replica), %error, "cannot tail");
+                        debug!(peer = %self.view.name_of(replica), %error, "cannot tail the peer's WAL");
                     }
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(RETRY_PAUSE_MAX);
@@ -277,14 +279,14 @@ impl Fetchers {
         }
     }
 
-    /// One exchange with a peer, by its log or, where that is not enough, by a snapshot.
+    /// Runs one replication round with a peer, falling back to a snapshot if its WAL is insufficient.
     async fn step(
         &self,
         replica: ReplicaId,
         node: NodeId,
         group: &FetchGroup,
     ) -> Result<Progress, FetchError> {
-        let unknown = || FetchError::Append("its address is not known".into());
+        let unknown = || FetchError::Append("the peer's address is unknown".into());
         let address = self.view.address(node).ok_or_else(unknown)?;
         let mut fetcher = Fetcher {
             store: &self.store,
@@ -304,7 +306,8 @@ impl Fetchers {
             self.set_behind(group, true);
             match self.catching_up.try_lock() {
                 Ok(place) => break place,
-                // What came from one peer is often all that lacks of the others too.
+                // Wait, then tail again: the running catch-up often supplies everything missing from this
+                // peer too.
                 Err(_) => drop(self.catching_up.lock().await),
             }
         };
@@ -314,11 +317,11 @@ impl Fetchers {
             CatchUp { env: &self.env, fetcher: &mut fetcher, name: &name, progress: &self.progress };
         let outcome = catch_up.run().await;
         if let Err(error) = &outcome {
-            warn!(peer = name, %error, "catching up by a snapshot was interrupted and will be tried again");
+            warn!(peer = name, %error, "snapshot catch-up failed; retrying");
         }
         outcome?;
         if !self.is_another_behind(group) {
-            // What came for a catch-up that was called off is wanted by nobody any more.
+            // Delete segments left over from abandoned catch-ups.
             let kept = self.store.keep_received(&[], &BTreeSet::new()).await;
             kept.map_err(|error| FetchError::Append(error.to_string()))?;
         }
@@ -327,7 +330,7 @@ impl Fetchers {
 
     async fn learn_from(&self, refusal: &Refusal) {
         if let Err(error) = self.fence.learn(&self.view.learn_from(refusal)).await {
-            warn!(%error, "cannot make shard entries of a peer durable");
+            warn!(%error, "cannot persist shard configurations received from a peer");
         }
     }
 }

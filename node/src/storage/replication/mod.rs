@@ -1,4 +1,5 @@
-//! Replication between storage nodes: each pulls what it lacks of its peers' logs, or copies a snapshot (PROTOCOL, T).
+//! Replication between storage nodes: each node fetches missing writes from its peers' WALs, or copies a
+//! snapshot (PROTOCOL, T).
 
 pub mod fetcher;
 pub mod fetch_groups;

@@ -1,4 +1,5 @@
-//! Snapshots of this store that peers copy: pinned while they are used, and let go by themselves (PROTOCOL, T2).
+//! Serves snapshots of this store to peers. A snapshot stays pinned under a lease that expires when unused
+//! (PROTOCOL, T2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -27,22 +28,22 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::peers::envelope::{refuse, replica_of};
 use crate::peers::positions::{from_wire, to_wire};
 
-/// Time for which a snapshot stays pinned after it was last asked for something.
+/// How long a snapshot stays pinned after its last use.
 pub(super) const LEASE: Duration = Duration::from_secs(180);
 
-/// Silence after which an empty piece of a file is sent; its receiver gives up after a few times as long.
+/// Interval between empty keepalive chunks. The receiver's idle timeout is a few times longer.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// Bytes of segments in one message, unless a single one has more: each names its tenants.
+/// Maximum bytes of segment metadata per message. A single segment with many tenants may exceed it.
 const SEGMENTS_BYTES_MAX: usize = 1 << 20;
-/// Ids in one message.
+/// Maximum request ids per message.
 const IDS_MAX: usize = 16 << 10;
 
-/// Bytes of a file in one message, and messages that wait for the network.
+/// Size of a file chunk in bytes, and the maximum number of chunks queued for sending.
 const CHUNK_BYTES: u64 = 512 << 10;
 const CHUNKS_WAITING_MAX: usize = 4;
 
-/// The snapshots that peers hold of a store, at most one each.
+/// The snapshots of this store that are leased to peers, at most one per peer.
 #[derive(Clone)]
 pub struct Snapshots {
     env: Env,
@@ -61,11 +62,11 @@ impl Snapshots {
         Snapshots { env, store, leases: Arc::default() }
     }
 
-    /// Pins a snapshot for `holder`, in place of one that it had. `shards` are those that it asks about, each with the
-    /// epoch since which this store is a replica of it.
+    /// Pins a snapshot for `holder`, replacing its previous one. `shards` maps each requested shard to the
+    /// epoch at which this store became its replica.
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// Returns a refusal if the store cannot create the snapshot.
     pub async fn take(
         &self,
         holder: ReplicaId,
@@ -110,10 +111,10 @@ impl Snapshots {
         self.leases.lock().len()
     }
 
-    /// The ids of a segment in `shards`.
+    /// Lists the request ids that a snapshot segment contains for `shards`.
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// Returns a refusal if the lease expired or the segment cannot be read.
     pub async fn ids(
         &self,
         snapshot: &Bytes,
@@ -131,10 +132,11 @@ impl Snapshots {
         Ok(ids.chunks(bound("snapshot ids", IDS_MAX)).map(reply).collect())
     }
 
-    /// The files to copy for the rows that segments have of `shards`; with `is_exact` they have no others.
+    /// Exports the rows of `shards` from `segments`, and streams the list of files to download. If `is_exact`
+    /// is set, the files contain no other shards.
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// Returns a refusal if the lease expired.
     pub fn cut(
         &self,
         snapshot: &Bytes,
@@ -170,8 +172,8 @@ impl Snapshots {
         Ok(ReceiverStream::new(outbound))
     }
 
-    /// Awaits slow work, and sends empty pieces meanwhile so that the receiver does not give up. `None` when it is
-    /// gone.
+    /// Awaits `work` while sending keepalive messages and renewing the lease. Returns `None` if the receiver
+    /// disconnects.
     async fn speaking<T, P>(
         &self,
         id: u128,
@@ -190,10 +192,11 @@ impl Snapshots {
         }
     }
 
-    /// The file of a segment, piece by piece as the network takes them; with `is_end` only what is on this machine's disk.
+    /// Streams a segment file in chunks, with backpressure. If `is_end` is set, sends only the locally stored
+    /// segment index.
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// Returns a refusal if the lease expired.
     pub fn file(
         &self,
         snapshot: &Bytes,
@@ -209,7 +212,7 @@ impl Snapshots {
             let mut offset = 0;
             loop {
                 let snapshot = snapshot.clone();
-                // With the last piece the whole file is read once more.
+                // This can be slow: reading the last chunk rereads the entire file.
                 let read = move || match is_end {
                     true => snapshot.read_end(segment, offset, chunk_bytes),
                     false => snapshot.read(segment, offset, chunk_bytes),
@@ -239,7 +242,7 @@ impl Snapshots {
     }
 
     fn held(&self, snapshot: &Bytes, holder: ReplicaId) -> Result<(u128, Arc<Snapshot>), Refusal> {
-        let none = || refuse(Reason::NoSnapshot, "the snapshot is not pinned any more".into());
+        let none = || refuse(Reason::NoSnapshot, "the snapshot is unknown or has expired".into());
         let id = u128::from_be_bytes(snapshot[..].try_into().map_err(|_| none())?);
         self.renew(id);
         let leases = self.leases.lock();
@@ -254,7 +257,7 @@ impl Snapshots {
     }
 }
 
-/// Cuts a list into pieces of at most `bytes_max`, or of one segment that has more.
+/// Splits a segment list into messages of at most `bytes_max`. An oversized entry gets its own message.
 fn in_pieces(segments: Vec<SnapshotSegment>, bytes_max: usize) -> Vec<Vec<SnapshotSegment>> {
     let mut pieces: Vec<Vec<SnapshotSegment>> = Vec::new();
     let mut bytes = 0;
@@ -293,7 +296,7 @@ fn id_to_wire(id: &AppliedId) -> WireId {
     }
 }
 
-/// An id as the store knows it; `None` where it has another shape.
+/// Converts a request id from protobuf; `None` if it is malformed.
 pub fn id_from_wire(id: &WireId) -> Option<AppliedId> {
     Some(AppliedId {
         request: RequestId(u128::from_be_bytes(id.request[..].try_into().ok()?)),
@@ -307,7 +310,7 @@ fn held_log_to_wire(held: &HeldLog) -> WireHeldLog {
     WireHeldLog { replica, shard: held.shard.0, held: Some(to_wire(held.held)) }
 }
 
-/// A held log as the store knows it; `None` where it has another shape.
+/// Converts a replication cursor from protobuf; `None` if it is malformed.
 pub fn held_log_from_wire(held: &WireHeldLog) -> Option<HeldLog> {
     let replica = replica_of(&held.replica)?;
     Some(HeldLog { replica, shard: Shard(held.shard), held: from_wire(held.held?) })
@@ -332,7 +335,7 @@ fn offer_to_wire(offer: &SegmentOffer) -> SnapshotSegment {
     }
 }
 
-/// An offer as the store knows it; `None` where it has another shape.
+/// Converts a snapshot segment's metadata from protobuf; `None` if it is malformed.
 pub fn offer_from_wire(offer: &SnapshotSegment) -> Option<SegmentOffer> {
     Some(SegmentOffer {
         id: offer.id,
@@ -366,7 +369,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_file_on_a_slow_disk_comes_with_empty_pieces_and_its_snapshot_stays() {
+    async fn a_slow_read_sends_keepalives_and_renews_the_lease() {
         let (random, queue) = (Random::from_seed(1), WorkQueue::default());
         let env = Env {
             clock: Clock::real(),
@@ -389,7 +392,7 @@ mod tests {
         let (snapshots, holder) = (Snapshots::new(env, store), ReplicaId(7));
         let taken = snapshots.take(holder, &BTreeMap::new()).await.unwrap();
         let (snapshot, segment) = (&taken[0].snapshot, &taken[1].segments[0]);
-        // Longer than a snapshot stays that nobody asks for anything.
+        // Each read takes longer than the lease.
         queue.slow_by(LEASE * 2);
         let pieces = snapshots.file(snapshot, holder, segment.id, false).unwrap();
         let pieces: Vec<SnapshotFileReply> = pieces.map(Result::unwrap).collect().await;

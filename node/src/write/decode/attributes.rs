@@ -130,8 +130,9 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Reads a `ResourceMetrics`, `ResourceLogs` or `ResourceSpans`, which differ only in what `items` reads of each
-    /// scope. Fields come in any order, so the scopes wait until the resource is whole, and the items their scope.
+    /// Decodes a `ResourceMetrics`, `ResourceLogs` or `ResourceSpans`, calling `items` for each scope.
+    /// Protobuf fields may come in any order, so scopes are deferred until the resource is complete, and
+    /// items until their scope is.
     pub(super) fn resource_group<'m>(
         &mut self,
         mut reader: Reader<'m>,
@@ -158,7 +159,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Reads a `ScopeMetrics`, `ScopeLogs` or `ScopeSpans` up to its items, which are returned unread.
+    /// Decodes the scope of a `ScopeMetrics`, `ScopeLogs` or `ScopeSpans`, and returns its items undecoded.
     fn scope_group<'m>(&mut self, mut reader: Reader<'m>) -> Result<(Scope, Vec<Reader<'m>>), DecodeError> {
         let mut scope = Scope::default();
         let mut items = Vec::new();
@@ -188,7 +189,7 @@ impl Origin {
     }
 }
 
-/// Reads an `EntityRef`, which is not kept, so that a malformed one is refused like everything else.
+/// Validates an `EntityRef`. It is not stored, but a malformed one must still fail the request.
 fn check_entity_ref(mut reader: Reader<'_>) -> Result<(), DecodeError> {
     while let Some(key) = reader.key()? {
         match key.number {
@@ -201,7 +202,8 @@ fn check_entity_ref(mut reader: Reader<'_>) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// An id of exactly `N` bytes; an empty one is absent, which is all zeros. `None` for any other length.
+/// Parses a trace or span id of `N` bytes. Empty input yields all zeros (absent); any other length yields
+/// `None`.
 pub(super) fn id<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     if bytes.is_empty() { Some([0; N]) } else { bytes.try_into().ok() }
 }

@@ -7,7 +7,7 @@ use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder};
 
-/// Reads an `ExportLogsServiceRequest`. A row's ordinal is its place in the request.
+/// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Vec<LogRow>, DecodeError> {
     let mut rows = Vec::new();
     let mut ordinal = 0;
@@ -24,7 +24,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             for item in items {
                 let mut record = decoder.log_record(item)?;
                 if record.effective_time_unix_nano() == 0 {
-                    // The time of observation is the collector's to set (OpenTelemetry logs data model, "Field:
+                    // The collector sets the observed time (OpenTelemetry logs data model, "Field:
                     // `ObservedTimestamp`").
                     record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
                     decoder.is_dated = true;
@@ -63,7 +63,7 @@ impl Decoder<'_> {
         }
         let is_known = (0..=24).contains(&severity);
         record.severity_number = if is_known { severity as u8 } else { 0 };
-        // The proto's comments: an id that is not valid means that the record belongs to no trace.
+        // According to opentelemetry-proto, an invalid id means that the record belongs to no trace.
         record.trace_id = trace_id.unwrap_or_default();
         record.span_id = span_id.unwrap_or_default();
         for (reason, is_wrong) in [

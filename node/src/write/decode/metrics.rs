@@ -28,7 +28,7 @@ pub(super) fn decode(
     Ok(rows)
 }
 
-/// The `data` of a metric: the points are read once its kind is final.
+/// The `data` oneof of a metric. Its points stay undecoded until the metric's final kind is known.
 struct Data<'a> {
     field: u32,
     temporality: Temporality,
@@ -119,7 +119,8 @@ impl Decoder<'_> {
         Ok(data)
     }
 
-    /// Reads points that a later member of the `data` oneof replaced: malformed bytes are refused wherever they are.
+    /// Validates points that a later member of the `data` oneof overrode, so that malformed bytes anywhere
+    /// fail the request.
     fn check_points(&mut self, replaced: Option<Data<'_>>) -> Result<(), DecodeError> {
         let Some(data) = replaced else { return Ok(()) };
         let point_type = data.point_type();

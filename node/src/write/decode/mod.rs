@@ -1,18 +1,23 @@
-//! OTLP requests to rows: a single pass over the protobuf wire bytes; JSON and Prometheus remote write are rewritten to
-//! them first.
+//! Decodes OTLP requests into rows in a single pass over the protobuf bytes. JSON and Prometheus remote write
+//! are transcoded to protobuf first.
 //!
-//! Field numbers and meanings are those of opentelemetry-proto 1.x. Sub-messages that appear twice are merged, scalars
-//! that appear twice keep the last value, unknown fields are skipped, as proto3 says. What the data model has no
-//! place for is dropped: `entity_refs`, and string-table indexes (`*_strindex`), which only profiles may use. Unknown
-//! enum numbers become 0 (unspecified). Log records without any time are observed when they arrive, which the caller says;
-//! every other decision is a pure function of the bytes.
+//! Fields follow opentelemetry-proto 1.x. As in proto3, duplicate sub-messages are merged, duplicate scalars
+//! keep the last value, and unknown fields are skipped. Fields that the data model cannot represent are
+//! dropped: `entity_refs`, and string-table indexes (`*_strindex`), which only profiles may use. Unknown enum
+//! numbers become 0 (unspecified). Log records without a timestamp get the arrival time supplied by the
+//! caller; everything else is a pure function of the bytes.
 //!
-//! Rejected, and told as `partial_success`: points of metrics without a name, points and spans without a time (they
-//! would all be at the epoch, below every retention floor), spans whose ids are
-//! not valid, number points without a value that do not say so, and histograms whose buckets and bounds do not fit; and
-//! of JSON, items that have another shape. Ids of log records and exemplars that are not valid
-//! are absent, as the proto's comments say; a span counts a link with such an id as dropped. What is changed or does
-//! not add up without being rejected is told as a warning: a `partial_success` with 0 rejected items.
+//! These items are rejected and reported in `partial_success`:
+//! - points of unnamed metrics;
+//! - points and spans without a timestamp (they would be at the Unix epoch, below every retention floor);
+//! - spans with invalid ids;
+//! - number points with neither a value nor the no-recorded-value flag;
+//! - histograms with inconsistent buckets and bounds;
+//! - JSON items that do not match the schema.
+//!
+//! Invalid ids of log records and exemplars are treated as absent, as opentelemetry-proto specifies; a span
+//! link with an invalid id counts as dropped. Items that are accepted but modified or inconsistent produce a
+//! warning: a `partial_success` with 0 rejected items.
 
 mod json;
 
@@ -42,17 +47,17 @@ use rejects::{Reason, Rejects};
 use wire::Reader;
 pub use wire::{WireError, WireErrorKind};
 
-/// The rows of a request, and what was rejected.
+/// The decoded rows of a request, and a summary of the rejected items.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
     pub rows: Rows,
-    /// Items that could not be kept, and why.
+    /// The number of rejected items, and the reasons.
     pub rejection: Option<Rejection>,
-    /// True when log records had no time, and were given that of their arrival.
+    /// Whether any log record had no timestamp and was assigned the arrival time.
     pub is_dated: bool,
 }
 
-/// Reasons why a request was refused whole.
+/// Decoding errors that fail the entire request.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum DecodeError {
     #[error("the request is not a valid protobuf message: {0}")]
@@ -74,7 +79,7 @@ pub fn decode_protobuf(
     decode(signal, tenant, occurrence, message, ticket, Rejects::default())
 }
 
-/// Decodes protobuf bytes of which some items were `rejects` before.
+/// Decodes protobuf bytes. `rejects` holds the items already rejected during transcoding.
 fn decode(
     signal: Signal,
     tenant: &Tenant,
@@ -95,7 +100,8 @@ fn decode(
     Ok(Decoded { rows, rejection: rejects.into_rejection(signal), is_dated })
 }
 
-/// Decodes the JSON form of an `Export{Metrics,Logs,Trace}ServiceRequest` into the rows that its protobuf form makes.
+/// Decodes a JSON `Export{Metrics,Logs,Trace}ServiceRequest`. Produces the same rows as its protobuf
+/// encoding.
 pub fn decode_json(
     signal: Signal,
     tenant: &Tenant,
@@ -111,7 +117,7 @@ pub fn decode_json(
     decode(signal, tenant, occurrence, &wire, ticket, rejects)
 }
 
-/// Decodes a `prometheus.WriteRequest` into the rows of the OTLP request that says the same.
+/// Decodes a `prometheus.WriteRequest`. Produces the same rows as the equivalent OTLP request.
 pub fn decode_remote_write(
     tenant: &Tenant,
     occurrence: Occurrence,
@@ -134,7 +140,7 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// A shared string; short ones that repeat within the request are allocated once.
+    /// Copies `text` into an `Arc<str>`. Short strings are interned per request.
     fn string(&mut self, text: &str) -> Result<Arc<str>, DecodeError> {
         if text.is_empty() {
             return Ok(self.strings.empty.clone());
@@ -155,7 +161,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Adds to a list whose elements count against the request's memory.
+    /// Appends `element` to `list` and charges its size to the memory budget.
     fn push<T>(&mut self, list: &mut Vec<T>, element: T) -> Result<(), DecodeError> {
         self.ticket.charge(size_of::<T>())?;
         list.push(element);
@@ -163,13 +169,14 @@ impl Decoder<'_> {
     }
 }
 
-/// Longest string that is looked up among those seen before.
+/// Maximum length of an interned string, in bytes.
 const SHARED_LENGTH_MAX: usize = 64;
-/// The counters and the allocator's share of an `Arc`.
+/// Overhead of an `Arc` in bytes: reference counts and allocator metadata.
 const ARC_BYTES: usize = 24;
 const STRING_SLOTS: usize = 512;
 
-/// Strings seen in this request, by hash; a collision only forgets the older one, so it cannot be flooded.
+/// A per-request string interner. A hash collision just evicts the older string, so hash flooding is
+/// harmless.
 struct Strings {
     empty: Arc<str>,
     slots: Vec<Option<Arc<str>>>,

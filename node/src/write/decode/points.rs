@@ -10,7 +10,7 @@ use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder};
 
-/// `DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK`: the point says that there is no value.
+/// OTLP's `DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK`: marks a point that deliberately has no value.
 const NO_RECORDED_VALUE: u32 = 1;
 
 /// The message type of a data point.
@@ -22,11 +22,11 @@ pub(super) enum PointType {
     Summary,
 }
 
-/// A data point before it is known which series it belongs to.
+/// A decoded data point that has not been assigned to a series yet.
 pub(super) struct DecodedPoint {
     pub(super) attributes: Attributes,
     pub(super) point: Point,
-    /// The reason why it cannot be kept.
+    /// Why the point must be rejected, if it is invalid.
     pub(super) reject: Option<Reason>,
 }
 
@@ -202,7 +202,7 @@ impl Decoder<'_> {
         self.push(exemplars, exemplar)
     }
 
-    /// Reads an id; one that is not valid is left out, with a warning.
+    /// Parses a trace or span id. An invalid id becomes all zeros (absent) and records a warning.
     fn id_or_none<const N: usize>(&mut self, bytes: &[u8], reason: Reason) -> [u8; N] {
         id(bytes).unwrap_or_else(|| {
             self.rejects.add(reason, 0, "");

@@ -1,6 +1,6 @@
-//! Items that cannot be kept, by reason: the source of OTLP's `partial_success`.
+//! Counts rejected items by reason, for OTLP's `partial_success`.
 //!
-//! Whether an item is kept depends on its own bytes only, so that a request sent again makes the same rows.
+//! Whether an item is rejected depends only on its own bytes, so a retried request produces the same rows.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use oteld_store::model::Signal;
 
 use crate::write::request::Rejection;
 
-/// Longest example in a message, in characters.
+/// Maximum length of the example item name in a rejection message, in characters.
 const EXAMPLE_LENGTH_MAX: usize = 80;
 
-/// Reasons why an item is not kept.
+/// Reasons why an item is rejected or causes a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
-    /// Described by its first error.
+    /// The item does not match the OTLP/JSON schema. The message quotes the first such error.
     Json,
     MetricName,
     PointTime,
@@ -27,9 +27,11 @@ pub(super) enum Reason {
     SpanId,
     ParentSpanId,
     SpanTime,
-    /// A metric with no data at all, or of a kind that is not known: no items, so a warning.
+    /// A metric has no data, or data of an unknown kind. Only a warning, because there are no points to
+    /// reject.
     MetricData,
-    /// From here on warnings: the item is kept without the field, or as it is.
+    /// An invalid trace id was dropped. This and the following reasons are warnings: the item is still
+    /// stored.
     ItemTraceId,
     ItemSpanId,
     Severity,
@@ -42,13 +44,13 @@ impl Reason {
             Reason::Json => "not valid OTLP/JSON",
             Reason::MetricName => "the metric has no name",
             Reason::PointTime => "time_unix_nano is 0",
-            Reason::PointValue => "it has no value, and its flags do not say so",
+            Reason::PointValue => "the point has no value and no NO_RECORDED_VALUE flag",
             Reason::Buckets => {
                 "bucket_counts must have one element more than explicit_bounds, or both be empty"
             }
             Reason::Bounds => "explicit_bounds must increase",
             Reason::BucketOffset => "the bucket offset and count exceed 32 bits",
-            Reason::NativeHistogram => "native histograms are not taken by remote write yet",
+            Reason::NativeHistogram => "native histograms are not supported in remote write",
             Reason::TraceId => "trace_id must be 16 bytes and not all zero",
             Reason::SpanId => "span_id must be 8 bytes and not all zero",
             Reason::ParentSpanId => "parent_span_id must be 8 bytes or empty",
@@ -56,7 +58,7 @@ impl Reason {
             Reason::MetricData => "the metric has no data of a known kind",
             Reason::ItemTraceId => "a trace_id that is not 16 bytes was left out",
             Reason::ItemSpanId => "a span_id that is not 8 bytes was left out",
-            Reason::Severity => "a severity_number above 24 was kept as 0",
+            Reason::Severity => "a severity_number above 24 was stored as 0",
             Reason::BucketSum => {
                 "a histogram's count is not the sum of its bucket_counts; it was kept as sent"
             }
@@ -85,7 +87,7 @@ impl Rejects {
         self.reasons.entry(reason).or_insert((0, first)).0 += items;
     }
 
-    /// The rejection to report, if there is anything to say.
+    /// Builds the `partial_success` summary; `None` if there were no rejections or warnings.
     pub(super) fn into_rejection(self, signal: Signal) -> Option<Rejection> {
         if self.reasons.is_empty() {
             return None;
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_say_is_no_rejection() {
+    fn no_rejects_produce_no_rejection() {
         assert_eq!(Rejects::default().into_rejection(Signal::Logs), None);
     }
 }

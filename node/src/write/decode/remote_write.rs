@@ -1,9 +1,10 @@
-//! Prometheus remote write 1.0 (<https://prometheus.io/docs/specs/prw/remote_write_spec/>): rewritten to the wire form of
-//! OTLP, so that both make the same rows.
+//! Transcodes Prometheus remote write 1.0 (<https://prometheus.io/docs/specs/prw/remote_write_spec/>) to OTLP
+//! protobuf, so that both protocols produce the same rows.
 //!
-//! `job` and `instance` name the resource, as OpenTelemetry's "Prometheus and OpenMetrics Compatibility" has it; the other
-//! labels are attributes of the points. Every series is a gauge of an unknown type, which keeps its name: types come in
-//! requests of their own, long after the samples, and are passed over, as exemplars are. Native histograms are rejected.
+//! `job` and `instance` identify the resource, as in OpenTelemetry's "Prometheus and OpenMetrics
+//! Compatibility"; other labels become point attributes. Every series becomes a gauge of type `unknown`,
+//! which preserves its name. Type metadata is ignored because it arrives in separate requests, long after the
+//! samples. Exemplars are ignored too. Native histograms are rejected.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,20 +16,20 @@ use super::rejects::{Reason, Rejects};
 use super::wire::Reader;
 use crate::write::admit::Ticket;
 
-/// Bits of the NaN that ends a series.
+/// Bit pattern of the NaN that Prometheus uses as a staleness marker.
 const STALE_MARKER: u64 = 0x7ff0_0000_0000_0002;
-/// `DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK`.
+/// OTLP's `DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK`: marks a point without a value.
 const NO_RECORDED_VALUE: u64 = 1;
 const NANOS_PER_MILLI: u64 = 1_000_000;
-/// Fields of a `NumberDataPoint`.
+/// Protobuf field numbers of `NumberDataPoint`.
 const TIME: u32 = 3;
 const VALUE: u32 = 4;
 const ATTRIBUTES: u32 = 7;
 const FLAGS: u32 = 8;
-/// Each point is in three buffers for a moment: of its metric, of its target and of the request.
+/// Peak number of copies of a point during transcoding: in the metric, target and request buffers.
 const COPIES: usize = 3;
 
-/// Rewrites a `prometheus.WriteRequest` to an `ExportMetricsServiceRequest`. Its bytes are charged to `ticket`.
+/// Transcodes a `prometheus.WriteRequest` to an `ExportMetricsServiceRequest`, charging memory to `ticket`.
 pub(super) fn to_wire(
     message: &[u8],
     rejects: &mut Rejects,
@@ -49,7 +50,7 @@ pub(super) fn to_wire(
                 ticket.charge(2 * size_of::<Target<'_>>())?;
                 place.insert(targets.len());
                 targets.push(Target::new(series.job, series.instance));
-                targets.last_mut().expect("it was just added")
+                targets.last_mut().expect("the target was just pushed")
             }
         };
         target.add(&series, ticket)?;
@@ -59,15 +60,15 @@ pub(super) fn to_wire(
     Ok(wire)
 }
 
-/// One `prometheus.TimeSeries`. Its memory is used again for the next.
+/// One decoded `prometheus.TimeSeries`. Its buffers are reused for the next series.
 #[derive(Default)]
 struct Series<'a> {
     name: &'a str,
     job: &'a str,
     instance: &'a str,
-    /// The other labels, as fields of a `NumberDataPoint`.
+    /// Labels other than `__name__`, `job` and `instance`, encoded as `NumberDataPoint` attributes.
     attributes: Vec<u8>,
-    /// Times in milliseconds since the epoch, and bits of the values.
+    /// Pairs of a timestamp in Unix milliseconds and the bits of an `f64` value.
     samples: Vec<(i64, u64)>,
 }
 
@@ -112,7 +113,7 @@ impl<'a> Series<'a> {
             }
         }
         match name {
-            // As if it were not there.
+            // An empty label is equivalent to an absent one.
             _ if value.is_empty() => {}
             "__name__" => self.name = value,
             "job" => self.job = value,
@@ -142,9 +143,9 @@ fn sample(mut reader: Reader<'_>) -> Result<(i64, u64), DecodeError> {
 struct Target<'a> {
     job: &'a str,
     instance: &'a str,
-    /// Fields of its `ScopeMetrics`.
+    /// The encoded fields of this target's `ScopeMetrics` message.
     metrics: Vec<u8>,
-    /// The metric of the last series, which the next one may go on with, and the fields of its `Gauge`.
+    /// Name of the metric being built. Consecutive series with this name append to the encoded `points`.
     name: &'a str,
     points: Vec<u8>,
 }
@@ -168,7 +169,7 @@ impl<'a> Target<'a> {
             encode_varint(len as u64, out);
             out.extend_from_slice(&series.attributes);
             encode_key(TIME, WireType::SixtyFourBit, out);
-            // A time before the epoch is none, and is rejected as such.
+            // A negative timestamp becomes 0, which the decoder rejects as missing.
             let nanos = u64::try_from(*millis).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
             out.extend_from_slice(&nanos.to_le_bytes());
             if is_stale {
@@ -197,13 +198,13 @@ impl<'a> Target<'a> {
         self.points.clear();
     }
 
-    /// Writes its `ResourceMetrics`.
+    /// Appends this target to `wire` as a `ResourceMetrics` message.
     fn write(mut self, wire: &mut Vec<u8>) {
         self.end_metric();
         drop(self.points);
         let mut resource = Vec::new();
         let parts = self.job.split_once('/');
-        // A name with nothing before or after its slash is one name.
+        // Do not split the job name if either side of the slash is empty.
         let parts = parts.filter(|(namespace, service)| !namespace.is_empty() && !service.is_empty());
         let (namespace, service) = parts.unwrap_or(("", self.job));
         for (name, value) in [
@@ -222,19 +223,20 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Writes a field that has a length.
+/// Writes a length-delimited protobuf field.
 fn field(out: &mut Vec<u8>, number: u32, content: &[u8]) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(content.len() as u64, out);
     out.extend_from_slice(content);
 }
 
-/// Length of a field whose content has `len` bytes. Numbers up to 15 take one byte.
+/// Encoded size of a length-delimited field with `len` bytes of content. Assumes a field number of at most
+/// 15.
 fn with_header(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
-/// Writes a `KeyValue` with a string.
+/// Writes a `KeyValue` message with a string value.
 fn attribute(out: &mut Vec<u8>, number: u32, key: &str, value: &str) {
     let any_value = with_header(value.len());
     encode_key(number, WireType::LengthDelimited, out);
@@ -245,7 +247,7 @@ fn attribute(out: &mut Vec<u8>, number: u32, key: &str, value: &str) {
     field(out, 1, value.as_bytes());
 }
 
-/// Length of what [`attribute`] writes.
+/// Number of bytes that [`attribute`] writes for this key and value.
 fn attribute_len(key: &str, value: &str) -> usize {
     with_header(with_header(key.len()) + with_header(with_header(value.len())))
 }

@@ -90,7 +90,8 @@ impl Decoder<'_> {
         Ok(event)
     }
 
-    /// A link; `None` when an id has a wrong length, which its span counts as a dropped link.
+    /// Decodes a span link. Returns `None` if an id has the wrong length; the span then counts the link as
+    /// dropped.
     fn link(&mut self, mut reader: Reader<'_>) -> Result<Option<SpanLink>, DecodeError> {
         let mut link = SpanLink { trace_state: self.strings.empty.clone(), ..SpanLink::default() };
         let (mut trace_id, mut span_id): (&[u8], &[u8]) = (&[], &[]);
@@ -121,7 +122,7 @@ impl Decoder<'_> {
     }
 }
 
-/// Sets the ids, or says why the span cannot be kept.
+/// Sets the span's ids. Returns a rejection reason if an id or the start time is invalid.
 fn set_ids(span: &mut Span, trace_id: &[u8], span_id: &[u8], parent_span_id: &[u8]) -> Option<Reason> {
     let Some(trace_id) = id(trace_id).filter(|id| *id != [0; 16]) else { return Some(Reason::TraceId) };
     let Some(span_id) = id(span_id).filter(|id| *id != [0; 8]) else { return Some(Reason::SpanId) };

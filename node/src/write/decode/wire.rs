@@ -8,7 +8,7 @@ use thiserror::Error;
 /// Deepest nesting of messages, as in every protobuf implementation.
 const DEPTH_MAX: u32 = 100;
 
-/// An error in the wire bytes, and its place.
+/// A protobuf decoding error, with its byte offset.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("{kind} at byte {offset}")]
 pub struct WireError {
@@ -25,11 +25,11 @@ pub enum WireErrorKind {
     Varint,
     #[error("a field key is not valid")]
     Key,
-    #[error("a field has another wire type than its definition")]
+    #[error("a field has the wrong wire type")]
     WireType,
     #[error("a string is not UTF-8")]
     Utf8,
-    #[error("a group ends that did not start")]
+    #[error("an end-group tag has no matching start-group tag")]
     Group,
     #[error("messages are nested more than {DEPTH_MAX} deep")]
     Depth,
@@ -63,7 +63,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads a whole message.
+    /// Creates a reader for a top-level message.
     pub(super) fn new(message: &'a [u8]) -> Self {
         Reader { message, position: 0, end: message.len(), depth_left: DEPTH_MAX }
     }
@@ -143,26 +143,27 @@ impl<'a> Reader<'a> {
         if key.wire == wire { Ok(()) } else { self.error(WireErrorKind::WireType) }
     }
 
-    /// A varint field: `uint64`, or to be cast to the narrower type (protobuf truncates).
+    /// Reads a varint field as `uint64`. Callers cast it to narrower types, which truncates as protobuf
+    /// specifies.
     #[inline]
     pub(super) fn varint(&mut self, key: Key) -> Result<u64, WireError> {
         self.expect(key, WireType::Varint)?;
         self.raw_varint()
     }
 
-    /// A `uint32` field.
+    /// Reads a `uint32` field.
     #[inline]
     pub(super) fn uint32(&mut self, key: Key) -> Result<u32, WireError> {
         Ok(self.varint(key)? as u32)
     }
 
-    /// An `int32` or enum field.
+    /// Reads an `int32` or enum field.
     #[inline]
     pub(super) fn int32(&mut self, key: Key) -> Result<i32, WireError> {
         Ok(self.varint(key)? as i32)
     }
 
-    /// A `sint32` field.
+    /// Reads a `sint32` field.
     #[inline]
     pub(super) fn sint32(&mut self, key: Key) -> Result<i32, WireError> {
         let zigzag = self.uint32(key)?;
@@ -207,7 +208,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A nested message.
+    /// Returns a reader for a nested message field.
     #[inline]
     pub(super) fn message(&mut self, key: Key) -> Result<Reader<'a>, WireError> {
         if self.depth_left == 0 {
@@ -222,7 +223,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Repeated `fixed64` or `double`, packed or not; `push` gets the bits.
+    /// Reads a repeated `fixed64` or `double` field, packed or not, passing each value's bits to `push`.
     pub(super) fn repeated_fixed64(
         &mut self,
         key: Key,
@@ -237,7 +238,7 @@ impl<'a> Reader<'a> {
         if rest.is_empty() { Ok(()) } else { Ok(self.error(WireErrorKind::Truncated)?) }
     }
 
-    /// Repeated `uint64`, packed or not.
+    /// Reads a repeated `uint64` field, packed or not.
     pub(super) fn repeated_varint(
         &mut self,
         key: Key,
@@ -254,7 +255,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Skips the value of a field that is not known.
+    /// Skips the value of an unknown field.
     pub(super) fn skip(&mut self, key: Key) -> Result<(), WireError> {
         self.skip_nested(key, self.depth_left)
     }

@@ -1,4 +1,4 @@
-//! Bodies: received under the memory budget and decompressed up to the size limit, never beyond.
+//! Receives request bodies within the memory budget, and decompresses them within the size limit.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -20,9 +20,9 @@ pub(super) enum Encoding {
     Identity,
     Gzip,
     Zstd,
-    /// The zlib format, as HTTP has it.
+    /// The zlib format, which HTTP calls `deflate`.
     Deflate,
-    /// The block format, as Prometheus has it.
+    /// The Snappy block format, used by Prometheus remote write.
     Snappy,
 }
 
@@ -41,14 +41,14 @@ impl Encoding {
     }
 }
 
-/// Largest window of a zstd frame, as a power of two: 8 MiB, what RFC 9659 lets a sender use.
+/// Log2 of the maximum zstd window size: 8 MiB, the limit set by RFC 9659.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
-/// The output of decompression grows in steps of at least this.
+/// Minimum growth of the decompression buffer, in bytes.
 const STEP: usize = 32 << 10;
 
-/// Longest time that a refused body is read and thrown away: with what it waited for room, less than exporters wait for
-/// an answer.
+/// Timeout for discarding the body of a rejected request. Together with the wait for memory, it stays below
+/// the request timeout of exporters.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// Receives a whole body of at most `bytes_max` bytes.
@@ -67,7 +67,11 @@ pub(super) async fn receive(
         })?;
         let Some(frame) = frame else { return Ok(whole.into_bytes()) };
         let frame = frame.map_err(|error| {
-            Failure::receive(Code::Cancelled, StatusCode::BAD_REQUEST, format!("the body broke off: {error}"))
+            Failure::receive(
+                Code::Cancelled,
+                StatusCode::BAD_REQUEST,
+                format!("cannot read the body: {error}"),
+            )
         })?;
         let Ok(data) = frame.into_data() else { continue };
         if whole.len() + data.len() > bytes_max {
@@ -78,8 +82,8 @@ pub(super) async fn receive(
     }
 }
 
-/// Reads the rest of a refused body and throws it away, within bounds: a client that is still sending would otherwise
-/// see a reset connection instead of the answer.
+/// Discards the rest of a rejected body, up to `bytes_max` and a timeout. Otherwise a client that is still
+/// sending would see a connection reset instead of the response.
 pub async fn drain(body: &mut Body, bytes_max: usize) {
     let drained = async {
         let mut left = bytes_max;
@@ -91,11 +95,11 @@ pub async fn drain(body: &mut Body, bytes_max: usize) {
             left -= length;
         }
     };
-    // Running out of time is as good an end as any other.
+    // Draining is best effort, so a timeout is not an error.
     timeout(DRAIN_TIME, drained).await.ok();
 }
 
-/// A body put together from its frames; a single one is not copied.
+/// Assembles a body from its frames. A single-frame body is not copied.
 #[derive(Default)]
 struct Whole {
     first: Bytes,
@@ -123,7 +127,7 @@ impl Whole {
     }
 }
 
-/// The uncompressed message. Stops with an error as soon as it is over the limit or the memory budget.
+/// Decompresses a body. Fails as soon as the output exceeds the size limit or the memory budget.
 pub(super) fn decompress<'a>(
     encoding: Encoding,
     body: &'a [u8],
@@ -174,7 +178,7 @@ fn read_all(
     loop {
         if filled == message.len() {
             ticket.check_message(filled)?;
-            // One byte beyond the limit is room enough to see that there is more.
+            // One byte past the limit is enough to detect an oversized message.
             let grow = filled.max(compressed.saturating_mul(2)).max(STEP).min(bytes_max + 1 - filled);
             ticket.charge(grow)?;
             message.resize(filled + grow, 0);

@@ -1,4 +1,5 @@
-//! Web pages that send: which origins may, and what they see of the answers (Fetch standard, "CORS protocol").
+//! CORS for exporters that run in browsers: allowed origins and exposed headers (Fetch standard, "CORS
+//! protocol").
 
 use std::time::Duration;
 
@@ -6,11 +7,11 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, Method};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
-/// How long a browser need not ask again before it sends.
+/// How long a browser may cache a CORS preflight response.
 const PREFLIGHT_LASTS: Duration = Duration::from_secs(3600);
 
-/// Answers preflights, and lets pages of `origins` read every answer, refusals too: a browser hides all others, and an
-/// exporter that does not see that its data was taken sends it again. `*` is any origin.
+/// Builds the CORS layer for `origins` (`*` allows any). It handles preflights and exposes every response,
+/// including errors: an exporter that cannot read the response resends data that was already accepted.
 pub(super) fn cors(origins: &[String]) -> CorsLayer {
     let allowed = match origins.iter().any(|origin| origin == "*") {
         true => AllowOrigin::any(),
@@ -19,7 +20,7 @@ pub(super) fn cors(origins: &[String]) -> CorsLayer {
     CorsLayer::new()
         .allow_origin(allowed)
         .allow_methods([Method::POST])
-        // Tenant, authentication, trace context: whatever the page is set up to send.
+        // Allow any header that the page sends: tenant, authentication, trace context.
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([RETRY_AFTER])
         .max_age(PREFLIGHT_LASTS)

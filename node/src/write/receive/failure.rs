@@ -1,5 +1,5 @@
-//! Failures of a request, and how OTLP says them: a gRPC status or an HTTP status, which tell the client whether to
-//! send the request again (OTLP specification 1.x, "Failures").
+//! Maps request failures to gRPC and HTTP statuses, which tell the client whether to retry (OTLP
+//! specification 1.x, "Failures").
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::write::admit::{AdmitError, RETRY_AFTER};
 use crate::write::decode::DecodeError;
 use crate::write::request::WriteError;
 
-/// Metadata with a bare `google.rpc.RetryInfo`: the Python exporter reads it from there, and not from the details.
+/// gRPC metadata key for a `google.rpc.RetryInfo`. The Python exporter reads this instead of the status
+/// details.
 const RETRY_INFO: &str = "google.rpc.retryinfo-bin";
 
 /// The stage at which a request failed.
@@ -25,19 +26,19 @@ pub(super) enum Stage {
     Write,
 }
 
-/// The reason why a request was not acknowledged, in the terms of both protocols.
+/// A failed request, with both its gRPC and its HTTP status.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
     pub(super) stage: Stage,
     pub(super) code: Code,
     pub(super) http: StatusCode,
     pub(super) message: String,
-    /// Retry delay, set where sending the same request again can help.
+    /// Retry delay; `None` if the failure is not retryable.
     pub(super) retry_after: Option<Duration>,
 }
 
 impl Failure {
-    /// A request that could not be received whole, or cannot be used.
+    /// Creates a failure for an incomplete or invalid request.
     pub(super) fn receive(code: Code, http: StatusCode, message: impl Into<String>) -> Self {
         Failure { stage: Stage::Receive, code, http, message: message.into(), retry_after: None }
     }
@@ -46,19 +47,19 @@ impl Failure {
         Failure::receive(Code::InvalidArgument, StatusCode::BAD_REQUEST, message)
     }
 
-    /// A request that this node cannot take now, and another one may.
+    /// Creates a retryable failure: this node cannot accept the request now, but another node might.
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         let failure = Failure::receive(Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE, message);
         Failure { retry_after: Some(RETRY_AFTER), ..failure }
     }
 
-    /// True when more of the body may still come.
+    /// Whether the client may still be sending the request body.
     pub(super) fn leaves_a_body(&self) -> bool {
         !matches!(self.code, Code::DeadlineExceeded | Code::Cancelled)
     }
 
-    /// The failure as a gRPC status, with `google.rpc.RetryInfo` where a retry can help: OTLP clients give up on
-    /// RESOURCE_EXHAUSTED without it.
+    /// Converts to a gRPC status. Retryable failures include `google.rpc.RetryInfo`, without which OTLP
+    /// clients do not retry `RESOURCE_EXHAUSTED`.
     pub(super) fn to_status(&self) -> Status {
         let details = match self.retry_after {
             Some(delay) => ErrorDetails::with_retry_info(Some(delay)),
@@ -89,7 +90,7 @@ impl From<AdmitError> for Failure {
     fn from(error: AdmitError) -> Self {
         let message = error.to_string();
         let failure = match error {
-            // Not 429 or RESOURCE_EXHAUSTED: some exporters drop what is answered with them.
+            // Not 429 or `RESOURCE_EXHAUSTED`: some exporters drop their data on those.
             AdmitError::Overloaded { .. } => Failure::unavailable(message),
             AdmitError::TooLarge { .. } | AdmitError::TooLargeDecoded { .. } => {
                 Failure::receive(Code::ResourceExhausted, StatusCode::PAYLOAD_TOO_LARGE, message)

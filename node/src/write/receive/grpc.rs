@@ -30,7 +30,7 @@ use super::{Export, ReceiveState};
 use crate::tenancy::with_context;
 use crate::write::request::Ingested;
 
-/// Bytes before a message: the compressed flag and the length.
+/// Size of the gRPC message header: the compressed flag and the length.
 const HEADER_BYTES: usize = 5;
 
 const GRPC_ENCODING: &str = "grpc-encoding";
@@ -114,16 +114,16 @@ fn encoding_of(headers: &HeaderMap) -> Result<Encoding, Failure> {
     })
 }
 
-/// The encodings that a client may use, which the gRPC protocol wants named with every refusal of one.
+/// The `grpc-accept-encoding` value. gRPC requires this header when rejecting an unsupported encoding.
 fn accepted_encodings() -> HeaderValue {
     HeaderValue::from_static("gzip,zstd,deflate,identity")
 }
 
-/// Takes the only message out of its frame; the flag says whether it is compressed.
+/// Strips the gRPC framing from a unary request. Returns the compressed flag and the message.
 fn unframe(mut framed: Bytes) -> Result<(bool, Bytes), Failure> {
     let malformed = |message: &str| Failure::receive(Code::Internal, StatusCode::BAD_REQUEST, message);
     let Some(&[flag, a, b, c, d]) = framed.first_chunk::<HEADER_BYTES>() else {
-        return Err(malformed("the request has no whole gRPC message"));
+        return Err(malformed("the request has no complete gRPC message"));
     };
     let message = framed.split_off(HEADER_BYTES);
     let length = u32::from_be_bytes([a, b, c, d]) as usize;

@@ -46,7 +46,7 @@ pub fn http_router(state: ReceiveState) -> Router {
 async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Response {
     let (parts, mut body) = request.into_parts();
     let protocol = protocol_of(&parts.headers);
-    // A media type that is not known is answered, and counted, as JSON, which people can read.
+    // For an unknown media type, respond in JSON, which is human-readable, and count the request as JSON.
     let answer = *protocol.as_ref().unwrap_or(&Protocol::HttpJson);
     let count = state.metrics.of(signal, answer);
     count.requested();
@@ -64,7 +64,7 @@ async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Respo
     }
 }
 
-/// Counts a request that failed, and reads what its client is still sending.
+/// Records a failed request in the metrics and discards the rest of its body.
 pub(super) async fn refuse(
     state: &ReceiveState,
     count: &Counters,
@@ -73,13 +73,13 @@ pub(super) async fn refuse(
     body: &mut Body,
 ) {
     count.failed(failure);
-    // A client that waits to be asked for its body is not asked.
+    // With `Expect: 100-continue`, reading the body would prompt the client to send it.
     if failure.leaves_a_body() && !head.headers.contains_key(EXPECT) {
         drain(body, state.admission.options().message_bytes_max).await;
     }
 }
 
-/// Receives a body and hands it on. Returns once its items are durable.
+/// Receives and ingests a request body. Returns once its items are durable.
 pub(super) async fn export(
     state: &ReceiveState,
     signal: Signal,
@@ -118,7 +118,7 @@ pub(super) fn unsupported(message: String) -> Failure {
     Failure::receive(Code::InvalidArgument, StatusCode::UNSUPPORTED_MEDIA_TYPE, message)
 }
 
-/// The wire form that `Export{Metrics,Logs,Trace}ServiceResponse` share.
+/// The protobuf layout common to `Export{Metrics,Logs,Trace}ServiceResponse`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ExportResponse {
     #[prost(message, optional, tag = "1")]
@@ -173,9 +173,9 @@ fn error(protocol: Protocol, failure: &Failure) -> Response {
     response
 }
 
-/// The header that says when sending the same request again can help, if it ever can.
+/// Returns the `Retry-After` header for a retryable failure, and no headers otherwise.
 pub(super) fn retry_after(failure: &Failure) -> HeaderMap {
-    // It has whole seconds; less than one is still a wait.
+    // The header is in whole seconds, so round up.
     let seconds = |delay: Duration| delay.as_millis().div_ceil(1000).max(1) as u64;
     let value = failure.retry_after.map(|delay| HeaderValue::from(seconds(delay)));
     value.into_iter().map(|value| (RETRY_AFTER, value)).collect()

@@ -39,14 +39,15 @@ use crate::write::decode;
 use crate::write::repeats::{Occurrence, OnConnection, Repeats, Turn};
 use crate::write::request::{Ingest, Ingested, WriteRequest, Written};
 
-/// The header and metadata key with which a client names a request: two byte-identical requests under two keys are
-/// two requests, and other contents under a used key are a conflict.
+/// HTTP header and gRPC metadata key for a client-chosen request id. Identical bodies with different keys are
+/// separate requests; reusing a key with a different body is a conflict.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
 /// Longest idempotency key, in characters.
 pub const IDEMPOTENCY_KEY_LENGTH_MAX: usize = 128;
 
-/// Bodies longer than this are decoded away from the reactor, and so are compressed ones: how long they are shows late.
+/// Largest body decoded directly on the async runtime, in bytes. Larger bodies go to the blocking pool, as do
+/// compressed ones, whose real size is not known in advance.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// Options of the receivers.
@@ -62,7 +63,7 @@ impl Default for ReceiveOptions {
     }
 }
 
-/// The parts that receivers need. Cheap to clone.
+/// State shared by the receivers' request handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct ReceiveState {
     pub tasks: Tasks,
@@ -73,9 +74,9 @@ pub struct ReceiveState {
     pub admission: Arc<Admission>,
     pub metrics: Arc<ReceiveMetrics>,
     pub options: ReceiveOptions,
-    /// Event times that are taken; `None` takes any.
+    /// The accepted range of event timestamps; `None` accepts any.
     pub times: Option<EventTimes>,
-    /// Origins of web pages that may send over HTTP, as in `ingest.cors_origins`.
+    /// Allowed CORS origins for OTLP/HTTP, from `ingest.cors_origins`.
     pub origins: Arc<[String]>,
     pub repeats: Repeats,
 }
@@ -96,7 +97,7 @@ impl ReceiveState {
         }
     }
 
-    /// Decodes a body and hands it on. Returns once its rows are durable.
+    /// Decodes and writes a request body. Returns once its rows are durable.
     async fn export(&self, export: Export, body: Bytes, mut ticket: Ticket) -> Result<Ingested, Failure> {
         let _whole = self.stages.time(Stage::Receive);
         let count = self.metrics.of(export.signal, export.protocol);
@@ -128,7 +129,7 @@ impl ReceiveState {
         }
     }
 
-    /// Decodes a body, away from the reactor where that may take long.
+    /// Decodes a body, on the blocking pool if it is large or compressed.
     async fn prepare(
         &self,
         export: &Arc<Export>,
@@ -148,7 +149,7 @@ impl ReceiveState {
         if is_long { self.tasks.blocking(prepare).await } else { prepare() }
     }
 
-    /// Writes the rows that are to be kept, and tells of those that are too old.
+    /// Writes the request, and reports rows older than the retention period as rejected in `ingested`.
     async fn write(&self, request: WriteRequest, ingested: &mut Ingested) -> Result<Written, Failure> {
         if request.rows.is_empty() {
             return Ok(Written::default());
@@ -157,21 +158,21 @@ impl ReceiveState {
         match expired(&request.rows, floor) {
             0 => {}
             items => {
-                ingested.reject(items, format!("{items} rejected: older than the tenant's data is kept"));
+                ingested.reject(items, format!("{items} rejected: older than the tenant's retention period"));
             }
         }
         Ok(self.ingest.write(request).await?)
     }
 }
 
-/// An export request as its headers describe it.
+/// Parameters of an export request, parsed from its headers.
 struct Export {
     signal: Signal,
     protocol: Protocol,
     encoding: Encoding,
     tenant: Tenant,
     idempotency_key: Option<String>,
-    /// Where it came, if that is known.
+    /// The client connection that the request arrived on, if known.
     client: Option<OnConnection>,
 }
 
@@ -181,11 +182,12 @@ struct Prepared {
     /// Length of the uncompressed body.
     bytes: usize,
     ingested: Ingested,
-    /// The memory of its body and rows, held until they are acknowledged.
+    /// Memory reservation for the body and its rows, held until the write is acknowledged.
     ticket: Ticket,
-    /// Log requests only: the items of others have keys of their own, and count once however often they come.
+    /// Retry detection state, for log requests only. Points and spans have unique keys and are deduplicated
+    /// by them.
     turn: Option<Turn>,
-    /// See [`decode::Decoded`].
+    /// Whether any log record had no timestamp and was assigned the arrival time.
     is_dated: bool,
 }
 
@@ -252,7 +254,7 @@ impl Export {
     }
 }
 
-/// The number of rows below the floor.
+/// Counts the rows that are older than the retention floor.
 fn expired(rows: &Rows, floor_unix_nano: u64) -> u64 {
     let is_expired = |index: &usize| rows.event_time_unix_nano(*index) < floor_unix_nano;
     if floor_unix_nano == 0 { 0 } else { (0..rows.len()).filter(is_expired).count() as u64 }

@@ -16,7 +16,7 @@ use super::metrics::Protocol;
 use crate::tenancy::with_context;
 use crate::write::request::Ingested;
 
-/// The routes of remote write, where Prometheus has it and below the address of a Prometheus data source.
+/// Serves remote write at Prometheus's standard path, and also under the `/prometheus` prefix.
 pub fn remote_write_router(state: ReceiveState) -> Router {
     let route = || {
         post(
@@ -45,8 +45,8 @@ async fn handle(state: &ReceiveState, request: Request) -> Response {
     }
 }
 
-/// The status by which senders do what helps: Prometheus drops what is answered with any 4xx, and vmagent sends again what is
-/// answered with most of them.
+/// Maps a failure to a status that makes remote write clients retry only when that can help. Prometheus drops
+/// the data on any 4xx, whereas vmagent retries most 4xx.
 fn status_of(failure: &Failure) -> StatusCode {
     match failure.http {
         StatusCode::PAYLOAD_TOO_LARGE => StatusCode::BAD_REQUEST,
@@ -55,8 +55,8 @@ fn status_of(failure: &Failure) -> StatusCode {
     }
 }
 
-/// As Prometheus itself, it answers 400 where some samples could not be kept and all others were: senders log that, and do
-/// not send it again.
+/// Builds the response to an acknowledged write. Like Prometheus, returns 400 if some samples were rejected:
+/// clients log that and do not retry.
 fn success(ingested: &Ingested) -> Response {
     match &ingested.rejection {
         Some(rejection) if rejection.rejected > 0 => {
@@ -71,15 +71,15 @@ fn encoding_of(headers: &HeaderMap) -> Result<Encoding, Failure> {
     let content_type = text(CONTENT_TYPE);
     if content_type.contains("io.prometheus.write.v2") {
         let instead = "send 1.0 (`protobuf_message: prometheus.WriteRequest`)";
-        return Err(unsupported(format!("remote write 2.0 is not there yet: {instead}")));
+        return Err(unsupported(format!("remote write 2.0 is not supported: {instead}")));
     }
-    // Pages of other sites may send what has another type, without being asked.
+    // CSRF protection: browsers send some other content types cross-origin without a preflight.
     if !content_type.starts_with(PROTOBUF) {
         return Err(unsupported(format!("the Content-Type {content_type:?} is not {PROTOBUF}")));
     }
     match text(CONTENT_ENCODING).trim().to_ascii_lowercase().as_str() {
         "" | "snappy" => Ok(Encoding::Snappy),
-        // What vmagent sends before it falls back.
+        // vmagent tries zstd before falling back to Snappy.
         "zstd" => Ok(Encoding::Zstd),
         other => Err(unsupported(format!("the Content-Encoding {other:?} is not snappy or zstd"))),
     }

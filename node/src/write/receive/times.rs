@@ -1,8 +1,9 @@
-//! Bounds of a request's event times: every window of event time becomes files, so their number is limited.
+//! Limits on a request's event timestamps. Each time window creates files, so the number of windows is
+//! bounded.
 //!
-//! Items that are too far from now are rejected by themselves. What a clock leaves of a request is a request of its own:
-//! where the same one is sent again and a later clock leaves more of it, all of that is stored, and what both have are
-//! the same rows, which count once (PROTOCOL, failure 8).
+//! Items too far from the current time are rejected individually, and the remainder gets its own request id.
+//! If a later retry accepts more items, they are all stored, and rows common to both attempts are
+//! deduplicated (PROTOCOL, failure 8).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::failure::Failure;
 
-/// The most two-hour windows that the items of one request may lie in: a year of daily points, and some.
+/// Maximum number of two-hour windows that one request may touch; enough for over a year of daily points.
 pub(super) const REQUEST_WINDOWS_MAX: usize = 512;
 
-/// Event times relative to the node's clock that are taken in.
+/// The accepted range of event timestamps, relative to the node's clock.
 #[derive(Clone, Debug)]
 pub struct EventTimes {
     pub clock: Clock,
@@ -24,45 +25,45 @@ pub struct EventTimes {
     pub future_max: Duration,
 }
 
-/// The clocks by which one request is judged.
+/// The clock readings against which a request's timestamps are validated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clocks {
-    /// This node's.
+    /// This node's current time, in Unix nanoseconds.
     pub(super) unix_nano: u64,
-    /// The time that the cluster's nodes agreed on last, see [`Ingest::agreed_unix_nano`].
+    /// The latest time that the cluster's nodes agreed on, in Unix nanoseconds; 0 if unknown.
     pub(super) agreed_unix_nano: u64,
 }
 
-/// Difference between right clocks.
+/// Maximum skew expected between correctly set clocks.
 const SKEW_MAX: Duration = Duration::from_secs(300);
 
 impl Clocks {
-    /// True when this node's clock is behind what a majority of others had reached already. How far it may be ahead
-    /// cannot be told: after a long pause of the whole cluster the agreed time follows only a day later.
+    /// Whether this node's clock is behind the cluster's agreed time. A fast clock cannot be detected: after
+    /// a long cluster outage, the agreed time takes a day to catch up.
     fn is_behind(&self) -> bool {
         self.agreed_unix_nano.saturating_sub(self.unix_nano) > SKEW_MAX.as_nanos() as u64
     }
 }
 
-/// Items that were taken out of a request since their event time is too far from now.
+/// Summary of the items removed from a request because their timestamps are too far from the current time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Strange {
     pub(super) items: u64,
-    /// Of their places in the request.
+    /// Hash of the removed items' indexes in the request.
     digest: u64,
     pub(super) message: String,
 }
 
 impl Strange {
-    /// The id of the rest of a request, which tells it from what another clock leaves. Its lower half, by which log
-    /// records are spread over shards, stays: those that both have must meet.
+    /// Derives the request id of the remaining items, so that attempts that accept different items get
+    /// different ids. The low 64 bits select the shard of log records; they are preserved so that duplicates
+    /// reach the same shard.
     pub(super) fn id_of_rest(&self, request: RequestId) -> RequestId {
         RequestId(request.0 ^ u128::from(self.digest) << 64)
     }
 }
 
-/// Takes out the items whose event time is further from now than `times` allows, and checks the number of windows that
-/// the rest lies in.
+/// Removes items with timestamps outside the range in `times`. Fails if the rest touch too many windows.
 pub(super) fn judge(
     rows: &mut Rows,
     times: Option<&EventTimes>,
@@ -77,7 +78,7 @@ pub(super) fn judge(
         windows.insert(Window::of(rows.event_time_unix_nano(index)).0);
         if windows.len() > REQUEST_WINDOWS_MAX {
             return Err(Failure::invalid(format!(
-                "the items of the request lie in more than {REQUEST_WINDOWS_MAX} windows of two hours of event \
+                "the items of the request span more than {REQUEST_WINDOWS_MAX} two-hour windows of event \
                  time: send them in several requests"
             )));
         }
@@ -92,12 +93,12 @@ fn take_out(rows: &mut Rows, times: &EventTimes, clocks: Clocks) -> Result<Optio
     let is_strange = |index: &usize| !accepted.contains(&rows.event_time_unix_nano(*index));
     let strange: Vec<usize> = (0..rows.len()).filter(is_strange).collect();
     let Some(first) = strange.first().copied() else { return Ok(None) };
-    // What is too old for a slow clock is too old for a right one.
+    // Only future timestamps are in doubt: an item too old for a slow clock is too old for a correct one.
     if clocks.is_behind() && strange.iter().any(|index| rows.event_time_unix_nano(*index) > now) {
         let behind = Duration::from_nanos(clocks.agreed_unix_nano - now).as_secs_f64() / 3600.0;
         return Err(Failure::unavailable(format!(
-            "this node's clock is {behind:.1} hours behind the time that the cluster agreed on, so that it cannot judge \
-             event times: set its clock right, and send the request again"
+            "this node's clock is {behind:.1} hours behind the cluster time, so it cannot validate \
+             event times: correct the clock and retry the request"
         )));
     }
     let time = rows.event_time_unix_nano(first);
@@ -122,7 +123,7 @@ fn take_out(rows: &mut Rows, times: &EventTimes, clocks: Clocks) -> Result<Optio
     Ok(Some(Strange { items: strange.len() as u64, digest: xxh3_64(&places), message }))
 }
 
-/// Removes rows by their places, which are in order.
+/// Removes the rows at the given indexes, which must be sorted.
 fn remove(rows: &mut Rows, places: &[usize]) {
     let (mut index, mut places) = (0, places.iter().copied().peekable());
     let mut is_kept = || {
@@ -146,7 +147,7 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    /// Log records, one at each of the times.
+    /// Generates one log record for each timestamp.
     fn logs(times: impl IntoIterator<Item = u64>) -> Rows {
         let random = Random::from_seed(1);
         let mut all = Vec::new();
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn items_far_from_now_are_taken_out_and_told_with_the_unit_that_they_look_like() {
+    fn out_of_range_items_are_rejected_with_a_unit_hint() {
         let times = EventTimes { clock: Clock::real(), past_max: 30 * DAY, future_max: DAY };
         let now = times.clock.now_unix_nanos();
         let day = DAY.as_nanos() as u64;
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clocks_leave_of_a_request_is_told_apart() {
+    fn different_rejected_items_give_different_digests() {
         let times = EventTimes { clock: Clock::real(), past_max: 30 * DAY, future_max: DAY };
         let day = DAY.as_nanos() as u64;
         let digest = |now: u64| {
@@ -199,7 +200,7 @@ mod tests {
             judge(&mut rows, Some(&times), clocks).unwrap().map(|strange| strange.digest)
         };
         assert_eq!(digest(100 * day), digest(100 * day), "the same is left");
-        assert_ne!(digest(100 * day), digest(100 * day + 2), "the second is not too far ahead any more");
+        assert_ne!(digest(100 * day), digest(100 * day + 2), "the second is no longer too far ahead");
         assert_eq!(digest(101 * day), None);
     }
 
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_lies_in_so_many_windows_whatever_the_clock_says() {
+    fn the_window_limit_applies_regardless_of_the_clock() {
         let judge = |count: u64| {
             let clocks = Clocks { unix_nano: 0, agreed_unix_nano: 0 };
             judge(&mut logs((1000..1000 + count).map(|window| window * Window::NANOS)), None, clocks)

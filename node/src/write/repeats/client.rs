@@ -1,58 +1,59 @@
-//! What a client's connection shows of the answers that were given on it: which arrived, and which did not.
+//! Infers from the state of a client's connection whether responses were delivered.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-/// The ends of a connection; 0 while it stands.
+/// Values for how a connection ended: closed gracefully or broken. 0 means still open.
 const CLOSED: u8 = 1;
 const BROKEN: u8 = 2;
 
-/// The connection of a client.
+/// Tracks a client connection's request count and how the connection ended.
 #[derive(Debug, Default)]
 pub struct ClientConnection {
     requests: AtomicU64,
     end: AtomicU8,
 }
 
-/// A request's place on its connection.
+/// Identifies a request by its connection and its sequence number on that connection.
 #[derive(Clone, Debug)]
 pub struct OnConnection {
     connection: Arc<ClientConnection>,
-    /// Its number there; `None` in HTTP/2, where a later request does not show that an answer was read.
+    /// Sequence number on the connection. `None` for HTTP/2, where a later request does not prove that an
+    /// earlier response was read.
     number: Option<u64>,
 }
 
-/// What became of an answer.
+/// Whether a response reached the client, as far as the server can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
     Arrived,
-    /// The client closed the connection in order.
+    /// The client closed the connection gracefully.
     Closed,
     Lost,
-    /// It was given, and the connection is silent since.
+    /// The connection has shown no sign of delivery or loss since the response was sent.
     Unknown,
 }
 
 impl ClientConnection {
-    /// Notes a request that comes on it.
+    /// Records a new request on this connection.
     pub fn request(self: &Arc<Self>, is_http2: bool) -> OnConnection {
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
         OnConnection { connection: self.clone(), number: (!is_http2).then_some(number) }
     }
 
-    /// Notes that it broke: the last answer may not have arrived.
+    /// Records that the connection broke, so the last response may have been lost.
     pub fn broke(&self) {
         self.end.store(BROKEN, Ordering::Relaxed);
     }
 
-    /// Notes its end, which was in order unless it broke before.
+    /// Records that the connection ended. Counts as a graceful close unless it was already marked as broken.
     pub fn ended(&self) {
         let _ = self.end.compare_exchange(0, CLOSED, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
 impl OnConnection {
-    /// What became of the answer to this request.
+    /// Infers whether the response to this request reached the client.
     pub(super) fn delivery(&self) -> Delivery {
         let requests = self.connection.requests.load(Ordering::Relaxed);
         let end = self.connection.end.load(Ordering::Relaxed);
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_request_and_an_orderly_end_show_that_an_answer_arrived() {
+    fn the_next_request_or_a_graceful_close_confirms_delivery() {
         let connection = Arc::new(ClientConnection::default());
         let first = connection.request(false);
         assert_eq!(first.delivery(), Delivery::Unknown);

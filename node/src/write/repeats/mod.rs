@@ -1,9 +1,12 @@
-//! Equal log requests: which are retries, and which are requests of their own (PROTOCOL, F4).
+//! Retry detection: distinguishes retries from separate log requests with identical bodies (PROTOCOL, F4).
 //!
-//! A program that logs one line twice in a millisecond sends the same bytes twice, and both count. A retry is the same
-//! bytes too, and counts once. Exporters retry after an error, a broken connection or a time-out, and never after a
-//! success that arrived: so a front remembers what became of its answers, and asks the other fronts where a store has
-//! something already, or where equal requests come.
+//! A program that logs the same line twice in one millisecond sends identical bodies, and both must be
+//! stored. A retry has an identical body too, but must be stored only once. Exporters retry after an error, a
+//! broken connection or a timeout, and never after receiving a success. So a front tracks whether its
+//! responses were delivered, and consults the other fronts when it sees an identical body or a replica
+//! reports a duplicate.
+//!
+//! An *occurrence* is one logical request. An *attempt* is one transmission of it: the original or a retry.
 
 mod client;
 mod others;
@@ -27,7 +30,7 @@ use self::search::{Search, before, from_proto, id_of, to_proto};
 pub use self::table::Occurrence;
 use self::table::{Arrival, Asked, Came, Chain, Kept, Table, Taken};
 
-/// What a front knows of the log requests that came to it. Cheap to clone.
+/// Tracks a front's recent log requests in order to recognize retries. Cheap to clone.
 #[derive(Clone)]
 pub struct Repeats(Arc<Inner>);
 
@@ -35,7 +38,7 @@ struct Inner {
     tasks: Tasks,
     random: Random,
     table: Mutex<Table>,
-    /// `None` where there is only this front.
+    /// Client for the other fronts; `None` if this is the only front.
     others: Option<Box<dyn OtherFronts>>,
     counts: Counts,
 }
@@ -47,22 +50,22 @@ struct Counts {
     unknown: AtomicU64,
 }
 
-/// Log requests with bytes that had come before, since the start of the process.
+/// Counts of log requests whose body was identical to an earlier one, since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RepeatCounts {
-    /// Taken for a retry.
+    /// Identical requests classified as retries.
     pub retries: u64,
-    /// Taken for requests of their own.
+    /// Identical requests classified as new requests.
     pub requests: u64,
-    /// Taken for a retry without the answer of a front that may have known better.
+    /// Identical requests assumed to be retries because another front did not respond.
     pub unknown: u64,
 }
 
-/// A log request and its place among those with the same bytes. Dropped without [`Turn::answered`], it waits for its
-/// retry.
+/// One in-flight attempt of a log request. If dropped without [`AttemptGuard::acknowledge`], the attempt is
+/// recorded as failed and a retry is expected.
 pub struct Turn {
     own: Search,
-    /// The id that it has as the first with its bytes.
+    /// The request id to use if no identical request preceded this one.
     first: RequestId,
     is_answered: bool,
 }
@@ -80,8 +83,8 @@ impl Repeats {
         RepeatCounts { retries, requests, unknown }
     }
 
-    /// Takes in a request. `body` stands for its bytes, and `id` is its id if it is the first with them; `is_named` where
-    /// its client gave it a name.
+    /// Registers an incoming request. `body` is the hash of its body, `id` is its id if no identical request
+    /// preceded it, and `is_named` is true if the client sent an idempotency key.
     pub fn begin(
         &self,
         body: RequestId,
@@ -113,7 +116,8 @@ impl Repeats {
         Turn { own, first: id, is_answered: false }
     }
 
-    /// Answers another front; see [`OtherFronts`].
+    /// Handles a `Claim` RPC, by which another front checks whether its request is a retry of one received
+    /// here.
     pub fn answer(&self, request: &ClaimRequest) -> ClaimReply {
         let Some(body) = id_of(&request.body) else { return ClaimReply::default() };
         let asked = id_of(&request.held).map_or(Asked::Waiting(request.wait()), Asked::Whose);
@@ -134,18 +138,20 @@ impl Repeats {
 }
 
 impl Turn {
-    /// The identity of its records, and the time of those that bring none.
+    /// Returns the request id for the records, and the arrival time for records without a timestamp.
     pub fn occurrence(&self) -> Occurrence {
         let Chain { id, arrived_unix_nano, .. } = self.own.occurrence;
         Occurrence { id, arrived_unix_nano }
     }
 
-    /// To be called before the request is written; `is_dated` says that some of its records got the time of its arrival.
-    /// True where it turned out to be another occurrence: then it has to be decoded again.
+    /// Determines whether the request is a retry; call before writing it. `is_dated` is true if any record
+    /// was assigned the arrival time. Returns true if the request id changed, in which case the body must be
+    /// decoded again.
     pub async fn settle(&mut self, is_dated: bool) -> bool {
         let before = self.own.occurrence;
         if is_dated && self.own.occurrence.id == self.first {
-            // Two fronts would store different records under the hash of the same bytes.
+            // Use a random id: otherwise two fronts would store different timestamps under the same body
+            // hash.
             let taken = self.own.taken;
             self.own.leave(true);
             self.own.taken = taken;
@@ -156,8 +162,9 @@ impl Turn {
         before.id != self.own.occurrence.id
     }
 
-    /// To be called once the request is written; `was_there` says that some store had it before. True where that was
-    /// another front's request: then this one is an occurrence of its own, and has to be decoded and written again.
+    /// Checks whether the request id belongs to an identical request on another front. Call after the write;
+    /// `was_there` is true if a replica reported a duplicate. If this returns true, the request must be
+    /// decoded and written again.
     pub async fn is_of_another_front(&mut self, was_there: bool) -> bool {
         if self.own.is_decided {
             return false;
@@ -178,7 +185,7 @@ impl Turn {
             }
             Kept::Yes | Kept::NotYet => {}
             Kept::No => {
-                // The one that has it may have been the retry that this one was taken for.
+                // This request was classified as a retry, but the owner's request may be the real retry.
                 let failed = open.unwrap_or(self.own.occurrence);
                 let is_known = self.own.taken == Taken::Retry || is_let_go;
                 let is_waiting =
@@ -190,7 +197,7 @@ impl Turn {
         kept != Kept::Yes
     }
 
-    /// Notes that the client is told of the success.
+    /// Records that a success response is being sent to the client.
     pub fn answered(mut self) {
         self.is_answered = true;
         let counts = &self.own.repeats.0.counts;
@@ -207,7 +214,8 @@ impl Drop for Turn {
         let Search { repeats, body, number, .. } = &self.own;
         repeats.0.table.lock().end(*body, *number, self.is_answered, Instant::now());
         if !self.is_answered && !self.own.is_settled && repeats.0.others.is_some() {
-            // Its retry has to find one that waits for it, and not two: this one may have been a retry itself.
+            // This attempt may itself be a retry. Merge it with the original, so that the next retry finds
+            // one failed attempt rather than two.
             let mut own = self.own.clone();
             self.own.repeats.0.tasks.spawn(async move { own.find_retried().await });
         }

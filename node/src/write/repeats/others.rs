@@ -1,4 +1,4 @@
-//! What fronts ask each other about log requests with the same bytes.
+//! RPC client with which fronts query each other about identical log requests.
 
 use std::time::Duration;
 
@@ -11,23 +11,24 @@ use tokio::time::timeout;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 
-/// Longest wait for the answer of a front. One that is gone must not hold up those who retry elsewhere because of it.
+/// Timeout for a response from another front. Short, so that a dead front does not delay the clients failing
+/// over from it.
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
-/// The other fronts of the cluster. Tests have some without a network.
+/// Access to the other fronts of the cluster. Tests implement this without a network.
 #[async_trait]
 pub trait OtherFronts: Send + Sync {
-    /// The name of this front among them.
+    /// The node name of this front.
     fn own_name(&self) -> &str;
 
-    /// Their names.
+    /// The node names of the other fronts.
     fn names(&self) -> Vec<String>;
 
-    /// The answer of one; `None` where there is none.
+    /// Sends `request` to the front `name`. Returns `None` on an error or timeout.
     async fn ask(&self, name: &str, request: ClaimRequest) -> Option<ClaimReply>;
 }
 
-/// The fronts that the metadata names.
+/// gRPC client for the fronts listed in the cluster metadata.
 pub struct KnownFronts {
     own_name: String,
     view: ClusterView,

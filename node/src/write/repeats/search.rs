@@ -1,4 +1,4 @@
-//! The search for what a request is a retry of, here and at the other fronts.
+//! Searches this front and the other fronts for the original attempt of a possible retry.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Repeats;
 use super::table::{Adopted, Asked, Chain, Taken};
 
-/// A request that may be the retry of another one.
+/// State of the search for an earlier attempt that a request may be retrying.
 #[derive(Clone)]
 pub(super) struct Search {
     pub(super) repeats: Repeats,
@@ -21,22 +21,24 @@ pub(super) struct Search {
     pub(super) came_at: Instant,
     pub(super) occurrence: Chain,
     pub(super) taken: Taken,
-    /// True until other fronts were asked whether they know what it is a retry of.
+    /// Whether the other fronts still have to be queried for an earlier attempt.
     pub(super) is_to_ask: bool,
-    /// False as long as another front may know that it is another occurrence.
+    /// False while another front may still identify this request as a retry of one that it received.
     pub(super) is_settled: bool,
-    /// What it is where nobody says more: another front has that as its own, and its client may not have heard of it.
+    /// Fallback if the search is inconclusive: a request on another front whose response may not have reached
+    /// its client.
     pub(super) unheard: Option<Chain>,
-    /// True where a front did not answer.
+    /// Whether any front failed to respond during the search.
     pub(super) is_unsure: bool,
-    /// True once nothing that a front says can change what it is.
+    /// Whether the classification is final, regardless of responses from other fronts.
     pub(super) is_decided: bool,
 }
 
 impl Search {
-    /// Becomes a new occurrence; with `is_to_ask`, unless it is found to be the retry of another one.
+    /// Gives the request a new random id. If `is_to_ask` is set, a later search may still identify it as a
+    /// retry.
     pub(super) fn leave(&mut self, is_to_ask: bool) {
-        // What it was taken for the retry of says nothing of when it came first.
+        // Reset the first arrival time, which was inherited from the presumed original attempt.
         let (id, first_at) = (self.repeats.draw(), self.came_at);
         self.occurrence = Chain { id, first_at, failed_at: None, ..self.occurrence };
         self.repeats.0.table.lock().become_another(self.body, self.number, self.occurrence);
@@ -46,12 +48,13 @@ impl Search {
         }
     }
 
-    /// Becomes an occurrence that waits for its retry, if there is one: rather one that failed than one of which nothing
-    /// was heard. Other fronts are asked one by one: what one lets go must be taken up.
+    /// Finds an earlier attempt that awaits a retry and adopts its id, preferring failed attempts to those
+    /// with unconfirmed delivery. Fronts are queried one at a time, because an id that a front hands over
+    /// must be used.
     pub(super) async fn find_retried(&mut self) {
         self.is_settled = true;
         let mut names = self.repeats.0.others.as_ref().map(|others| others.names()).unwrap_or_default();
-        // The last twice, for those that did not answer.
+        // `Silent` is listed twice to retry fronts that did not respond.
         for wait in [Wait::Failed, Wait::Spare, Wait::Silent, Wait::Silent] {
             let spare = self.repeats.draw();
             let own = self.repeats.0.table.lock().retry(self.body, self.number, wait, spare);
@@ -67,7 +70,7 @@ impl Search {
             }
             names = with_others;
         }
-        // One that did not answer may have let it go for this one.
+        // A front whose response was lost may already have handed the occurrence over to this request.
         if let Some(unheard) = self.unheard.take().filter(|_| self.is_unsure) {
             self.repeats.0.table.lock().become_another(self.body, self.number, unheard);
             (self.occurrence, self.taken, self.is_decided) = (unheard, Taken::Retry, true);
@@ -75,14 +78,16 @@ impl Search {
         }
     }
 
-    /// Asks another front for an occurrence, and is that from now on; false where it has none. Notes who has others.
+    /// Tries to adopt the id of an attempt that awaits a retry on the front `name`; returns false if there is
+    /// none. Adds the front to `with_others` if it is worth querying again.
     async fn adopt_from(&mut self, name: &str, wait: Wait, with_others: &mut Vec<String>) -> bool {
         let Some(others) = &self.repeats.0.others else { return false };
         loop {
             let asked = self.claim(others.own_name(), Asked::Waiting(wait));
             let asked_at = Instant::now();
             let Some(reply) = others.ask(name, asked).await else {
-                // Worth another question where the first attempt is known to wait somewhere: a dead front takes its time.
+                // Query again only if the original attempt is known to exist: each query to a dead front
+                // costs a timeout.
                 with_others.extend(self.unheard.map(|_| name.to_owned()));
                 self.is_unsure = true;
                 return false;
@@ -103,7 +108,7 @@ impl Search {
         }
     }
 
-    /// Asks all whether a request of theirs is the same occurrence.
+    /// Asks all other fronts whether one of their requests uses this request's id.
     pub(super) async fn claim_held(&self) -> Vec<Option<ClaimReply>> {
         let Some(others) = &self.repeats.0.others else { return Vec::new() };
         let (names, claim) =
@@ -129,7 +134,7 @@ impl Search {
     }
 }
 
-/// The moment that was so long before another one.
+/// Returns the instant `age_ms` milliseconds before `moment`.
 pub(super) fn before(moment: Instant, age_ms: u64) -> Instant {
     moment.checked_sub(Duration::from_millis(age_ms)).unwrap_or(moment)
 }
@@ -152,8 +157,9 @@ pub(super) fn to_proto(occurrence: Chain) -> proto::Occurrence {
     }
 }
 
-/// `None` for an id of another length. Its ages count from when the front was asked: counted from its answer, which takes a
-/// while, a failure would seem to be too short ago for the retry that came of it.
+/// Converts from the protobuf message; `None` if the id has the wrong length. Ages are subtracted from the
+/// time the RPC was sent. Using the response time would make a failure look too recent to have caused the
+/// retry.
 pub(super) fn from_proto(occurrence: &proto::Occurrence, asked_at: Instant) -> Option<Chain> {
     Some(Chain {
         id: id_of(&occurrence.id)?,

@@ -1,4 +1,4 @@
-//! The log requests that a front has seen lately, by their bytes, and which of them wait for a retry (PROTOCOL, F4).
+//! A front's recent log requests, indexed by body hash, and which of them await a retry (PROTOCOL, F4).
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -9,97 +9,100 @@ use tokio::time::Instant;
 
 use super::client::{Delivery, OnConnection};
 
-/// The soonest that clients give up an answer: an equal request that comes earlier is no retry of one whose connection
-/// stands.
+/// Shortest request timeout that clients are assumed to use. An identical request that arrives sooner is not
+/// a retry, as long as the original's connection is still open.
 pub(super) const PATIENCE_MIN: Duration = Duration::from_secs(3);
 
-/// The shortest time after which exporters try again what was refused.
+/// Shortest backoff after which exporters retry a failed request.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// How long requests are remembered, and how many.
+/// How long requests stay in the table, and the maximum number of requests in it.
 const KEPT: Duration = Duration::from_secs(600);
 const KEPT_MAX: usize = 64 << 10;
 
-/// One of several requests with the same bytes: the identity of its records, and the time of those that bring none.
+/// Identity of one logical request, shared by all its retries: the request id, and the arrival time assigned
+/// to log records without a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Occurrence {
     pub id: RequestId,
     pub arrived_unix_nano: u64,
 }
 
-/// An occurrence with what is known of the attempts to send it.
+/// A logical request across its retries: its id, and when its first attempt arrived and failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Chain {
     pub(super) id: RequestId,
-    /// Of the first attempt, as are those below.
+    /// Arrival time of the first attempt, in Unix nanoseconds.
     pub(super) arrived_unix_nano: u64,
     pub(super) first_at: Instant,
     pub(super) failed_at: Option<Instant>,
 }
 
-/// What a request is taken for when it comes.
+/// How an incoming request relates to earlier requests with an identical body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// The first with its bytes, as far as this front knows.
+    /// The first request with this body, as far as this front knows.
     First,
-    /// A retry of one whose answer did not arrive.
+    /// A retry of a request whose client did not receive a success response.
     Retry,
-    /// Another request that happens to have the same bytes.
+    /// A separate request that happens to have an identical body.
     Another,
 }
 
-/// A request that comes.
+/// An incoming log request to be classified.
 pub(super) struct Arrival<'a> {
-    /// What stands for its bytes.
+    /// Hash of the request body.
     pub(super) body: RequestId,
-    /// The occurrence that it is when it is the first.
+    /// The identity to use if no identical request preceded this one.
     pub(super) first: Chain,
-    /// True where its client named it, so that whatever has the same name is a retry.
+    /// Whether the client sent an idempotency key. A request with the same key is always a retry.
     pub(super) is_named: bool,
     pub(super) client: Option<&'a OnConnection>,
 }
 
-/// When a request came, and the first attempt of which it is known to be a retry.
+/// Arrival times of a request and of its earliest known attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Came {
     pub(super) at: Instant,
     pub(super) first_at: Instant,
 }
 
-/// What becomes of an occurrence that another front lets go.
+/// Result of adopting a request id that another front handed over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Adopted {
     Yes,
-    /// A request of this front is that one, and came before it failed: the retry is a new one.
+    /// Another local request, which arrived before the original failed, already uses the id. The retry keeps
+    /// a new id.
     No,
-    /// A request of this front was its retry.
+    /// Another local request was the real retry and already uses the id.
     Gone,
 }
 
-/// What another front asks for.
+/// The query in a `Claim` RPC from another front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asked {
-    /// Whose request an occurrence is.
+    /// Asks whether a request on this front owns the given request id.
     Whose(RequestId),
-    /// An occurrence that waits for its retry.
+    /// Asks for a request that awaits a retry for the given reason.
     Waiting(Wait),
 }
 
-/// The answer to another front.
+/// The response to a `Claim` RPC from another front.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Claim {
-    /// The occurrence, where it is a request of this front.
+    /// Set if a request on this front owns the queried id.
     pub(super) taken: Option<Chain>,
-    /// From now on it is the asker's.
+    /// A request awaiting a retry, which is handed over to the calling front.
     pub(super) open: Option<Chain>,
     pub(super) has_others: bool,
 }
 
-/// Whether an attempt stays the occurrence that it is.
+/// Whether an attempt keeps its request id after the other fronts were consulted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kept {
     Yes,
-    /// One that said so has let it go since, or the other way round: it is to be asked again, or nobody would be it.
+    /// Undecided: a handover of the id raced with the check. Check again, or the id could end up without an
+    /// owner.
     NotYet,
     No,
 }
@@ -109,7 +112,7 @@ struct Attempt {
     number: u64,
     occurrence: Chain,
     state: State,
-    /// Another front held the same occurrence, waiting for its retry, and let it go.
+    /// Whether another front had a failed attempt with the same id and handed it over to this front.
     is_let_go: bool,
     begun: Instant,
     ended: Option<Instant>,
@@ -118,29 +121,29 @@ struct Attempt {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Another front may hold the same occurrence.
+    /// In flight. Another front may be using the same request id.
     UnderWay,
-    /// Left to another front that asked.
+    /// The request id was ceded to another front that claimed it.
     Yielded,
-    /// No other front's.
+    /// In flight, and no other front owns the request id.
     Kept,
     Answered,
     Failed,
-    /// One that failed, whose occurrence went to another request: its retry will be one that nobody has.
+    /// Failed, and another request took over its id. Its retry will get a fresh id.
     Spare,
 }
 
-/// The requests by what stands for their bytes.
+/// Recent request attempts, indexed by body hash.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     attempts: HashMap<RequestId, Vec<Attempt>>,
-    /// The order in which they began.
+    /// Start time, body hash and number of each attempt, oldest first, for eviction.
     begun: VecDeque<(Instant, RequestId, u64)>,
     next: u64,
 }
 
 impl Chain {
-    /// True where it may be the retry of one that failed.
+    /// Whether this request arrived late enough to be a retry of `failed`.
     pub(super) fn is_retry_of(&self, failed: &Chain) -> bool {
         let is_late = self.first_at.duration_since(failed.first_at) >= PATIENCE_MIN;
         failed
@@ -154,7 +157,7 @@ impl Attempt {
         Attempt { number, occurrence, state: State::UnderWay, is_let_go: false, begun, ended: None, client }
     }
 
-    /// True where it waits for its retry for certain.
+    /// Whether the attempt failed or its response was lost, so that a retry is expected.
     fn has_failed(&self) -> bool {
         match self.state {
             State::Failed => true,
@@ -163,17 +166,17 @@ impl Attempt {
         }
     }
 
-    /// Why it waits for its retry, which another request may be.
+    /// Returns why a request that arrived at `came` could be a retry of this attempt; `None` if it cannot be.
     fn waits(&self, client: Option<&OnConnection>, came: Came) -> Option<Wait> {
         let ended = self.ended.unwrap_or(self.begun);
-        // What a client sends on the same connection comes after what it read there.
+        // A client that reuses a connection has read the earlier responses on it.
         let is_beside = client.zip(self.client.as_ref()).is_some_and(|(one, other)| one.is_beside(other));
         if self.has_failed() {
-            // A front notices only after a while that a client has given up.
+            // The retry can arrive before the front notices that the client timed out.
             let is_retry = self.is_given_up(came) && !is_beside;
             return (came.at > ended).then_some(Wait::Failed).or(is_retry.then_some(Wait::Silent));
         }
-        // An answer that was given after the retry came was heard by nobody, whatever the connection says.
+        // A response sent after the retry arrived was not read, whatever the connection state suggests.
         let is_unheard = self.delivery() == Delivery::Unknown || came.first_at <= ended;
         match self.state {
             State::Spare if came.at > ended && self.is_retried_by(came.at) => Some(Wait::Spare),
@@ -183,7 +186,7 @@ impl Attempt {
         }
     }
 
-    /// True where its client had given up the answer by the time at which another request came, if it is the same client.
+    /// Whether this attempt's client could have timed out by the time another request arrived at `came`.
     fn is_given_up(&self, came: Came) -> bool {
         came.first_at.duration_since(self.begun) >= PATIENCE_MIN
     }
@@ -192,18 +195,20 @@ impl Attempt {
         Came { at: self.begun, first_at: self.occurrence.first_at }
     }
 
-    /// The occurrence, for its retry.
+    /// Returns the identity that a retry of this attempt inherits, with the failure time set.
     fn let_go(&self) -> Chain {
         let ended = self.ended.unwrap_or(self.begun);
         Chain { failed_at: self.occurrence.failed_at.or(Some(ended)), ..self.occurrence }
     }
 
-    /// True where a request that came then has to be its retry: others with the same bytes come at the same time as it did.
+    /// Whether `came_at` is at least the minimum backoff after this attempt ended. A request that late must
+    /// be a retry, because separate identical requests arrive together.
     fn is_retried_by(&self, came_at: Instant) -> bool {
         came_at.duration_since(self.ended.unwrap_or(self.begun)) >= RETRY_PAUSE_MIN
     }
 
-    /// What became of its answer. An end in order says nothing where the client may just have given it up.
+    /// Infers whether the response was delivered. A graceful close proves nothing if the client may have
+    /// timed out.
     fn delivery(&self) -> Delivery {
         let took = self.ended.map_or(Duration::ZERO, |ended| ended.duration_since(self.begun));
         match self.client.as_ref().map_or(Delivery::Unknown, OnConnection::delivery) {
@@ -215,7 +220,8 @@ impl Attempt {
 }
 
 impl Table {
-    /// Takes in a request: which occurrence it is, and the number of this attempt. `another` is an id that nobody has.
+    /// Registers a request and returns its attempt number, identity and classification. `another` is an
+    /// unused id.
     pub(super) fn begin(
         &mut self,
         arrival: &Arrival<'_>,
@@ -242,7 +248,7 @@ impl Table {
         (number, occurrence, taken)
     }
 
-    /// Makes an attempt another occurrence than the one that it is.
+    /// Replaces the identity of attempt `number` with `another`.
     pub(super) fn become_another(&mut self, body: RequestId, number: u64, another: Chain) {
         if let Some(attempt) = self.attempt(body, number) {
             attempt.occurrence = another;
@@ -252,8 +258,9 @@ impl Table {
         }
     }
 
-    /// Makes an attempt the occurrence `open`, which waited for its retry at another front, unless a request of this front
-    /// is that one. One that failed here waits on as `spare`.
+    /// Assigns `open`, an identity handed over by another front, to attempt `number`, unless another local
+    /// request uses it. A failed local attempt with that identity keeps awaiting its retry under the id
+    /// `spare`.
     pub(super) fn adopt(&mut self, body: RequestId, number: u64, open: Chain, spare: RequestId) -> Adopted {
         let Some(came_at) = self.attempt(body, number).map(|own| own.begun) else { return Adopted::Yes };
         let is_it = |known: &Attempt| known.number != number && known.occurrence.id == open.id;
@@ -267,10 +274,10 @@ impl Table {
         Adopted::Yes
     }
 
-    /// Settles whose an attempt's occurrence is, by what other fronts said of it: that it is their own, or that they let it
-    /// go.
+    /// Decides whether an attempt keeps its request id, given whether another front owns the id (`is_taken`)
+    /// or handed it over (`is_let_go`).
     pub(super) fn keep(&mut self, body: RequestId, number: u64, is_taken: bool, is_let_go: bool) -> Kept {
-        // Its retry came while it was under way, and is the same occurrence.
+        // A retry arrived while this attempt was in flight and replaced it, under the same id.
         let Some(attempt) = self.attempt(body, number) else { return Kept::Yes };
         let was_let_go = std::mem::take(&mut attempt.is_let_go);
         if !is_taken && (attempt.state == State::UnderWay || is_let_go) {
@@ -281,7 +288,7 @@ impl Table {
         if was_let_go { Kept::NotYet } else { Kept::No }
     }
 
-    /// Ends an attempt, with the answer of success or without.
+    /// Marks an attempt as acknowledged or failed.
     pub(super) fn end(&mut self, body: RequestId, number: u64, is_answered: bool, now: Instant) {
         if let Some(attempt) = self.attempt(body, number) {
             attempt.ended = Some(now);
@@ -289,8 +296,8 @@ impl Table {
         }
     }
 
-    /// Answers another front of a request of its own. Where neither knows yet whose an occurrence is, the first by
-    /// name keeps it: `is_before` says that it is this one. `spare` is an id that nobody has.
+    /// Handles another front's claim. If both fronts have the same id in flight, the front whose name sorts
+    /// first keeps it; `is_before` is true if that is this front. `spare` is an unused id.
     pub(super) fn answer(
         &mut self,
         body: RequestId,
@@ -300,7 +307,7 @@ impl Table {
         spare: RequestId,
     ) -> Claim {
         let is_wanted = |attempt: &Attempt| match asked {
-            // One that was answered is looked for as such, once nothing that failed is found anywhere.
+            // Acknowledged attempts are considered only later, if no front has a failed one.
             Asked::Whose(held) => {
                 let is_under_way = matches!(attempt.state, State::UnderWay | State::Kept);
                 attempt.occurrence.id == held
@@ -308,7 +315,7 @@ impl Table {
             }
             Asked::Waiting(wait) => attempt.waits(None, came) == Some(wait),
         };
-        // One that is known to be a retry is none of another one as well.
+        // A known retry of one attempt cannot also be a retry of another.
         let came_at = if matches!(asked, Asked::Whose(_)) { came.first_at } else { came.at };
         let open = self.take(body, is_wanted, came_at, spare);
         let attempts = self.attempts.get_mut(&body).map(Vec::as_mut_slice).unwrap_or_default();
@@ -324,7 +331,8 @@ impl Table {
         Claim { taken, open, has_others }
     }
 
-    /// Makes an attempt the retry of one that waits for it so, if there is one.
+    /// Finds a local attempt that awaits a retry for the reason `wait`, and gives its identity to attempt
+    /// `number`.
     pub(super) fn retry(
         &mut self,
         body: RequestId,
@@ -341,8 +349,8 @@ impl Table {
         Some(occurrence)
     }
 
-    /// Lets a request that came at `came_at` be the occurrence of one that waits for its retry. Where it may be no retry, the
-    /// one that failed waits on, and its retry will be `spare`.
+    /// Takes the identity of an attempt matching `is_wanted`, for a request that arrived at `came_at`. If
+    /// that request might not be the retry, the failed attempt stays in the table under the id `spare`.
     fn take(
         &mut self,
         body: RequestId,
@@ -351,8 +359,8 @@ impl Table {
         spare: RequestId,
     ) -> Option<Chain> {
         let is_certain = |attempt: &Attempt| {
-            // With equal ones beside it, whoever took up the spare one may have been no retry, and the retry comes yet. It must
-            // not be taken for that of one that was answered.
+            // With concurrent identical requests, the one that took the spare id may not have been the retry.
+            // The real retry must then not be matched to an acknowledged attempt.
             let is_late = came_at.duration_since(attempt.begun) >= PATIENCE_MIN;
             attempt.state != State::Spare
                 && (!attempt.has_failed() || is_late || attempt.is_retried_by(came_at))
@@ -367,7 +375,7 @@ impl Table {
         Some(occurrence)
     }
 
-    /// Removes an attempt whose occurrence another one will be.
+    /// Removes the first attempt matching `is_wanted`, and returns its identity for the retry to inherit.
     fn remove(&mut self, body: RequestId, is_wanted: impl Fn(&Attempt) -> bool) -> Option<Chain> {
         let attempts = self.attempts.get_mut(&body)?;
         let place = attempts.iter().position(is_wanted)?;
@@ -388,7 +396,7 @@ impl Table {
         {
             self.begun.pop_front();
             if let Some(attempts) = self.attempts.get_mut(&body) {
-                // One that was tried again has a later number, and its place further behind.
+                // A retry has its own number and a later position in the queue, so it stays.
                 attempts.retain(|attempt| attempt.number != number);
                 if attempts.is_empty() {
                     self.attempts.remove(&body);

@@ -1,4 +1,4 @@
-//! Programs that send equal requests through several fronts, whose answers are lost at times: each counts once.
+//! Sends identical requests through several fronts, losing some responses. Each request must be stored once.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -20,14 +20,14 @@ const BODY: RequestId = RequestId(7);
 /// A front, and whether it is dead.
 type Front = (Repeats, Arc<AtomicBool>);
 
-/// Fronts in one process, whose messages take so long as the seed says.
+/// Simulated in-process fronts, with message latency determined by the seed.
 #[derive(Clone)]
 struct Fronts {
     own: usize,
     names: Vec<String>,
     all: Arc<Mutex<Vec<Front>>>,
     random: Random,
-    /// One question in so many is not answered in time.
+    /// If set to N, one in N calls between fronts times out.
     silent_one_in: Option<u64>,
     is_dead: Arc<AtomicBool>,
 }
@@ -56,7 +56,7 @@ impl OtherFronts for Fronts {
     }
 }
 
-/// What a message takes: some are behind what came a moment later.
+/// Simulates random network latency, which can reorder messages.
 async fn pause(random: &Random) {
     for _ in 0..random.in_range(0..4) {
         yield_now().await;
@@ -71,7 +71,7 @@ async fn some_time(random: &Random) {
 }
 
 impl Fronts {
-    /// Starts all of them.
+    /// Starts `count` simulated fronts.
     fn start_all(count: usize, random: &Random, silent_one_in: Option<u64>) -> Self {
         let names = (0..count).map(|place| format!("front-{place}")).collect();
         let (all, random, is_dead) = (Arc::default(), random.clone(), Arc::default());
@@ -80,7 +80,7 @@ impl Fronts {
         fronts
     }
 
-    /// The front of that place as it starts, and what says later that it is dead.
+    /// Starts the front with index `own`. Returns it with the flag that marks it as dead.
     fn start(&self, own: usize) -> (Repeats, Arc<AtomicBool>) {
         let is_dead = Arc::<AtomicBool>::default();
         let others = Fronts { own, is_dead: is_dead.clone(), ..self.clone() };
@@ -103,14 +103,14 @@ fn fronts(count: usize, random: &Random) -> Vec<Repeats> {
     (0..count).map(|place| fronts.get(place)).collect()
 }
 
-/// What became of one attempt to send a request.
+/// Outcome of one attempt to send a request.
 enum Sent {
     Acknowledged,
     Lost,
 }
 
-/// Sends the body once, as the receiver does; the client goes away, or the answer is lost, one time in `fails_one_in`. The
-/// connection may stand for ever, and say nothing of the answer.
+/// Simulates one attempt. At each step, the client disconnects or the response is lost with probability
+/// `1 / fails_one_in`. The connection may also stay open, leaving delivery unconfirmed.
 async fn send(
     front: &Repeats,
     stored: &Mutex<HashSet<RequestId>>,
@@ -148,7 +148,7 @@ async fn send(
     if is_lost { Sent::Lost } else { Sent::Acknowledged }
 }
 
-/// The records that are stored when `requests` equal ones were sent until each was acknowledged.
+/// Sends `requests` identical requests, retrying each until acknowledged. Returns how many were stored.
 fn stored_of(seed: u64, count: usize, requests: usize, fails_one_in: u64) -> usize {
     let random = Random::from_seed(seed);
     let runtime =
@@ -164,7 +164,8 @@ fn stored_of(seed: u64, count: usize, requests: usize, fails_one_in: u64) -> usi
                     let front = &fronts[random.in_range(0..fronts.len() as u64) as usize];
                     match send(front, &stored, &random, fails_one_in).await {
                         Sent::Acknowledged => return,
-                        // As soon as clients do, or later than it takes until an answer counts for nothing.
+                        // Retry after the minimum backoff, or after a delay that may exceed the assumed
+                        // client timeout.
                         Sent::Lost => {
                             let longest = if random.in_range(0..2) == 0 { 120 } else { 6_000 };
                             tokio::time::sleep(Duration::from_millis(random.in_range(100..longest))).await
@@ -182,15 +183,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn one_front_counts_equal_requests_each_and_their_retries_once(
+    fn one_front_stores_identical_requests_and_deduplicates_retries(
         seed in any::<u64>(), requests in 1_usize..6, fails_one_in in 2_u64..12
     ) {
         prop_assert_eq!(stored_of(seed, 1, requests, fails_one_in), requests);
     }
 }
 
-/// Several fronts cannot always tell (PROTOCOL, F4 in detail): a retry may come to one that never heard of the request, fail
-/// there too, and go on to a third one. These are the same runs every time.
+/// With several fronts, retry detection is not exact (PROTOCOL, F4 in detail): a retry may fail on a front
+/// that never saw the original, then move to a third front. The seeds are fixed.
 #[test]
 fn several_fronts_are_seldom_wrong() {
     for (fails_one_in, wrong_max) in [(20, 2), (4, 30)] {
@@ -202,7 +203,8 @@ fn several_fronts_are_seldom_wrong() {
     }
 }
 
-/// All fail in one moment, and come to another front as soon as clients do, whose questions take a while to be answered.
+/// Identical requests fail together and are retried on another front after the minimum backoff, with latency
+/// between the fronts.
 #[test]
 fn requests_that_fail_together_are_told_apart_at_another_front() {
     for seed in 0..200 {
@@ -235,7 +237,7 @@ fn requests_that_fail_together_are_told_apart_at_another_front() {
     }
 }
 
-/// Handles a request as the receiver does, in a cluster that takes a while at times.
+/// Handles a request like the real receiver, with occasional long delays.
 async fn handle(
     front: Repeats,
     client: OnConnection,
@@ -261,9 +263,8 @@ async fn handle(
     }
 }
 
-/// The ids under which a request is stored whose bytes no other one has. Its client sends it until it is acknowledged,
-/// through one front after the other. Answers come late or never; fronts die and start again, do not always hear each
-/// other, and notice after a while only that a client is gone.
+/// Sends one unique request, retrying on each front in turn, and returns the ids it was stored under.
+/// Responses are delayed or lost; fronts restart, lose messages and are slow to notice client disconnects.
 fn stored_of_one(seed: u64, count: usize) -> HashSet<RequestId> {
     let random = Random::from_seed(seed);
     let runtime =
@@ -286,7 +287,7 @@ fn stored_of_one(seed: u64, count: usize) -> HashSet<RequestId> {
                     handled.abort();
                     left.push(handled);
                 }
-                // The answer comes in the moment in which the client gives up, and closes in order or not.
+                // The response races with the client's timeout; the connection is closed or broken.
                 end @ 1..3 if tokio::time::timeout(ms(0..100), &mut handled).await.is_ok() => {
                     if end == 1 {
                         client.ended()
@@ -310,10 +311,10 @@ fn stored_of_one(seed: u64, count: usize) -> HashSet<RequestId> {
     stored.lock().clone()
 }
 
-/// One front is never wrong; of several, one in 16 questions of which is not answered, one time in 2000 (PROTOCOL, F4 in
-/// detail). These are the same runs every time.
+/// A single front never stores a retry twice. Several fronts that lose one in 16 responses to each other do
+/// so in at most one of 2000 runs (PROTOCOL, F4 in detail). The seeds are fixed.
 #[test]
-fn a_request_like_no_other_counts_once_whatever_happens_to_fronts() {
+fn a_unique_request_is_stored_once_despite_front_failures() {
     for (count, wrong_max) in [(1, 0), (2, 1), (3, 1)] {
         let wrong: Vec<u64> = (0..2_000).filter(|seed| stored_of_one(*seed, count).len() != 1).collect();
         assert!(wrong.len() <= wrong_max, "{count} fronts count it twice with the seeds {wrong:?}");
@@ -321,7 +322,7 @@ fn a_request_like_no_other_counts_once_whatever_happens_to_fronts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_nothing_shows_to_have_arrived_counts_for_some_seconds() {
+async fn an_unconfirmed_response_is_presumed_delivered_until_the_client_timeout() {
     let front = Repeats::new(Tasks::inline(), Random::from_seed(1), None);
     let connection = Arc::new(ClientConnection::default());
     let id_of_next = async |client: &OnConnection| {
@@ -343,7 +344,7 @@ async fn an_answer_that_nothing_shows_to_have_arrived_counts_for_some_seconds() 
 }
 
 #[tokio::test]
-async fn what_a_client_has_named_is_always_a_retry() {
+async fn a_repeated_idempotency_key_is_always_a_retry() {
     let front = Repeats::new(Tasks::inline(), Random::from_seed(1), None);
     for _ in 0..3 {
         let mut turn = front.begin(BODY, RequestId(8), true, None, 1);
@@ -362,7 +363,7 @@ async fn records_without_a_time_keep_that_of_their_first_arrival() {
     assert!(turn.settle(true).await, "the hash of its bytes does not say when it came");
     let first = turn.occurrence();
     assert!(first.id != BODY && first.arrived_unix_nano == 100 && !turn.settle(true).await);
-    // Its client goes away, and tries the other front.
+    // The client disconnects and retries on the other front.
     drop(turn);
     let mut retry = fronts[1].begin(BODY, BODY, false, None, 200);
     assert!(retry.settle(true).await);
@@ -370,9 +371,9 @@ async fn records_without_a_time_keep_that_of_their_first_arrival() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_that_comes_while_the_first_attempt_is_under_way_is_the_same_request() {
+async fn a_retry_that_comes_while_the_first_attempt_is_in_flight_is_the_same_request() {
     let fronts = fronts(2, &Random::from_seed(1));
-    // Its client gives up, and nothing tells the front.
+    // The client times out without the front noticing.
     let client = Arc::new(ClientConnection::default()).request(false);
     let mut first = fronts[0].begin(BODY, BODY, false, Some(&client), 1);
     assert!(!first.settle(false).await);

@@ -1,5 +1,5 @@
-//! Batch queues: requests for the same replica set share a batch. While [`UNDER_WAY_MAX`] batches are in flight, what
-//! arrives waits, and the next batch takes as much of it as fits. Before that a request is sent at once.
+//! Batches requests for the same replica set. A request is sent immediately unless [`IN_FLIGHT_MAX`] batches
+//! are in flight; then it is queued, and the next batch takes as many queued requests as fit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,15 +15,16 @@ use crate::write::replicate::quorum_write::{Problem, QuorumWrite};
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, Written};
 
-/// Batches of one queue in flight. Few enough that small requests gather, enough that large ones need not wait: rows
-/// that wait are no longer in the CPU cache when they are encoded, which made metrics cost a quarter more CPU.
+/// Maximum batches in flight per queue. Low enough that small requests are coalesced, high enough that large
+/// ones do not queue: queued rows leave the CPU cache before they are encoded, which cost 25% more CPU for
+/// metrics.
 const UNDER_WAY_MAX: usize = 8;
 
-/// Rows of a batch, and bytes of the requests in it, unless a single one has more.
+/// Maximum rows and request bytes per batch. A single request may exceed these limits.
 const BATCH_ROWS_MAX: usize = 4 << 10;
 const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// Abandoned requests are looked for whenever a queue's length is a multiple of this.
+/// Cancelled requests are purged whenever the queue length is a multiple of this.
 const ABANDONED_EVERY: usize = 64;
 
 /// The batch queues, one for each signal and replica set. Cheap to clone.
@@ -42,11 +43,11 @@ type QueueKey = (Signal, Vec<Member>);
 struct BatchQueue {
     waiting: VecDeque<Waiting>,
     under_way: usize,
-    /// The reason why the latest round of a quorum write did not end it.
+    /// Why the latest write round failed to reach a quorum. Reported to requests that time out.
     problem: Option<Problem>,
 }
 
-/// A request's parts for one replica set, and the caller who waits for them.
+/// A queued write to one replica set, with the channel for its result.
 pub(super) struct Waiting {
     pub(super) set_write: ReplicaSetWrite,
     pub(super) done: oneshot::Sender<Result<Written, WriteError>>,
@@ -64,7 +65,7 @@ impl BatchQueues {
         BatchQueues(Arc::new(Inner { env, replicas, queues: Mutex::default() }))
     }
 
-    /// Queues a request's parts, and waits until a majority has them or the deadline is over.
+    /// Queues a write and waits until a majority of replicas acknowledge it or `deadline` passes.
     pub(super) async fn write(
         &self,
         signal: Signal,
@@ -78,9 +79,9 @@ impl BatchQueues {
         self.join(&key, Waiting { set_write, done, deadline });
         match timeout_at(deadline, outcome).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => {
-                Err(WriteError::Unavailable { reason: "the batch of the request was given up".into() })
-            }
+            Ok(Err(_)) => Err(WriteError::Unavailable {
+                reason: "replication of the request was aborted; retry it".into(),
+            }),
             Err(_) => {
                 let problem = self.0.queues.lock().get(&key).and_then(|queue| queue.problem.clone());
                 Err(problem.unwrap_or_default().into_error(shards))
@@ -92,7 +93,7 @@ impl BatchQueues {
         let mut queues = self.0.queues.lock();
         let queue = queues.entry(key.clone()).or_default();
         queue.waiting.push_back(waiting);
-        // Requests whose clients went away no longer count against the budget of memory, so they must not stay.
+        // Cancelled requests no longer count against the memory budget, so they must not stay queued.
         if queue.waiting.len().is_multiple_of(ABANDONED_EVERY) {
             queue.waiting.retain(|waiting| !waiting.done.is_closed());
         }
@@ -102,18 +103,19 @@ impl BatchQueues {
         }
     }
 
-    /// Sends one batch after the other until nobody waits.
+    /// Sends batches until the queue is empty.
     async fn run(self, key: QueueKey) {
         while let Some(waiting) = self.next(&key) {
             let slot = InFlightSlot { queues: &self, key: &key };
             let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting);
             write.run(&|problem| self.report(&key, problem)).await;
-            // It ended well: the slot is kept for the next batch.
+            // No panic occurred: keep the slot for the next batch.
             std::mem::forget(slot);
         }
     }
 
-    /// The requests of the next batch. `None` when nobody waits; then the caller's slot is free for others.
+    /// Dequeues the requests for the next batch. If there are none, releases the caller's slot and returns
+    /// `None`.
     fn next(&self, key: &QueueKey) -> Option<Vec<Waiting>> {
         let mut queues = self.0.queues.lock();
         let queue = queues.get_mut(key)?;
@@ -125,7 +127,7 @@ impl BatchQueues {
             if !taken.is_empty() && (rows > bound("batch rows", BATCH_ROWS_MAX) || bytes > BATCH_BYTES_MAX) {
                 break;
             }
-            // Requests whose caller gave up waiting are not sent any more.
+            // Skip cancelled requests.
             taken.extend(queue.waiting.pop_front().filter(|waiting| !waiting.done.is_closed()));
         }
         if taken.is_empty() {
@@ -142,7 +144,7 @@ impl BatchQueues {
     }
 }
 
-/// Frees an in-flight slot of a queue. A queue without any in use and without requests is removed.
+/// Releases one in-flight slot, and removes the queue if it is idle and empty.
 fn leave(queues: &mut BTreeMap<QueueKey, BatchQueue>, key: &QueueKey) {
     if let Some(queue) = queues.get_mut(key) {
         queue.under_way -= 1;
@@ -152,7 +154,7 @@ fn leave(queues: &mut BTreeMap<QueueKey, BatchQueue>, key: &QueueKey) {
     }
 }
 
-/// The slot of a batch in flight. Dropped by a panic, it is free for others.
+/// Guard that releases a batch's in-flight slot if the sending task panics.
 struct InFlightSlot<'a> {
     queues: &'a BatchQueues,
     key: &'a QueueKey,

@@ -42,7 +42,7 @@ struct ReplicaSetWrite {
     parts: Vec<PartRows>,
     /// Configuration of the shard of each part.
     entries: Vec<ShardConfig>,
-    /// Bytes of the whole request, as an upper bound.
+    /// Size of the entire request in bytes, used as an upper bound on the size of these parts.
     bytes: usize,
 }
 
@@ -53,7 +53,7 @@ impl Ingest for Replicator {
         if request.rows.is_empty() {
             return Ok(written);
         }
-        // One that took long to arrive has some time all the same, or it would never succeed.
+        // A request that arrived slowly still gets a minimum timeout, or it could never succeed.
         let timeout = self.timeout.saturating_sub(request.age).max(self.timeout / 4);
         let deadline = Instant::now() + timeout;
         let signal = request.rows.signal();
@@ -81,8 +81,8 @@ impl Ingest for Replicator {
 }
 
 impl Replicator {
-    /// `local`: the store of this very node, once it is part of the cluster. `batch_bytes_max`: the largest encoded batch
-    /// that nodes take from each other.
+    /// Creates a replicator. `local` is this node's own storage, set once it has joined the cluster.
+    /// `batch_bytes_max` is the largest encoded batch that nodes accept.
     pub fn new(
         env: Env,
         view: ClusterView,
@@ -103,7 +103,7 @@ impl Replicator {
         Replicator { stages: env.stages.clone(), queues: BatchQueues::new(env, replicas), view, timeout }
     }
 
-    /// Cuts the request into parts, grouped by replica set.
+    /// Splits the request by shard and groups the parts by replica set.
     fn set_writes(
         &self,
         request: WriteRequest,
@@ -115,7 +115,7 @@ impl Replicator {
         let WriteRequest { tenant, id, digest, bytes, rows, restored, .. } = request;
         let mut sets: BTreeMap<Vec<Member>, ReplicaSetWrite> = BTreeMap::new();
         let by_shard = match restored {
-            // They are of one window.
+            // Restored rows all belong to one window, so checking the first is enough.
             Some((of, shard)) if !rows.is_empty() && of == splits.at(rows.event_time_unix_nano(0)) => {
                 BTreeMap::from([(shard, rows)])
             }
@@ -124,7 +124,7 @@ impl Replicator {
         let state = self.view.state();
         for (shard, rows) in by_shard {
             if !state.is_open(shard) {
-                let reason = "not all storage nodes know yet of the shards that take these rows".to_owned();
+                let reason = "the shard count is changing and the new shards are not writable yet".to_owned();
                 return Err(WriteError::Unavailable { reason });
             }
             let entry = self.view.entry(shard).ok_or_else(unplaced)?;
@@ -138,7 +138,7 @@ impl Replicator {
     }
 }
 
-/// Clients of all stores, each made when it is first needed.
+/// Clients for all replicas, created on first use.
 struct ReplicaClients {
     env: Env,
     view: ClusterView,
@@ -150,7 +150,7 @@ struct ReplicaClients {
 }
 
 impl ReplicaClients {
-    /// The client of a member's store; `None` while its address is not known.
+    /// Returns the client for replica `member`; `None` if its address is unknown.
     fn to(&self, member: Member) -> Option<ReplicaClient> {
         if let Some(local) = self.local.get()
             && local.fence.me() == member.replica

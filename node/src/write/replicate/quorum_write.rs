@@ -20,15 +20,15 @@ use crate::write::replicate::replica_client::ReplicaError;
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, Written};
 
-/// Pause before the replicas that did not acknowledge are tried again; it doubles up to the second.
+/// Initial and maximum exponential backoff before retrying replicas that did not acknowledge.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Longest wait for one round of answers: then the replicas that did not answer are tried again.
+/// Timeout for one round of appends, after which unresponsive replicas are retried.
 const ROUND_MAX: Duration = Duration::from_secs(3);
 
-/// Longest time that a batch is tried when too few replicas take connections for a majority: long enough for a restart.
-/// Then the sender gets the reason, which says more than a time-out would, and tries again.
+/// How long a batch is retried while a majority of replicas is unreachable; long enough for a restart. The
+/// client then gets a retryable error, which is more informative than a timeout.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(2);
 
 /// A batch that is being written, and the requests in it.
@@ -37,36 +37,36 @@ pub(super) struct QuorumWrite<'a> {
     begun: Instant,
     deadline: Instant,
     batch: Batch,
-    /// The parts of the batch, in its order.
+    /// Quorum state of each part, in batch order.
     parts: Vec<OpenPart>,
     requests: Vec<OpenRequest>,
 }
 
 struct OpenPart {
-    /// Index of its request.
+    /// Index in `QuorumWrite::requests` of the request that this part belongs to.
     request: usize,
     tally: Tally,
 }
 
 struct OpenRequest {
-    /// Parts without a quorum.
+    /// Number of the request's parts that have not reached a quorum yet.
     open: usize,
     written: Written,
-    /// Taken when the request is answered.
+    /// Channel for the request's result; `None` once the result was sent.
     done: Option<oneshot::Sender<Result<Written, WriteError>>>,
 }
 
 /// The reason why a batch is not acknowledged yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Problem {
-    /// One text for each replica that failed.
+    /// One error message per failed replica.
     failures: Vec<String>,
 }
 
 impl Problem {
     pub(super) fn into_error(self, shards: usize) -> WriteError {
         let failures = match self.failures.is_empty() {
-            true => "no answer yet".to_owned(),
+            true => "no response from the replicas yet".to_owned(),
             false => self.failures.join("; "),
         };
         let reason = format!(
@@ -77,16 +77,16 @@ impl Problem {
     }
 }
 
-/// The outcome of one round.
+/// Outcome of one round of sending a batch to its replicas.
 #[derive(Default)]
 struct Round {
-    /// The reason why a store did not acknowledge, by store.
+    /// The error message of each replica that did not acknowledge.
     failures: BTreeMap<ReplicaId, String>,
-    /// Stores that take no connection.
+    /// Replicas that could not be connected to.
     unreachable: BTreeSet<ReplicaId>,
-    /// True when not all answered in time.
+    /// Whether the round timed out before all replicas responded.
     silent: bool,
-    /// True when stores lack entries of the shard map: the next round carries them.
+    /// Whether a replica lacks shard configurations, which the next round must then include.
     need_entries: bool,
 }
 
@@ -105,7 +105,7 @@ impl<'a> QuorumWrite<'a> {
             });
             parts.extend(set_write.into_iter().zip(entries).map(|(part, entry)| (part, entry, request)));
         }
-        // The order in which the batch has them.
+        // Match the order of parts in the encoded batch.
         parts.sort_by_key(|(part, ..)| (part.shard, part.request));
         let mut rows = Vec::with_capacity(parts.len());
         let mut open = Vec::with_capacity(parts.len());
@@ -118,12 +118,12 @@ impl<'a> QuorumWrite<'a> {
         QuorumWrite { replicas, begun, deadline, batch, parts: open, requests }
     }
 
-    /// Sends rounds until every request is answered. `report` gets the problem of each round; `None` once there is none
-    /// left.
+    /// Sends the batch, with retries, until every request has a result. Calls `report` with the failure of
+    /// each round, and with `None` on completion.
     pub(super) async fn run(&mut self, report: &(dyn Fn(Option<Problem>) + Sync)) {
         let bytes = self.batch.bytes().len();
         if bytes > self.replicas.batch_bytes_max {
-            // Requests share a batch only while they are small, so that this is one.
+            // Only small requests share a batch, so an oversized batch holds a single request.
             return self.refuse_as_too_large(bytes);
         }
         let mut pause = RETRY_PAUSE;
@@ -151,7 +151,7 @@ impl<'a> QuorumWrite<'a> {
 
     fn refuse_as_too_large(&mut self, bytes: usize) {
         let reason = format!(
-            "the request takes {bytes} bytes as it is stored, and nodes take {} from each other: send it in several \
+            "the encoded request is {bytes} bytes, over the replication limit of {} bytes: send it in several \
              requests",
             self.replicas.batch_bytes_max
         );
@@ -160,8 +160,8 @@ impl<'a> QuorumWrite<'a> {
         }
     }
 
-    /// Sends the batch to every store that can still help and counts the answers; ends early when all requests are
-    /// answered.
+    /// Sends the batch to the replicas of all pending parts and counts the acknowledgements. Returns early
+    /// once every request has a result.
     async fn round(&mut self, with_entries: bool) -> Round {
         let mut sends: FuturesUnordered<_> = self
             .members()
@@ -172,7 +172,7 @@ impl<'a> QuorumWrite<'a> {
                 async move {
                     let reply = match client {
                         Some(client) => client.append(envelope, batch).await,
-                        None => Err(ReplicaError::Unreachable("its address is not known here".to_owned())),
+                        None => Err(ReplicaError::Unreachable("the replica's address is unknown".to_owned())),
                     };
                     (member.replica, reply)
                 }
@@ -199,7 +199,7 @@ impl<'a> QuorumWrite<'a> {
         round
     }
 
-    /// The stores of all parts that still lack a quorum.
+    /// The replicas of all parts that have not reached a quorum yet.
     fn members(&self) -> BTreeSet<Member> {
         let open = self.parts.iter().filter(|part| !part.tally.is_complete());
         open.flat_map(|part| part.tally.entry().members()).collect()
@@ -229,21 +229,21 @@ impl<'a> QuorumWrite<'a> {
                 Outcome::Acknowledged => self.acknowledge(index, part, replica),
                 Outcome::Conflict => {
                     let reason =
-                        "another request with the same idempotency key and other contents is stored".into();
+                        "the idempotency key was already used for a request with a different body".into();
                     self.answer(self.parts[index].request, Err(WriteError::Conflict { reason }));
                 }
                 Outcome::Stale => {
-                    problem = Some("its shard map is newer");
+                    problem = Some("the replica has a newer shard map");
                     if let Ok(entry) = ShardConfig::decode(&part.entry) {
                         self.replicas.view.adopt(self.batch.parts()[index].shard, &entry);
                     }
                 }
                 Outcome::NeedEntry => {
-                    problem = Some("it does not know its shards yet");
+                    problem = Some("the replica has not received its shard configuration yet");
                     round.need_entries = true;
                 }
-                Outcome::NotMember => problem = Some("it is not a replica any more"),
-                Outcome::Unspecified => problem = Some("it answered with an outcome that is not known here"),
+                Outcome::NotMember => problem = Some("the node is no longer a replica of the shard"),
+                Outcome::Unspecified => problem = Some("the replica returned an unknown append outcome"),
             }
         }
         if let Some(problem) = problem {
@@ -251,7 +251,7 @@ impl<'a> QuorumWrite<'a> {
         }
     }
 
-    /// Counts an acknowledgement; a request is answered when all of its parts have their quorum (PROTOCOL, F1 and F3).
+    /// Counts an acknowledgement. A request succeeds once all its parts have a quorum (PROTOCOL, F1 and F3).
     fn acknowledge(&mut self, part: usize, reply: &PartReply, replica: ReplicaId) {
         let OpenPart { request: index, tally } = &mut self.parts[part];
         if tally.is_complete() {
@@ -271,12 +271,12 @@ impl<'a> QuorumWrite<'a> {
 
     fn answer(&mut self, request: usize, outcome: Result<Written, WriteError>) {
         if let Some(done) = self.requests[request].done.take() {
-            // Nobody may wait any more.
+            // The caller may have stopped waiting.
             let _ = done.send(outcome);
         }
     }
 
-    /// Drops the parts that have their quorum, and those whose request was answered or has nobody waiting for it.
+    /// Removes the parts that reached a quorum, or whose request has completed or was cancelled.
     fn drop_answered(&mut self) {
         for request in &mut self.requests {
             request.done.take_if(|done| done.is_closed());
@@ -288,7 +288,7 @@ impl<'a> QuorumWrite<'a> {
             return;
         }
         if !open.is_empty() {
-            self.batch = self.batch.select(&open).expect("this process encoded it");
+            self.batch = self.batch.select(&open).expect("a locally encoded batch is valid");
         }
         let mut index = 0;
         self.parts.retain(|_| {
@@ -297,7 +297,8 @@ impl<'a> QuorumWrite<'a> {
         });
     }
 
-    /// Takes newer entries of the view into the batch; true when there were any (PROTOCOL, F2).
+    /// Updates the batch to the latest known shard configurations. Returns whether any changed
+    /// (PROTOCOL, F2).
     fn adopt_newer(&mut self) -> bool {
         let mut newer = false;
         for (header, part) in self.batch.parts().iter().zip(&mut self.parts) {
@@ -314,7 +315,7 @@ impl<'a> QuorumWrite<'a> {
         newer
     }
 
-    /// True when some part cannot have a quorum without the stores that take no connection.
+    /// Whether the unreachable replicas make a quorum impossible for any part.
     fn is_unreachable(&self, round: &Round) -> bool {
         let possible = |part: &OpenPart| part.tally.entry().quorum().is_possible_without(&round.unreachable);
         !self.parts.iter().all(possible)
@@ -323,7 +324,7 @@ impl<'a> QuorumWrite<'a> {
     fn problem(&self, round: &Round) -> Problem {
         let name = |replica: &ReplicaId| self.replicas.view.name_of(*replica);
         let failures = round.failures.iter().map(|(replica, why)| format!("{}: {why}", name(replica)));
-        let silent = round.silent.then(|| "not all answered in time".to_owned());
+        let silent = round.silent.then(|| "some replicas did not respond in time".to_owned());
         Problem { failures: failures.chain(silent).collect() }
     }
 

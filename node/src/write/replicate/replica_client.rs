@@ -1,5 +1,5 @@
-//! The transport from a front to one storage node: a long-lived stream of appends and their replies, or, where the
-//! store is in the same node, a function call.
+//! Transport for appends from a front to one storage node: a long-lived gRPC stream, or a direct call if the
+//! store is in the same process.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use tracing::debug;
 use crate::peers::connections::Peers;
 use crate::storage::append::Appender;
 
-/// Appends that may wait for one storage node. More wait at the sender, which has a deadline.
+/// Maximum appends queued for one storage node. Further senders wait until their deadline.
 const QUEUE_LENGTH_MAX: usize = 256;
 
-/// Credits of one storage node: the most bytes of batches that it may have unanswered. More wait at the sender.
+/// Flow control limit: maximum unacknowledged batch bytes per storage node. Further senders wait.
 const CREDIT_BYTES: usize = 64 << 20;
 
-/// Pause after a connection failed, before the next append tries again.
+/// Backoff before reconnecting after a connection failure.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Definitions that a storage node is taken to know.
+/// Maximum number of definitions (series, resources, scopes) remembered as already sent to a storage node.
 const KNOWN_MAX: usize = 256 << 10;
 
 /// Sends appends to one storage node.
@@ -39,7 +39,7 @@ pub(super) struct ReplicaClient {
     known: Arc<Mutex<Known>>,
 }
 
-/// Reasons why there is no reply, in words. Whether the append happened is unknown, unless there was no connection.
+/// Transport errors of an append. Unless the replica was unreachable, the append may have been applied.
 #[derive(Clone, Debug, Error)]
 pub(super) enum ReplicaError {
     #[error("{0}")]
@@ -48,8 +48,8 @@ pub(super) enum ReplicaError {
     Broken(String),
 }
 
-/// Hashes of definitions that were acknowledged, and need not be sent again. The node may have forgotten them: it
-/// refuses the batch then and gets all of it.
+/// Hashes of the definitions (series, resources, scopes) that a node has acknowledged, which later batches
+/// omit. If the node has evicted one, it rejects the batch, which is then resent in full.
 #[derive(Default)]
 struct Known {
     recent: HashSet<u128>,
@@ -80,7 +80,7 @@ enum Transport {
     Remote(mpsc::Sender<Outgoing>),
 }
 
-/// An append on its way, and who waits for its reply.
+/// An append waiting to be sent, with the channel for its reply.
 struct Outgoing {
     envelope: Envelope,
     batch: Batch,
@@ -89,12 +89,13 @@ struct Outgoing {
 }
 
 impl ReplicaClient {
-    /// A client for the store of this very node.
+    /// Creates a client for the store in this process.
     pub(super) fn local(env: &Env, appender: Appender) -> ReplicaClient {
         ReplicaClient::over(Transport::Local(env.clone(), appender))
     }
 
-    /// A client for the node at `address`, whose stream is opened at the first append and again after it broke.
+    /// Creates a client for the node at `address`. The stream opens on the first append and reopens after a
+    /// failure.
     pub(super) fn connect(env: &Env, peers: Peers, address: String) -> ReplicaClient {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH_MAX);
         let client = ReplicaClient::over(Transport::Remote(sender));
@@ -106,7 +107,8 @@ impl ReplicaClient {
         ReplicaClient { transport, credits: Arc::new(Semaphore::new(CREDIT_BYTES)), known: Arc::default() }
     }
 
-    /// Sends a batch, without the definitions that the node knows; with all of them where it turns out not to.
+    /// Sends a batch, omitting definitions that the node already has. Resends it in full if the node reports
+    /// any missing.
     pub(super) async fn append(&self, envelope: Envelope, batch: Batch) -> Result<AppendReply, ReplicaError> {
         let reply = self.send(envelope.clone(), batch.clone()).await?;
         let refusal = reply.refusal.as_ref().map(|refusal| refusal.reason());
@@ -118,11 +120,12 @@ impl ReplicaClient {
     }
 
     async fn send(&self, envelope: Envelope, batch: Batch) -> Result<AppendReply, ReplicaError> {
-        let gone = || ReplicaError::Broken("the client to the node is closed".to_owned());
+        let gone = || ReplicaError::Broken("the connection to the storage node is closed".to_owned());
         let bytes = batch.bytes().len().clamp(1, CREDIT_BYTES) as u32;
         let credit = self.credits.clone().acquire_many_owned(bytes).await.map_err(|_| gone())?;
         match &self.transport {
-            // A task of its own: a front that stops waiting at the majority must not stop this append half-way.
+            // Spawn a task, so that the append is not cancelled midway when the front reaches a quorum
+            // without it.
             Transport::Local(env, appender) => {
                 let (appender, known) = (appender.clone(), self.known.clone());
                 let append = env.tasks.spawn(async move {
@@ -131,7 +134,9 @@ impl ReplicaClient {
                     drop(credit);
                     reply
                 });
-                append.await.map_err(|error| ReplicaError::Broken(format!("the local append ended: {error}")))
+                append
+                    .await
+                    .map_err(|error| ReplicaError::Broken(format!("the local append task failed: {error}")))
             }
             Transport::Remote(queue) => {
                 let (reply, answer) = oneshot::channel();
@@ -148,14 +153,14 @@ fn request(sequence: u64, envelope: Envelope, batch: &Batch, known: &Mutex<Known
     AppendRequest { sequence, envelope: Some(envelope), batch }
 }
 
-/// Remembers the definitions of a batch that the node answered for, also where the front no longer waits for it.
+/// Records the definitions of an accepted batch as known to the node, even if the caller has stopped waiting.
 fn learn(known: &Mutex<Known>, batch: &Batch, reply: &AppendReply) {
     if reply.refusal.is_none() {
         known.lock().learn(batch);
     }
 }
 
-/// Opens one stream after the other until the front is gone.
+/// Runs the append stream, reconnecting after failures, until `queue` is closed.
 async fn run(peers: Peers, address: String, known: Arc<Mutex<Known>>, mut queue: mpsc::Receiver<Outgoing>) {
     while let Some(first) = queue.recv().await {
         let mut waiting = BTreeMap::new();
@@ -167,8 +172,8 @@ async fn run(peers: Peers, address: String, known: Arc<Mutex<Known>>, mut queue:
         for Sent { reply, .. } in waiting.into_values() {
             let _ = reply.send(Err(error.clone()));
         }
-        // Appends that were queued meanwhile would fail the same way: they are answered at once, so that their batches
-        // count this node out.
+        // Queued appends would fail the same way. Fail them now, so that their quorum writes stop waiting for
+        // this node.
         while let Ok(outgoing) = queue.try_recv() {
             let _ = outgoing.reply.send(Err(error.clone()));
         }
@@ -176,7 +181,7 @@ async fn run(peers: Peers, address: String, known: Arc<Mutex<Known>>, mut queue:
     }
 }
 
-/// An append without its reply yet; the credit comes back with it.
+/// An append awaiting its reply. Holds its flow control credit until then.
 struct Sent {
     batch: Batch,
     #[expect(dead_code, reason = "held, not used")]
@@ -184,8 +189,8 @@ struct Sent {
     reply: oneshot::Sender<Result<AppendReply, ReplicaError>>,
 }
 
-/// Sends what is queued and hands out replies over one stream; ends well when the front is gone. `waiting`: what was
-/// sent, by sequence.
+/// Sends queued appends over one stream and dispatches the replies. Returns `Ok` when `queue` is closed.
+/// `waiting` holds the in-flight appends by sequence number.
 async fn run_stream(
     peers: &Peers,
     address: &str,
@@ -229,7 +234,7 @@ async fn run_stream(
             }
             outgoing = queue.recv(), if next.is_none() => match outgoing {
                 None => return Ok(()),
-                // Nobody waits for it any more: a retry or the peers bring it.
+                // The caller stopped waiting. The replica will get the batch from a retry or from its peers.
                 Some(outgoing) if outgoing.reply.is_closed() => {}
                 Some(outgoing) => next = Some(outgoing),
             },

@@ -1,4 +1,4 @@
-//! Requests that reach no store.
+//! Tests of writes that fail before reaching a replica.
 
 use oteld_cluster::state::{ClusterState, ShardEntry};
 use oteld_env::Random;
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// A front of a cluster that has one shard, on a store without an address.
+/// Creates a replicator for a cluster with one shard, whose only replica has no address.
 fn replicator(batch_bytes_max: usize) -> Replicator {
     let member = Member { node: NodeId(1), replica: ReplicaId(1), since_epoch: Epoch(1) };
     let entry = ShardConfig { epoch: Epoch(1), old: vec![member], new: None, until: None };
@@ -22,7 +22,7 @@ fn replicator(batch_bytes_max: usize) -> Replicator {
 }
 
 #[tokio::test]
-async fn more_than_nodes_take_from_each_other_is_refused_as_too_large() {
+async fn a_batch_over_the_replication_limit_is_rejected() {
     let (tenant, id) = (Tenant::default(), RequestId(1));
     let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..2, request: id };
     let rows = sample.rows(&Random::from_seed(1), Signal::Logs, 100);
@@ -30,7 +30,7 @@ async fn more_than_nodes_take_from_each_other_is_refused_as_too_large() {
         WriteRequest { tenant, id, digest: 0, bytes: 1_000, age: Duration::ZERO, restored: None, rows };
     let refused = replicator(100).write(request.clone()).await.unwrap_err();
     let WriteError::TooLarge { reason } = &refused else { panic!("{refused}") };
-    assert!(reason.contains("take 100 from each other: send it in several requests"), "{reason}");
+    assert!(reason.contains("limit of 100 bytes: send it in several requests"), "{reason}");
     let tried = replicator(1 << 20).write(request).await.unwrap_err();
     assert!(matches!(tried, WriteError::Unavailable { .. }), "{tried}");
 }

@@ -8,8 +8,8 @@ use super::super::view::Labels;
 use super::Values;
 use super::windows::variance;
 
-/// Reduces series to one a group and step. `topk` and `bottomk` keep theirs as they are; `sort` changes nothing here,
-/// as the order is made when the result is shown.
+/// Aggregates the series to one value per group and step. `topk` and `bottomk` keep the original labels.
+/// `sort` is a no-op here because ordering is applied to the final result.
 pub(super) fn aggregate(
     op: VectorOp,
     parameter: Option<f64>,
@@ -49,7 +49,7 @@ pub(super) fn aggregate(
     groups.into_iter().map(|(labels, steps)| (labels, finish_all(steps))).collect()
 }
 
-/// The standard deviation of every group and step, or the variance.
+/// Computes the standard deviation (if `deviation`) or the variance of each group at each step.
 fn spread(
     deviation: bool,
     grouping: &Grouping,
@@ -73,7 +73,7 @@ fn spread(
 
 fn combine(op: VectorOp, so_far: f64, value: f64) -> f64 {
     match op {
-        // These two pass over NaN, as Prometheus' do.
+        // `min` and `max` ignore NaN, as in Prometheus.
         VectorOp::Min => so_far.min(value),
         VectorOp::Max => so_far.max(value),
         _ => so_far + value,
@@ -87,7 +87,7 @@ fn group_of(labels: &Labels, grouping: &Grouping) -> Labels {
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// The `k` greatest or least of every group and step; among equal values the first by labels.
+/// Selects the `k` largest or smallest values per group and step. Ties are broken by label order.
 fn select(
     greatest: bool,
     k: usize,
@@ -118,7 +118,7 @@ fn select(
     labels.zip(kept).filter(|(_, values)| !values.is_empty()).collect()
 }
 
-/// Orders values by rank; NaN comes last either way.
+/// Orders values descending if `greatest`, otherwise ascending. NaN always sorts last.
 fn rank(greatest: bool, a: f64, b: f64) -> Ordering {
     let order = if greatest { b.partial_cmp(&a) } else { a.partial_cmp(&b) };
     order.unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))

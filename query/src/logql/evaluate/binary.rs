@@ -8,7 +8,7 @@ use super::super::view::Labels;
 use super::{Value, Values};
 use crate::QueryError;
 
-/// `left op right`.
+/// Evaluates `left op right`.
 pub(super) fn binary(
     op: BinaryOp,
     returns_bool: bool,
@@ -18,7 +18,7 @@ pub(super) fn binary(
 ) -> Result<Value, QueryError> {
     let sample = |left: f64, right: f64, kept: f64| result(op, returns_bool, left, right, kept);
     Ok(match (left, right) {
-        // Between scalars a comparison has nothing to filter, so it always says 0 or 1.
+        // A comparison of two scalars cannot filter, so it always yields 0 or 1.
         (Value::Scalar(left), Value::Scalar(right)) => {
             Value::Scalar(result(op, true, left, right, left).unwrap_or(0.0))
         }
@@ -26,7 +26,7 @@ pub(super) fn binary(
         (Value::Scalar(left), Value::Series(right)) => each(right, |right| sample(left, right, right)),
         (Value::Series(left), Value::Series(right)) => Value::Series(match op {
             BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => set(op, matching, left, right),
-            // The one side has to be on the right.
+            // `many_to_one` expects the "one" side second, so `group_right` swaps the operands.
             _ => match &matching.group {
                 None => one_to_one(matching, left, right, &sample)?,
                 Some(group) if group.right => {
@@ -49,8 +49,8 @@ fn each(series: BTreeMap<Labels, Values>, sample: impl Fn(f64) -> Option<f64>) -
     Value::Series(series.filter(|(_, values)| !values.is_empty()).collect())
 }
 
-/// The sample that two values give; `None` where a comparison without `bool` does not hold. `kept` is the result where
-/// it does.
+/// Applies `op` to two values. A comparison without `bool` returns `kept` if it is true and `None` if it is
+/// false.
 fn result(op: BinaryOp, returns_bool: bool, left: f64, right: f64, kept: f64) -> Option<f64> {
     Some(match op {
         BinaryOp::Add => left + right,
@@ -68,15 +68,15 @@ fn result(op: BinaryOp, returns_bool: bool, left: f64, right: f64, kept: f64) ->
     })
 }
 
-/// The labels that decide whether two series belong together, which the result keeps.
+/// Returns the labels on which a series is matched, after applying `on` or `ignoring`.
 fn signature(labels: &Labels, matching: &Matching) -> Labels {
     let named = |name: &String| matching.labels.binary_search(name).is_ok();
     let kept = labels.iter().filter(|(name, _)| named(name) == matching.on);
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Each series of `many` with the one that belongs to it. The result has the labels of the many, and those of the one that
-/// `group` names.
+/// Joins each series in `many` with its match in `one`. Results have the labels of the "many" side, plus the
+/// labels listed in `group`, copied from the "one" side.
 fn many_to_one(
     matching: &Matching,
     group: &Group,
@@ -84,18 +84,18 @@ fn many_to_one(
     one: BTreeMap<Labels, Values>,
     sample: &dyn Fn(f64, f64) -> Option<f64>,
 ) -> Result<BTreeMap<Labels, Values>, QueryError> {
-    // By signature and step: the value, and the place of the labels that come with it.
+    // Per signature and step: the value and the index of its labels in `copied`.
     let mut ones: BTreeMap<Labels, BTreeMap<u32, (f64, usize)>> = BTreeMap::new();
-    let mut brought: Vec<Labels> = Vec::new();
+    let mut copied: Vec<Labels> = Vec::new();
     for (labels, values) in one {
         let taken =
             group.labels.iter().map(|name| (name.clone(), labels.get(name).cloned().unwrap_or_default()));
-        brought.push(taken.collect());
+        copied.push(taken.collect());
         let steps = ones.entry(signature(&labels, matching)).or_default();
         for (step, value) in values {
-            if steps.insert(step, (value, brought.len() - 1)).is_some() {
+            if steps.insert(step, (value, copied.len() - 1)).is_some() {
                 return Err(QueryError::bad(format!(
-                    "found duplicate series for the match group {labels:?} on the side of the one; many-to-many matching \
+                    "found duplicate series for the match group {labels:?} on the \"one\" side; many-to-many matching \
                      is not allowed"
                 )));
             }
@@ -112,7 +112,7 @@ fn many_to_one(
         }
         for (place, values) in by_place {
             let mut labels = labels.clone();
-            labels.extend(brought[place].clone());
+            labels.extend(copied[place].clone());
             labels.retain(|_, value| !value.is_empty());
             let result = results.entry(labels).or_default();
             for (step, value) in values {
@@ -139,7 +139,7 @@ fn one_to_one(
         );
         QueryError::bad(message)
     };
-    // By signature and step: the right value, and whether a left one has met it.
+    // Per signature and step: the right-hand value and whether it has been matched already.
     let mut others: BTreeMap<Labels, BTreeMap<u32, (f64, bool)>> = BTreeMap::new();
     for (labels, values) in right {
         let signature = signature(&labels, matching);

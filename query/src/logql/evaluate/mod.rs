@@ -1,4 +1,4 @@
-//! Computes the answer from the leaves' replies, on the front.
+//! Computes the query result on the front from the leaves' replies.
 
 mod aggregate;
 mod binary;
@@ -16,16 +16,16 @@ use super::request::{Direction, EntriesRequest, Node, SamplesRequest};
 use super::view::Labels;
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// The answer to a query.
+/// The result of a LogQL query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QueryResult {
-    /// Log entries in the order that was asked; [`group_streams`] makes streams of them.
+    /// Log entries in the requested order. Use [`group_streams`] to group them by stream.
     Entries(Vec<Entry>),
-    /// An instant query: one value a series at this time.
+    /// Result of an instant query: one value per series.
     Vector { time_unix_nano: u64, samples: Vec<(Labels, f64)> },
-    /// A range query.
+    /// Result of a range query.
     Matrix(Vec<Samples>),
-    /// An instant query without series.
+    /// Result of an instant query whose expression is a scalar.
     Scalar { time_unix_nano: u64, value: f64 },
 }
 
@@ -39,7 +39,7 @@ pub struct Entry {
     pub metadata: Labels,
     /// Labels that the pipeline extracted.
     pub parsed: Labels,
-    /// The request that brought it, and its place there: no other entry has both.
+    /// Unique key of the entry: the id of its write request and its ordinal within that request.
     pub key: (RequestId, u32),
 }
 
@@ -50,15 +50,15 @@ pub struct Samples {
     pub values: Vec<(u64, f64)>,
 }
 
-/// Entries that share labels, in the order that was asked.
+/// Log entries with the same labels, in the requested order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogStream {
     pub labels: Labels,
     pub entries: Vec<Entry>,
 }
 
-/// Entries by stream, in order of labels. With `categorized` a stream has only its own labels, else those of
-/// its entries' metadata and parsed labels too.
+/// Groups entries into streams, sorted by labels. If `categorized`, groups by stream labels only; otherwise
+/// also by structured metadata and parsed labels.
 pub fn group_streams(entries: Vec<Entry>, categorized: bool) -> Vec<LogStream> {
     let mut streams: BTreeMap<Labels, Vec<Entry>> = BTreeMap::new();
     for entry in entries {
@@ -73,7 +73,7 @@ pub fn group_streams(entries: Vec<Entry>, categorized: bool) -> Vec<LogStream> {
     streams.into_iter().map(|(labels, entries)| LogStream { labels, entries }).collect()
 }
 
-/// Values of one step after another, each step once and in order.
+/// The (step index, value) pairs of a series, sorted by step and without duplicate steps.
 type Values = Vec<(u32, f64)>;
 
 /// The value of an expression at all steps.
@@ -91,7 +91,7 @@ pub(super) fn entries(request: &EntriesRequest, replies: Vec<LeafReply>) -> Resu
             all.push((entry, stream));
         }
     }
-    // The order of each leaf's scan, over all of them.
+    // Sort by the same key that orders each leaf's scan.
     all.sort_by_key(|(entry, _)| {
         (entry.time_unix_nano, entry.observed_time_unix_nano, entry.request, entry.ordinal)
     });
@@ -154,8 +154,8 @@ pub(super) fn metric(
     })
 }
 
-/// Sorts the samples of an instant query. `topk` and `sort_desc` show their greatest first, `bottomk` and `sort` their
-/// least; all others are in order of labels.
+/// Sorts the samples of an instant query: by descending value for `topk` and `sort_desc`, by ascending value
+/// for `bottomk` and `sort`. Other results stay in label order.
 fn ordered(node: &Node, mut samples: Vec<(Labels, f64)>) -> Vec<(Labels, f64)> {
     match node {
         Node::Aggregate { op: VectorOp::TopK | VectorOp::SortDesc, .. } => {
@@ -170,7 +170,7 @@ fn ordered(node: &Node, mut samples: Vec<(Labels, f64)>) -> Vec<(Labels, f64)> {
 }
 
 struct Evaluation<'a> {
-    /// Each is taken once, by its own node.
+    /// The merged series of each range aggregation. Each element is consumed once, by its plan node.
     ranges: Vec<BTreeMap<Labels, Values>>,
     steps: u32,
     limits: &'a Limits,
@@ -212,12 +212,12 @@ impl Evaluation<'_> {
     }
 
     fn constant(&self, value: f64) -> BTreeMap<Labels, Values> {
-        // One more at each end than was asked for.
+        // Alignment can add one step at each end of the requested range.
         debug_assert!(self.steps as usize <= self.limits.steps_max.max(1) + 2, "the plan checks the steps");
         BTreeMap::from([(Labels::new(), (0..self.steps).map(|step| (step, value)).collect())])
     }
 }
 
 fn wrong_reply() -> QueryError {
-    QueryError::new(QueryErrorKind::Internal, "a leaf gave a reply of another kind than it was asked for")
+    QueryError::new(QueryErrorKind::Internal, "a storage node's reply does not match the request type")
 }

@@ -1,4 +1,4 @@
-//! `label_replace`: a label from a part of another.
+//! `label_replace`: sets a label from regular expression captures of another label.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use super::super::view::Labels;
 use super::Values;
 use crate::QueryError;
 
-/// Sets `rule.target` on every series whose source label fits the expression. Two series that become one are an
-/// error, as in Prometheus.
+/// Sets `rule.target` on every series whose source label matches the regular expression. As in Prometheus,
+/// fails if two series end up with the same labels.
 pub(super) fn label_replace(
     rule: &LabelReplace,
     series: BTreeMap<Labels, Values>,
@@ -28,7 +28,7 @@ pub(super) fn label_replace(
             }
         }
         if replaced.insert(labels, values).is_some() {
-            return Err(QueryError::bad("label_replace made several series with the same labels"));
+            return Err(QueryError::bad("label_replace produced multiple series with the same labels"));
         }
     }
     Ok(replaced)

@@ -1,4 +1,4 @@
-//! The windows of range aggregations, put together from the leaves' partial values.
+//! Merges the leaves' partial aggregates into the final values of range aggregations.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,12 +10,12 @@ use super::super::view::Labels;
 use super::Values;
 use crate::{Limits, QueryError};
 
-/// One window of a series over all leaves.
+/// The aggregate of one series in one range window, merged across all leaves.
 struct Merged {
     rows: u64,
     sum: f64,
-    /// Sums of further leaves. Added in order of their values, so that the order of the replies does not show in
-    /// the last digits; an empty list costs nothing.
+    /// Partial sums from all leaves but the first. They are sorted before being added, so floating-point
+    /// rounding does not depend on reply order. Does not allocate if there is only one leaf.
     more: Vec<f64>,
     min: f64,
     max: f64,
@@ -36,13 +36,14 @@ impl Merged {
         self.values.extend(partial.values);
     }
 
-    /// Samples in order of time, those of one time in order of their values.
+    /// Sorts the samples by time, then by value, and returns their values.
     fn values(&mut self) -> Vec<f64> {
         self.values.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         self.values.iter().map(|(_, value)| *value).collect()
     }
 
-    /// The value of the window that ends at `end_unix_nano`; `None` when it has too few samples for one.
+    /// Computes the value of the window ending at `end_unix_nano`. Returns `None` if there are too few
+    /// samples.
     fn value(mut self, range: &RangeAggregation, end_unix_nano: u64) -> Option<f64> {
         let sum = if self.more.is_empty() {
             self.sum
@@ -112,8 +113,9 @@ pub(super) fn merge(
     Ok(series.filter(|(_, values)| !values.is_empty()).collect())
 }
 
-/// The increase per second of a counter over a window of `seconds` that begins at `start_unix_nano`: what it grew between
-/// its samples, extrapolated to the window's ends as Prometheus' `rate` does it (promql/functions.go, extrapolatedRate).
+/// Computes a counter's per-second rate over the `seconds` starting at `start_unix_nano`. The increase is
+/// extrapolated to the window boundaries like Prometheus' `rate` (`extrapolatedRate` in
+/// `promql/functions.go`).
 fn counter_rate(values: &[(u64, f64)], start_unix_nano: i128, seconds: f64) -> Option<f64> {
     let (first, last) = (values.first()?, values.last()?);
     let sampled = (last.0 - first.0) as f64 / 1e9;
@@ -127,7 +129,7 @@ fn counter_rate(values: &[(u64, f64)], start_unix_nano: i128, seconds: f64) -> O
     let before = (i128::from(first.0) - start_unix_nano) as f64 / 1e9;
     let mut to_start = near(before);
     if increase > 0.0 && first.1 >= 0.0 {
-        // The counter was not below zero.
+        // Do not extrapolate the counter below zero.
         to_start = to_start.min(sampled * (first.1 / increase));
     }
     let to_end = near(seconds - before - sampled);
@@ -141,7 +143,7 @@ pub(super) fn variance(values: &[f64]) -> f64 {
     values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count
 }
 
-/// The quantile as Prometheus has it: between two samples by their distance.
+/// Computes the `q`-quantile with linear interpolation between samples, as Prometheus does.
 fn quantile(q: f64, mut values: Vec<f64>) -> f64 {
     if values.is_empty() || q.is_nan() {
         return f64::NAN;

@@ -1,4 +1,4 @@
-//! Log entries: select, filter, stop at the limit.
+//! Runs a log query on a leaf: selects and filters entries up to the limit.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,24 +15,26 @@ use super::super::view::Labels;
 use super::{Views, scope, selects};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Bytes of lines and labels that one reply may hold: the front holds the replies of all leaves at once.
+/// Maximum bytes of lines and labels per reply. Bounded because the front buffers all leaves' replies at
+/// once.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Entries in the order that was asked, which is that of the scan.
+/// A leaf's reply to a log query: the matching entries in the requested order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EntriesReply {
-    /// Stream labels; entries name them by index.
+    /// Stream label sets, which entries reference by index.
     pub streams: Vec<Arc<Labels>>,
     pub entries: Vec<LeafEntry>,
 }
 
-/// One log entry that the query takes.
+/// A log entry that matches the query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeafEntry {
     /// Index in [`EntriesReply::streams`].
     pub stream: u32,
     pub time_unix_nano: u64,
-    /// Together with `ordinal` the row's key: with the observed time the order among equal times.
+    /// Id of the write request. With `ordinal`, it identifies the row and breaks ties between equal
+    /// timestamps.
     pub request: RequestId,
     pub ordinal: u32,
     pub line: String,
@@ -40,7 +42,7 @@ pub struct LeafEntry {
     pub metadata: Labels,
     /// Labels that the pipeline extracted.
     pub parsed: Labels,
-    /// 0 where the record has none, or comes from a node of an earlier version.
+    /// The record's observed timestamp. 0 if it is unset or the leaf runs an older version.
     #[serde(default)]
     pub observed_time_unix_nano: u64,
 }
@@ -69,7 +71,7 @@ pub(super) fn entries(
         &mut LogChoice {
             line: pipeline.lines(&takes_line),
             condition: &condition,
-            // A stage may leave records out.
+            // The limit can be pushed down only if no stage can drop records.
             first: request.query.stages.is_empty().then_some(limit),
             ..LogChoice::streams(&mut |stream| selects(&selector, stream))
         },
@@ -106,7 +108,7 @@ pub(super) fn entries(
     if bytes > REPLY_BYTES_MAX {
         return Err(QueryError::new(
             QueryErrorKind::Limit,
-            format!("the query reached its limit of {REPLY_BYTES_MAX} bytes of lines; ask for fewer lines"),
+            format!("the query reached its limit of {REPLY_BYTES_MAX} bytes of lines; request fewer lines"),
         ));
     }
     context.budget.hold(bytes)?;

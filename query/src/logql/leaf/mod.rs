@@ -1,4 +1,4 @@
-//! A leaf's part of a query: one node's answer from its own rows.
+//! The leaf side of LogQL: executes requests on one storage node's rows.
 
 mod entries;
 mod samples;
@@ -23,19 +23,19 @@ pub use streams::StreamVolume;
 
 pub(super) use samples::too_many_samples;
 
-/// A leaf's reply; of the same variant as its request.
+/// A leaf's reply to a LogQL request. The variant matches the request's variant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeafReply {
     Entries(EntriesReply),
-    /// Partial values: one list for each range aggregation of the request, in order of labels.
+    /// Partial aggregates: one list per range aggregation in the request, sorted by labels.
     Samples(Vec<Vec<SeriesPartials>>),
-    /// Label sets of streams in order, each once.
+    /// Stream label sets, sorted and deduplicated.
     Streams(Vec<Labels>),
-    /// Sizes of streams in order of labels.
+    /// Entry and byte counts per stream, sorted by labels.
     Volumes(Vec<StreamVolume>),
 }
 
-/// Answers one request over the rows of `context`.
+/// Executes a LogQL request on the rows in `context`.
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
     Ok(match request {
         LeafRequest::Entries(request) => LeafReply::Entries(entries::entries(context, request)?),
@@ -57,10 +57,10 @@ fn scope(context: &LeafContext<'_>, time_unix_nano: Range<u64>) -> ScanScope {
     ScanScope { tenant: context.tenant.clone(), shards: context.shards.clone(), time_unix_nano }
 }
 
-/// The streams that a scan has met, each looked at once.
+/// A per-scan cache of stream views, so each stream's labels are computed only once.
 #[derive(Default)]
 struct Views {
-    /// The names of structured metadata that are looked at; `None` for all.
+    /// Names of the structured metadata that the query needs; `None` means all.
     wanted: Option<BTreeSet<String>>,
     views: BTreeMap<StreamKey, Arc<StreamView>>,
     last: Option<(StreamKey, Arc<StreamView>)>,
@@ -71,7 +71,7 @@ impl Views {
         Views { wanted, ..Views::default() }
     }
 
-    /// The view of a row's stream. Rows of one stream tend to come together.
+    /// Returns the view of a row's stream, with a fast path for consecutive rows of the same stream.
     fn of(&mut self, row: &LogRow) -> Arc<StreamView> {
         let key = key_of(&row.stream);
         if let Some((last, view)) = &self.last
@@ -87,7 +87,7 @@ impl Views {
     }
 }
 
-/// True when a selector takes a stream.
+/// Returns whether the stream matches the selector.
 fn selects(selector: &CompiledSelector, stream: &Stream) -> bool {
     selector.takes(&StreamView::new(stream).labels)
 }

@@ -1,4 +1,4 @@
-//! Partial values of a range aggregation, so that the front only adds.
+//! Computes partial aggregates of a range aggregation on a leaf, so the front only has to merge them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
@@ -19,23 +19,23 @@ use super::super::view::{self, Labels, StreamKey, key_of};
 use super::{Views, scope, selects, too_many_series};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// The partial values of one series.
+/// The partial aggregates of one series.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SeriesPartials {
     pub labels: Labels,
-    /// Partial values by step; steps without rows are left out.
+    /// (step index, partial aggregate) pairs. Steps without rows are omitted.
     pub steps: Vec<(u32, Partial)>,
 }
 
-/// The rows of one window, reduced: their number; sum, least and greatest of their samples. A row's sample is its
-/// unwrapped label, the bytes of its line for `bytes_*`, else 1.
+/// Partial aggregate of one range window: the row count and the sum, minimum and maximum of the samples. A
+/// row's sample is its unwrapped label, its line length in bytes for `bytes_*`, or otherwise 1.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Partial {
     pub rows: u64,
     pub sum: f64,
     pub min: f64,
     pub max: f64,
-    /// Every sample with its time in nanoseconds, for the operations that need them; else empty.
+    /// All samples as (Unix nanoseconds, value). Empty unless the operation needs individual samples.
     pub values: Vec<(u64, f64)>,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn samples(
             })
         })?;
     } else {
-        // Whole numbers add up to the same in any order.
+        // Integer sums do not depend on the scan order.
         let order = if range.unwrap.is_none() { Order::Any } else { Order::OldestFirst };
         let visit = &mut |row: LogRow| fail_with(collector.row(&row));
         context.scan.logs(&scope, context.budget, order, &mut choice, visit)?;
@@ -105,36 +105,38 @@ struct Collector<'a> {
     steps: Steps,
     pipeline: &'a Pipeline,
     unwrap: Option<CompiledUnwrap>,
-    /// Labels that stages read or series can have, when that is known before any row is seen.
+    /// The labels needed by stages or by the grouping; `None` if they cannot be determined before the scan.
     wanted: Option<BTreeSet<String>>,
-    /// The errors of stages that make the result wrong.
+    /// Which pipeline errors fail the query.
     refused: Refused,
-    /// True when the series of a row follows from its stream.
+    /// Whether a row's output series depends only on its stream.
     is_of_stream: bool,
-    /// True when records are only counted, and their series follow from their streams and severities.
+    /// Whether the counting fast path applies: rows are only counted, and grouped only by stream and
+    /// severity.
     counts_runs: bool,
     views: Views,
-    /// Places of the windows by the labels of their series, and by stream where that decides.
+    /// Maps the labels of each output series to its index in `windows`. The next two maps cache this lookup.
     series: BTreeMap<Labels, usize>,
     of_streams: HashMap<StreamId, usize>,
     of_runs: HashMap<(StreamKey, u8), usize>,
-    /// The windows that hold the last time, and the times that the same ones hold.
+    /// Cached lookup: the steps whose windows contain the last timestamp seen, and the time range that maps
+    /// to the same steps.
     around: (Range<u32>, RangeInclusive<u64>),
     windows: Vec<Windows>,
     partials: usize,
-    /// Partial values that the budget knows of.
+    /// Number of partial aggregates already charged to the memory budget.
     held: usize,
 }
 
-/// Partial values whose memory is accounted for together.
+/// Partial aggregates are charged to the memory budget in batches of this size.
 const HELD_AT_ONCE: usize = 1024;
 
-/// The windows of one series.
+/// Accumulated state for the range windows of one series.
 enum Windows {
-    /// Rows and sums that change at a step, for whole numbers: a row costs the same however many windows hold
-    /// it, and the sums stay exact.
+    /// For integer samples: the change in (row count, sum) at each step. Adding a row costs the same however
+    /// many windows contain it, and sums stay exact.
     Changes(BTreeMap<u32, (i64, i64)>),
-    /// Partial values by step, for unwrapped samples.
+    /// For unwrapped samples: the partial aggregate at each step.
     Values(BTreeMap<u32, Partial>),
 }
 
@@ -181,10 +183,10 @@ impl<'a> Collector<'a> {
         })
     }
 
-    /// The parts of rows that have to be read.
+    /// Returns the projection: the row fields that the scan must read.
     fn parts<'k>(&self, takes_key: &'k dyn Fn(&str) -> bool) -> RowParts<'k> {
         let counts_bytes = matches!(self.range.op, RangeOp::Bytes | RangeOp::BytesRate);
-        // Where a record does not say its level, its line may.
+        // `detected_level` falls back to the line if the record has no severity.
         let reads_labels_only = self.wanted.as_ref().is_some_and(|wanted| !wanted.contains("detected_level"));
         let needs_body = counts_bytes || !reads_labels_only || !self.pipeline.is_empty();
         RowParts { body: needs_body, fields: !self.is_of_stream, attributes: Some(takes_key), events: true }
@@ -220,7 +222,7 @@ impl<'a> Collector<'a> {
         self.add(place, windows, time, sample)
     }
 
-    /// Counts records of one stream and severity, by their times.
+    /// Counts records that share a stream and severity, given their timestamps.
     fn times(
         &mut self,
         stream: &Arc<Stream>,
@@ -244,7 +246,7 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    /// Counts records of one stream, all of which are in the same windows.
+    /// Counts `rows` records of one stream that all fall in the same windows as `unix_nano`.
     fn alike(&mut self, stream: &Arc<Stream>, unix_nano: u64, rows: u64) -> Result<(), QueryError> {
         let windows = self.steps.holding(unix_nano, self.range.range_nanos, self.range.offset_nanos);
         if windows.is_empty() {
@@ -254,12 +256,12 @@ impl<'a> Collector<'a> {
         self.add_whole(place, windows, rows as i64, rows as i64)
     }
 
-    /// The place of the windows of records of one stream and severity.
+    /// Returns the index in `windows` of the output series for a stream and severity.
     fn place_of_run(&mut self, stream: &Arc<Stream>, severity_number: u8) -> Result<usize, QueryError> {
         if let Some(place) = self.of_runs.get(&(key_of(stream), severity_number)) {
             return Ok(*place);
         }
-        // A record of the run without all that does not matter.
+        // Build a representative record with only the field that affects the labels.
         let record = LogRecord { severity_number, ..LogRecord::default() };
         let row = LogRow { stream: stream.clone(), request: RequestId(0), ordinal: 0, record };
         let labels = Pipeline::labels(&row, &self.views.of(&row), "", self.wanted.as_ref());
@@ -268,7 +270,7 @@ impl<'a> Collector<'a> {
         Ok(place)
     }
 
-    /// The sample of a row that is only counted, or whose bytes are.
+    /// Returns a row's sample when there is no `unwrap`: `bytes` for `bytes_*` operations, otherwise 1.
     fn whole(&self, bytes: usize) -> Sample {
         Sample::Whole(match self.range.op {
             RangeOp::Bytes | RangeOp::BytesRate => bytes as i64,
@@ -276,7 +278,7 @@ impl<'a> Collector<'a> {
         })
     }
 
-    /// The place of the windows of a series.
+    /// Returns a series' index in `windows`, adding the series if it is new. Fails at the series limit.
     fn place(&mut self, labels: Labels, sample: Sample) -> Result<usize, QueryError> {
         if let Some(place) = self.series.get(&labels) {
             return Ok(*place);
@@ -313,7 +315,7 @@ impl<'a> Collector<'a> {
                 }
                 self.partials += values.len() - before;
             }
-            _ => unreachable!("a range aggregation unwraps always or never"),
+            _ => unreachable!("all samples of a range aggregation have the same type"),
         }
         self.check_partials()
     }
@@ -327,7 +329,7 @@ impl<'a> Collector<'a> {
         sum: i64,
     ) -> Result<(), QueryError> {
         let Windows::Changes(changes) = &mut self.windows[place] else {
-            unreachable!("a range aggregation unwraps always or never")
+            unreachable!("all samples of a range aggregation have the same type")
         };
         let before = changes.len();
         for (step, sign) in [(windows.start, 1), (windows.end, -1)] {
@@ -375,7 +377,7 @@ enum Sample {
 }
 
 impl Default for Partial {
-    /// The value of no rows.
+    /// Returns the aggregate of an empty window.
     fn default() -> Self {
         Partial { rows: 0, sum: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY, values: Vec::new() }
     }
@@ -390,7 +392,7 @@ impl Partial {
     }
 }
 
-/// Sums of the changes up to every step that has rows.
+/// Converts per-step deltas into partial aggregates by prefix sum, omitting steps without rows.
 fn running(changes: &BTreeMap<u32, (i64, i64)>, count: u32) -> Vec<(u32, Partial)> {
     let mut steps = Vec::new();
     let (mut rows, mut sum) = (0_i64, 0_i64);
@@ -398,7 +400,7 @@ fn running(changes: &BTreeMap<u32, (i64, i64)>, count: u32) -> Vec<(u32, Partial
     for (&start, change) in changes {
         rows += change.0;
         sum += change.1;
-        debug_assert!(rows >= 0 && sum >= 0, "every change down follows its change up");
+        debug_assert!(rows >= 0 && sum >= 0, "every decrement follows its increment");
         let end = ends.next().unwrap_or(count).min(count);
         if rows > 0 {
             let partial = Partial { rows: rows as u64, sum: sum as f64, ..Partial::default() };
@@ -424,12 +426,12 @@ fn reduced(labels: &RowLabels, grouping: Option<&Grouping>) -> Labels {
     }
 }
 
-/// The errors of stages that would make a number wrong: they stop the query, as in Loki.
+/// Which pipeline errors fail a metric query because they would make its result wrong, as in Loki.
 #[derive(Clone, Copy, PartialEq)]
 enum Refused {
-    /// They are shown, as a label of the series.
+    /// No error is fatal: the query groups by `__error__`, so errors appear in the result.
     None,
-    /// Nobody reads what parsers find, so those may fail.
+    /// Parser errors are ignored because the query uses no parsed labels. Other errors are fatal.
     ButOfParsers,
     All,
 }
@@ -446,7 +448,7 @@ impl Refused {
         if is_read || !labels.is_empty() { Refused::All } else { Refused::ButOfParsers }
     }
 
-    /// Refuses a row whose stages failed.
+    /// Fails if the row carries a fatal pipeline error.
     fn check(self, labels: &RowLabels) -> Result<(), QueryError> {
         let Some(error) = labels.get(ERROR) else { return Ok(()) };
         if self == Refused::None || self == Refused::ButOfParsers && error.ends_with(PARSER_ERROR) {

@@ -1,4 +1,4 @@
-//! Lists streams, and counts what is in them.
+//! Lists log streams and measures their volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -13,16 +13,17 @@ use super::super::view::{self, Labels, StreamView};
 use super::{Views, scope, selects, too_many_series};
 use crate::{LeafContext, QueryError};
 
-/// The size of one stream.
+/// The entry and byte counts of one log stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StreamVolume {
     pub labels: Labels,
     pub entries: u64,
-    /// Bytes of its lines.
+    /// Total length of the stream's lines, in bytes.
     pub bytes: u64,
 }
 
-/// Label sets of the streams with rows in the range. Several of the store's streams can have the same labels.
+/// Returns the distinct label sets of matching streams with rows in the time range. Several stored streams
+/// can map to the same label set.
 pub(super) fn streams(
     context: &LeafContext<'_>,
     selectors: &[Vec<Matcher>],
@@ -44,7 +45,7 @@ pub(super) fn streams(
     Ok(found.into_iter().map(|labels| (*labels).clone()).collect())
 }
 
-/// Entries and bytes of the streams that fit, counted row by row.
+/// Counts the entries and bytes of each matching stream by scanning its rows.
 pub(super) fn volumes(
     context: &LeafContext<'_>,
     selector: &[Matcher],

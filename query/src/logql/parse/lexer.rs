@@ -13,7 +13,7 @@ use super::super::quantity;
 use crate::QueryError;
 use crate::duration::duration_seconds;
 
-/// One token of a query, and the byte at which it starts.
+/// A token and its byte offset in the query.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Token {
     pub(super) kind: TokenKind,
@@ -44,7 +44,7 @@ impl fmt::Display for TokenKind {
     }
 }
 
-/// Symbols of the language, longer ones before their prefixes.
+/// LogQL symbols. A symbol is listed before its prefixes so that the longest match wins.
 const SYMBOLS: [&str; 32] = [
     "--keep-empty",
     "--strict",
@@ -80,7 +80,7 @@ const SYMBOLS: [&str; 32] = [
     "!",
 ];
 
-/// All tokens of `text`, with an `End` behind the last.
+/// Tokenizes `text` and appends an `End` token.
 pub(super) fn tokens(text: &str) -> std::result::Result<Vec<Token>, QueryError> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -93,8 +93,8 @@ pub(super) fn tokens(text: &str) -> std::result::Result<Vec<Token>, QueryError> 
         }
         let kind = token(&mut rest).map_err(|_| {
             let what = match rest.chars().next() {
-                Some('"' | '`' | '\'') => "a string that does not end or has an unknown escape",
-                _ => "an unknown character or number",
+                Some('"' | '`' | '\'') => "unterminated string or invalid escape sequence",
+                _ => "unexpected character or invalid number",
             };
             QueryError::bad(format!("{}: {what}", place(text, at)))
         })?;
@@ -102,7 +102,7 @@ pub(super) fn tokens(text: &str) -> std::result::Result<Vec<Token>, QueryError> 
     }
 }
 
-/// `parse error at line l, col c`, both from one.
+/// Formats the error prefix `parse error at line l, col c` (both 1-based) for byte offset `at`.
 pub(super) fn place(text: &str, at: usize) -> String {
     let before = &text[..at];
     let line = before.matches('\n').count() + 1;
@@ -135,7 +135,7 @@ fn token(input: &mut &str) -> Result<TokenKind> {
     result
 }
 
-/// A name. Letters of every script are in it, since attributes may have such names.
+/// Parses an identifier. Any Unicode letter is allowed, because attribute names may contain them.
 fn identifier<'i>(input: &mut &'i str) -> Result<&'i str> {
     (
         one_of(|c: char| c.is_alphabetic() || c == '_'),
@@ -155,7 +155,7 @@ fn symbol(input: &mut &str) -> Result<&'static str> {
     Err(ContextError::from_input(input))
 }
 
-/// A string in quotes at the front of `input`, which goes on behind it.
+/// Consumes a string literal at the start of `input` and returns its value.
 pub(super) fn string(input: &mut &str) -> Option<String> {
     alt((raw_string, quoted_string)).parse_next(input).ok()
 }
@@ -176,7 +176,7 @@ fn quoted_string(input: &mut &str) -> Result<String> {
     String::from_utf8(text).map_err(|_| ContextError::from_input(input))
 }
 
-/// A character, or a byte that `\x` or an octal escape gave.
+/// An element of a string literal: a character, or a raw byte from a hex or octal escape.
 enum Piece {
     Char(char),
     Byte(u8),
@@ -187,7 +187,7 @@ fn piece(input: &mut &str) -> Result<Piece> {
         .parse_next(input)
 }
 
-/// Go's escapes (Go specification, "Rune literals").
+/// Parses a Go escape sequence (Go specification, "Rune literals").
 fn escape(input: &mut &str) -> Result<Piece> {
     let kind = any.parse_next(input)?;
     let plain = match kind {
@@ -221,7 +221,7 @@ fn digits(input: &mut &str, count: usize, radix: u32) -> Result<u32> {
     u32::from_str_radix(digits, radix).map_err(|_| ContextError::from_input(input))
 }
 
-/// A number, a duration or a size: one word that starts with a digit.
+/// Parses a number, duration or byte size literal.
 fn number(input: &mut &str) -> Result<Quantity> {
     let word = number_word.parse_next(input)?;
     let value = match word.strip_prefix("0x").or_else(|| word.strip_prefix("0X")) {
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_know_gos_escapes_and_raw_quotes() {
+    fn strings_support_go_escapes_and_backticks() {
         let text = |s: &str| vec![TokenKind::Text(s.to_owned()), TokenKind::End];
         assert_eq!(kinds(r#""a\"b\n\u00e9\x41\101""#), text("a\"b\néAA"));
         assert_eq!(kinds(r"`\d+`"), text(r"\d+"));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_line_breaks_keep_places_right() {
+    fn error_positions_account_for_comments_and_newlines() {
         let error = tokens("{a=\"b\"} # why\n  \u{1}").expect_err("a control character");
         assert!(error.message.starts_with("parse error at line 2, col 3"), "{error}");
     }

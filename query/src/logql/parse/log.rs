@@ -1,4 +1,4 @@
-//! Selectors, line filters, pipeline stages and label filters.
+//! Parses selectors, line filters, pipeline stages and label filters.
 
 use super::super::ast::{
     CompareOp, Conversion, LabelFilter, LabelPick, LabelSource, LineFilter, LineOp, LogQuery, MatchOp,
@@ -10,7 +10,7 @@ use super::Parser;
 use super::lexer::TokenKind;
 use crate::QueryError;
 
-/// Most stages of a query: each is work for every line.
+/// Maximum number of stages in a query. Every stage adds work for every line.
 const STAGES_MAX: usize = 64;
 
 impl Parser<'_> {
@@ -23,7 +23,7 @@ impl Parser<'_> {
         let selector = self.selector()?;
         let mut stages = Vec::new();
         if self.stages(&mut stages)?.is_some() {
-            return Err(QueryError::bad("unwrap stands only inside a range aggregation"));
+            return Err(QueryError::bad("unwrap is only allowed inside a range aggregation"));
         }
         Ok(LogQuery { selector, stages })
     }
@@ -68,7 +68,8 @@ impl Parser<'_> {
         Some(op)
     }
 
-    /// Stages up to the first token that starts none; the unwrap stage when there is one.
+    /// Parses consecutive pipeline stages into `stages`. Returns the `unwrap` stage separately, if there is
+    /// one.
     pub(super) fn stages(&mut self, stages: &mut Vec<Stage>) -> Result<Option<Unwrap>, QueryError> {
         let mut unwrap: Option<Unwrap> = None;
         loop {
@@ -116,7 +117,7 @@ impl Parser<'_> {
             let op = match op {
                 LineOp::Contains => LineOp::Ip,
                 LineOp::NotContains => LineOp::NotIp,
-                _ => return Err(self.error("ip() follows only |= and !=")),
+                _ => return Err(self.error("ip() is only allowed after |= and !=")),
             };
             let mut values = vec![self.ip()?];
             while self.take_word("or") {
@@ -133,7 +134,7 @@ impl Parser<'_> {
         Ok(LineFilter { op, values })
     }
 
-    /// `ip("10.0.0.0/8")`
+    /// Parses an IP filter such as `ip("10.0.0.0/8")` and returns its argument.
     fn ip(&mut self) -> Result<String, QueryError> {
         if !self.take_word("ip") {
             return Err(self.unexpected("ip(...)"));
@@ -144,7 +145,8 @@ impl Parser<'_> {
         Ok(range)
     }
 
-    /// True when the token after the next one compares, so that the next one names a label and not a stage.
+    /// Returns whether the token after next is a comparison operator, which makes the next token a label name
+    /// rather than a stage name.
     fn second_compares(&self) -> bool {
         matches!(
             self.peek_second(),
@@ -212,12 +214,12 @@ impl Parser<'_> {
                 Ok(Stage::Decolorize)
             }
             "distinct" => Err(QueryError::not_supported("the stage `distinct`")),
-            "unwrap" => Err(self.error("unwrap may stand once")),
+            "unwrap" => Err(self.error("unwrap may appear only once")),
             _ => Err(self.error(&format!("unknown stage or incomplete label filter `{name}`"))),
         }
     }
 
-    /// `label="path", label`, or nothing.
+    /// Parses the optional field list of `json` or `logfmt`: `label="path", label`.
     fn fields(&mut self) -> Result<Vec<(String, String)>, QueryError> {
         let mut fields = Vec::new();
         while matches!(self.peek(), TokenKind::Identifier(name) if name != "offset") {
@@ -303,7 +305,7 @@ impl Parser<'_> {
         Ok(if all.len() == 1 { all.remove(0) } else { LabelFilter::And(all) })
     }
 
-    /// True when another label filter stands behind one without a word between them, which means `and`.
+    /// Returns whether another label filter follows directly, which is an implicit `and`.
     fn label_filter_follows(&self) -> bool {
         self.peek_symbol("(") || matches!(self.peek(), TokenKind::Identifier(_)) && self.second_compares()
     }
@@ -321,7 +323,7 @@ impl Parser<'_> {
                 let negative = match op {
                     MatchOp::Equal => false,
                     MatchOp::NotEqual => true,
-                    _ => return Err(self.error("ip() follows only = and !=")),
+                    _ => return Err(self.error("ip() is only allowed after = and !=")),
                 };
                 return Ok(LabelFilter::Ip { name, negative, range: self.ip()? });
             }
@@ -356,7 +358,7 @@ impl Parser<'_> {
     }
 }
 
-/// Refuses a selector that every stream without the labels would fit, as Loki does.
+/// Rejects a selector whose matchers all match the empty string, as Loki does.
 pub(super) fn refuse_match_all(matchers: &[Matcher]) -> Result<(), QueryError> {
     for matcher in matchers {
         if !CompiledMatcher::new(matcher)?.takes("") {

@@ -1,4 +1,4 @@
-//! Range aggregations, vector aggregations and binary operations.
+//! Parses range aggregations, vector aggregations and binary operations.
 
 use super::super::ast::{
     BinaryOp, CompareOp, Group, Grouping, LabelReplace, LogQuery, Matching, MetricExpr, Quantity,
@@ -10,21 +10,21 @@ use super::Parser;
 use super::lexer::TokenKind;
 use crate::QueryError;
 
-/// Range aggregations that are valid in the language, and not built.
-const RANGE_OPS_NOT_BUILT: [&str; 1] = ["variants"];
+/// Valid LogQL range aggregations that oteld does not support.
+const RANGE_OPS_UNSUPPORTED: [&str; 1] = ["variants"];
 
-/// Vector aggregations that are valid in the language, and not built.
-const VECTOR_OPS_NOT_BUILT: [&str; 1] = ["count_values"];
+/// Valid LogQL vector aggregations that oteld does not support.
+const VECTOR_OPS_UNSUPPORTED: [&str; 1] = ["count_values"];
 
-/// What a range aggregation is made over.
+/// The input of a range aggregation: a log query with its `unwrap` stage and range.
 struct LogRange {
     query: LogQuery,
     unwrap: Option<Unwrap>,
-    /// Length and offset in nanoseconds.
+    /// The range's (duration, offset) in nanoseconds.
     range: Option<(u64, i64)>,
 }
 
-/// Number of levels at which binary operators bind; level 0 binds loosest.
+/// Number of binary operator precedence levels. Level 0 has the lowest precedence.
 const LEVELS: usize = 6;
 
 impl Parser<'_> {
@@ -43,7 +43,7 @@ impl Parser<'_> {
             self.count_operator()?;
             let returns_bool = self.take_word("bool");
             if returns_bool && !matches!(op, BinaryOp::Compare(_)) {
-                return Err(self.error("bool follows only a comparison"));
+                return Err(self.error("the bool modifier is only allowed on comparison operators"));
             }
             let matching = self.matching()?;
             let right = match op {
@@ -53,10 +53,10 @@ impl Parser<'_> {
             let set = matches!(op, BinaryOp::And | BinaryOp::Or | BinaryOp::Unless);
             let scalar = |side: &MetricExpr| matches!(side, MetricExpr::Scalar(_));
             if set && (scalar(&left) || scalar(&right)) {
-                return Err(self.error("and, or and unless stand between vectors"));
+                return Err(self.error("set operators (and, or, unless) are only allowed between vectors"));
             }
             if set && matching.group.is_some() {
-                return Err(self.error("no grouping allowed for and, or and unless"));
+                return Err(self.error("no grouping allowed for set operators (and, or, unless)"));
             }
             left = MetricExpr::Binary { op, returns_bool, matching, sides: Box::new((left, right)) };
         }
@@ -140,7 +140,7 @@ impl Parser<'_> {
             self.expect_symbol(")")?;
             return Ok(MetricExpr::Vector(value));
         }
-        if RANGE_OPS_NOT_BUILT.contains(&name.as_str()) || VECTOR_OPS_NOT_BUILT.contains(&name.as_str()) {
+        if RANGE_OPS_UNSUPPORTED.contains(&name.as_str()) || VECTOR_OPS_UNSUPPORTED.contains(&name.as_str()) {
             return Err(QueryError::not_supported(format!("the function {name}")));
         }
         Err(self.error(&format!("unknown function `{name}`")))
@@ -220,7 +220,7 @@ impl Parser<'_> {
         Ok(labels)
     }
 
-    /// Parses what follows the name: `(query [range] offset o) by (labels)`, the range before or behind the stages.
+    /// Parses a range aggregation after its function name: `(query [range] offset o) by (labels)`.
     fn range_aggregation(&mut self, name: &str, op: RangeOp) -> Result<RangeAggregation, QueryError> {
         self.expect_symbol("(")?;
         let mut parameter = None;
@@ -247,7 +247,7 @@ impl Parser<'_> {
         Ok(RangeAggregation { op, parameter, query, unwrap, range_nanos, offset_nanos, grouping })
     }
 
-    /// Parses a log query with its range before or behind the stages; parentheses may stand around any first part of it.
+    /// Parses a log query whose range precedes or follows the stages. Any prefix of it may be parenthesized.
     fn log_range(&mut self) -> Result<LogRange, QueryError> {
         let mut found = if self.take_symbol("(") {
             let inside = self.nested(Self::log_range)?;
@@ -269,7 +269,7 @@ impl Parser<'_> {
         Ok(found)
     }
 
-    /// `[5m] offset 1h`, in nanoseconds.
+    /// Parses an optional range such as `[5m] offset 1h` into (duration, offset) in nanoseconds.
     fn range(&mut self) -> Result<Option<(u64, i64)>, QueryError> {
         if !self.take_symbol("[") {
             return Ok(None);
@@ -315,7 +315,7 @@ fn vector_op(name: &str) -> Option<VectorOp> {
         "min" => VectorOp::Min,
         "max" => VectorOp::Max,
         "count" => VectorOp::Count,
-        // An exact answer is a good approximation.
+        // `approx_topk` is computed exactly.
         "topk" | "approx_topk" => VectorOp::TopK,
         "bottomk" => VectorOp::BottomK,
         "sort" => VectorOp::Sort,

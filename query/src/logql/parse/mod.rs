@@ -1,7 +1,7 @@
-//! LogQL text to its syntax tree: tokens by winnow, then recursive descent with one token of look-ahead.
+//! The LogQL parser: a winnow lexer followed by recursive descent.
 //!
-//! Written from the language's documentation (grafana.com/docs/loki, "LogQL: Log query language"). What the
-//! language has and oteld has not is an error that names it.
+//! Written from the language documentation (grafana.com/docs/loki, "LogQL: Log query language"). Unsupported
+//! features produce an error that names the feature.
 
 mod lexer;
 mod log;
@@ -12,10 +12,10 @@ use lexer::{Token, TokenKind};
 use super::ast::{Matcher, Quantity, Query};
 use crate::{QueryError, QueryErrorKind};
 
-/// Most brackets and parentheses that may be open at once: bounds the stack that parsing and evaluation need.
+/// Maximum nesting depth of a query. Bounds stack usage in parsing and evaluation.
 const DEPTH_MAX: usize = 64;
 
-/// Most binary operators in one query: their trees lean to one side, so that they too need stack.
+/// Maximum number of binary operators in a query. Operator chains form deep trees, which also consume stack.
 const OPERATORS_MAX: usize = 256;
 
 /// Parses a query of at most `length_max` bytes.
@@ -32,7 +32,7 @@ pub fn parse(text: &str, length_max: usize) -> Result<Query, QueryError> {
     Ok(query)
 }
 
-/// Parses a stream selector alone. `{}` is allowed here, as in Loki's series API, and takes every stream.
+/// Parses a bare stream selector. As in Loki's series API, `{}` is allowed and matches every stream.
 pub fn parse_selector(text: &str, length_max: usize) -> Result<Vec<Matcher>, QueryError> {
     let mut parser = Parser::new(text, length_max)?;
     let matchers = parser.matchers()?;
@@ -43,7 +43,7 @@ pub fn parse_selector(text: &str, length_max: usize) -> Result<Vec<Matcher>, Que
     Ok(matchers)
 }
 
-/// Takes a string in double quotes or backticks off the front of `text`.
+/// Consumes a double-quoted or backtick-quoted string at the start of `text`.
 pub(super) fn string_literal(text: &mut &str) -> Option<String> {
     lexer::string(text)
 }
@@ -82,7 +82,7 @@ impl<'a> Parser<'a> {
         matches!(self.peek(), TokenKind::Identifier(found) if found == word)
     }
 
-    /// Steps over one token; stays on the last, which is the end.
+    /// Advances by one token, stopping at the final `End` token.
     fn advance(&mut self) {
         self.next = (self.next + 1).min(self.tokens.len() - 1);
     }
@@ -147,15 +147,15 @@ impl<'a> Parser<'a> {
                 return Err(self.unexpected("a duration such as 5m"));
             }
         };
-        // A century: far beyond what is stored, and safe to add to any time.
+        // 100 years far exceeds any retention period and can be added to a timestamp without overflow.
         if nanos.abs() > 100.0 * 365.0 * 86_400.0 * 1e9 {
             self.next = start;
-            return Err(self.error("a duration of more than 100 years"));
+            return Err(self.error("duration must not be more than 100 years"));
         }
         Ok(nanos as i64)
     }
 
-    /// Runs `inside` one level deeper, for everything that recurses.
+    /// Runs `inside` one nesting level deeper, enforcing `DEPTH_MAX`. All recursive rules go through this.
     fn nested<T>(
         &mut self,
         inside: impl FnOnce(&mut Self) -> Result<T, QueryError>,

@@ -1,4 +1,4 @@
-//! Tables of texts that parse, with their trees, and of texts that are refused, with the words of the refusal.
+//! Parser tests: valid queries with their syntax trees, and invalid queries with their error messages.
 
 use super::super::ast::*;
 use super::*;
@@ -46,7 +46,7 @@ fn selectors_take_all_four_operators() {
 }
 
 #[test]
-fn a_selector_that_any_stream_fits_is_refused() {
+fn match_all_selector_is_rejected() {
     for text in ["{}", r#"{a=~".*"}"#, r#"{a!="x"}"#, r#"{a=""}"#, r#"{a!~"x"}"#] {
         assert!(refused(text).message.contains("at least one regexp or equality matcher"), "{text}");
     }
@@ -100,14 +100,14 @@ fn parsers_take_their_arguments_and_label_filters_may_be_named_like_them() {
 }
 
 #[test]
-fn a_range_stands_before_or_behind_the_stages() {
+fn range_may_precede_or_follow_the_stages() {
     for text in [
         r#"count_over_time({a="b"} |= "x" [5m] offset 1h)"#,
         r#"count_over_time({a="b"}[5m] offset 1h |= "x")"#,
         r#"count_over_time(({a="b"} |= "x")[5m] offset 1h)"#,
         r#"count_over_time((({a="b"}) |= "x" [5m] offset 1h))"#,
     ] {
-        let MetricExpr::Range(range) = metric(text) else { panic!("{text} is no range aggregation") };
+        let MetricExpr::Range(range) = metric(text) else { panic!("{text} is not a range aggregation") };
         assert_eq!((range.range_nanos, range.offset_nanos), (300_000_000_000, 3_600_000_000_000), "{text}");
         assert_eq!(range.query.stages.len(), 1, "{text}");
     }
@@ -134,7 +134,7 @@ fn operators_bind_as_in_arithmetic() {
 }
 
 #[test]
-fn what_is_valid_and_not_built_is_named() {
+fn unsupported_features_are_named() {
     for (text, name) in [
         (r#"{a="b"} | distinct x"#, "distinct"),
         (r#"{a="b"} | line_format "{{ now | date \"2006\" }}""#, "now"),
@@ -148,7 +148,7 @@ fn what_is_valid_and_not_built_is_named() {
 }
 
 #[test]
-fn what_is_wrong_is_refused_with_its_place() {
+fn invalid_queries_are_rejected_with_a_position() {
     for (text, words) in [
         ("", "line 1, col 1: unexpected the end of the query"),
         (r#"{a="b""#, "col 7"),
@@ -169,7 +169,7 @@ fn what_is_wrong_is_refused_with_its_place() {
         (r#"1 and 2"#, "between vectors"),
         (r#"rate({a="b"}[5m]) garbage"#, "unexpected `garbage`"),
         (r#"{a="b"}{c="d"}"#, "unexpected `{`"),
-        (r#"{a="b"} | x=~ip("10.0.0.1")"#, "ip() follows only"),
+        (r#"{a="b"} | x=~ip("10.0.0.1")"#, "ip() is only allowed after"),
         (r#"{a="b"} | line_format "{{ .x ""#, "without `}}`"),
         (r#"{a="b"} | line_format "{{ .x | Shout }}""#, "\"Shout\" not defined"),
         (r#"{a="b"} | line_format "{{ if .x }}""#, "without {{end}}"),
@@ -181,7 +181,7 @@ fn what_is_wrong_is_refused_with_its_place() {
 }
 
 #[test]
-fn hostile_nesting_and_length_are_refused_before_they_cost() {
+fn excessive_nesting_and_length_are_rejected() {
     let nested = format!("{}1{}", "(".repeat(8000), ")".repeat(8000));
     assert!(refused(&nested).message.contains("levels of parentheses"));
     let filters = format!("{{a=\"b\"}} | {}x=\"1\"{}", "(".repeat(4000), ")".repeat(4000));

@@ -1,4 +1,4 @@
-//! Label filters: conditions on the labels of a row.
+//! Label filters: predicates on the labels of a row.
 
 use super::super::ast::{CompareOp, LabelFilter, MatchOp, Matcher, Quantity};
 use super::super::matcher::CompiledMatcher;
@@ -10,7 +10,7 @@ use crate::duration::duration_seconds;
 
 /// A label filter with its expressions compiled.
 pub(super) enum CompiledFilter {
-    /// Takes every row.
+    /// Matches every row.
     Any,
     Matches(CompiledMatcher),
     Compare {
@@ -31,7 +31,8 @@ impl CompiledFilter {
     pub(super) fn new(filter: &LabelFilter) -> Result<Self, QueryError> {
         let all = |filters: &[LabelFilter]| filters.iter().map(CompiledFilter::new).collect::<Result<_, _>>();
         Ok(match filter {
-            // What an empty dashboard variable leaves. Anchored it would take only rows without the label.
+            // An empty dashboard variable yields an empty regex. If anchored, it would match only rows
+            // without the label.
             LabelFilter::Matches(Matcher { op: MatchOp::Regex, value, .. }) if value.is_empty() => {
                 CompiledFilter::Any
             }
@@ -47,8 +48,9 @@ impl CompiledFilter {
         })
     }
 
-    /// True when the row passes. One without the label does not, whatever stage failed to find it. A value that cannot
-    /// be read lets its row pass with an error label, so that a metric query does not lose it silently.
+    /// Returns whether the row passes the filter. A numeric or IP comparison drops rows that lack the label.
+    /// A row with an unparsable number passes with an error label, so that a metric query does not lose it
+    /// silently.
     pub(super) fn takes(&self, labels: &mut RowLabels) -> bool {
         match self {
             CompiledFilter::Any => true,
@@ -63,7 +65,8 @@ impl CompiledFilter {
                 match compares(text, *op, value) {
                     Some(holds) => holds,
                     None => {
-                        let details = format!("cannot read {text:?} of label {name} as a {}", kind(value));
+                        let details =
+                            format!("cannot parse value {text:?} of label {name} as a {}", kind(value));
                         labels.fail("LabelFilterErr", || details);
                         true
                     }
@@ -73,12 +76,12 @@ impl CompiledFilter {
     }
 }
 
-/// True when a label's value compares as it should; `None` where it cannot be read.
+/// Compares the label value `text` with `value`. Returns `None` if `text` cannot be parsed.
 pub(super) fn compares(text: &str, op: CompareOp, value: &Quantity) -> Option<bool> {
     read(text, value).map(|(found, wanted)| compare(op, found, wanted))
 }
 
-/// The label's value and the one that it is compared with.
+/// Parses `text` as the same kind of quantity as `value`, and returns both as numbers.
 fn read(text: &str, value: &Quantity) -> Option<(f64, f64)> {
     match value {
         Quantity::Number(wanted) => Some((text.parse().ok()?, *wanted)),
@@ -95,7 +98,7 @@ fn kind(value: &Quantity) -> &'static str {
     }
 }
 
-/// True when `left op right` holds; never for NaN, except `!=`.
+/// Evaluates `left op right`. If either side is NaN, only `!=` is true.
 pub(in super::super) fn compare(op: CompareOp, left: f64, right: f64) -> bool {
     match op {
         CompareOp::Equal => left == right,

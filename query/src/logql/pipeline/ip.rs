@@ -1,10 +1,11 @@
-//! `ip()`: one address, a range `from-to`, or a network such as `10.0.0.0/8`, of IPv4 or IPv6.
+//! The `ip()` filter, which matches an IPv4 or IPv6 address, a range `from-to` or a network such as
+//! `10.0.0.0/8`.
 
 use std::net::IpAddr;
 
 use crate::QueryError;
 
-/// The addresses from the first to the last, of one family.
+/// An inclusive range of IP addresses of one address family.
 #[derive(Debug, PartialEq)]
 pub(super) struct IpRange {
     first: IpAddr,
@@ -29,7 +30,7 @@ impl IpRange {
             Some((first, last)) if first <= last && first.is_ipv4() == last.is_ipv4() => {
                 Ok(IpRange { first, last })
             }
-            _ => Err(QueryError::bad(format!("ip: {text:?} is no address, range or network"))),
+            _ => Err(QueryError::bad(format!("ip: {text:?} is not a valid IP address, range or network"))),
         }
     }
 
@@ -38,12 +39,12 @@ impl IpRange {
         self.first <= address && address <= self.last
     }
 
-    /// True when a label's value is one of the addresses.
+    /// Returns whether a label value is an IP address in this range.
     pub(super) fn takes(&self, value: &str) -> bool {
         value.trim().parse().is_ok_and(|address| self.holds(address))
     }
 
-    /// True when one of the addresses stands in a line.
+    /// Returns whether the line contains an IP address in this range.
     pub(super) fn is_in(&self, line: &str) -> bool {
         let candidates = line.split(|c: char| !c.is_ascii_hexdigit() && !matches!(c, '.' | ':'));
         candidates.filter(|text| text.len() >= 2).any(|text| {
@@ -51,7 +52,7 @@ impl IpRange {
             if let Ok(address) = text.parse() {
                 return self.holds(address);
             }
-            // An address with a port behind it, or letters that only look like digits before it.
+            // The address may be followed by a port, or preceded by letters that are also hex digits.
             let parts = text.split(|c: char| !c.is_ascii_digit() && c != '.');
             let (mut v4, v6) = (parts.map(|part| part.trim_matches('.')), text.trim_end_matches(':'));
             v4.any(|part| part.contains('.') && self.takes(part)) || self.takes(v6)
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for text in ["", "1.2.3", "1.2.3.4/33", "1.2.3.4-::1", "9.9.9.9-1.1.1.1", "x", "1.2.3.4/x"] {
             assert!(IpRange::new(text).is_err(), "{text}");
         }

@@ -8,10 +8,11 @@ use serde_json::value::RawValue;
 use super::RowLabels;
 use crate::QueryError;
 
-/// Most levels of objects that are looked into, as serde_json has it for its own values.
+/// Maximum nesting depth of JSON objects; the same as `serde_json`'s recursion limit.
 const DEPTH_MAX: usize = 128;
 
-/// The fields of an object, their values as the line has them: `1.10` stays that, and a list keeps its spaces.
+/// The fields of a JSON object with their raw values, which preserves formatting such as `1.10` or spaces in
+/// arrays.
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// One step of a path such as `a.b[0]["c d"]`.
@@ -21,7 +22,7 @@ pub(super) enum Step {
     Index(usize),
 }
 
-/// Extracts `fields`, or every field when there are none.
+/// Extracts `fields` from a JSON line into `labels`, or all fields if `fields` is empty.
 pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut RowLabels) {
     let document: Fields<'_> = match serde_json::from_str(line) {
         Ok(document) => document,
@@ -35,7 +36,7 @@ pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut R
     }
 }
 
-/// The value at the end of a path.
+/// Returns the JSON value at `path`.
 fn find<'a>(document: &Fields<'a>, path: &[Step]) -> Option<&'a RawValue> {
     let (first, rest) = path.split_first()?;
     let Step::Key(key) = first else { return None };
@@ -48,7 +49,8 @@ fn find<'a>(document: &Fields<'a>, path: &[Step]) -> Option<&'a RawValue> {
     })
 }
 
-/// Extracts the fields of a packed line. Returns the line itself when it is packed in `_entry`.
+/// Extracts the labels from a line written by Promtail's `pack` stage. Returns the original line from
+/// `_entry`, if present.
 pub(super) fn unpack(line: &str, labels: &mut RowLabels) -> Option<String> {
     let fields = match serde_json::from_str(line) {
         Ok(Value::Object(fields)) => fields,
@@ -66,7 +68,7 @@ pub(super) fn unpack(line: &str, labels: &mut RowLabels) -> Option<String> {
         match (key.as_str(), value) {
             ("_entry", Value::String(text)) => entry = Some(text),
             (_, Value::String(text)) => labels.extract(&key, &text),
-            // `pack` writes nothing but strings.
+            // `pack` only writes strings.
             _ => {}
         }
     }
@@ -79,7 +81,7 @@ fn flatten(prefix: &str, fields: &Fields<'_>, depth: usize, labels: &mut RowLabe
         let name = if prefix.is_empty() { key.clone() } else { format!("{prefix}_{key}") };
         match value.get().as_bytes().first() {
             Some(b'{') if depth == DEPTH_MAX => {
-                labels.fail("JSONParserErr", || format!("more than {DEPTH_MAX} levels of objects"));
+                labels.fail("JSONParserErr", || format!("JSON is nested more than {DEPTH_MAX} levels deep"));
             }
             Some(b'{') => match serde_json::from_str(value.get()) {
                 Ok(fields) => flatten(&name, &fields, depth + 1, labels),
@@ -91,7 +93,8 @@ fn flatten(prefix: &str, fields: &Fields<'_>, depth: usize, labels: &mut RowLabe
     }
 }
 
-/// A string without its quotes and escapes, nothing for null, all else as it is written.
+/// Converts a JSON value to a label value: strings are unquoted, null becomes empty, and other values stay
+/// verbatim.
 fn text(value: &RawValue) -> String {
     match value.get() {
         "null" => String::new(),
@@ -102,7 +105,7 @@ fn text(value: &RawValue) -> String {
     }
 }
 
-/// Parses a path: keys with dots between them, `[0]` and `["any key"]`.
+/// Parses a JSON path made of dot-separated keys, `[0]` and `["any key"]`.
 pub(super) fn path(text: &str) -> Result<Vec<Step>, QueryError> {
     let bad = || QueryError::bad(format!("cannot parse the json expression `{text}`"));
     let mut steps = Vec::new();
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_depth_is_an_error_of_the_line() {
+    fn excessive_nesting_sets_the_error_label() {
         let line = format!("{}1{}", "{\"a\":".repeat(10_000), "}".repeat(10_000));
         let mut labels = RowLabels::new(Arc::default(), BTreeMap::new());
         extract(&line, &[], &mut labels);

@@ -1,17 +1,17 @@
-//! The labels of one row while it goes through the stages.
+//! The labels of a row as it passes through the pipeline.
 
 use std::sync::Arc;
 
 use super::super::view::{EXTRACTED, Labels, sanitized};
 
-/// The label that names the error of a stage.
+/// The label that holds the error type when a pipeline stage fails.
 pub(in super::super) const ERROR: &str = "__error__";
-/// What the errors of parsers end with.
+/// The common suffix of parser error types, such as `JSONParserErr`.
 pub(in super::super) const PARSER_ERROR: &str = "ParserErr";
-/// The label with details of that error.
+/// The label that holds the error message when a pipeline stage fails.
 pub(in super::super) const ERROR_DETAILS: &str = "__error_details__";
 
-/// A row's labels, by where they come from. A name is in one of the three only.
+/// A row's labels, split by origin: stream, structured metadata or parsed. Each name occurs in only one set.
 #[derive(Clone, Debug)]
 pub(in super::super) struct RowLabels {
     pub(in super::super) stream: Arc<Labels>,
@@ -30,8 +30,8 @@ impl RowLabels {
         found.or_else(|| self.stream.get(name)).map(String::as_str)
     }
 
-    /// Adds what a parser found. A label of that name that the record came with stays, and the new one gets
-    /// `_extracted`; the first value of a name wins.
+    /// Adds a label extracted by a parser. If the name collides with a stream or metadata label, `_extracted`
+    /// is appended. If the name was already extracted, the first value wins.
     pub(super) fn extract(&mut self, name: &str, value: &str) {
         let mut name = sanitized(name).into_owned();
         if name.starts_with(char::is_numeric) {
@@ -46,7 +46,7 @@ impl RowLabels {
         self.parsed.entry(name).or_insert_with(|| value.to_owned());
     }
 
-    /// Sets a label, whatever value it had.
+    /// Sets a label, replacing any existing value.
     pub(super) fn set(&mut self, name: &str, value: String) {
         self.remove(name);
         self.parsed.insert(name.to_owned(), value);
@@ -68,7 +68,7 @@ impl RowLabels {
         }
     }
 
-    /// Notes that a stage failed; the first failure stays.
+    /// Records a stage failure in the error labels, unless an earlier failure is already recorded.
     pub(super) fn fail(&mut self, error: &str, details: impl FnOnce() -> String) {
         if !self.has_error() {
             self.parsed.insert(ERROR.to_owned(), error.to_owned());

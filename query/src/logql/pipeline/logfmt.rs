@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use super::RowLabels;
 
-/// Extracts `fields` (label, key), or every key when there are none. Of a key that is there more than once, a field
-/// takes the last value. What is malformed is skipped, or with
-/// `strict` an error. Keys without a value are left out unless `keep_empty`.
+/// Extracts `fields`, given as (label, key), or all keys if `fields` is empty. If a listed key repeats, its
+/// last value wins. Malformed pairs are skipped, or are an error if `strict`. Keys without a value are
+/// omitted unless `keep_empty`.
 pub(in super::super) fn extract(
     line: &str,
     strict: bool,
@@ -38,7 +38,7 @@ pub(in super::super) fn extract(
     }
 }
 
-/// The first value that is not empty of a key in `names`.
+/// Returns the first non-empty value in a logfmt line whose key is in `names`.
 pub(in super::super) fn find<'a>(line: &'a str, names: &[&str]) -> Option<Cow<'a, str>> {
     let mut rest = line.trim_start();
     while !rest.is_empty() {
@@ -50,17 +50,21 @@ pub(in super::super) fn find<'a>(line: &'a str, names: &[&str]) -> Option<Cow<'a
     None
 }
 
-/// Takes one pair off `rest`; always takes at least one character.
+/// Consumes one `key=value` pair from `rest`. Consumes at least one character, even on error.
 fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str> {
     let end = rest.find(|c: char| c == '=' || c.is_whitespace()).unwrap_or(rest.len());
     let (key, after) = rest.split_at(end);
     if key.is_empty() {
         *rest = &rest[1..];
-        return Err("a value without a key");
+        return Err("logfmt value has no key");
     }
     let Some(value) = after.strip_prefix('=') else {
         *rest = after;
-        return if key.contains('"') { Err("a quote in a key") } else { Ok((key, Cow::Borrowed(""))) };
+        return if key.contains('"') {
+            Err("logfmt key contains a quote")
+        } else {
+            Ok((key, Cow::Borrowed("")))
+        };
     };
     if let Some(quoted) = value.strip_prefix('"') {
         return match unquote(quoted) {
@@ -70,7 +74,7 @@ fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str>
             }
             None => {
                 *rest = "";
-                Err("a quoted value does not end")
+                Err("unterminated quoted value")
             }
         };
     }
@@ -79,7 +83,7 @@ fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str>
     Ok((key, Cow::Borrowed(&value[..end])))
 }
 
-/// The text up to the closing quote, and what follows it.
+/// Unescapes a quoted value up to its closing quote. Returns the value and the remaining input.
 fn unquote(quoted: &str) -> Option<(Cow<'_, str>, &str)> {
     let plain = quoted.find(['"', '\\'])?;
     if let Some(after) = quoted[plain..].strip_prefix('"') {
@@ -110,8 +114,8 @@ fn unquote(quoted: &str) -> Option<(Cow<'_, str>, &str)> {
     None
 }
 
-/// The character that the digits behind `\u` name, and how many bytes say so; two escapes can make one (RFC 8259,
-/// section 7).
+/// Decodes the hex digits after `\u`, including surrogate pairs (RFC 8259, section 7). Returns the character
+/// and the number of bytes consumed.
 fn code_point(digits: &str) -> (char, usize) {
     let unit = |text: &str| text.get(..4).and_then(|digits| u16::from_str_radix(digits, 16).ok());
     let Some(first) = unit(digits) else { return (char::REPLACEMENT_CHARACTER, 0) };

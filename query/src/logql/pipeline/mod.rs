@@ -1,4 +1,4 @@
-//! The stages of a query, compiled, and how they change a line and its labels.
+//! Compiles a log pipeline and runs its stages on each line and its labels.
 
 mod condition;
 mod filter;
@@ -32,12 +32,12 @@ use filter::CompiledFilter;
 use ip::IpRange;
 use pattern::{LinePattern, Pattern};
 
-/// The error of a row whose template failed; its line or label stays as it was.
+/// The `__error__` value for a failed template. The line or label is left unchanged.
 const TEMPLATE_ERROR: &str = "TemplateFormatErr";
 
-/// The stages of a query.
+/// The compiled stages of a log query.
 pub(super) struct Pipeline {
-    /// Line filters before any stage that needs labels: they run first, on the line as it is stored.
+    /// The leading line filters. They run on the stored line, before any labels are built.
     lines: Vec<CompiledLine>,
     rest: Vec<CompiledStage>,
 }
@@ -51,7 +51,7 @@ enum CompiledStage {
         fields: Vec<(String, String)>,
     },
     Unpack,
-    /// Holds the expression of a colour code.
+    /// Strips the ANSI colour codes that the regular expression matches.
     Decolorize(Regex),
     Pattern(Pattern),
     Regexp(Regex),
@@ -68,14 +68,14 @@ enum CompiledSource {
     Template(Template),
 }
 
-/// A row that passed.
+/// The line and labels of a row that passed all pipeline stages.
 pub(super) struct Passed<'a> {
     pub(super) line: Cow<'a, str>,
     pub(super) labels: RowLabels,
 }
 
 impl Passed<'_> {
-    /// Bytes of the line and of its own labels.
+    /// Returns the size in bytes of the line, structured metadata and parsed labels.
     pub(super) fn bytes(&self) -> usize {
         let labels = self.labels.metadata.iter().chain(&self.labels.parsed);
         self.line.len() + labels.map(|(name, value)| name.len() + value.len()).sum::<usize>()
@@ -95,7 +95,8 @@ impl Pipeline {
         Ok(Pipeline { lines, rest })
     }
 
-    /// A condition that is false only for rows that the first label filters drop.
+    /// Returns the predicate to push down to the scan. It rejects only rows that the leading label filters
+    /// would drop.
     pub(super) fn condition(&self) -> RowCondition<'_> {
         condition::of_stages(&self.rest)
     }
@@ -104,26 +105,27 @@ impl Pipeline {
         self.lines.is_empty() && self.rest.is_empty()
     }
 
-    /// The choice of lines that the first filters make, with `takes` for [`Pipeline::takes_line`].
+    /// Returns the leading line filters in a form that can be pushed down to the scan. `takes` must call
+    /// [`Pipeline::matches_line`].
     pub(super) fn lines<'a>(&'a self, takes: &'a dyn Fn(&str) -> bool) -> Option<LineChoice<'a>> {
         let needles = self.lines.iter().filter_map(CompiledLine::needle);
-        // The longest is mostly the rarest.
+        // The longest substring is usually the most selective.
         let needle = needles.max_by_key(|needle| needle.needle().len());
         let needle_decides = self.lines.len() == 1;
         (!self.lines.is_empty()).then_some(LineChoice { needle, needle_decides, takes })
     }
 
-    /// False for a line that the first filters drop.
+    /// Returns whether the line passes the leading line filters.
     pub(super) fn takes_line(&self, line: &str) -> bool {
         self.lines.iter().all(|filter| filter.takes(line))
     }
 
-    /// True where there is nothing but line filters.
+    /// Returns whether the pipeline consists only of line filters.
     pub(super) fn has_only_lines(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// The labels of a row before any stage.
+    /// Builds a row's initial labels, before any stage runs.
     pub(super) fn labels(
         row: &LogRow,
         stream: &StreamView,
@@ -137,8 +139,8 @@ impl Pipeline {
         RowLabels::new(stream.labels.clone(), metadata)
     }
 
-    /// Runs the stages over one row. `None` when it is filtered out. With `wanted`, which has what
-    /// [`reads`] names, the labels may lack other structured metadata.
+    /// Runs the pipeline on a row and returns `None` if the row is filtered out. If `wanted` is set, other
+    /// structured metadata may be omitted, so it must include every label that the stages read.
     pub(super) fn run<'a>(
         &self,
         row: &'a LogRow,
@@ -199,7 +201,7 @@ fn compile(stage: &Stage) -> Result<CompiledStage, QueryError> {
 }
 
 impl CompiledStage {
-    /// Runs the stage; true when the row passes.
+    /// Runs the stage and returns whether the row passes.
     fn run(&self, line: &mut Cow<'_, str>, time_unix_nano: u64, labels: &mut RowLabels) -> bool {
         match self {
             CompiledStage::Line(filter) => return filter.takes(line),
@@ -249,7 +251,7 @@ impl CompiledStage {
     }
 }
 
-/// Sets labels from others and from templates, from left to right: each sees what those before it did.
+/// Applies `label_format` assignments from left to right. Each one sees the results of earlier assignments.
 fn label_format(
     assignments: &[(String, CompiledSource)],
     line: &str,
@@ -322,7 +324,7 @@ impl CompiledLine {
         Ok(CompiledLine { negative, values: values.collect::<Result<_, QueryError>>()? })
     }
 
-    /// A text that each line has that passes.
+    /// Returns a substring that every matching line must contain, if the filter has one.
     fn needle(&self) -> Option<&Finder<'static>> {
         match &self.values[..] {
             [LineValue::Text(text)] if !self.negative => Some(text),

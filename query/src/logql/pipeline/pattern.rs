@@ -1,5 +1,5 @@
-//! Patterns: text with `<name>` where a label is taken and `<_>` where anything may stand. The `pattern` stage
-//! and the line filters `|>` and `!>`.
+//! Patterns for the `pattern` stage and the line filters `|>` and `!>`. `<name>` captures a label and `<_>`
+//! is a wildcard.
 
 use super::RowLabels;
 use crate::QueryError;
@@ -8,7 +8,7 @@ use crate::QueryError;
 pub(super) struct Pattern {
     /// Text before the first capture; the line must start with it.
     prefix: String,
-    /// Each capture's name, `None` for `<_>`, and the text that ends it; empty for the end of the line.
+    /// Each capture's name (`None` for `<_>`) and the literal that terminates it (empty for end of line).
     captures: Vec<(Option<String>, String)>,
 }
 
@@ -21,11 +21,11 @@ impl Pattern {
             let (name, after) = name;
             let (literal, next) = until_capture(after);
             if literal.is_empty() && next.is_some() {
-                return Err(bad("captures need text between them"));
+                return Err(bad("captures must be separated by literal text"));
             }
             let named = (name != "_").then(|| name.to_owned());
             if named.is_some() && captures.iter().any(|(other, _)| *other == named) {
-                return Err(bad("a capture is named twice"));
+                return Err(bad("duplicate capture name"));
             }
             captures.push((named, literal.to_owned()));
             rest = next;
@@ -36,7 +36,7 @@ impl Pattern {
         Ok(Pattern { prefix: prefix.to_owned(), captures })
     }
 
-    /// Takes as many captures as the line has.
+    /// Extracts captures into `labels`, stopping when the line no longer matches the pattern.
     pub(super) fn extract(&self, line: &str, labels: &mut RowLabels) {
         let Some(mut rest) = line.strip_prefix(self.prefix.as_str()) else { return };
         for (name, end) in &self.captures {
@@ -55,11 +55,11 @@ impl Pattern {
     }
 }
 
-/// A pattern that takes no labels: `|> "<_>text<_>"`. As in Loki, every `<_>` stands for at least one character,
-/// text at the end of the pattern ends the line, and text at its start may stand anywhere.
+/// A line filter pattern, which has no named captures: `|> "<_>text<_>"`. As in Loki, `<_>` matches at least
+/// one character, a trailing literal must end the line, and a leading literal may occur anywhere.
 pub(super) struct LinePattern {
     first: String,
-    /// The texts behind the captures, in order; only the last can be empty.
+    /// The literal following each wildcard, in order. Only the last can be empty.
     rest: Vec<String>,
 }
 
@@ -70,11 +70,11 @@ impl LinePattern {
         let mut rest = Vec::new();
         while let Some((name, after)) = capture {
             if name != "_" {
-                return Err(bad(format!("<{name}> takes a label")));
+                return Err(bad(format!("named capture <{name}> is not allowed in a line filter")));
             }
             let (literal, next) = until_capture(after);
             if literal.is_empty() && next.is_some() {
-                return Err(bad("captures need text between them".to_owned()));
+                return Err(bad("captures must be separated by literal text".to_owned()));
             }
             rest.push(literal.to_owned());
             capture = next;
@@ -98,7 +98,8 @@ impl LinePattern {
     }
 }
 
-/// Splits before the first `<name>`: the text before, and the name and what follows it.
+/// Splits at the first `<name>`. Returns the preceding literal and, if a capture exists, its name and the
+/// remaining text.
 fn until_capture(text: &str) -> (&str, Option<(&str, &str)>) {
     for (at, _) in text.match_indices('<') {
         let inside = &text[at + 1..];

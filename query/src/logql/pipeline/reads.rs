@@ -1,4 +1,4 @@
-//! Finds the labels that stages look at, so that a leaf makes no others.
+//! Projection pushdown: finds the labels that a pipeline reads, so a leaf builds only those labels.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use super::super::ast::{LabelFilter, LabelSource, Stage, Unwrap};
 use super::super::template;
 use super::super::view::EXTRACTED;
 
-/// Labels that the stages and `unwrap` read by name; `None` when a template looks at all of them. Parsers, `drop` and
-/// `keep` read none, but see [`add_originals`].
+/// Returns the labels that the stages and `unwrap` reference by name, or `None` if a template accesses all
+/// labels. Parsers, `drop` and `keep` reference none, but see [`add_originals`].
 pub(in super::super) fn reads(stages: &[Stage], unwrap: Option<&Unwrap>) -> Option<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     let mut reads_some = true;
@@ -41,7 +41,8 @@ pub(in super::super) fn reads(stages: &[Stage], unwrap: Option<&Unwrap>) -> Opti
     reads_some.then_some(names)
 }
 
-/// Adds `x` where `x_extracted` is: only beside an `x` does a value get that name.
+/// Adds `x` for each `x_extracted` in `names`, because a label gets that suffix only when it collides with
+/// `x`.
 pub(in super::super) fn add_originals(names: &mut BTreeSet<String>) {
     let mut originals = Vec::new();
     for name in names.iter() {

@@ -19,8 +19,8 @@ impl CompiledUnwrap {
         Ok(CompiledUnwrap { label: unwrap.label.clone(), conversion: unwrap.conversion, filters })
     }
 
-    /// The sample of a row, with its label taken off. `None` when the label is not there or a filter behind
-    /// the stage takes the row out.
+    /// Parses the unwrapped label as the row's sample and removes the label. Returns `None` if the label is
+    /// missing or a subsequent filter drops the row.
     pub(in super::super) fn sample(&self, labels: &mut RowLabels) -> Option<f64> {
         let text = labels.get(&self.label).filter(|text| !text.is_empty())?.to_owned();
         let value = match self.conversion {
@@ -30,9 +30,9 @@ impl CompiledUnwrap {
         };
         match value {
             Some(_) => labels.remove(&self.label),
-            None => {
-                labels.fail("SampleExtractionErr", || format!("cannot read {text:?} of label {}", self.label))
-            }
+            None => labels.fail("SampleExtractionErr", || {
+                format!("cannot parse value {text:?} of label {}", self.label)
+            }),
         }
         self.filters.iter().all(|filter| filter.takes(labels)).then(|| value.unwrap_or(0.0))
     }

@@ -1,4 +1,5 @@
-//! The functions of templates: Go's own (package text/template) and those that Loki documents ("Template functions").
+//! Template functions: the builtins of Go's `text/template` and the ones in Loki's "Template functions"
+//! documentation.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,20 +15,21 @@ use super::time;
 use super::value::Value;
 use crate::duration::duration_seconds;
 
-/// Longest text that a function may make: a template runs for every line.
+/// Maximum output size of a template function. Bounded because templates run for every line.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Most expressions that one template keeps compiled; those that it makes from labels could be any number.
+/// Maximum number of cached regular expressions per template. Patterns built from labels are otherwise
+/// unbounded.
 const REGEXES_MAX: usize = 64;
 
-/// What functions know beside their arguments.
+/// Context that template functions receive in addition to their arguments.
 pub(super) struct Scope<'a> {
     pub(super) line: &'a str,
     pub(super) time_unix_nano: u64,
     pub(super) regexes: &'a Regexes,
 }
 
-/// The expressions that a template has used.
+/// A template's cache of compiled regular expressions.
 #[derive(Default)]
 pub(super) struct Regexes(RefCell<BTreeMap<String, Regex>>);
 
@@ -48,7 +50,7 @@ impl Regexes {
 
 type Call = fn(&Scope<'_>, &[Value]) -> Result<Value, String>;
 
-/// A function with the least and greatest number of its arguments.
+/// A template function with its minimum and maximum argument counts.
 #[derive(Clone, Copy)]
 pub(super) struct Function {
     pub(super) name: &'static str,
@@ -68,13 +70,14 @@ const fn function(name: &'static str, least: usize, most: usize, call: Call) -> 
     Function { name, arguments: (least, most), call }
 }
 
-/// Functions that Loki has and oteld has not: they need the zones of the machine, or its clock.
-pub(super) const NOT_BUILT: [&str; 3] = ["now", "toDate", "toDateInZone"];
+/// Loki template functions that oteld does not support because they need the host's clock or time zone
+/// database.
+pub(super) const UNSUPPORTED: [&str; 3] = ["now", "toDate", "toDateInZone"];
 
 const FUNCTIONS: &[Function] = &[
     function("__line__", 0, 0, |scope, _| Ok(scope.line.into())),
     function("__timestamp__", 0, 0, |scope, _| Ok(Value::Time(scope.time_unix_nano.into()))),
-    // Text, the text that a pipeline brings as the last argument.
+    // String functions that take the piped value as their last argument.
     function("ToLower", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_lowercase()))),
     function("ToUpper", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_uppercase()))),
     function("lower", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_lowercase()))),
@@ -97,7 +100,7 @@ const FUNCTIONS: &[Function] = &[
     function("hasSuffix", 2, 2, |_, a| Ok(Value::Bool(text(a, 1)?.ends_with(text(a, 0)?)))),
     function("alignLeft", 2, 2, |_, a| aligned(a[0].int(), text(a, 1)?, true)),
     function("alignRight", 2, 2, |_, a| aligned(a[0].int(), text(a, 1)?, false)),
-    // Text, as the functions of Go's package strings have their arguments.
+    // String functions with the argument order of Go's `strings` package.
     function("Replace", 4, 4, |_, a| replaced(text(a, 0)?, text(a, 1)?, text(a, 2)?, a[3].int())),
     function("Trim", 2, 2, |_, a| Ok(text(a, 0)?.trim_matches(one_of(text(a, 1)?)).into())),
     function("TrimLeft", 2, 2, |_, a| Ok(text(a, 0)?.trim_start_matches(one_of(text(a, 1)?)).into())),
@@ -105,10 +108,10 @@ const FUNCTIONS: &[Function] = &[
     function("TrimPrefix", 2, 2, |_, a| Ok(without_prefix(text(a, 0)?, text(a, 1)?).into())),
     function("TrimSuffix", 2, 2, |_, a| Ok(without_suffix(text(a, 0)?, text(a, 1)?).into())),
     function("TrimSpace", 1, 1, |_, a| text(a, 0).map(|text| text.trim().into())),
-    // Expressions and encodings.
+    // Regular expressions and encodings.
     function("regexReplaceAll", 3, 3, |scope, a| {
         let (regex, new) = (scope.regexes.get(text(a, 0)?)?, text(a, 2)?);
-        // One replacement can hold the match as often as it names groups.
+        // Each group reference can expand to the whole match.
         let groups = new.matches('$').count();
         regex_replaced(&regex, text(a, 1)?, groups, &mut |found, out| found.expand(new, out))
     }),
@@ -132,7 +135,7 @@ const FUNCTIONS: &[Function] = &[
             serde_json::from_str(text(a, 0)?).map_err(|error| error.to_string())?;
         Ok(value.into())
     }),
-    // Numbers: labels are read as such.
+    // Arithmetic. String arguments are parsed as numbers.
     function("add", 1, ANY, |_, a| Ok(Value::Int(a.iter().fold(0, |sum, a| sum.wrapping_add(a.int()))))),
     function("sub", 2, 2, |_, a| Ok(Value::Int(a[0].int().wrapping_sub(a[1].int())))),
     function("mul", 1, ANY, |_, a| Ok(Value::Int(a.iter().fold(1, |all, a| all.wrapping_mul(a.int()))))),
@@ -172,7 +175,7 @@ const FUNCTIONS: &[Function] = &[
     function("unixEpochMillis", 1, 1, |_, a| Ok(Value::Text((nanos(&a[0])? / 1_000_000).to_string()))),
     function("unixEpochNanos", 1, 1, |_, a| Ok(Value::Text(nanos(&a[0])?.to_string()))),
     function("unixToTime", 1, 1, |_, a| from_epoch(text(a, 0)?)),
-    // Choices and comparisons. `and` and `or` give one of their arguments.
+    // Logic and comparisons. `and` and `or` return one of their arguments.
     function("default", 2, 2, |_, a| Ok(a[usize::from(a[1].is_true())].clone())),
     function("and", 1, ANY, |_, a| Ok(a.iter().find(|a| !a.is_true()).unwrap_or(&a[a.len() - 1]).clone())),
     function("or", 1, ANY, |_, a| Ok(a.iter().find(|a| a.is_true()).unwrap_or(&a[a.len() - 1]).clone())),
@@ -207,8 +210,10 @@ impl Function {
         FUNCTIONS.iter().find(|function| function.name == name).copied()
     }
 
+    /// Calls the template function.
+    ///
     /// # Errors
-    /// The reason why the arguments do not fit.
+    /// Returns a message if the number, types or values of the arguments are invalid.
     pub(super) fn call(self, scope: &Scope<'_>, arguments: &[Value]) -> Result<Value, String> {
         let (least, most) = self.arguments;
         if arguments.len() < least || arguments.len() > most {
@@ -226,7 +231,7 @@ fn text(arguments: &[Value], place: usize) -> Result<&str, String> {
 }
 
 fn too_long() -> String {
-    format!("more than {TEXT_BYTES_MAX} bytes of text")
+    format!("result exceeds the limit of {TEXT_BYTES_MAX} bytes of text")
 }
 
 fn bounded(text: String) -> Result<Value, String> {
@@ -236,7 +241,8 @@ fn bounded(text: String) -> Result<Value, String> {
     }
 }
 
-/// The text with what `replace` writes in place of each match, which has `groups` parts of the match at most.
+/// Replaces each match in `text` with the output of `replace`. `groups` is the maximum number of group
+/// references per replacement, used to bound the output size.
 fn regex_replaced(
     regex: &Regex,
     text: &str,
@@ -258,7 +264,7 @@ fn regex_replaced(
 }
 
 fn repeated(text: &str, count: i64) -> Result<String, String> {
-    let count = usize::try_from(count).map_err(|_| "a negative count".to_owned())?;
+    let count = usize::try_from(count).map_err(|_| "count must not be negative".to_owned())?;
     match text.len().saturating_mul(count) > TEXT_BYTES_MAX {
         true => Err(too_long()),
         false => Ok(text.repeat(count)),
@@ -289,7 +295,7 @@ fn without_suffix<'a>(text: &'a str, suffix: &str) -> &'a str {
     text.strip_suffix(suffix).unwrap_or(text)
 }
 
-/// Each word with a capital.
+/// Capitalizes the first letter of each word.
 fn title(text: &str) -> Value {
     let mut starts = true;
     let each = text.chars().flat_map(|c| {
@@ -300,7 +306,7 @@ fn title(text: &str) -> Value {
     Value::Text(each.collect())
 }
 
-/// The first characters, or with a negative count the last.
+/// Returns the first `count` characters, or the last ones if `count` is negative.
 fn truncated(count: i64, text: &str) -> Value {
     let length = text.chars().count();
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
@@ -310,7 +316,7 @@ fn truncated(count: i64, text: &str) -> Value {
     })
 }
 
-/// Characters from `start` up to `end`; a negative bound is that of the text.
+/// Returns the characters in `start..end`. A negative bound means the start or end of the text.
 fn substring(start: i64, end: i64, text: &str) -> Value {
     let start = usize::try_from(start).unwrap_or(0);
     let end = usize::try_from(end).unwrap_or(usize::MAX);
@@ -322,9 +328,9 @@ fn indented(count: i64, text: &str) -> Result<Value, String> {
     replaced(text, "\n", &format!("\n{indent}"), -1).and_then(|text| bounded(indent.clone() + &text.show()))
 }
 
-/// The text with exactly so many characters: cut, or filled up with spaces.
+/// Truncates `text` or pads it with spaces to exactly `count` characters.
 fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
-    let wanted = usize::try_from(count).map_err(|_| "a negative count".to_owned())?;
+    let wanted = usize::try_from(count).map_err(|_| "count must not be negative".to_owned())?;
     let length = text.chars().count();
     if length >= wanted {
         return Ok(truncated(if left { count } else { -count }, text));
@@ -333,7 +339,7 @@ fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
     Ok(Value::Text(if left { format!("{text}{spaces}") } else { format!("{spaces}{text}") }))
 }
 
-/// As a form has it (WHATWG URL, "application/x-www-form-urlencoded").
+/// Encodes `text` as `application/x-www-form-urlencoded` (WHATWG URL).
 fn url_encoded(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -380,16 +386,17 @@ fn nanos(value: &Value) -> Result<i128, String> {
     }
 }
 
-/// A time from a number of days, seconds, or thousandths, millionths or billionths of one, told apart by its digits.
+/// Parses a Unix timestamp, inferring its unit (days, seconds, milli-, micro- or nanoseconds) from the digit
+/// count.
 fn from_epoch(text: &str) -> Result<Value, String> {
-    let number: i128 = text.parse().map_err(|_| format!("{text:?} is no number"))?;
+    let number: i128 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
     Ok(Value::Time(match text.len() {
         5 => number * 86_400 * 1_000_000_000,
         10 => number * 1_000_000_000,
         13 => number * 1_000_000,
         16 => number * 1000,
         19 => number,
-        _ => return Err(format!("{text:?} is no time since the epoch")),
+        _ => return Err(format!("{text:?} is not a Unix timestamp of 5, 10, 13, 16 or 19 digits")),
     }))
 }
 

@@ -1,7 +1,7 @@
-//! Templates of `line_format` and `label_format`: Go's text/template with Loki's functions.
+//! Templates for `line_format` and `label_format`: Go's `text/template` with Loki's functions.
 //!
-//! Own code: the crates that read Go's templates know neither trimming nor Loki's functions, and a template that runs for
-//! every line has to be bounded.
+//! Implemented here because the existing Go template crates support neither whitespace trimming nor Loki's
+//! functions, and because a template that runs for every line needs resource limits.
 
 mod functions;
 mod parse;
@@ -18,24 +18,24 @@ use functions::{Regexes, Scope};
 use parse::{Command, Node, Operand, Pipeline, Start};
 use value::Value;
 
-/// Most nodes and commands that run for one line: loops in loops would take for ever.
+/// Maximum number of template nodes and commands executed per line. Bounds the run time of nested loops.
 const STEPS_MAX: usize = 100_000;
 
-/// Longest text that a template makes of one line.
+/// Maximum size of a template's output for one line.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
-/// Most bytes of values that a template handles for one line, each as often as it is used. What functions make of them is
-/// some times as long at most, or bounded by itself.
+/// Maximum total size of the values that a template processes per line, counting every use. This also bounds
+/// function output, which is a small multiple of the input or has its own limit.
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
-/// A template, ready to run.
+/// A compiled template.
 pub(super) struct Template {
     nodes: Vec<Node>,
     regexes: Regexes,
 }
 
-/// Reads a template. Plain text and labels become parts that every version of oteld understands; with anything more the
-/// text itself is the part.
+/// Parses a template into its wire form. A template of only text and substitutions becomes parts that every
+/// oteld version understands. Any other template becomes a single `Program` part.
 pub(super) fn parts(text: &str) -> Result<Vec<TemplatePart>, QueryError> {
     let nodes = parse::parse(text)?;
     let simple = nodes.into_iter().map(|node| match node {
@@ -57,7 +57,7 @@ pub(super) fn parts(text: &str) -> Result<Vec<TemplatePart>, QueryError> {
     Ok(simple.unwrap_or_else(|| vec![TemplatePart::Program(text.to_owned())]))
 }
 
-/// Adds the labels that a template names. False when it looks at all of them.
+/// Adds the labels that a template references to `names`. Returns false if it may access any label.
 pub(super) fn reads(parts: &[TemplatePart], names: &mut BTreeSet<String>) -> bool {
     parts.iter().all(|part| match part {
         TemplatePart::Text(_) | TemplatePart::Line => true,
@@ -116,8 +116,8 @@ impl Template {
                     Command::Value(Operand { start: Start::Dot, fields: vec![name.clone()] })
                 }
                 TemplatePart::Line => {
-                    let line =
-                        functions::Function::named("__line__").ok_or_else(|| parse::bad("no __line__"))?;
+                    let line = functions::Function::named("__line__")
+                        .ok_or_else(|| parse::bad("function __line__ not defined"))?;
                     Command::Call(line, Vec::new())
                 }
             };
@@ -130,10 +130,10 @@ impl Template {
         Ok(Template { nodes, regexes: Regexes::default() })
     }
 
-    /// The text for one line.
+    /// Renders the template for one log line.
     ///
     /// # Errors
-    /// The reason why a function or the template itself failed on this line.
+    /// Returns a message if evaluation fails or exceeds a resource limit.
     pub(super) fn fill(&self, line: &str, time_unix_nano: u64, labels: &RowLabels) -> Result<String, String> {
         let mut run = Run {
             scope: Scope { line, time_unix_nano, regexes: &self.regexes },
@@ -148,15 +148,15 @@ impl Template {
     }
 }
 
-const TOO_MUCH: &str = "the template takes too long or makes too much text";
+const LIMIT_EXCEEDED: &str = "the template takes too long or produces too much output";
 
-/// What `.` stands for.
+/// The current value of `.` in a template.
 enum Dot {
     Labels,
     Value(Value),
 }
 
-/// Whether a loop goes on.
+/// Control flow after a template node: go to the next node, or `break` or `continue` the enclosing loop.
 #[derive(PartialEq)]
 enum Flow {
     Next,
@@ -177,17 +177,17 @@ impl Run<'_> {
     fn count_step(&mut self) -> Result<(), String> {
         self.steps += 1;
         match self.steps > STEPS_MAX || self.out.len() > TEXT_BYTES_MAX {
-            true => Err(TOO_MUCH.to_owned()),
+            true => Err(LIMIT_EXCEEDED.to_owned()),
             false => Ok(()),
         }
     }
 
     fn count_value(&mut self, value: &Value) -> Result<(), String> {
         self.value_bytes += value.size();
-        if self.value_bytes > VALUE_BYTES_MAX { Err(TOO_MUCH.to_owned()) } else { Ok(()) }
+        if self.value_bytes > VALUE_BYTES_MAX { Err(LIMIT_EXCEEDED.to_owned()) } else { Ok(()) }
     }
 
-    /// Runs a block; its variables end with it.
+    /// Executes a block of nodes in a new variable scope.
     fn nodes(&mut self, nodes: &[Node], dot: &Dot) -> Result<Flow, String> {
         let outer = self.variables.len();
         let mut flow = Flow::Next;
@@ -210,7 +210,7 @@ impl Run<'_> {
                 Flow::Next
             }
             Node::Print(pipeline) => {
-                // A plain label is copied once.
+                // Fast path: copy a plain label directly to the output.
                 if let [Command::Value(Operand { start: Start::Dot, fields })] = &pipeline.commands[..]
                     && let ([name], Dot::Labels, []) = (&fields[..], dot, &pipeline.variables[..])
                 {
@@ -264,7 +264,7 @@ impl Run<'_> {
         let outer = self.variables.len();
         for (key, value) in items {
             self.count_step()?;
-            // One variable has the value, two have the key and the value.
+            // One variable binds the value; two bind the key and the value.
             let values =
                 if over.variables.len() == 2 { vec![key, value.clone()] } else { vec![value.clone()] };
             for (name, value) in over.variables.iter().zip(values) {
@@ -279,13 +279,13 @@ impl Run<'_> {
         Ok(Flow::Next)
     }
 
-    /// The value of a pipeline, which its variables get.
+    /// Evaluates a template pipeline and assigns the result to its variable, if it has one.
     fn pipeline(&mut self, pipeline: &Pipeline, dot: &Dot) -> Result<Value, String> {
         let value = self.commands(pipeline, dot)?;
         match &pipeline.variables[..] {
             [] => {}
             [name] => self.set(name, value.clone(), pipeline.declares)?,
-            _ => return Err("only range sets two variables".to_owned()),
+            _ => return Err("only range can assign two variables".to_owned()),
         }
         Ok(value)
     }
@@ -300,7 +300,7 @@ impl Run<'_> {
                     let mut arguments = Vec::with_capacity(operands.len() + 1);
                     for operand in operands {
                         arguments.push(self.operand(operand, dot)?);
-                        // These two look no further than they have to: what follows may only work then.
+                        // `and` and `or` short-circuit, because evaluating later operands could fail.
                         let decides = matches!((function.name, arguments.last()), ("and", Some(last)) if !last.is_true())
                             || matches!((function.name, arguments.last()), ("or", Some(last)) if last.is_true());
                         if decides {
@@ -314,7 +314,7 @@ impl Run<'_> {
                 }
             });
         }
-        piped.ok_or_else(|| "an empty pipeline".to_owned())
+        piped.ok_or_else(|| "empty template pipeline".to_owned())
     }
 
     fn set(&mut self, name: &str, value: Value, declares: bool) -> Result<(), String> {

@@ -1,11 +1,11 @@
-//! Text to the nodes of a template.
+//! Parses template text into a syntax tree.
 
 use super::super::parse::string_literal;
-use super::functions::{Function, NOT_BUILT};
+use super::functions::{Function, UNSUPPORTED};
 use super::value::Value;
 use crate::QueryError;
 
-/// Most blocks and parentheses that may be open at once.
+/// Maximum nesting depth of blocks and parentheses in a template.
 const DEPTH_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) enum Node {
         then: Vec<Node>,
         otherwise: Vec<Node>,
     },
-    /// Like `If`, with the value as the dot.
+    /// `{{ with }}`: like `If`, but binds the value to `.` inside the block.
     With {
         value: Pipeline,
         then: Vec<Node>,
@@ -32,12 +32,12 @@ pub(super) enum Node {
     Continue,
 }
 
-/// Commands whose values go to the next one as its last argument.
+/// A chain of template commands. Each result is passed to the next command as its last argument.
 #[derive(Debug)]
 pub(super) struct Pipeline {
-    /// Variables that get the value; a pipeline with them prints nothing.
+    /// Variables to assign the result to. A pipeline that assigns prints nothing.
     pub(super) variables: Vec<String>,
-    /// False for `=`, which sets a variable of an outer block.
+    /// True for a declaration (`:=`), false for an assignment to an existing variable (`=`).
     pub(super) declares: bool,
     pub(super) commands: Vec<Command>,
 }
@@ -48,7 +48,7 @@ pub(super) enum Command {
     Call(Function, Vec<Operand>),
 }
 
-/// A value with the fields that are taken out of it.
+/// A value followed by a chain of field accesses, such as `$x.a.b`.
 #[derive(Debug)]
 pub(super) struct Operand {
     pub(super) start: Start,
@@ -58,7 +58,7 @@ pub(super) struct Operand {
 #[derive(Debug)]
 pub(super) enum Start {
     Dot,
-    /// `$`: all labels, whatever the dot is.
+    /// `$`: the full label set, regardless of the current value of `.`.
     Root,
     Variable(String),
     Literal(Value),
@@ -70,7 +70,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, QueryError> {
     let mut parser = Parser { pieces: pieces(text)?.into_iter(), depth: 0, loops: 0 };
     match parser.block()? {
         (nodes, BlockEnd::Text) => Ok(nodes),
-        _ => Err(bad("an else or end without a block")),
+        _ => Err(bad("else or end without a matching if, with or range")),
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn bad(reason: impl std::fmt::Display) -> QueryError {
     QueryError::bad(format!("parse error: invalid template: {reason}"))
 }
 
-/// Text as it is, or what stands between `{{` and `}}`.
+/// A template fragment: literal text, or the tokens between `{{` and `}}`.
 enum Piece<'a> {
     Text(&'a str),
     Action(Vec<Token<'a>>),
@@ -105,7 +105,7 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>, QueryError> {
         pieces.push(Piece::Text(before));
         let (tokens, after) = match action.trim_start().strip_prefix("/*") {
             Some(comment) => {
-                let (_, after) = comment.split_once("*/").ok_or_else(|| bad("a comment does not end"))?;
+                let (_, after) = comment.split_once("*/").ok_or_else(|| bad("unterminated comment"))?;
                 (Vec::new(), after)
             }
             None => tokens(action)?,
@@ -125,15 +125,15 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>, QueryError> {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token<'a> {
-    /// A name, `.`, `.a.b`, `$x.a`: what stands together.
+    /// An identifier or field chain, such as `name`, `.`, `.a.b` or `$x.a`.
     Word(&'a str),
-    /// Fields behind a closing parenthesis.
+    /// A field chain directly after a closing parenthesis.
     Fields(&'a str),
     Literal(Value),
     Symbol(&'static str),
 }
 
-/// The tokens up to the end of an action, and the text from there on.
+/// Tokenizes a template action up to its closing `}}`. Returns the tokens and the remaining text.
 fn tokens(text: &str) -> Result<(Vec<Token<'_>>, &str), QueryError> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -153,7 +153,7 @@ fn tokens(text: &str) -> Result<(Vec<Token<'_>>, &str), QueryError> {
             tokens.push(Token::Symbol(symbol));
             rest = &rest[symbol.len()..];
         } else if matches!(first, '"' | '`') {
-            let text = string_literal(&mut rest).ok_or_else(|| bad("a string that does not end"))?;
+            let text = string_literal(&mut rest).ok_or_else(|| bad("unterminated or invalid string"))?;
             tokens.push(Token::Literal(Value::Text(text)));
         } else if is_number {
             let end =
@@ -182,15 +182,15 @@ fn number(text: &str) -> Result<Value, QueryError> {
 struct Parser<'a> {
     pieces: std::vec::IntoIter<Piece<'a>>,
     depth: usize,
-    /// Loops that are open.
+    /// Number of enclosing `range` loops.
     loops: usize,
 }
 
-/// What ended a block.
+/// The terminator of a template block: end of input, `{{ end }}` or `{{ else }}`.
 enum BlockEnd<'a> {
     Text,
     End,
-    /// With what stands behind the word.
+    /// `{{ else ... }}`, with the tokens that follow the keyword.
     Else(Vec<Token<'a>>),
 }
 
@@ -229,10 +229,10 @@ impl<'a> Parser<'a> {
         Ok((nodes, BlockEnd::Text))
     }
 
-    /// A block that `word` begins, up to its `end`.
+    /// Parses an `if`, `with` or `range` block (named by `word`) up to its `end`.
     fn control(&mut self, word: &str, condition: &[Token<'a>]) -> Result<Node, QueryError> {
         if self.depth == DEPTH_MAX {
-            return Err(bad(format!("more than {DEPTH_MAX} blocks in each other")));
+            return Err(bad(format!("more than {DEPTH_MAX} nested blocks")));
         }
         let condition = whole_pipeline(condition)?;
         let is_loop = usize::from(word == "range");
@@ -247,9 +247,9 @@ impl<'a> Parser<'a> {
                     (nodes, BlockEnd::End) => nodes,
                     _ => return Err(bad("an else without {{end}}")),
                 },
-                // The `end` of the inner block is that of this one too.
+                // `else if` and `else with` share the `end` of the outer block.
                 [Token::Word(word @ ("if" | "with")), condition @ ..] => vec![self.control(word, condition)?],
-                _ => return Err(bad("unexpected text behind else")),
+                _ => return Err(bad("unexpected text after else")),
             },
             BlockEnd::Text => return Err(bad(format!("{word} without {{{{end}}}}"))),
         };
@@ -278,13 +278,13 @@ fn whole_pipeline(tokens: &[Token<'_>]) -> Result<Pipeline, QueryError> {
     if !names.is_empty() {
         declares = tokens[tokens.len() - behind.len() - 1] == Token::Symbol(":=");
         let names: Option<_> = names.into_iter().map(variable).collect();
-        variables = names.ok_or_else(|| bad("only a variable such as $x can be set"))?;
+        variables = names.ok_or_else(|| bad("only a variable such as $x can be assigned to"))?;
         rest = behind;
     }
     let commands = commands(&mut rest, 0)?;
     match rest.first() {
         None => Ok(Pipeline { variables, declares, commands }),
-        Some(_) => Err(bad("unexpected `)` or sign")),
+        Some(_) => Err(bad("unexpected `)`, `,` or assignment operator")),
     }
 }
 
@@ -294,7 +294,7 @@ fn is_name(text: &str) -> bool {
         && !text.starts_with(char::is_numeric)
 }
 
-/// Commands up to a closing parenthesis or the end.
+/// Parses `|`-separated commands up to a closing parenthesis or the end of the action.
 fn commands(rest: &mut &[Token<'_>], depth: usize) -> Result<Vec<Command>, QueryError> {
     if depth == DEPTH_MAX {
         return Err(bad(format!("more than {DEPTH_MAX} levels of parentheses")));
@@ -312,7 +312,7 @@ fn commands(rest: &mut &[Token<'_>], depth: usize) -> Result<Vec<Command>, Query
                 Command::Call(function, operands.collect())
             }
             (Some(value), 0) if commands.is_empty() => Command::Value(value),
-            (Some(_), _) => return Err(bad("a value that is no function cannot take arguments")),
+            (Some(_), _) => return Err(bad("cannot pass arguments to a value that is not a function")),
         });
         match rest {
             [Token::Symbol("|"), behind @ ..] => *rest = behind,
@@ -321,7 +321,7 @@ fn commands(rest: &mut &[Token<'_>], depth: usize) -> Result<Vec<Command>, Query
     }
 }
 
-/// The next operand; `None` at a symbol that ends the command.
+/// Parses the next operand. Returns `None` at the end of the command.
 fn operand(rest: &mut &[Token<'_>], depth: usize) -> Result<Option<Operand>, QueryError> {
     let Some((first, behind)) = rest.split_first() else { return Ok(None) };
     let (start, fields) = match first {
@@ -362,13 +362,13 @@ fn operand(rest: &mut &[Token<'_>], depth: usize) -> Result<Option<Operand>, Que
 }
 
 fn function(name: &str) -> Result<Function, QueryError> {
-    if NOT_BUILT.contains(&name) {
+    if UNSUPPORTED.contains(&name) {
         return Err(QueryError::not_supported(format!("the template function {name}")));
     }
     Function::named(name).ok_or_else(|| bad(format!("function {name:?} not defined")))
 }
 
-/// The names of `.a.b`.
+/// Splits a field chain such as `.a.b` into field names.
 fn path(fields: &str) -> Result<Vec<String>, QueryError> {
     let Some(names) = fields.strip_prefix('.') else { return Ok(Vec::new()) };
     let names: Vec<String> = names.split('.').map(str::to_owned).collect();

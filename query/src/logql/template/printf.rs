@@ -2,10 +2,10 @@
 
 use super::value::{Value, float};
 
-/// Widest field and longest fraction: what a template asks for costs memory for every line.
+/// Maximum `printf` width and precision. Bounded because padding costs memory for every line.
 const WIDTH_MAX: usize = 1024;
 
-/// What stands between `%` and the verb.
+/// The flags, width and precision between `%` and the verb.
 #[derive(Default)]
 struct Flags {
     left: bool,
@@ -17,7 +17,7 @@ struct Flags {
     precision: Option<usize>,
 }
 
-/// Writes `arguments` into `format`. What does not fit is said in the text, as Go says it.
+/// Formats `arguments` according to `format`. As in Go, mismatches are reported inline, e.g. `%!s(MISSING)`.
 pub(super) fn printf(format: &str, arguments: &[Value]) -> String {
     let mut out = String::new();
     let mut arguments = arguments.iter();
@@ -75,7 +75,7 @@ fn flags(text: &str) -> (Flags, &str) {
     (flags, rest)
 }
 
-/// The value by its verb, without padding.
+/// Formats a value according to a `printf` verb, without padding.
 fn verbatim(verb: char, flags: &Flags, value: &Value) -> String {
     let sign = |text: String| match (text.starts_with(['-', '+']), flags.plus, flags.space) {
         (false, true, _) => format!("+{text}"),
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verbs_are_gos() {
+    fn verbs_match_go() {
         let (text, int, float) = (Value::from("warn"), Value::Int(-42), Value::Float(2.71729));
         for (format, value, expected) in [
             ("%s|", &text, "warn|"),

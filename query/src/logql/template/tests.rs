@@ -1,10 +1,10 @@
-//! Tables of templates with what they make of one line, of those that fail there, and of texts that are none.
+//! Template tests: rendered output, runtime errors and parse errors.
 
 use std::sync::Arc;
 
 use super::*;
 
-/// The text that a template makes of one line, or the reason why it makes none.
+/// Renders a template for a fixed test line, returning the output or the error message.
 fn fill(template: &str) -> Result<String, String> {
     let labels = [("level", "warn"), ("status", "200"), ("took", "1500ms"), ("path", "/a b/c"), ("none", "")];
     let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -15,7 +15,7 @@ fn fill(template: &str) -> Result<String, String> {
 }
 
 #[test]
-fn templates_do_what_gos_do() {
+fn templates_render_as_in_go() {
     for (template, text) in [
         ("plain", "plain"),
         ("{{.level}}-{{ .missing }}-{{ __line__ }}", "warn--the line"),
@@ -84,7 +84,7 @@ fn templates_do_what_gos_do() {
 }
 
 #[test]
-fn what_fails_on_a_line_is_said() {
+fn runtime_errors_are_reported() {
     for (template, reason) in [
         ("{{ eq .status 200 }}", "incompatible types"),
         ("{{ div 1 0 }}", "divide by zero"),
@@ -103,7 +103,7 @@ fn what_fails_on_a_line_is_said() {
 }
 
 #[test]
-fn what_is_no_template_is_refused() {
+fn invalid_templates_are_rejected() {
     let deep = format!("{{{{ {}1{} }}}}", "(".repeat(9999), ")".repeat(9999));
     let blocks = "{{ if 1 }}".repeat(9999);
     for template in [
@@ -135,7 +135,7 @@ fn what_is_no_template_is_refused() {
 }
 
 #[test]
-fn simple_templates_stay_what_older_nodes_read() {
+fn simple_templates_are_compatible_with_older_nodes() {
     let simple = parts("{{.a}} {{ __line__ }}").expect("a template");
     let label = TemplatePart::Label("a".to_owned());
     assert_eq!(simple, [label, TemplatePart::Text(" ".to_owned()), TemplatePart::Line]);

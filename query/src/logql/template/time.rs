@@ -1,4 +1,4 @@
-//! Times in Go's layouts, which are the time 2006-01-02 15:04:05 -0700 written in the wanted form. Always UTC.
+//! Formats UTC times with Go layouts, which spell out the reference time 2006-01-02 15:04:05 -0700.
 
 use chrono::{DateTime, Utc};
 
@@ -61,7 +61,8 @@ pub(super) fn format(layout: &str, unix_nano: i128) -> String {
     out
 }
 
-/// `.000` is a fraction of a second with that many digits, `.999` one without zeros at its end.
+/// Formats fractional seconds: `.000` prints that many digits and `.999` also trims trailing zeros. Returns
+/// the number of layout bytes consumed and the output.
 fn fraction(layout: &str, nanos: i64) -> Option<(usize, String)> {
     let digits = layout.strip_prefix(['.', ','])?;
     let kind = digits.chars().next().filter(|digit| matches!(digit, '0' | '9'))?;
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layouts_are_gos() {
+    fn layouts_match_go() {
         // 2020-02-29T15:04:05.067Z, a Saturday.
         let time = 1_582_988_645_067_000_000;
         for (layout, text) in [

@@ -1,4 +1,4 @@
-//! Values of templates, and how Go compares and shows them.
+//! Template values, with Go's comparison and formatting rules.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use super::time;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
-    /// What `fromJson` makes of null.
+    /// Go's `nil`, which `fromJson` returns for JSON null.
     Nil,
     Bool(bool),
     Int(i64),
@@ -30,7 +30,7 @@ impl From<serde_json::Value> for Value {
         match value {
             serde_json::Value::Null => Value::Nil,
             serde_json::Value::Bool(value) => Value::Bool(value),
-            // Go reads every number of JSON as a double.
+            // Go decodes every JSON number as a float64.
             serde_json::Value::Number(number) => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
             serde_json::Value::String(text) => Value::Text(text),
             serde_json::Value::Array(values) => Value::List(values.into_iter().map(Value::from).collect()),
@@ -42,7 +42,7 @@ impl From<serde_json::Value> for Value {
 }
 
 impl Value {
-    /// The name of its type in Go, for messages and what `printf` says of a wrong argument.
+    /// Returns the value's Go type name, for error messages and `printf` diagnostics.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Value::Nil => "nil",
@@ -56,7 +56,7 @@ impl Value {
         }
     }
 
-    /// Bytes that it takes, about.
+    /// Returns the approximate memory size of the value in bytes.
     pub(super) fn size(&self) -> usize {
         let inside = match self {
             Value::Text(text) => text.len(),
@@ -67,7 +67,7 @@ impl Value {
         size_of::<Value>() + inside
     }
 
-    /// False for nil, false, 0 and whatever is empty.
+    /// Returns the value's truthiness: false for nil, false, 0 and empty strings or collections.
     pub(super) fn is_true(&self) -> bool {
         match self {
             Value::Nil => false,
@@ -81,7 +81,7 @@ impl Value {
         }
     }
 
-    /// The value as `%v` shows it.
+    /// Formats the value like Go's `%v`.
     pub(super) fn show(&self) -> String {
         let all = |values: &mut dyn Iterator<Item = String>| values.collect::<Vec<_>>().join(" ");
         match self {
@@ -99,8 +99,8 @@ impl Value {
         }
     }
 
-    /// The order of two values of one type; `None` where Go refuses to compare them. Whole numbers and doubles are two
-    /// types.
+    /// Orders two values of the same type. Returns `None` if Go cannot compare them, such as an integer and a
+    /// float.
     pub(super) fn compare(&self, other: &Value) -> Option<Ordering> {
         match (self, other) {
             (Value::Int(a), Value::Int(b)) => Some(a.cmp(b)),
@@ -110,7 +110,7 @@ impl Value {
         }
     }
 
-    /// Whether two values are equal; `None` where Go refuses to compare them.
+    /// Tests two values for equality. Returns `None` if Go cannot compare them.
     pub(super) fn equals(&self, other: &Value) -> Option<bool> {
         match (self, other) {
             (Value::Float(a), Value::Float(b)) => Some(a == b),
@@ -121,7 +121,7 @@ impl Value {
         }
     }
 
-    /// As a whole number, 0 where it is none: what the arithmetic functions do with labels.
+    /// Converts the value to an integer for the arithmetic functions, or to 0 if that fails.
     pub(super) fn int(&self) -> i64 {
         match self {
             Value::Int(value) => *value,
@@ -135,7 +135,7 @@ impl Value {
         }
     }
 
-    /// As a double, 0 where it is no number.
+    /// Converts the value to a float, or to 0 if it is not numeric.
     pub(super) fn float(&self) -> f64 {
         match self {
             Value::Float(value) => *value,
@@ -145,7 +145,7 @@ impl Value {
     }
 }
 
-/// A double as `%v` shows it: the fewest digits that tell it, with an exponent below 0.0001 and from a million on.
+/// Formats a float like Go's `%v`: the shortest round-trip form, with an exponent below 1e-4 and from 1e6.
 pub(super) fn float(value: f64) -> String {
     if !value.is_finite() {
         return if value.is_nan() {

@@ -1,4 +1,4 @@
-//! Metric queries over a set of rows.
+//! Tests of LogQL metric queries over in-memory rows.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn range_windows_exclude_their_start_and_include_their_end() {
 }
 
 #[test]
-fn aggregations_group_and_choose() {
+fn aggregations_group_and_select() {
     let rows = shop();
     let count = r#"count_over_time({service_name=~".+"}[10m])"#;
     for (text, expected) in [
@@ -65,7 +65,7 @@ fn aggregations_group_and_choose() {
 }
 
 #[test]
-fn results_are_sorted_relabelled_and_missed() {
+fn sort_label_replace_and_absent_over_time() {
     let rows = shop();
     let count = r#"sum by (service_name) (count_over_time({service_name=~".+"}[10m]))"#;
     let names =
@@ -78,8 +78,8 @@ fn results_are_sorted_relabelled_and_missed() {
     assert_eq!(names(&text)[0], "service_name=cart,short=ca!");
     let text = format!(r#"label_replace({count}, "service_name", "x", "service_name", ".*")"#);
     assert!(error(&rows, &text, instant(100), &Limits::default()).message.contains("same labels"));
-    let text = r#"absent_over_time({service_name="nobody", x=~".+"}[1m])"#;
-    assert_eq!(vector(&rows, text, 100), [("service_name=nobody".to_owned(), 1.0)]);
+    let text = r#"absent_over_time({service_name="missing", x=~".+"}[1m])"#;
+    assert_eq!(vector(&rows, text, 100), [("service_name=missing".to_owned(), 1.0)]);
     assert!(vector(&rows, r#"absent_over_time({service_name="cart"}[10m])"#, 100).is_empty());
 }
 
@@ -126,7 +126,7 @@ fn a_row_that_does_not_parse_stops_a_metric_query_unless_it_is_filtered() {
     for (text, count) in [
         (r#"sum(count_over_time({service_name=~".+"} | json | __error__="" [10m]))"#, 2.0),
         (r#"sum(count_over_time({service_name=~".+"} | json | status >= 500 [10m]))"#, 1.0),
-        // Nobody looks at what the parser found.
+        // The query uses no parsed labels.
         (r#"sum(count_over_time({service_name=~".+"} | json [10m]))"#, 5.0),
     ] {
         assert_eq!(vector(&rows, text, 100), [(String::new(), count)], "{text}");
@@ -137,7 +137,7 @@ fn a_row_that_does_not_parse_stops_a_metric_query_unless_it_is_filtered() {
 }
 
 #[test]
-fn reducing_at_the_leaf_changes_no_sum() {
+fn grouping_pushdown_preserves_sums() {
     let rows = shop();
     for query in [
         r#"{service_name=~".+"}"#,
@@ -171,7 +171,7 @@ fn grafanas_health_check_is_one_sample_of_two() {
 }
 
 proptest! {
-    /// Counting by changes at a step gives what counting every window by itself does.
+    /// Counting with per-step deltas gives the same result as counting each window separately.
     #[test]
     fn counts_equal_a_plain_count_of_each_window(
         times in proptest::collection::vec(0_u64..100, 0..40),
@@ -238,7 +238,7 @@ fn deviations_counters_and_joins_of_many_to_one() {
         let expected: Vec<_> = expected.into_iter().map(|(labels, value)| (labels, rounded(value))).collect();
         assert_eq!(found, expected, "{text}");
     }
-    // 0, 10, 20, and again 10 after a restart: one for every second.
+    // The counter grows by one per second: 0, 10, 20, then 10 after a reset.
     let rows: Vec<_> = [0, 10, 20, 10]
         .iter()
         .enumerate()

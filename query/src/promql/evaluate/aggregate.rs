@@ -77,7 +77,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// Refuses parameters of `topk` and `bottomk` that are no number of series.
+/// Rejects a `topk` or `bottomk` parameter that is NaN or overflows `i64`.
 fn check_k(params: &[f64]) -> Result<(), QueryError> {
     const LARGEST: f64 = i64::MAX as f64;
     for k in params {
@@ -103,7 +103,7 @@ fn reduce_native<'a>(
     Some(Sample::Histogram(Arc::new(total)))
 }
 
-/// The aggregate of at least one value.
+/// Aggregates a non-empty group of values into one value.
 fn reduce(op: Aggregation, members: &[f64], param: Option<f64>) -> f64 {
     match op {
         Aggregation::Sum => sum::sum(members.iter().copied()),
@@ -116,13 +116,13 @@ fn reduce(op: Aggregation, members: &[f64], param: Option<f64>) -> f64 {
         Aggregation::Stdvar => sum::variance(members),
         Aggregation::Quantile => sum::quantile(param.unwrap_or(f64::NAN), members.to_vec()),
         Aggregation::Topk | Aggregation::Bottomk | Aggregation::CountValues => {
-            unreachable!("these do not make one value of a group")
+            unreachable!("topk, bottomk and count_values are handled by the caller")
         }
     }
 }
 
-/// Keeps, at each step, the `k` greatest or least values of a group. NaN is last in both. For one step the series
-/// come in that order.
+/// Keeps the `k` largest or smallest values of a group at each step, ranking NaN last. Instant query results
+/// are sorted by rank.
 fn select_k(op: Aggregation, mut group: Vec<Column>, k: &[f64], when: &Timeline) -> Vec<Column> {
     let order = |a: f64, b: f64| {
         let by_value = if op == Aggregation::Topk { b.partial_cmp(&a) } else { a.partial_cmp(&b) };
@@ -150,8 +150,8 @@ fn select_k(op: Aggregation, mut group: Vec<Column>, k: &[f64], when: &Timeline)
     group
 }
 
-/// A series for each value of a group, with the value in `label`. Groups that only this label told apart are counted
-/// together.
+/// Implements `count_values`: one series per distinct value in each group, with the value in `label`. Groups
+/// that differed only in that label are merged.
 fn count_values(
     groups: BTreeMap<Labels, Vec<Column>>,
     label: &str,

@@ -1,4 +1,4 @@
-//! Binary operators: of scalars, of a vector and a scalar, and of two vectors with matching.
+//! Binary operators: scalar-scalar, vector-scalar, and vector-vector with matching.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,24 +19,24 @@ impl Evaluator<'_> {
         when: &Timeline,
     ) -> Result<Value, QueryError> {
         let (lhs, rhs) = (self.node(lhs, when)?, self.node(rhs, when)?);
-        let mut misfits = BTreeSet::new();
+        let mut mismatches = BTreeSet::new();
         let value = match (lhs, rhs) {
             (Value::Scalar(lhs), Value::Scalar(rhs)) => {
                 let pairs = lhs.into_iter().zip(rhs);
                 Value::Scalar(pairs.map(|(a, b)| compute(op, a, b)).collect())
             }
             (Value::Vector(vector), Value::Scalar(scalar)) => {
-                Value::Vector(with_scalar(op, vector, &scalar, false, matching.return_bool, &mut misfits)?)
+                Value::Vector(with_scalar(op, vector, &scalar, false, matching.return_bool, &mut mismatches)?)
             }
             (Value::Scalar(scalar), Value::Vector(vector)) => {
-                Value::Vector(with_scalar(op, vector, &scalar, true, matching.return_bool, &mut misfits)?)
+                Value::Vector(with_scalar(op, vector, &scalar, true, matching.return_bool, &mut mismatches)?)
             }
             (Value::Vector(lhs), Value::Vector(rhs)) if op.is_set() => {
                 Value::Vector(set(op, lhs, rhs, matching, when)?)
             }
             (Value::Vector(lhs), Value::Vector(rhs)) => {
                 self.budget.spend(0, 0)?;
-                Value::Vector(matched(op, &lhs, &rhs, matching, when, &mut misfits)?)
+                Value::Vector(matched(op, &lhs, &rhs, matching, when, &mut mismatches)?)
             }
             _ => {
                 return Err(QueryError::bad(
@@ -44,7 +44,7 @@ impl Evaluator<'_> {
                 ));
             }
         };
-        for (left, right) in misfits {
+        for (left, right) in mismatches {
             let symbol = op.symbol();
             self.inform(format!(
                 "incompatible sample types encountered for binary operator {symbol:?}: {left} {symbol} {right}"
@@ -54,8 +54,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// Types of two samples, left and right, that an operator does not take.
-type Misfits = BTreeSet<(&'static str, &'static str)>;
+/// The (left, right) sample types encountered that the operator does not support.
+type TypeMismatches = BTreeSet<(&'static str, &'static str)>;
 
 fn type_of(sample: &Sample) -> &'static str {
     match sample {
@@ -64,7 +64,7 @@ fn type_of(sample: &Sample) -> &'static str {
     }
 }
 
-/// True when an operator is defined for two samples.
+/// Returns whether the operator is defined for the types of the two samples.
 fn fits(op: Operator, a: &Sample, b: &Sample) -> bool {
     use Operator::{Add, Div, Equal, Mul, NotEqual, Sub};
     match (a, b) {
@@ -75,7 +75,7 @@ fn fits(op: Operator, a: &Sample, b: &Sample) -> bool {
     }
 }
 
-/// The value of an operator; of a comparison, 1 or 0.
+/// Applies an operator to two floats. Comparisons yield 1 or 0.
 fn compute(op: Operator, a: f64, b: f64) -> f64 {
     match op {
         Operator::Add => a + b,
@@ -101,7 +101,8 @@ fn compare(op: Operator, a: f64, b: f64) -> bool {
     }
 }
 
-/// The result of an operator for two floats: a comparison without `bool` gives `kept` or nothing.
+/// Applies an operator to a vector element. A comparison without `bool` returns `kept` if true and `None` if
+/// false.
 fn element(op: Operator, a: f64, b: f64, kept: f64, return_bool: bool) -> Option<f64> {
     if op.is_comparison() && !return_bool {
         return compare(op, a, b).then_some(kept);
@@ -109,13 +110,13 @@ fn element(op: Operator, a: f64, b: f64, kept: f64, return_bool: bool) -> Option
     Some(compute(op, a, b))
 }
 
-/// True when the result keeps the metric's name: a comparison that filters does, everything else makes another metric.
+/// Returns whether the result keeps the metric name, which only filtering comparisons do.
 fn keeps_name(op: Operator, return_bool: bool) -> bool {
     op.is_comparison() && !return_bool
 }
 
-/// The result of an operator for two samples; for floats as [`element`]. Histograms are added, subtracted and
-/// compared, and multiplied with and divided by floats; everything else gives nothing.
+/// Applies an operator to two samples. Histograms can be added, subtracted, tested for equality, and
+/// multiplied or divided by floats. Other histogram operations return `None`.
 fn combine(op: Operator, a: &Sample, b: &Sample, return_bool: bool) -> Option<Sample> {
     let histogram = |histogram: &NativeHistogram, change: &dyn Fn(&mut NativeHistogram)| {
         let mut changed = histogram.clone();
@@ -140,7 +141,7 @@ fn combine(op: Operator, a: &Sample, b: &Sample, return_bool: bool) -> Option<Sa
     }
 }
 
-/// The vector with the sign changed.
+/// Negates every sample and drops the metric name.
 pub(super) fn negate(mut columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
     for column in &mut columns {
         for value in column.values.iter_mut().flatten() {
@@ -157,7 +158,7 @@ fn with_scalar(
     scalar: &[f64],
     scalar_first: bool,
     return_bool: bool,
-    misfits: &mut Misfits,
+    mismatches: &mut TypeMismatches,
 ) -> Result<Vec<Column>, QueryError> {
     let of = |step: usize, value: f64| {
         let (a, b) = if scalar_first { (scalar[step], value) } else { (value, scalar[step]) };
@@ -174,7 +175,7 @@ fn with_scalar(
         return super::without_names(vector);
     }
     if vector.iter().any(|column| !column.histograms.is_empty()) {
-        misfits.insert(if scalar_first { ("float", "histogram") } else { ("histogram", "float") });
+        mismatches.insert(if scalar_first { ("float", "histogram") } else { ("histogram", "float") });
     }
     if !keeps_name(op, return_bool) {
         return map_steps(vector, of);
@@ -188,7 +189,7 @@ fn with_scalar(
     Ok(super::drop_empty(vector))
 }
 
-/// Numbers for the match groups of both sides: equal keys, equal numbers.
+/// The match group id of each series in both operands. Series with equal matching labels share an id.
 struct Groups {
     lhs: Vec<usize>,
     rhs: Vec<usize>,
@@ -245,10 +246,10 @@ fn matched(
     rhs: &[Column],
     matching: &Matching,
     when: &Timeline,
-    misfits: &mut Misfits,
+    mismatches: &mut TypeMismatches,
 ) -> Result<Vec<Column>, QueryError> {
     let groups = Groups::new(lhs, rhs, matching);
-    // The "many" side drives; the other has at most one series a group and step.
+    // Iterate over the "many" side. The other side has at most one series per group and step.
     let swapped = matching.side == Side::Right;
     let (many, many_groups, one, one_groups) =
         if swapped { (rhs, &groups.rhs, lhs, &groups.lhs) } else { (lhs, &groups.lhs, rhs, &groups.rhs) };
@@ -276,7 +277,7 @@ fn matched(
             let other_value = one[other].at(step).expect("a partner has a value at this step");
             let (a, b) = if swapped { (other_value, value) } else { (value, other_value) };
             if !fits(op, &a, &b) {
-                misfits.insert((type_of(&a), type_of(&b)));
+                mismatches.insert((type_of(&a), type_of(&b)));
             }
             let Some(result) = combine(op, &a, &b, matching.return_bool) else { continue };
             if matching.side == Side::Neither && std::mem::replace(&mut taken[group], true) {

@@ -9,8 +9,8 @@ use super::super::labels::Labels;
 use super::{Column, Evaluator, Timeline, Value, drop_empty, map, map_steps, native, without_names};
 use crate::QueryError;
 
-/// True when a function can be evaluated as a call. Functions of range vectors, `absent` and `timestamp` of a selector
-/// have nodes of their own.
+/// Returns whether `name` is supported as a `Node::Call`. Range vector functions, `absent`, and `timestamp`
+/// of a selector have their own node types.
 pub(crate) fn is_function(name: &str) -> bool {
     const OTHERS: [&str; 15] = [
         "clamp",
@@ -64,7 +64,7 @@ fn math(name: &str) -> Option<fn(f64) -> f64> {
     })
 }
 
-/// Functions of a time in seconds since the Unix epoch, in UTC.
+/// Looks up a date function such as `hour`. Date functions take Unix seconds and use UTC.
 fn date(name: &str) -> Option<fn(f64) -> f64> {
     // The Gregorian calendar repeats every 400 years, which extends chrono's range to every `i64`.
     const CYCLE_SECONDS: i64 = 146_097 * 86_400;
@@ -181,7 +181,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// Go's `math.Max`: infinite where either is +Inf, else NaN where either is NaN.
+/// Go's `math.Max`: +Inf if either argument is +Inf, otherwise NaN if either is NaN.
 fn at_least(value: f64, low: f64) -> f64 {
     if value == f64::INFINITY || low == f64::INFINITY {
         return f64::INFINITY;
@@ -189,7 +189,7 @@ fn at_least(value: f64, low: f64) -> f64 {
     if value.is_nan() || low.is_nan() { f64::NAN } else { value.max(low) }
 }
 
-/// Go's `math.Min`: infinite where either is -Inf, else NaN where either is NaN.
+/// Go's `math.Min`: -Inf if either argument is -Inf, otherwise NaN if either is NaN.
 fn at_most(value: f64, high: f64) -> f64 {
     if value == f64::NEG_INFINITY || high == f64::NEG_INFINITY {
         return f64::NEG_INFINITY;
@@ -197,7 +197,7 @@ fn at_most(value: f64, high: f64) -> f64 {
     if value.is_nan() || high.is_nan() { f64::NAN } else { value.min(high) }
 }
 
-/// The value of the only series at a step, else NaN.
+/// Implements `scalar()`: the value at `step` if exactly one series has one, otherwise NaN.
 fn only_value(columns: &[Column], step: usize) -> f64 {
     let mut present = columns.iter().filter_map(|column| column.values[step]);
     match (present.next(), present.next()) {
@@ -206,7 +206,7 @@ fn only_value(columns: &[Column], step: usize) -> f64 {
     }
 }
 
-/// Series of an instant query by value, with NaN last; a range query has no order of its own.
+/// Sorts the series of an instant query by value, with NaN last. Range query results are not sorted.
 fn sorted(
     columns: Vec<Column>,
     when: &Timeline,

@@ -1,5 +1,5 @@
-//! `histogram_quantile` and `histogram_fraction`; over classic buckets here (Prometheus, promql/quantile.go,
-//! BucketQuantile).
+//! `histogram_quantile` and `histogram_fraction`, including the algorithms for classic histograms
+//! (`BucketQuantile` in Prometheus' `promql/quantile.go`).
 
 use std::collections::HashMap;
 
@@ -7,13 +7,13 @@ use super::super::labels::{Labels, METRIC_NAME};
 use super::{Column, Evaluator, Timeline, drop_empty, native, without_names};
 use crate::QueryError;
 
-/// Differences between buckets below this share are rounding, not observations.
+/// Relative differences between bucket counts below this threshold are treated as rounding errors.
 const SMALL_DELTA: f64 = 1e-12;
 
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     upper_bound: f64,
-    /// Observations up to the bound.
+    /// Cumulative number of observations up to the bucket's upper bound.
     count: f64,
 }
 
@@ -76,7 +76,8 @@ impl Evaluator<'_> {
         without_names(drop_empty(results))
     }
 
-    /// Classic histograms by their labels, each with its buckets and their bounds.
+    /// Groups `le` bucket series into classic histograms: (labels without `le`, list of (upper bound,
+    /// series)).
     fn classic(&mut self, columns: Vec<Column>) -> Vec<(Labels, Vec<(f64, Column)>)> {
         let mut places: HashMap<Labels, usize> = HashMap::new();
         let mut histograms: Vec<(Labels, Vec<(f64, Column)>)> = Vec::new();
@@ -100,7 +101,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// Columns with floats, and columns with native histograms.
+/// Splits series into (float series, native histogram series).
 fn split(columns: Vec<Column>) -> (Vec<Column>, Vec<Column>) {
     let (mut floats, mut native) = (Vec::new(), Vec::new());
     for mut column in columns {
@@ -116,7 +117,7 @@ fn split(columns: Vec<Column>) -> (Vec<Column>, Vec<Column>) {
     (floats, native)
 }
 
-/// The buckets that have a value at a step; `None` when none has.
+/// Fills `buckets` with the buckets that have a value at `step`. Returns `None` if there are none.
 fn present(parts: &[(f64, Column)], step: usize, buckets: &mut Vec<Bucket>) -> Option<()> {
     buckets.clear();
     buckets.extend(parts.iter().filter_map(|(upper_bound, column)| {
@@ -129,7 +130,8 @@ fn parse_bound(text: &str) -> Option<f64> {
     text.parse().ok()
 }
 
-/// The quantile, and whether buckets had to be made monotonic. `buckets` are not empty and sorted by bound.
+/// Returns the `q`-quantile and whether the counts had to be made monotonic. `buckets` must be non-empty and
+/// sorted by bound.
 fn bucket_quantile(q: f64, buckets: &mut Vec<Bucket>) -> (f64, bool) {
     if q.is_nan() {
         return (f64::NAN, false);
@@ -165,7 +167,7 @@ fn bucket_quantile(q: f64, buckets: &mut Vec<Bucket>) -> (f64, bool) {
     (lower_bound + (bucket.upper_bound - lower_bound) * (rank / count), forced)
 }
 
-/// Joins buckets whose bounds are equal as numbers and were different as text.
+/// Merges buckets whose `le` labels differ as text but are numerically equal.
 fn coalesce(buckets: &mut Vec<Bucket>) {
     buckets.dedup_by(|next, kept| {
         let same = next.upper_bound == kept.upper_bound;
@@ -176,8 +178,8 @@ fn coalesce(buckets: &mut Vec<Bucket>) {
     });
 }
 
-/// The share of observations between two values (Prometheus, promql/quantile.go, BucketFraction). `buckets` are not
-/// empty and sorted by bound.
+/// Returns the fraction of observations between `lower` and `upper` (`BucketFraction` in Prometheus'
+/// `promql/quantile.go`). `buckets` must be non-empty and sorted by bound.
 fn bucket_fraction(lower: f64, upper: f64, buckets: &mut Vec<Bucket>) -> f64 {
     if buckets[buckets.len() - 1].upper_bound != f64::INFINITY {
         return f64::NAN;
@@ -198,7 +200,7 @@ fn bucket_fraction(lower: f64, upper: f64, buckets: &mut Vec<Bucket>) -> f64 {
                 return rank;
             }
             if bucket.upper_bound > value {
-                // Of a bucket without a lower bound it is not known where its observations are.
+                // Cannot interpolate within a bucket that has no lower bound.
                 return match lower_bound == f64::NEG_INFINITY {
                     true => bucket.count,
                     false => {
@@ -214,7 +216,7 @@ fn bucket_fraction(lower: f64, upper: f64, buckets: &mut Vec<Bucket>) -> f64 {
     (below(upper).min(count) - below(lower).min(count)) / count
 }
 
-/// Raises counts that are less than those of lower buckets, and says whether one was so by more than rounding.
+/// Makes cumulative counts non-decreasing. Returns whether any correction was larger than a rounding error.
 fn make_monotonic(buckets: &mut [Bucket]) -> bool {
     let mut forced = false;
     let mut previous = buckets[0].count;
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_fall_are_raised() {
+    fn non_monotonic_counts_are_corrected() {
         let buckets = [(1.0, 10.0), (2.0, 8.0), (f64::INFINITY, 20.0)];
         assert_eq!(quantile(0.5, &buckets), (1.0, true));
         let rounding = [(1.0, 10.0), (2.0, 10.0 - 1e-13), (f64::INFINITY, 20.0)];

@@ -1,16 +1,16 @@
 //! `rate`, `increase` and `delta`.
 //!
-//! Prometheus guesses what happened before the first sample of a window and after the last one, and so do these, for
-//! counters that were there before. OpenTelemetry says more: a counter's points name the time at which it began from
-//! zero, and increments the time in which they came about. Where that is known, nothing is guessed but the part of the
-//! time after the last point.
+//! For counters that started before the window, these extrapolate to both window boundaries, as Prometheus
+//! does. OpenTelemetry carries more information: cumulative points have the time at which the counter started
+//! from zero, and delta points have the interval that they cover. When that information applies, only the
+//! time after the last point is extrapolated.
 
 use std::sync::Arc;
 
 use super::super::native::NativeHistogram;
 use super::select::Window;
 
-/// The function that is asked for.
+/// Which of `rate`, `increase` and `delta` to compute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Rate,
@@ -19,13 +19,14 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// True for functions of counters, which know that less is a restart.
+    /// Returns whether the function treats a decrease as a counter reset.
     fn counts(self) -> bool {
         self != Change::Delta
     }
 }
 
-/// The change of floats over a window; `None` where one sample says nothing.
+/// Computes `rate`, `increase` or `delta` over a window of floats. Returns `None` if there are too few
+/// samples.
 pub(super) fn change(window: &Window<'_>, kind: Change) -> Option<f64> {
     let change = match known(window, kind) {
         Some(change) => change,
@@ -34,7 +35,7 @@ pub(super) fn change(window: &Window<'_>, kind: Change) -> Option<f64> {
             let last = values.len().checked_sub(1).filter(|last| *last > 0)?;
             let mut difference = values[last] - values[0];
             if kind.counts() {
-                // One after the other, as what is lost to an overflow depends on the order.
+                // Add the resets one at a time, because floating-point overflow depends on the order.
                 difference = window.restarts().fold(difference, |sum, at| sum + values[at - 1]);
             }
             let first = if kind.counts() { values[0] } else { f64::NAN };
@@ -44,7 +45,8 @@ pub(super) fn change(window: &Window<'_>, kind: Change) -> Option<f64> {
     Some(if kind == Change::Rate { change / window.seconds() } else { change })
 }
 
-/// The change of histograms over a window that has nothing else (Prometheus, promql/functions.go, histogramRate).
+/// Computes `rate`, `increase` or `delta` over a window of only native histograms (`histogramRate` in
+/// Prometheus' `promql/functions.go`).
 pub(super) fn change_native(
     window: &Window<'_>,
     histograms: &[&Arc<NativeHistogram>],
@@ -64,7 +66,7 @@ pub(super) fn change_native(
     };
     let mut difference = samples[last].clone();
     let first_reset = kind.counts() && restarted(1);
-    // What a reset takes back need not be looked at, whatever its resolution.
+    // If a reset follows the first sample, ignore that sample and its resolution.
     if !first_reset {
         difference.add(samples[0], -1.0);
     }
@@ -92,8 +94,8 @@ pub(super) fn change_native(
     Some(difference)
 }
 
-/// The change where it is known from when on each value came about: of increments, and of a counter that was born in
-/// the window. `None` where it has to be guessed.
+/// Computes the change from start timestamps, for delta series and for counters that started inside the
+/// window. Returns `None` for other series, which need Prometheus-style extrapolation.
 fn known(window: &Window<'_>, kind: Change) -> Option<f64> {
     let (times, values) = (window.times, window.values);
     let birth_ms = window.born_before(0).filter(|_| kind.counts());
@@ -101,12 +103,12 @@ fn known(window: &Window<'_>, kind: Change) -> Option<f64> {
         return None;
     }
     let seconds = |from_ms: i64, to_ms: i64| (to_ms - from_ms) as f64 / 1000.0;
-    // The time in which the first value came about: what is not known is taken to be like the next one.
+    // Start of the first value's interval. If unknown, assume that it is as long as the next interval.
     let from_ms = birth_ms
         .or_else(|| window.before.map(|before| before.time_ms))
         .or_else(|| times.get(1).map(|next_ms| times[0] - (next_ms - times[0])));
     let first = values[0] - window.before.filter(|_| window.delta).map_or(0.0, |before| before.value);
-    // Times are cut to milliseconds, so one of them before the window is none.
+    // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.
     let cut_ms = from_ms.filter(|from_ms| *from_ms + 1 < window.start_ms);
     let inside =
         cut_ms.map_or(1.0, |from_ms| seconds(window.start_ms, times[0]) / seconds(from_ms, times[0]));
@@ -117,7 +119,8 @@ fn known(window: &Window<'_>, kind: Change) -> Option<f64> {
     };
     let total = first * inside + (1..values.len()).map(amount).sum::<f64>();
 
-    // After the last value it goes on as steadily as it did: a single event stays one.
+    // Extrapolate past the last sample with the smaller of the last two slopes, so a single event is not
+    // inflated.
     let last = values.len() - 1;
     let slope = |at: usize| {
         let from_ms = if at == 0 { from_ms } else { Some(times[at - 1]) };
@@ -140,9 +143,10 @@ fn known(window: &Window<'_>, kind: Change) -> Option<f64> {
     Some(total + rest * to_end)
 }
 
-/// The factor that extends a difference between the first and the last sample to the window's ends, unless the series
-/// seems to begin or end inside, and for counters not beyond where they would be zero (Prometheus,
-/// promql/functions.go, extrapolatedRate). `first` is the first value of a counter, NaN for what may be below zero.
+/// Returns the factor that extrapolates the difference between the first and last samples to the window
+/// boundaries (`extrapolatedRate` in Prometheus' `promql/functions.go`). It is limited if the series seems to
+/// start or end inside the window, or a counter would go below zero. `first` is a counter's first value, or
+/// NaN for gauges.
 fn extrapolation(window: &Window<'_>, first: f64, difference: f64) -> f64 {
     let times = window.times;
     let last = times.len() - 1;

@@ -1,4 +1,4 @@
-//! `info()`: series with what their resources say of themselves, without a join to write.
+//! `info()`: adds resource attributes to series without an explicit join.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,8 +8,9 @@ use super::super::translate::{INSTANCE, JOB};
 use super::{Column, Timeline, unite};
 use crate::QueryError;
 
-/// Gives each series the labels of the info series with the same `job` and `instance`, at each step. Labels that a
-/// series has stay. Without such an info series it stays as it is, unless a label is demanded.
+/// At each step, adds to each series the labels of the info series with the same `job` and `instance`.
+/// Existing labels are kept. A series without a matching info series is unchanged, or dropped if info labels
+/// are required.
 pub(super) fn enrich(
     base: Vec<Column>,
     infos: &[Column],
@@ -33,7 +34,7 @@ pub(super) fn enrich(
             continue;
         }
         let target = by_target.get(&identity(&column.labels)).map_or(&[][..], Vec::as_slice);
-        // One series becomes several when what its resource says changes.
+        // A series splits into several when its resource attributes change.
         let mut places: HashMap<Vec<usize>, usize> = HashMap::new();
         for step in (0..when.steps()).filter(|step| column.is_at(*step)) {
             let there: Vec<usize> = (0..target.len()).filter(|info| target[*info].is_at(step)).collect();

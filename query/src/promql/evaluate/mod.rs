@@ -1,5 +1,5 @@
-//! Evaluation at the front: every expression for all steps at once, so that label work is done once a series and not
-//! once a step.
+//! PromQL evaluation on the front. Each expression is evaluated for all steps at once, so labels are
+//! processed once per series instead of once per step.
 
 mod aggregate;
 mod binary;
@@ -30,7 +30,7 @@ use super::{Histograms, LeafReply, is_stale};
 use crate::{Limits, QueryError};
 pub(crate) use functions::is_function;
 
-/// The answer to a query. Times are milliseconds since the Unix epoch.
+/// The result data of a PromQL query. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Data {
     Scalar {
@@ -41,17 +41,17 @@ pub enum Data {
         time_ms: i64,
         value: String,
     },
-    /// The result of an instant query, in the order that `sort` and `topk` give, else by labels where the expression
-    /// keeps that.
+    /// An instant vector. Ordered by value for `sort` and `topk`, otherwise by labels if the expression
+    /// preserves that order.
     Vector {
         time_ms: i64,
         samples: Vec<(Labels, Sample)>,
     },
-    /// Series in order of labels.
+    /// A range result, with series sorted by labels.
     Matrix(Vec<MatrixSeries>),
 }
 
-/// One series with its samples in order of time.
+/// A series of a range result, with (Unix milliseconds, value) samples in time order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MatrixSeries {
     pub labels: Labels,
@@ -59,24 +59,24 @@ pub struct MatrixSeries {
     pub histograms: Vec<(i64, Arc<NativeHistogram>)>,
 }
 
-/// One value of a series.
+/// A sample value: a float or a native histogram.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Sample {
     Float(f64),
     Histogram(Arc<NativeHistogram>),
 }
 
-/// The answer, with warnings and hints for the asker.
+/// A query result with its annotations for the client.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub data: Data,
-    /// Reasons why the answer may be wrong.
+    /// Warnings that the result may be incorrect.
     pub warnings: BTreeSet<String>,
-    /// Hints at parts of the query that look unintended.
+    /// Informational annotations about likely mistakes in the query.
     pub infos: BTreeSet<String>,
 }
 
-/// Warnings and hints of an evaluation.
+/// Warning and info annotations collected during evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Notes {
     pub(crate) warnings: BTreeSet<String>,
@@ -93,11 +93,13 @@ impl Notes {
     }
 }
 
-/// Merges the leaves' replies to [`Plan::leaf_request`] and computes the answer. `None` where they do not suffice: then
-/// the replies to [`Plan::sample_request`] do. Blocks and computes: not for the reactor. `budget` serves to cancel.
+/// Merges the leaves' replies to [`Plan::leaf_request`] and evaluates the query. Returns `None` if the
+/// pushed-down results are unusable; the caller must then retry with [`Plan::sample_request`]. Blocking: do
+/// not call it on an async runtime thread. `budget` tracks memory and cancellation.
 ///
-/// Errors: [`crate::QueryErrorKind::BadQuery`] where the data do not allow the operation (as many-to-many matching),
-/// [`crate::QueryErrorKind::Limit`], [`crate::QueryErrorKind::Cancelled`].
+/// # Errors
+/// [`crate::QueryErrorKind::BadQuery`] if the data does not allow an operation (such as many-to-many
+/// matching), [`crate::QueryErrorKind::Limit`] or [`crate::QueryErrorKind::Cancelled`].
 pub fn evaluate(
     plan: &Plan,
     mut replies: Vec<LeafReply>,
@@ -134,7 +136,7 @@ pub fn evaluate(
     Ok(Some(Answer { data, warnings, infos }))
 }
 
-/// What the aggregation that `pushed` was taken from would find of a series.
+/// Evaluates a pushed-down expression for one series at every step, producing the input of its aggregation.
 pub(crate) fn at_steps(pushed: &PushedDown, series: Samples<'_>, notes: &mut Notes) -> Vec<Option<Sample>> {
     let when = &pushed.timeline;
     match pushed.function {
@@ -190,7 +192,7 @@ pub(crate) enum Value {
     Vector(Vec<Column>),
 }
 
-/// Memory of a native histogram, roughly: most have some tens of buckets.
+/// Estimated memory size of a native histogram, which typically has a few dozen buckets.
 const HISTOGRAM_BYTES: usize = 512;
 
 /// One series of an instant vector: for each step a float, a histogram or neither.
@@ -198,7 +200,7 @@ const HISTOGRAM_BYTES: usize = 512;
 pub(crate) struct Column {
     pub(crate) labels: Labels,
     pub(crate) values: Vec<Option<f64>>,
-    /// Histograms by step: as many as `values`, or none at all.
+    /// The histogram at each step. Either empty or as long as `values`.
     pub(crate) histograms: Histograms,
 }
 
@@ -242,7 +244,7 @@ impl Column {
         }
     }
 
-    /// Bytes of its values in memory, roughly.
+    /// Returns the approximate memory size of the series' values in bytes.
     fn bytes(&self) -> usize {
         self.values.len() * size_of::<Option<f64>>() + self.histograms.len() * HISTOGRAM_BYTES
     }
@@ -254,12 +256,12 @@ impl Column {
 
 pub(crate) struct Evaluator<'a> {
     selected: &'a [Vec<Series>],
-    /// What leaves made of the selectors' series, where they did.
+    /// Per-selector results that the leaves evaluated. Empty if the query was not pushed down.
     stepped: &'a [Stepped],
     lookback_ms: i64,
     limits: &'a Limits,
     budget: &'a ScanBudget,
-    /// Memory of the values that are there now.
+    /// Memory reservation for the live intermediate values.
     held: Holding<'a>,
     notes: Notes,
 }
@@ -301,7 +303,7 @@ impl Evaluator<'_> {
             }
             Node::Binary { op, lhs, rhs, matching } => self.binary(*op, lhs, rhs, matching, when)?,
         };
-        // What it was made of is gone.
+        // The node's inputs have been dropped.
         self.held.release(self.held.bytes() - held_before);
         if let Value::Vector(columns) = &value {
             check_limit("samples", columns.len().saturating_mul(when.steps()), self.limits.samples_max)?;
@@ -310,7 +312,7 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    /// Makes columns, each only when the limits have room for it; those without a value are left out.
+    /// Collects the non-empty series, checking the sample and memory limits after each one.
     fn keep(
         &mut self,
         columns: impl Iterator<Item = Column>,
@@ -389,12 +391,12 @@ fn wrong_type(expected: &str) -> QueryError {
     QueryError::bad(format!("expected type {expected}"))
 }
 
-/// Applies a function to all values; the metric's name goes.
+/// Applies `f` to every float sample and drops the metric name.
 pub(crate) fn map(columns: Vec<Column>, f: impl Fn(f64) -> f64) -> Result<Vec<Column>, QueryError> {
     map_steps(columns, |_, value| Some(f(value)))
 }
 
-/// Applies a function of step and value; the metric's name and histograms go.
+/// Applies `f(step, value)` to every float sample. Drops the metric name and all histogram samples.
 pub(crate) fn map_steps(
     mut columns: Vec<Column>,
     f: impl Fn(usize, f64) -> Option<f64>,
@@ -420,7 +422,7 @@ pub(crate) fn drop_empty(mut columns: Vec<Column>) -> Vec<Column> {
     columns
 }
 
-/// Puts series of equal labels together. Two of them may not have values at the same step.
+/// Merges series with identical labels. Fails if two of them have a value at the same step.
 pub(crate) fn unite(columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
     let mut places: HashMap<Labels, usize> = HashMap::with_capacity(columns.len());
     let mut united: Vec<Column> = Vec::with_capacity(columns.len());

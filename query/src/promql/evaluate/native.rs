@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::super::native::{NativeBucket, NativeHistogram};
 use super::{Column, Histograms, sum::Sum};
 
-/// A function of one histogram that gives a number, such as `histogram_count`.
+/// Looks up a function that maps a native histogram to a number, such as `histogram_count`.
 pub(super) fn of_histogram(name: &str) -> Option<fn(&NativeHistogram) -> f64> {
     Some(match name {
         "histogram_count" => |histogram| histogram.count,
@@ -17,7 +17,7 @@ pub(super) fn of_histogram(name: &str) -> Option<fn(&NativeHistogram) -> f64> {
     })
 }
 
-/// Numbers of the histograms of each series; its floats go.
+/// Maps each histogram sample to a float with `f(step, histogram)`. Existing float samples are dropped.
 pub(super) fn map_histograms(
     columns: Vec<Column>,
     f: impl Fn(usize, &NativeHistogram) -> f64,
@@ -31,7 +31,7 @@ pub(super) fn map_histograms(
     columns.into_iter().filter(|column| !column.histograms.is_empty()).map(column).collect()
 }
 
-/// The sum of at least one histogram.
+/// Adds up histograms. Returns `None` if there are none.
 pub(super) fn sum<'a>(
     mut histograms: impl Iterator<Item = &'a Arc<NativeHistogram>>,
 ) -> Option<NativeHistogram> {
@@ -40,7 +40,7 @@ pub(super) fn sum<'a>(
     Some(total)
 }
 
-/// Changes each histogram of a column.
+/// Modifies each histogram of a series in place with `f(step, histogram)`.
 pub(super) fn change(histograms: &mut Histograms, f: impl Fn(usize, &mut NativeHistogram)) {
     for (step, histogram) in histograms.iter_mut().enumerate() {
         if let Some(histogram) = histogram {
@@ -49,7 +49,8 @@ pub(super) fn change(histograms: &mut Histograms, f: impl Fn(usize, &mut NativeH
     }
 }
 
-/// The variance, estimated by the middles of the buckets: geometric, and zero for the zero bucket.
+/// Estimates the variance, representing each bucket by the geometric mean of its bounds (0 for the zero
+/// bucket).
 fn variance(histogram: &NativeHistogram) -> f64 {
     let mean = histogram.sum / histogram.count;
     let mut squares = Sum::default();
@@ -66,7 +67,8 @@ fn variance(histogram: &NativeHistogram) -> f64 {
     squares.total() / histogram.count
 }
 
-/// Buckets in order, where the zero bucket of a histogram with observations of one sign only ends at zero.
+/// Returns the buckets in ascending order. If all observations have the same sign, the zero bucket is clamped
+/// at zero.
 fn one_sided(histogram: &NativeHistogram) -> Vec<NativeBucket> {
     let mut buckets = histogram.buckets();
     let (negative, positive) = (histogram.negative.is_empty(), histogram.positive.is_empty());
@@ -80,7 +82,7 @@ fn one_sided(histogram: &NativeHistogram) -> Vec<NativeBucket> {
     buckets
 }
 
-/// The quantile, interpolated on a logarithmic scale, and linearly in the zero bucket.
+/// Estimates the `q`-quantile. Interpolates logarithmically within a bucket, but linearly in the zero bucket.
 pub(super) fn quantile(q: f64, histogram: &NativeHistogram) -> f64 {
     if q < 0.0 {
         return f64::NEG_INFINITY;
@@ -92,7 +94,7 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram) -> f64 {
         return f64::NAN;
     }
     let mut buckets = one_sided(histogram);
-    // Observations of NaN are in no bucket and make the sum NaN: then ranks are known from below only.
+    // NaN observations are in no bucket and make the sum NaN. Ranks can then only be counted from below.
     let from_below = histogram.sum.is_nan() || q < 0.5;
     if !from_below {
         buckets.reverse();
@@ -125,7 +127,7 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram) -> f64 {
     }
 }
 
-/// The share of observations between two values.
+/// Estimates the fraction of observations between `lower` and `upper`.
 pub(super) fn fraction(lower: f64, upper: f64, histogram: &NativeHistogram) -> f64 {
     if histogram.count == 0.0 || lower.is_nan() || upper.is_nan() {
         return f64::NAN;

@@ -46,8 +46,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// The function's value for one series at each step of `when`, over windows of `range_ms`. `params` has the function's
-/// parameter at each step, where it has one.
+/// Evaluates a range function for one series at each step of `when`, over windows of `range_ms`. `params`
+/// holds the function's scalar argument per step, if it takes one.
 pub(super) fn over_series(
     function: RangeFunction,
     series: &RangeSeries<'_>,
@@ -79,7 +79,7 @@ pub(super) fn over_series(
     })
 }
 
-/// The function's value for a window that is not empty. `step_ms` is the time of the step itself.
+/// Applies a range function to a non-empty window of floats. `step_ms` is the step's unshifted timestamp.
 fn apply(function: RangeFunction, window: &Window<'_>, param: f64, step_ms: i64) -> Option<f64> {
     let values = window.values;
     let pairs = || values.windows(2).map(|pair| (pair[0], pair[1]));
@@ -114,7 +114,7 @@ fn apply(function: RangeFunction, window: &Window<'_>, param: f64, step_ms: i64)
     })
 }
 
-/// The function's value for a window of histograms only, which is not empty.
+/// Applies a range function to a non-empty window that contains only native histograms.
 fn apply_native(
     function: RangeFunction,
     window: &Window<'_>,
@@ -182,7 +182,7 @@ fn instantaneous(window: &Window<'_>, rate: bool) -> Option<f64> {
     (seconds > 0.0).then(|| increase / seconds)
 }
 
-/// Slope a second and value at `at_ms` of the least-squares line.
+/// Fits a least-squares line and returns its slope per second and its value at `at_ms`.
 fn regression(window: &Window<'_>, at_ms: i64) -> (f64, f64) {
     let first = window.values[0];
     if window.values.iter().all(|value| *value == first) {

@@ -1,4 +1,5 @@
-//! Selected series at the steps: the latest sample for instant selectors, windows for ranges.
+//! Evaluates selectors at each step: the latest sample for instant selectors, a window of samples for range
+//! selectors.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use super::super::native::NativeHistogram;
 use super::{Column, Data, Evaluator, MatrixSeries, Sample, Series, Timeline, is_stale};
 use crate::QueryError;
 
-/// The latest sample in the lookback of each step, unless it is a stale marker.
+/// Evaluates an instant selector: at each step, the latest sample within the lookback, unless it is a stale
+/// marker.
 pub(super) fn instant(
     series: &[Series],
     lookback_ms: i64,
@@ -21,7 +23,7 @@ pub(super) fn instant(
     })
 }
 
-/// As [`instant`], for one series.
+/// Evaluates an instant selector for a single series; see [`instant`].
 pub(super) fn latest_samples<'a>(
     series: Samples<'a>,
     lookback_ms: i64,
@@ -35,7 +37,7 @@ pub(super) fn latest_samples<'a>(
     })
 }
 
-/// The times of the samples that [`instant`] gives, in seconds.
+/// Returns the timestamps, in seconds, of the samples that [`instant`] selects.
 pub(super) fn timestamps(
     series: &[Series],
     lookback_ms: i64,
@@ -70,34 +72,35 @@ pub(super) struct RangeSeries<'a> {
     pub(super) labels: Cow<'a, super::Labels>,
     pub(super) times: Cow<'a, [i64]>,
     pub(super) values: Cow<'a, [f64]>,
-    /// Histograms: as many as `values`, or none at all.
+    /// The native histogram of each sample. Either empty or as long as `values`.
     pub(super) histograms: Cow<'a, [Option<Arc<NativeHistogram>>]>,
-    /// True when the values are sums of increments.
+    /// Whether the values are running totals of a delta-temporality series.
     pub(super) delta: bool,
-    /// Times at which a counter began from zero, in order.
+    /// Sorted times at which the counter started from zero.
     pub(super) births: Cow<'a, [i64]>,
-    /// The samples before which a counter began anew, in order: found once, since windows overlap.
+    /// Sorted indexes of the samples that follow a counter reset. Precomputed because windows overlap.
     restarts: Vec<usize>,
 }
 
-/// The samples in `(start, end]` of one step.
+/// The samples of a series in the range `(start, end]` of one step.
 pub(super) struct Window<'a> {
     pub(super) times: &'a [i64],
     pub(super) values: &'a [f64],
-    /// Histograms: as many as `values`, or none at all.
+    /// The native histogram of each sample. Either empty or as long as `values`.
     pub(super) histograms: &'a [Option<Arc<NativeHistogram>>],
     pub(super) start_ms: i64,
     pub(super) end_ms: i64,
     pub(super) step: usize,
-    /// True when the values are sums of increments.
+    /// Whether the values are running totals of a delta-temporality series.
     pub(super) delta: bool,
-    /// The last sample before the window, where one was read.
+    /// The last sample before the window, if one was fetched.
     pub(super) before: Option<Before<'a>>,
-    /// Times in the window at which a counter began from zero.
+    /// Times within the window at which the counter started from zero.
     pub(super) births: &'a [i64],
-    /// The samples of the series before which a counter began anew, those after the first of the window.
+    /// Indexes (into the series) of the window's samples that follow a counter reset, excluding its first
+    /// sample.
     restarts: &'a [usize],
-    /// The place of the window's first sample in the series.
+    /// Index of the window's first sample in the series.
     first: usize,
 }
 
@@ -114,7 +117,8 @@ impl Window<'_> {
         (self.end_ms - self.start_ms) as f64 / 1000.0
     }
 
-    /// The time in the window, between the sample at `at` and the one before, at which a counter began from zero.
+    /// Returns the counter start time that lies between sample `at` and the previous sample (or window
+    /// start), if any.
     pub(super) fn born_before(&self, at: usize) -> Option<i64> {
         let after_ms = at.checked_sub(1).map(|before| self.times[before]);
         let between =
@@ -122,18 +126,20 @@ impl Window<'_> {
         self.births.iter().rev().find(between).copied()
     }
 
-    /// The samples of the window, without the first, before which a counter began anew.
+    /// Returns the window-relative indexes of the samples that follow a counter reset, excluding the first
+    /// sample.
     pub(super) fn restarts(&self) -> impl Iterator<Item = usize> {
         self.restarts.iter().map(|at| at - self.first)
     }
 
-    /// True when a counter began anew between the sample at `at` and the one before.
+    /// Returns whether the counter was reset between sample `at` and the previous sample.
     pub(super) fn restarted(&self, at: usize) -> bool {
         self.restarts.binary_search(&(at + self.first)).is_ok()
     }
 }
 
-/// The samples before which a counter began anew: with a smaller value, or by a birth after the sample before.
+/// Returns the indexes of the samples that follow a counter reset, detected by a decrease or by a new start
+/// time.
 fn restarts(times: &[i64], values: &[f64], births: &[i64]) -> Vec<usize> {
     let mut births = births.iter().copied().peekable();
     let mut is_born = |after_ms: i64, before_ms: i64| {
@@ -207,7 +213,7 @@ impl<'a> RangeSeries<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    /// The series of a range vector, for all steps.
+    /// Evaluates a range selector or subquery into series that cover all steps.
     pub(super) fn range_series(
         &mut self,
         range: &Range,
@@ -245,7 +251,7 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// The samples of a range vector themselves, at the only step of an instant query.
+    /// Returns the raw samples for an instant query whose expression is a range vector.
     pub(super) fn raw_range(&mut self, range: &Range, when: &Timeline) -> Result<Data, QueryError> {
         let mut matrix = Vec::new();
         for series in self.range_series(range, when)? {

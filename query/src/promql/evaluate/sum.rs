@@ -1,4 +1,4 @@
-//! Sums, means, variances and quantiles with the precision that Prometheus has.
+//! Sums, means, variances and quantiles with the same numerical precision as Prometheus.
 
 /// A compensated sum (Kahan and Neumaier).
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,7 +20,7 @@ impl Sum {
         self.sum = sum;
     }
 
-    /// The mean of `count` values: `value`, and the others, whose mean this is.
+    /// Treats `self` as the mean of `count - 1` values and returns the mean including `value`.
     fn mean_with(self, value: f64, count: f64) -> Sum {
         let kept = (count - 1.0) / count;
         let mut mean = Sum { sum: kept * self.sum, compensation: kept * self.compensation };
@@ -39,8 +39,8 @@ pub(super) fn sum(values: impl Iterator<Item = f64>) -> f64 {
     sum.total()
 }
 
-/// The mean, by the sum for as long as it does not overflow, then by running means (Prometheus, promql/functions.go,
-/// funcAvgOverTime).
+/// Computes the mean from the sum, switching to an incremental mean if the sum overflows (`funcAvgOverTime`
+/// in Prometheus' `promql/functions.go`).
 pub(super) fn mean(values: &[f64]) -> f64 {
     let mut sum = Sum::default();
     for (before, value) in values.iter().enumerate() {
@@ -86,12 +86,12 @@ pub(super) fn quantile(q: f64, mut values: Vec<f64>) -> f64 {
     values[lower] * (1.0 - weight) + values[upper] * weight
 }
 
-/// The lesser of two, where anything is less than NaN.
+/// Returns the smaller value, ignoring NaN unless both are NaN.
 pub(super) fn min(a: f64, b: f64) -> f64 {
     if b < a || a.is_nan() { b } else { a }
 }
 
-/// The greater of two, where anything is greater than NaN.
+/// Returns the larger value, ignoring NaN unless both are NaN.
 pub(super) fn max(a: f64, b: f64) -> f64 {
     if b > a || a.is_nan() { b } else { a }
 }

@@ -1,4 +1,4 @@
-//! Numbers over time of spans that a few columns tell all about: no span is made.
+//! Fast path for TraceQL metrics queries that need only a few span columns. No spans are materialized.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,14 +14,14 @@ use crate::traceql::fields::Subject;
 use crate::traceql::{candidates, scope_of};
 use crate::{LeafContext, QueryError};
 
-/// Counts in one leaf's spans; `None` where their columns alone do not tell.
+/// Computes a leaf's partial aggregates from span columns. Returns `None` if the fast path does not apply.
 pub(super) fn leaf(
     context: &LeafContext<'_>,
     request: &MetricsRequest,
 ) -> Result<Option<MetricsReply>, QueryError> {
-    let is_told = request.by.iter().all(is_in_columns)
+    let is_columnar = request.by.iter().all(is_in_columns)
         && request.of.as_ref().is_none_or(|field| *field == Field::Duration);
-    let Some(condition) = candidates::exact(&request.query).filter(|_| is_told) else { return Ok(None) };
+    let Some(condition) = candidates::exact(&request.query).filter(|_| is_columnar) else { return Ok(None) };
     let mut counter =
         Counter { context, request, groups: BTreeMap::new(), summaries: HashMap::new(), spans: 0, traces: 0 };
     let mut failed = None;
@@ -54,9 +54,9 @@ fn is_in_columns(field: &Field) -> bool {
 struct Counter<'a> {
     context: &'a LeafContext<'a>,
     request: &'a MetricsRequest,
-    /// The number of each group.
+    /// Maps each grouping key to its group id.
     groups: BTreeMap<Group, usize>,
-    /// By group and interval.
+    /// The aggregates per (group id, interval index).
     summaries: HashMap<(usize, u32), Summary>,
     spans: u64,
     traces: u64,
@@ -67,7 +67,7 @@ impl Counter<'_> {
         self.spans += columns.stream.len() as u64;
         self.traces += columns.trace_count;
         let is_by_name = self.request.by.contains(&Field::Name);
-        // Groups of a page, by what they can depend on.
+        // Per-page cache of group ids, keyed by every column that can affect the group.
         let mut known: HashMap<(usize, usize, u8, u8), usize> = HashMap::new();
         for (row, start_unix_nano) in columns.start_unix_nano.iter().enumerate() {
             let Some(interval) = self.request.intervals.of(*start_unix_nano) else { continue };

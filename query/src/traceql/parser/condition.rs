@@ -1,6 +1,6 @@
-//! Conditions on one span: what stands between the curly brackets.
+//! Parses span conditions: the expressions inside `{ … }`.
 
-use super::fields::{NOT_BUILT, intrinsic};
+use super::fields::{UNSUPPORTED, intrinsic};
 use super::{Parser, error_at};
 use crate::QueryError;
 use crate::traceql::ast::{
@@ -9,29 +9,29 @@ use crate::traceql::ast::{
 use crate::traceql::item::{Item, constant};
 use crate::traceql::lexer::Token;
 
-/// A part of a condition, whose type says what can be done with it.
+/// A parsed subexpression of a span condition. The variant determines which operators apply to it.
 #[derive(Debug)]
 pub(super) enum Operand {
     Value(SpanValue),
-    /// An attribute that stands alone is true where its value is; `!` before it asks for false. Neither holds for a
-    /// span that lacks it.
+    /// A bare attribute and the boolean it must equal: `.a` tests for true and `!.a` for false. Neither
+    /// matches a span without the attribute.
     Truth(Field, bool),
     Nil,
     Condition(Expr),
-    /// What is not written to its end yet.
+    /// An incomplete condition in a query that is still being typed.
     Unfinished,
 }
 
 impl Parser {
-    /// A whole condition.
+    /// Parses a complete span condition.
     pub(super) fn condition(&mut self) -> Result<Expr, QueryError> {
         let at = self.at();
         let operand = self.conditions()?;
         holds(operand, at)
     }
 
-    /// Comparisons with `&&` and `||` between them; a single operand stays what it is, so that brackets can stand
-    /// around all of them.
+    /// Parses comparisons joined by `&&` and `||`. A single operand is returned unchanged, so any operand can
+    /// be parenthesized.
     fn conditions(&mut self) -> Result<Operand, QueryError> {
         let at = self.at();
         let first = self.comparison_or_unfinished()?;
@@ -60,11 +60,11 @@ impl Parser {
         Ok(Operand::Condition(left))
     }
 
-    /// A comparison. One that is not finished is passed over, where that is no error.
+    /// Parses a comparison. In autocompletion mode, skips an incomplete comparison instead of failing.
     fn comparison_or_unfinished(&mut self) -> Result<Operand, QueryError> {
         let comparison = self.comparison();
         let Some(before) = self.unfinished else { return comparison };
-        // An attribute alone is a name that is being typed, more often than a condition.
+        // A bare attribute is more likely a partly typed name than a condition.
         let is_whole = matches!(comparison, Ok(Operand::Condition(_) | Operand::Unfinished));
         if self.pass_over_condition() || !is_whole {
             self.unfinished = Some(before + 1);
@@ -81,7 +81,7 @@ impl Parser {
         compare(left, op, right, at).map(Operand::Condition)
     }
 
-    /// Operands with arithmetic between them, as far as its operators bind tighter than `binding`.
+    /// Parses an arithmetic expression whose operators have a precedence above `binding`.
     pub(super) fn computed(&mut self, binding: u8) -> Result<Operand, QueryError> {
         let at = self.at();
         let mut left = self.operand()?;
@@ -104,7 +104,8 @@ impl Parser {
     ) -> Result<Operand, QueryError> {
         let (left, right) = (number(left, at)?, number(right, at)?);
         if let (Computed::Value(left), Computed::Value(right)) = (&left, &right) {
-            let value = constant(op, left, right).ok_or_else(|| error_at(at, "the result is no number"))?;
+            let value = constant(op, left, right)
+                .ok_or_else(|| error_at(at, "the arithmetic result is undefined or out of range"))?;
             return Ok(Operand::Value(Computed::Value(value)));
         }
         let left = Box::new(self.deepened(left)?);
@@ -138,7 +139,7 @@ impl Parser {
                 self.next += 1;
                 let before = self.unfinished;
                 let inner = self.nested(Parser::operand)?;
-                // The opposite of a part of a condition would say more than the whole.
+                // Negating a partly skipped condition would exclude spans that the full condition matches.
                 if self.unfinished == before { not(inner, at)? } else { Operand::Unfinished }
             }
             Token::Symbol("-") => {
@@ -151,7 +152,7 @@ impl Parser {
     }
 }
 
-/// An arithmetic operator, how tight it binds, and how tight the operators to its right have to bind to come first.
+/// Returns an arithmetic operator with its left and right binding powers.
 pub(super) fn arithmetic_op(symbol: &str) -> Option<(ArithmeticOp, u8, u8)> {
     Some(match symbol {
         "+" => (ArithmeticOp::Add, 1, 1),
@@ -159,7 +160,7 @@ pub(super) fn arithmetic_op(symbol: &str) -> Option<(ArithmeticOp, u8, u8)> {
         "*" => (ArithmeticOp::Mul, 2, 2),
         "/" => (ArithmeticOp::Div, 2, 2),
         "%" => (ArithmeticOp::Mod, 2, 2),
-        // Groups to the right.
+        // Right-associative.
         "^" => (ArithmeticOp::Pow, 3, 2),
         _ => return None,
     })
@@ -194,12 +195,12 @@ fn word_operand(word: &str, at: usize) -> Result<Operand, QueryError> {
         "true" => value(Value::Bool(true)),
         "false" => value(Value::Bool(false)),
         "nil" => Ok(Operand::Nil),
-        NOT_BUILT => Err(QueryError::not_supported(format!("the intrinsic {word}"))),
+        UNSUPPORTED => Err(QueryError::not_supported(format!("the intrinsic {word}"))),
         _ => Err(error_at(at, format!("unknown identifier {word:?}; an attribute is written .{word}"))),
     }
 }
 
-/// The condition that an operand is.
+/// Converts an operand to a predicate. Fails if it is not boolean.
 fn holds(operand: Operand, at: usize) -> Result<Expr, QueryError> {
     match operand {
         Operand::Condition(expr) => Ok(expr),
@@ -217,7 +218,7 @@ fn not(operand: Operand, at: usize) -> Result<Operand, QueryError> {
     })
 }
 
-/// The value that an operand is.
+/// Converts an operand to a value expression, if it is one.
 fn value(operand: Operand) -> Option<SpanValue> {
     match operand {
         Operand::Value(value) => Some(value),
@@ -226,7 +227,7 @@ fn value(operand: Operand) -> Option<SpanValue> {
     }
 }
 
-/// The operand of arithmetic: a number, or what can be one.
+/// Converts an operand for use in arithmetic. Fails if it cannot be numeric.
 fn number(operand: Operand, at: usize) -> Result<SpanValue, QueryError> {
     let number = value(operand).filter(|value| match value {
         Computed::Arithmetic { .. } => true,
@@ -271,8 +272,8 @@ fn compare(left: Operand, op: Op, right: Operand, at: usize) -> Result<Expr, Que
     }
 }
 
-/// True or false where a comparison of `nestedSetParent` asks for roots or for all other spans: the span itself tells
-/// that, without its trace.
+/// Recognizes `nestedSetParent` comparisons that select roots (`Some(true)`) or non-roots (`Some(false)`).
+/// These can be evaluated without loading the whole trace.
 fn asks_for_roots(op: Op, value: &Value) -> Option<bool> {
     match (op, value) {
         (Op::Lt, Value::Int(0)) | (Op::Eq | Op::Le, Value::Int(-1)) => Some(true),
@@ -293,14 +294,14 @@ fn compare_values(left: SpanValue, op: Op, right: SpanValue, at: usize) -> Resul
         (Computed::Of(field), Computed::Value(value)) => typed(field, op, value, at),
         (Computed::Value(value), Computed::Of(field)) => match op.flipped() {
             Some(op) => typed(field, op, value, at),
-            None => Err(error_at(at, "a regular expression stands on the right side")),
+            None => Err(error_at(at, "a regular expression must be on the right side of =~ or !~")),
         },
-        _ if is_regex => Err(error_at(at, "a regular expression has to be a string")),
+        _ if is_regex => Err(error_at(at, "a regular expression must be a string")),
         (left, right) => Ok(Expr::CompareComputed { left, op, right }),
     }
 }
 
-/// Makes a comparison whose types can match. Tempo refuses the others too, instead of finding nothing.
+/// Type-checks and builds a comparison. Like Tempo, rejects mismatched types instead of returning no results.
 fn typed(field: Field, op: Op, value: Value, at: usize) -> Result<Expr, QueryError> {
     let ordered = matches!(op, Op::Lt | Op::Le | Op::Gt | Op::Ge);
     if let Op::Regex | Op::NotRegex = op {
@@ -311,7 +312,7 @@ fn typed(field: Field, op: Op, value: Value, at: usize) -> Result<Expr, QueryErr
                 };
                 crate::regexp::whole(pattern).map_err(refused)?;
             }
-            _ => return Err(error_at(at, "a regular expression has to be a string")),
+            _ => return Err(error_at(at, "a regular expression must be a string")),
         }
     }
     if ordered && matches!(value, Value::Bool(_) | Value::Status(_) | Value::Kind(_)) {
@@ -342,7 +343,7 @@ fn typed(field: Field, op: Op, value: Value, at: usize) -> Result<Expr, QueryErr
     Ok(Expr::Compare { field, op, value })
 }
 
-/// An id with all its digits: some programs cut off leading zeros, or write capital letters.
+/// Normalizes a hex id to `digits` lowercase digits. Some clients strip leading zeros or use uppercase.
 fn whole_id(id: &str, digits: usize) -> String {
     format!("{:0>digits$}", id.to_ascii_lowercase())
 }

@@ -1,10 +1,10 @@
-//! Names of fields.
+//! Parses the names of TraceQL intrinsics and attributes.
 
 use crate::traceql::ast::{AttributeScope, Field};
 use crate::traceql::lexer::{Token, tokens};
 
-/// Parses what names a field outside a query: `resource.service.name`, `span.x`, `.x`, `status`, `span:name`; any
-/// other text is the key of an attribute of any scope.
+/// Parses a standalone field name such as `resource.service.name`, `span.x`, `.x`, `status` or `span:name`.
+/// Any other text is treated as an unscoped attribute key.
 pub fn parse_field(text: &str) -> Field {
     let parsed = tokens(text).ok().and_then(|tokens| match tokens.as_slice() {
         [(_, Token::Attribute { scope, key })] => Some(Field::Attribute { scope: *scope, key: key.clone() }),
@@ -14,7 +14,7 @@ pub fn parse_field(text: &str) -> Field {
     parsed.unwrap_or_else(|| Field::Attribute { scope: AttributeScope::Any, key: text.to_owned() })
 }
 
-/// The field that an intrinsic's name stands for; `None` for names that are none, or not built.
+/// Looks up an intrinsic by name. Returns `None` if it is unknown or unsupported.
 pub(super) fn intrinsic(name: &str) -> Option<Field> {
     Some(match name {
         "name" | "span:name" => Field::Name,
@@ -43,5 +43,5 @@ pub(super) fn intrinsic(name: &str) -> Option<Field> {
     })
 }
 
-/// The intrinsic that TraceQL has and oteld does not.
-pub(super) const NOT_BUILT: &str = "parent";
+/// The only TraceQL intrinsic that oteld does not support.
+pub(super) const UNSUPPORTED: &str = "parent";

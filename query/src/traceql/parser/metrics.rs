@@ -1,4 +1,4 @@
-//! Queries that make series of numbers out of spans.
+//! Parses TraceQL metrics queries.
 
 use super::condition::comparison_op;
 use super::{Parser, error_at};
@@ -6,10 +6,10 @@ use crate::QueryError;
 use crate::traceql::ast::{Field, MetricsFunction, MetricsQuery, Op, SeriesStage, Spanset};
 use crate::traceql::lexer::Token;
 
-/// Hints that concern how Tempo reads its blocks, and how many examples it shows.
+/// Query hints that are accepted and ignored. They tune Tempo's block reads and exemplar count.
 const HINTS: [&str; 4] = ["exemplars", "most_recent", "sample", "span_sample"];
 
-/// Parses a query of at most `length_max` bytes that ends in a function such as `rate()`.
+/// Parses a TraceQL metrics query, such as `{} | rate()`, of at most `length_max` bytes.
 pub fn parse_metrics(text: &str, length_max: usize) -> Result<MetricsQuery, QueryError> {
     let mut parser = Parser::of_text(text, length_max)?;
     let of = parser.spanset()?;
@@ -37,7 +37,8 @@ impl Parser {
         found
     }
 
-    /// The function that stands here, with its field; `None` where a stage does.
+    /// Parses a metrics function and its field argument. Returns `None` if the next token is not a metrics
+    /// function.
     fn function(&mut self) -> Result<Option<(MetricsFunction, Option<Field>)>, QueryError> {
         let Some(Token::Word(word)) = self.peek().cloned() else { return Ok(None) };
         let function = match word.as_str() {
@@ -78,7 +79,7 @@ impl Parser {
         let number = match self.peek() {
             Some(Token::Int(int)) => *int as f64,
             Some(Token::Float(float)) => *float,
-            // Series of durations are in seconds.
+            // Duration series are reported in seconds.
             Some(Token::Duration(nanos)) => *nanos as f64 / 1e9,
             _ => return Err(self.unexpected("a number")),
         };
@@ -96,14 +97,14 @@ impl Parser {
                 self.next += 1;
                 stages.push(SeriesStage::Having { op, value: self.number()? });
             } else if self.take("|") {
-                stages.push(self.choice_of_series()?);
+                stages.push(self.top_or_bottom_k()?);
             } else {
                 return Ok(stages);
             }
         }
     }
 
-    fn choice_of_series(&mut self) -> Result<SeriesStage, QueryError> {
+    fn top_or_bottom_k(&mut self) -> Result<SeriesStage, QueryError> {
         let is_top = self.take_word("topk");
         if !is_top && !self.take_word("bottomk") {
             return Err(self.unexpected("topk or bottomk"));

@@ -1,4 +1,4 @@
-//! Stages of a pipeline: what follows a `|`.
+//! Parses TraceQL pipeline stages, which follow a `|`.
 
 use super::condition::{arithmetic_op, comparison_op};
 use super::{Operand, Parser, error_at};
@@ -8,7 +8,7 @@ use crate::traceql::ast::{
 };
 use crate::traceql::lexer::Token;
 
-/// Stages that make series of numbers out of spans, for Tempo's API of metrics.
+/// Names of the TraceQL metrics functions, which are not allowed in a search.
 const METRICS: [&str; 12] = [
     "rate",
     "count_over_time",
@@ -57,13 +57,13 @@ impl Parser {
         }
     }
 
-    /// True when a filter stands within the brackets that open here.
+    /// Returns whether the parentheses at the current position enclose a spanset filter.
     fn begins_spanset(&self) -> bool {
         let mut inner = self.tokens[self.next..].iter().map(|(_, token)| token);
         inner.find(|token| **token != Token::Symbol("(")) == Some(&Token::Symbol("{"))
     }
 
-    /// Fields in brackets.
+    /// Parses a parenthesized, comma-separated list of fields.
     pub(super) fn fields(&mut self) -> Result<Vec<Field>, QueryError> {
         self.expect("(")?;
         let mut fields = vec![self.field()?];
@@ -82,7 +82,7 @@ impl Parser {
         }
     }
 
-    /// A field, or what is computed of fields.
+    /// Parses a field or an arithmetic expression over fields.
     fn span_value(&mut self) -> Result<SpanValue, QueryError> {
         let at = self.at();
         match self.computed(0)? {
@@ -92,7 +92,7 @@ impl Parser {
         }
     }
 
-    /// A comparison of numbers that sets of spans have.
+    /// Parses an aggregate filter such as `count() > 2`.
     fn having(&mut self) -> Result<Stage, QueryError> {
         let left = self.set_value(0)?;
         let op = self.symbol().and_then(comparison_op).filter(|op| !matches!(op, Op::Regex | Op::NotRegex));
@@ -101,7 +101,7 @@ impl Parser {
         Ok(Stage::Having { left, op, right: self.set_value(0)? })
     }
 
-    /// Operands with arithmetic between them, as far as its operators bind tighter than `binding`.
+    /// Parses an arithmetic expression over aggregates whose operators have a precedence above `binding`.
     fn set_value(&mut self, binding: u8) -> Result<SetValue, QueryError> {
         let mut left = self.set_operand()?;
         while let Some((op, own, of_right)) = self.symbol().and_then(arithmetic_op)
@@ -123,7 +123,7 @@ impl Parser {
             Token::Float(float) => Ok(Computed::Value(Value::Float(float))),
             Token::Duration(nanos) => Ok(Computed::Value(Value::Duration(nanos))),
             Token::Symbol("-") => {
-                let (op, _, of_right) = arithmetic_op("-").expect("it is one");
+                let (op, _, of_right) = arithmetic_op("-").expect("minus is an operator");
                 let right = Box::new(self.nested(|parser| parser.set_value(of_right))?);
                 Ok(Computed::Arithmetic { op, left: Box::new(Computed::Value(Value::Int(0))), right })
             }

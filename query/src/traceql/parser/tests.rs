@@ -1,4 +1,4 @@
-//! Tables of queries and the trees, or refusals, that they give.
+//! Parser tests: queries with their expected syntax trees or errors.
 
 use proptest::prelude::*;
 
@@ -181,7 +181,7 @@ fn stages_follow_filters() {
 }
 
 #[test]
-fn what_is_not_built_is_refused_by_name() {
+fn unsupported_features_are_named() {
     let table = [
         ("{.a} | rate() by (.b)", "rate()"),
         ("{parent.a = 1}", "parent.a"),
@@ -196,7 +196,7 @@ fn what_is_not_built_is_refused_by_name() {
 }
 
 #[test]
-fn wrong_queries_are_refused_with_their_place() {
+fn invalid_queries_are_rejected_with_a_position() {
     let table = [
         ("", "expected \"{\""),
         ("{", "expected a condition"),
@@ -212,18 +212,18 @@ fn wrong_queries_are_refused_with_their_place() {
         ("{status > ok}", "= and != only"),
         ("{kind = ok}", "types differ"),
         (r#"{.a =~ "("}"#, "invalid regular expression"),
-        ("{.a =~ 5}", "has to be a string"),
+        ("{.a =~ 5}", "must be a string"),
         ("{.a > nil}", "nil"),
         ("{5}", "not a boolean"),
         ("{5 = `5`}", "types differ"),
         ("{name + 1 = 2}", "needs numbers"),
-        ("{.a = 1 / 0}", "no number"),
+        ("{.a = 1 / 0}", "result is undefined"),
         ("{.a} >> ", "expected \"{\""),
         ("{.a} |", "stage is missing"),
         ("{.a} | foo() > 1", "unknown pipeline stage \"foo\""),
         ("{.a} | count()", "expected a comparison"),
         ("{.a} | select(.a + 1)", "expected a field"),
-        ("count() > 1", "follows a |"),
+        ("count() > 1", "must follow a filter and a |"),
         ("{.a = 5zz}", "invalid number or duration"),
         ("{.a # 5}", "unexpected character"),
     ];
@@ -244,7 +244,7 @@ fn long_and_deep_queries_are_refused() {
 }
 
 #[test]
-fn a_long_chain_of_operators_is_no_deep_tree() {
+fn a_long_chain_of_operators_is_flattened() {
     let chain = vec![".a"; 2000].join(" || ");
     let Ok(Spanset::Filter(Expr::Or(parts))) = parse(&format!("{{{chain}}}"), LENGTH_MAX) else {
         panic!("a flat list of alternatives");

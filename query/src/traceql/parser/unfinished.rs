@@ -1,11 +1,11 @@
-//! Queries that are still being typed, by which names and values are offered.
+//! Parses incomplete queries, to narrow autocompletion of attribute names and values.
 
 use super::Parser;
 use crate::traceql::ast::{Expr, Spanset};
 use crate::traceql::lexer::{Token, tokens_of_unfinished};
 
-/// The spans that a query is about which may be unfinished: of the filter that is being typed, those conditions that
-/// are whole. Every span where there is none.
+/// Parses a possibly incomplete query for autocompletion. Returns the complete conditions of the filter being
+/// typed, or a match-all spanset if there are none.
 pub fn parse_unfinished(text: &str, length_max: usize) -> Spanset {
     if text.len() > length_max {
         return Spanset::all();
@@ -26,7 +26,7 @@ pub fn parse_unfinished(text: &str, length_max: usize) -> Spanset {
     }
     match typed {
         Some(expr) => Spanset::Filter(expr),
-        // What is typed behind the filters is a stage: it gets the spans of all of them.
+        // The user is typing a stage after the filters, which receives the spans of all of them.
         None => super::parse(text, length_max).unwrap_or(match filters.len() {
             0 => Spanset::all(),
             1 => filters.remove(0),
@@ -36,7 +36,7 @@ pub fn parse_unfinished(text: &str, length_max: usize) -> Spanset {
 }
 
 impl Parser {
-    /// Steps behind the next `{`; false where there is none.
+    /// Advances past the next `{`. Returns false if there is none.
     fn pass_to_filter(&mut self) -> bool {
         while self.peek().is_some() {
             if self.take("{") {
@@ -47,7 +47,8 @@ impl Parser {
         false
     }
 
-    /// Steps to the next `&&`, `||` or bracket that ends a condition; true when there was something before it.
+    /// Skips to the `&&`, `||` or bracket that ends the current condition. Returns whether any tokens were
+    /// skipped.
     pub(super) fn pass_over_condition(&mut self) -> bool {
         let (start, mut open) = (self.next, 0);
         while let Some(token) = self.peek() {
@@ -70,7 +71,7 @@ mod tests {
     use crate::traceql::parse;
 
     #[test]
-    fn whole_conditions_of_the_filter_that_is_typed_count() {
+    fn only_complete_conditions_of_the_current_filter_apply() {
         let table = [
             ("", "{}"),
             ("{", "{}"),
@@ -84,7 +85,7 @@ mod tests {
             (r#"{ .a = 1"#, "{ .a = 1 }"),
             ("{ span.b = && .a = 1 }", "{ .a = 1 }"),
             ("{ .a = 1 && (.b = 2 && .c = ", "{ .a = 1 && .b = 2 }"),
-            // What is not known yet may be anything.
+            // An incomplete condition may match anything.
             ("{ .a = 1 || .b = }", "{}"),
             ("{ .a = 1 && (.b = 2 || .c = ) }", "{ .a = 1 }"),
             ("{ .a = 1 && !(.b = 2 && .c = ) }", "{ .a = 1 }"),
@@ -100,7 +101,7 @@ mod tests {
         }
     }
 
-    /// Without constants, as somebody would write it.
+    /// Simplifies a filter by folding away `true` constants.
     fn simple(spanset: Spanset) -> Spanset {
         fn of(expr: Expr) -> Expr {
             match expr {

@@ -1,4 +1,5 @@
-//! Looks for a word in templates, and in values where it can be one of them or a part.
+//! Substring search in template-encoded columns. Variable values are decoded only if they could be part of a
+//! match.
 
 use std::ops::Range;
 
@@ -9,10 +10,11 @@ use super::{
 };
 use crate::column::FormatError;
 
-/// A place in a template at which the word can stand, if the values of these variables, by their numbers, have these parts.
+/// A possible match within a template, as the (variable index, constraint) pairs that must all be satisfied.
 type Place<'w> = Vec<(usize, Part<'w>)>;
 
-/// How a run of the word has to lie in a run of a text.
+/// One token of the search string, and how it must match a token of the text: exactly, or as a prefix, suffix
+/// or substring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part<'w> {
     Whole(&'w [u8]),
@@ -31,7 +33,7 @@ impl Part<'_> {
         }
     }
 
-    /// False where no value of this kind has the part.
+    /// Returns false if no value of the variable kind `kind` can match this token.
     fn fits(&self, kind: u8) -> bool {
         let digits = self.bytes();
         match kind {
@@ -58,7 +60,7 @@ impl Part<'_> {
 }
 
 impl Templates<'_> {
-    /// Tells of each of `count` texts whether `word`, which is not empty, is in it.
+    /// Returns, for each of the `count` strings, whether it contains `word`. `word` must not be empty.
     pub(in super::super) fn find(self, word: &[u8], count: usize) -> Result<Vec<bool>, FormatError> {
         let parts = parts(word);
         let places: Vec<Vec<Place<'_>>> = self.texts.iter().map(|text| places(text, &parts)).collect();
@@ -84,7 +86,7 @@ impl Templates<'_> {
             _ => Vec::new(),
         });
         let found: Vec<Vec<bool>> = found.collect();
-        // Empty where no text of the template has it.
+        // A template's vector is empty if none of its strings can match.
         let is_found = |(template, place): &(u32, u32)| {
             found[*template as usize].get(*place as usize).copied().unwrap_or_default()
         };
@@ -93,7 +95,7 @@ impl Templates<'_> {
 }
 
 impl Template {
-    /// Leaves out places at which a value would have to be what none of its kind is.
+    /// Removes candidate matches that the variable kinds rule out, such as letters in a decimal number.
     fn possible<'w>(&self, mut places: Vec<Place<'w>>) -> Vec<Place<'w>> {
         places.retain(|place| place.iter().all(|(variable, part)| part.fits(self.variables[*variable].kind)));
         places
@@ -113,7 +115,7 @@ impl Template {
 }
 
 impl Variable {
-    /// Leaves those texts marked whose value has the part where it has to be.
+    /// Clears `holds[i]` if this variable's value in string `i` does not match `part`.
     fn narrow(self, part: Part<'_>, values: &Values<'_>, holds: &mut [bool]) {
         let places = self.places(holds.len());
         if self.kind == TEXT {
@@ -123,7 +125,7 @@ impl Variable {
         }
         let values = values.numbers[places].iter();
         let digits = part.bytes();
-        // A part with all digits of a value is the value.
+        // A token that covers all digits can be compared numerically.
         if matches!(part, Part::Whole(_)) || self.kind > NUMBER && digits.len() == width(self.kind) {
             let wanted = number_of(self.kind, digits);
             holds.iter_mut().zip(values).for_each(|(holds, value)| *holds &= *value == wanted);
@@ -138,12 +140,12 @@ impl Variable {
     }
 }
 
-/// Number of digits of each value of a hexadecimal kind.
+/// Returns the fixed digit count of a hexadecimal variable kind.
 fn width(kind: u8) -> usize {
     usize::from(kind - NUMBER)
 }
 
-/// The runs of a word: all but the first and the last have to be whole runs of a text.
+/// Splits the search string into tokens. All but the first and last must match whole tokens of the text.
 fn parts(word: &[u8]) -> Vec<Part<'_>> {
     let runs: Vec<&[u8]> = runs(word).collect();
     let last = runs.len() - 1;
@@ -156,7 +158,7 @@ fn parts(word: &[u8]) -> Vec<Part<'_>> {
     runs.into_iter().enumerate().map(part).collect()
 }
 
-/// The places in a template at which the word can stand.
+/// Returns every possible match of the search tokens `parts` within `template`.
 fn places<'w>(template: &[u8], parts: &[Part<'w>]) -> Vec<Place<'w>> {
     let is_alike =
         |a: &u8, b: &u8| *a != HOLE && *b != HOLE && a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric();
@@ -167,14 +169,15 @@ fn places<'w>(template: &[u8], parts: &[Part<'w>]) -> Vec<Place<'w>> {
     runs.windows(parts.len()).filter_map(|runs| place(runs, parts)).collect()
 }
 
-/// What has to hold for the parts to lie in these runs; `None` where they cannot.
+/// Returns the constraints on variables under which `parts` match the template tokens `runs`; `None` if they
+/// cannot match.
 fn place<'w>(runs: &[(&[u8], Option<usize>)], parts: &[Part<'w>]) -> Option<Place<'w>> {
     let mut place = Place::new();
     for ((run, variable), part) in runs.iter().zip(parts) {
         match variable {
             None if part.is_in(run) => {}
             Some(variable) if part.bytes()[0].is_ascii_alphanumeric() => {
-                // A whole run without a digit is none of a variable's values.
+                // Every variable value contains a digit.
                 if matches!(part, Part::Whole(part) if !is_variable(part)) {
                     return None;
                 }

@@ -1,4 +1,5 @@
-//! One look at a window that is to go into the object store: what others brought of it, and what is left to bring.
+//! One tiering pass over a window: adopts objects uploaded by other replicas and uploads the remaining
+//! shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,20 +20,20 @@ use crate::segment::open::{OpenSegment, SegmentHome, Uncommitted, Unfinished, en
 use crate::segment::place::{Place, shared_folder};
 use crate::segment::{AppliedId, Outline, SegmentError, SegmentFile, SegmentMeta, Tiered, is_absence};
 
-/// An object that cannot be read is passed over after so many looks.
+/// Number of failed reads after which another replica's object is skipped.
 const TRIES: u32 = 3;
 
-/// What the looks at a window have found so far.
+/// Tiering progress of one window, carried from one pass to the next.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Digests of this replica's rows, once they were needed.
+    /// Per-shard digests of this replica's rows, computed on first use.
     own: Option<BTreeMap<Shard, ShardDigest>>,
-    /// Shards whose rows are in the object store, or of which none exists any more.
+    /// Shards whose rows are all in the object store or expired.
     done: BTreeSet<Shard>,
-    /// Objects that were compared, by name, and how often others could not be read.
+    /// Names of the objects already compared or uploaded.
     seen: BTreeSet<String>,
     unread: BTreeMap<String, u32>,
-    /// The segments that will take the place of this replica's own.
+    /// The tiered segments that will replace this replica's own segments.
     outputs: Uncommitted,
 }
 
@@ -49,25 +50,25 @@ impl Progress {
     }
 }
 
-/// What it takes to look at a window. All of it blocks.
+/// One tiering pass over a window. Its methods perform blocking I/O.
 pub(super) struct Look {
     engine: Arc<Engine>,
     objects: Arc<dyn Objects>,
-    /// The folder of the window.
+    /// The window's folder in the object store.
     folder: String,
     inputs: Vec<Arc<OpenSegment>>,
-    /// Shards with rows in the inputs.
+    /// Shards with live rows in the input segments.
     shards: BTreeSet<Shard>,
     dropped: Arc<DroppedShards>,
     floors: Arc<Floors>,
     is_over: IsOver,
 }
 
-/// The reason why an object could not be compared.
+/// An error comparing another replica's object with local data.
 enum Failure {
-    /// It could not be read.
+    /// The object could not be read.
     Object(StoreError),
-    /// Something here.
+    /// A local operation failed.
     Own(StoreError),
 }
 
@@ -77,7 +78,7 @@ impl From<StoreError> for Failure {
     }
 }
 
-/// A request id as replicas compare it.
+/// Identifies a part across replicas: request id, body digest and shard.
 type PartId = (RequestId, u64, Shard);
 
 impl Look {
@@ -105,10 +106,11 @@ impl Look {
         }
     }
 
-    /// Finds what others brought, and brings the rest if it is this replica's turn. True when all rows are there.
+    /// Adopts matching objects from other replicas and, if `is_turn` is set, uploads the remaining shards.
+    /// Returns true once all of the window's rows are in the object store.
     pub(super) fn run(&self, progress: &mut Progress, is_turn: bool) -> Result<bool, StoreError> {
         loop {
-            // Again before each object: it takes a while to bring one.
+            // List again before each upload: uploads are slow, and other replicas may have added objects.
             let found = self.find(progress);
             let left = &self.shards - &progress.done;
             if left.is_empty() {
@@ -136,7 +138,7 @@ impl Look {
                 continue;
             }
             let compared = self.compare(&object, wanted, progress);
-            // It is read once, and would take the place of what queries read.
+            // The object is read only once, so do not let it displace cached query data.
             self.objects.invalidate(&object, 0..object.bytes);
             match compared {
                 Ok(Some(segment)) => progress.add(segment),
@@ -152,8 +154,8 @@ impl Look {
         outcome
     }
 
-    /// The segment for an object that has the rows and ids that are here of some of `shards`, no more and no less; `None` where
-    /// there is none such.
+    /// Compares `object` with local data. Returns a segment that references the object for each of `shards`
+    /// whose rows and request ids match exactly, or `None` if no shard matches.
     fn compare(
         &self,
         object: &Object,
@@ -184,14 +186,15 @@ impl Look {
         let unfinished = Unfinished::new(&engine.home.trash, &path);
         let end_start = {
             let _files = engine.files_of_sharing()?;
-            file.write_end(&**disk, &path).map_err(|error| failed("write the end of a segment", &error))?
+            file.write_end(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
         };
         let segment = |shared_for: &BTreeSet<Shard>, home| {
             let (object, shared_for) = (object.clone(), Some(shared_for.clone()));
             let tiered = Tiered { object, file: number, end_start, shared_for };
             Arc::new(OpenSegment::new(self.meta(number, &file, tiered), path.clone(), home))
         };
-        // With a loss of its own: it is no segment of this store yet.
+        // Use a separate `SegmentHome`: corruption in an object not yet adopted is not a data loss of this
+        // store.
         let (cache_bytes_max, objects) = (engine.options.segment_cache_bytes_max, self.objects.clone());
         let home = SegmentHome::new(disk.clone(), cache_bytes_max, Some(objects));
         if progress.own.is_none() {
@@ -200,7 +203,7 @@ impl Look {
         let own = progress.own.as_ref().expect("read above");
         let theirs = match self.digests(&[segment(&shards, home)], &shards) {
             Ok(theirs) => theirs,
-            // The object is damaged, or the store did not answer.
+            // Either the object is corrupt or the object store did not respond.
             Err(error) => {
                 return file
                     .verify()
@@ -220,13 +223,13 @@ impl Look {
         tracing::info!(
             object = name,
             what,
-            "another replica's object differs from what is here, which stays"
+            "another replica's object differs from the local data; not adopting it"
         );
         None
     }
 
-    /// Leaves only shards of which the same request ids are known here and there. With one more there, rows that such a request
-    /// has in other windows would be taken for held.
+    /// Retains only the shards whose local request ids equal `theirs`. Adopting an extra id would mark that
+    /// request as stored even if its rows in other windows are missing.
     fn keep_equal_ids(&self, shards: &mut BTreeSet<Shard>, theirs: Vec<AppliedId>) -> Result<(), StoreError> {
         let mut own: BTreeSet<PartId> = BTreeSet::new();
         for segment in &self.inputs {
@@ -252,7 +255,8 @@ impl Look {
         Ok(digests)
     }
 
-    /// The next shards to bring: as many as one object may have bytes of, and as the disk has room for meanwhile.
+    /// Selects the shards for the next upload, limited by the maximum object size and by the disk space for a
+    /// temporary segment.
     fn next_shards(&self, left: BTreeSet<Shard>) -> Result<BTreeSet<Shard>, StoreError> {
         self.is_over.check()?;
         if self.is_whole(&left) {
@@ -260,8 +264,8 @@ impl Look {
         }
         let options = &self.engine.options;
         let free = self.engine.env.disk.free_bytes(&options.dir);
-        let free = free.map_err(|error| failed("tell how much space is free", &error))?;
-        // Below the limit of appends too: this is what makes room.
+        let free = free.map_err(|error| failed("determine the free disk space", &error))?;
+        // May use space reserved for appends, because tiering frees disk space.
         let bytes_max =
             options.compact_bytes_max.min(free.saturating_sub(options.min_free_bytes).max(free / 4));
         let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
@@ -279,13 +283,15 @@ impl Look {
         Ok(next)
     }
 
-    /// True where one segment has these shards and no others: it needs no copy.
+    /// Returns true if the input is a single segment that contains only `shards`, so it can be uploaded
+    /// without a rewrite.
     fn is_whole(&self, shards: &BTreeSet<Shard>) -> bool {
         let is_in = |shard| shards.contains(shard);
         matches!(&self.inputs[..], [one] if one.meta.info.shards.iter().all(is_in))
     }
 
-    /// Writes the rows of some shards into the object store; `None` where none exists any more.
+    /// Uploads the rows of `shards` as one shared object. Returns the tiered segment, or `None` if all the
+    /// rows have expired.
     fn bring(&self, shards: &BTreeSet<Shard>) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let engine = &self.engine;
         let source = if self.is_whole(shards) {
@@ -298,7 +304,7 @@ impl Look {
             let Some(cut) = merge::write(engine, &target, &self.inputs, &self.floors)? else {
                 return Ok(None);
             };
-            // Its file goes when the object is there.
+            // The temporary file is deleted after the upload.
             cut.retire();
             cut
         };
@@ -307,7 +313,7 @@ impl Look {
         let object = Object { name, bytes: source.meta.info.bytes };
         let written = write(&source, &*self.objects, &object, &self.is_over);
         if let Some(Tiered { object, .. }) = &source.meta.tiered {
-            // It was read once, to be an object of all.
+            // The source object was read only to be copied; drop it from the cache.
             self.objects.invalidate(object, 0..object.bytes);
         }
         written?;
@@ -316,7 +322,7 @@ impl Look {
         let unfinished = Unfinished::new(&engine.home.trash, &path);
         let end_start = {
             let _files = engine.files_of_sharing()?;
-            source.write_end(&path).map_err(|error| failed("write the end of a segment", &error))?
+            source.write_end(&path).map_err(|error| failed("write a segment index", &error))?
         };
         let directory = source.directory().map_err(|error| damaged(&source, &error))?;
         unfinished.finish();
@@ -338,11 +344,11 @@ fn parts_of(id: &AppliedId) -> impl Iterator<Item = PartId> {
     id.shards.iter().map(|shard| (id.request, id.digest, *shard))
 }
 
-/// Passes over an object that is damaged or gone; an error where the store does not answer.
+/// Skips an object that is corrupt or missing. Returns an error if the object store is unavailable.
 fn passed_over(object: &Object, error: SegmentError) -> Result<Option<Arc<OpenSegment>>, Failure> {
     if matches!(&error, SegmentError::Io { source, .. } if !is_absence(source)) {
-        return Err(Failure::Object(failed("read what replicas share", &error)));
+        return Err(Failure::Object(failed("read a shared object", &error)));
     }
-    tracing::warn!(object = object.name, %error, "another replica's object is not whole, and is passed over");
+    tracing::warn!(object = object.name, %error, "skipping another replica's object: corrupt or missing");
     Ok(None)
 }

@@ -1,21 +1,21 @@
-//! Sharing: the rows of an old window go into the object store once for all replicas, and only the ends of segments stay on the
-//! disks, which say what is in them.
+//! Tiering: moves cold windows to the object store, as one copy shared by all replicas. Only the segment
+//! indexes stay on local disks.
 //!
-//! # Why nothing is lost
-//! One replica writes a segment with its rows of some shards and reads it back. Each of the others finds it in the folder of the
-//! window, reads it, and compares it with what it has: the digests of the rows of a shard have to be equal, and the request ids.
-//! Only then the manifest names the object in the place of this replica's own segments. Nothing is agreed on, and nobody has to
-//! trust anybody: where a comparison fails, each keeps its own rows, and brings them.
+//! # Safety
+//! One replica uploads a segment with its rows of some shards and reads it back. Every other replica finds
+//! the object in the window's folder and compares each shard's row digest and request ids with its own. Only
+//! if both match does it replace its own segments with the object in its manifest. No consensus or trust is
+//! needed: on a mismatch, a replica keeps its rows and uploads them itself.
 //!
-//! # Who deletes
-//! An object goes when retention says that none of its rows exists any more. That is the same for all replicas and is never taken
-//! back, so that nobody has to know who else uses it (PROTOCOL, S3). Whatever else becomes of it, it stays: a merge never has it
-//! as an input.
+//! # Deletion
+//! A shared object is deleted only when all of its rows have expired. Expiry is the same for all replicas and
+//! irreversible, so no reference counting is needed (PROTOCOL, S3). Shared objects are never compaction
+//! inputs.
 //!
-//! # Whose turn
-//! A hash puts the replicas of a cluster into an order for each window. The first brings all its rows; each of the others waits a
-//! while longer for what it can find, and brings the shards that nobody had. So one replica that is away holds nothing up, and a
-//! window becomes few objects, also where each node has other shards.
+//! # Upload order
+//! A hash ranks the replicas for each window. The first uploads all of its rows. Each later replica waits
+//! longer, adopts the matching objects and uploads the remaining shards. An unreachable replica therefore
+//! does not block tiering, and a window ends up in few objects even if nodes hold different shards.
 
 mod look;
 mod unite;
@@ -38,38 +38,39 @@ use crate::model::{Shard, Signal, Window};
 use crate::segment::open::{OpenSegment, Uncommitted};
 use look::{Look, Progress};
 
-/// What comes late for a window that is shared already waits so many times as long for more: each time makes an object more.
+/// Multiplier on the idle time required before late data in an already tiered window is uploaded, since each
+/// upload adds an object.
 const LATE_FACTOR: u32 = 24;
 
-/// A window that waits for others is looked at so many times in the time that a turn takes.
+/// How often a waiting replica polls for other replicas' uploads per upload takeover interval.
 const LOOKS_IN_A_TURN: u32 = 6;
 
-/// The most windows of one change of the manifest, which names all segments, and the longest time that the first of them waits for
-/// the others.
+/// Maximum number of tiered windows per manifest commit. Commits are batched, for at most `COMMIT_AFTER`,
+/// because each rewrites the whole manifest.
 const WINDOWS_AT_A_TIME: usize = 64;
 const COMMIT_AFTER: Duration = Duration::from_secs(60);
 
-/// The windows that are on their way.
+/// State of the tiering task: the windows currently being tiered.
 #[derive(Debug, Default)]
 pub(crate) struct Sharing(BTreeMap<(Signal, Window), Pending>);
 
-/// A window of which not all rows are in the object store yet.
+/// A window whose rows are not all in the object store yet.
 #[derive(Debug)]
 struct Pending {
-    /// From when on it is this replica's turn to bring what nobody has.
+    /// When this replica stops waiting for other replicas and uploads the remaining shards itself.
     turn: Instant,
-    /// When to look next, and the pause before that.
+    /// When the next tiering pass over the window is due.
     next: Instant,
     pause: Duration,
-    /// Why the last look failed.
+    /// The error of the last tiering pass, if it failed.
     failure: Option<StoreError>,
-    /// This replica's own segments, and what was dropped of them when the first look began.
+    /// This replica's unshared segments of the window, which tiering will replace.
     inputs: Vec<Arc<OpenSegment>>,
     compared: DroppedBefore,
     progress: Progress,
 }
 
-/// Windows of which all rows are in the object store.
+/// Windows that are fully in the object store and ready to be committed to the manifest.
 pub(crate) struct Shared(Vec<Ready>);
 
 struct Ready {
@@ -81,7 +82,7 @@ struct Ready {
 type Due = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
 
 impl Engine {
-    /// Moves old windows into the object store until nothing is to be done.
+    /// Tiers cold windows to the object store until no more work is due.
     pub(crate) async fn tier(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut sharing = Sharing::default();
         while let Some(shared) = self.share_next(&mut sharing).await? {
@@ -90,8 +91,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Finds the rows of some windows in the object store, or brings them there; `None` where nothing is to be done now. May be
-    /// dropped at any time.
+    /// Adopts or uploads the objects of the next due windows. Returns `None` if no window is ready to commit.
+    /// Cancel safe.
     pub(crate) async fn share_next(
         self: &Arc<Self>,
         sharing: &mut Sharing,
@@ -100,15 +101,16 @@ impl Engine {
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.look_at_disk()).await;
         let due = self.due_windows();
-        // First of all: what is gone meanwhile is held no longer.
+        // Do this before any step that can fail, to release segments that have since been removed.
         self.follow(sharing, due);
         if let Err(error) = self.unite_shared().await {
             self.is_not_closed()?;
-            tracing::warn!(%error, "segments of the same objects stay apart for now");
+            tracing::warn!(%error, "cannot coalesce segments that reference the same object; will retry");
         }
-        // Also before anything moves: a wrong name or a missing key is found now, not days later.
+        // Runs even if no window is due, so that a wrong bucket name or missing credentials are reported now,
+        // not days later.
         self.look_for_objects(&objects, &folder).await?;
-        // Who may write there and not delete still gets space on the disk.
+        // Defer any error: tiering should free disk space even without permission to delete objects.
         let removed = self.remove_objects(&objects).await;
         let (begun, mut ready) = (Instant::now(), Vec::new());
         while ready.len() < bound("shared windows", WINDOWS_AT_A_TIME)
@@ -127,7 +129,7 @@ impl Engine {
             }
             let has_failed = pending.failure.is_some();
             sharing.0.insert(key, pending);
-            // Others would probably wait as long for the same answer.
+            // The other windows would probably fail the same way, and just as slowly.
             if has_failed {
                 break;
             }
@@ -151,14 +153,15 @@ impl Engine {
         let mut progress = std::mem::take(&mut pending.progress);
         let run = move || {
             let outcome = catch_unwind(AssertUnwindSafe(|| look.run(&mut progress, is_turn)));
-            (outcome.unwrap_or_else(|_| Err(panicked("look at a window"))), progress)
+            (outcome.unwrap_or_else(|_| Err(panicked("tier a window"))), progress)
         };
         let (outcome, progress) = self.env.tasks.blocking(run).await;
         pending.progress = progress;
         outcome
     }
 
-    /// Lets the manifest name shared objects in the place of this replica's own segments. Not to be dropped before it is done.
+    /// Commits tiered windows to the manifest, replacing this replica's segments with shared objects. Not
+    /// cancel safe.
     pub(crate) async fn commit_shared(self: &Arc<Self>, shared: Shared) -> Result<(), StoreError> {
         let _compacting = self.compacting.lock().await;
         self.is_not_closed()?;
@@ -167,7 +170,7 @@ impl Engine {
         let (removed, outputs) = {
             let state = self.state.lock();
             let known: BTreeSet<*const OpenSegment> = state.segments.0.iter().map(Arc::as_ptr).collect();
-            // Others were merged, expired or dropped meanwhile.
+            // Skip windows whose inputs have since been compacted, expired or dropped.
             let is_as_it_was = |ready: &Ready| {
                 ready.inputs.iter().all(|input| known.contains(&Arc::as_ptr(input)))
                     && ready.compared == state.dropped.before(&all_shards(&ready.inputs))
@@ -184,15 +187,11 @@ impl Engine {
         }
         self.env.disk.reach("tiering.before_commit");
         let moved = removed.len() as u64;
-        tracing::info!(
-            segments = moved,
-            objects = outputs.len(),
-            "rows of old windows are in the object store"
-        );
+        tracing::info!(segments = moved, objects = outputs.len(), "tiered segments to the object store");
         self.replace_by_shared(removed, outputs, moved).await
     }
 
-    /// Replaces segments by others whose rows are in the object store.
+    /// Replaces the `removed` segments with `outputs`, whose rows are in the object store.
     async fn replace_by_shared(
         self: &Arc<Self>,
         removed: BTreeSet<u64>,
@@ -204,14 +203,16 @@ impl Engine {
             state.counters.tierings += moved;
         });
         let committed = committed.await;
-        // After any other failure than a full disk the manifest may name the objects, and the next start finds out.
+        // After any failure other than a full disk, the manifest may reference the objects, so leave them to
+        // recovery.
         if committed.is_err() && self.refuses().is_ok() {
             outputs.iter().for_each(|segment| segment.retire());
         }
         committed
     }
 
-    /// This replica's own segments of windows that are old enough, and where nothing else is to be done.
+    /// Returns the unshared segments of each window that is due for tiering: old enough, idle and with no
+    /// compaction pending.
     fn due_windows(&self) -> Due {
         if !self.may_share.load(Ordering::Relaxed) {
             return Due::new();
@@ -221,7 +222,7 @@ impl Engine {
             (state.segments.clone(), state.dropped.clone())
         };
         let postponed = self.postponed();
-        // What lacks space may get it from what moves.
+        // Do not wait for a compaction that lacks disk space: tiering may free it.
         let has_space = |inputs: Vec<Arc<OpenSegment>>| self.check_merge_space(&inputs, &dropped).is_ok();
         let is_due = |window: &&[Arc<OpenSegment>]| {
             let own = || window.iter().filter(|segment| !segment.meta.is_shared());
@@ -237,7 +238,7 @@ impl Engine {
                 let factor = if own().count() < window.len() { LATE_FACTOR } else { 1 };
                 self.is_quiet_for(window, self.options.settled_after * factor)
             };
-            // Most windows moved long ago.
+            // Checked first, because most windows were tiered long ago.
             own().next().is_some()
                 && self.is_for_objects(window[0].meta.info.window)
                 && is_quiet()
@@ -250,7 +251,8 @@ impl Engine {
         segments.windows().filter(is_due).map(|window| (window[0].key(), own(window))).collect()
     }
 
-    /// Takes in which windows are due now. Those that have other segments than before begin anew.
+    /// Updates the pending windows to match `due`. Resets the progress of any window whose segments have
+    /// changed.
     fn follow(&self, sharing: &mut Sharing, due: Due) {
         sharing.0.retain(|key, _| due.contains_key(key));
         let (now, dropped) = (Instant::now(), self.state.lock().dropped.clone());
@@ -273,7 +275,8 @@ impl Engine {
         }
     }
 
-    /// The number of replicas that come before this one for a window, among those that it has shards in common with.
+    /// Returns this replica's zero-based rank in a window's upload order, among the replicas with which it
+    /// shares shards.
     fn rank(&self, signal: Signal, window: Window) -> u32 {
         let hash = |replica| xxh3_64(format!("{}-{}-{replica}", signal.name(), window.0).as_bytes());
         let own = hash(self.replica);
@@ -288,7 +291,8 @@ impl Engine {
 }
 
 impl Sharing {
-    /// The window to look at now: those whose turn came first, so that replicas that have many to bring begin with others.
+    /// Returns the next window to process. Ordering by upload deadline makes replicas with a backlog start on
+    /// different windows.
     fn next(&self) -> Option<(Signal, Window)> {
         let now = Instant::now();
         let waiting = self.0.iter().filter(|(_, pending)| pending.next <= now);
@@ -300,7 +304,7 @@ impl Sharing {
 }
 
 impl Pending {
-    /// Waits for others, or longer after each failure in a row.
+    /// Schedules the next tiering pass, with exponential backoff after failures.
     fn wait(&mut self, turn: Duration, failure: Option<StoreError>) {
         let least = turn / LOOKS_IN_A_TURN;
         self.pause = if failure.is_some() { (self.pause * 2).clamp(least, turn.max(least)) } else { least };
@@ -309,12 +313,12 @@ impl Pending {
     }
 }
 
-/// The shards that segments have, whatever was dropped of them.
+/// Returns all shards in `segments`, including dropped shards.
 fn all_shards(segments: &[Arc<OpenSegment>]) -> BTreeSet<Shard> {
     segments.iter().flat_map(|segment| &segment.meta.info.shards).copied().collect()
 }
 
-/// The shards with rows that count in some segments.
+/// Returns the shards with live rows in `segments`, excluding dropped shards.
 fn shards_of(segments: &[Arc<OpenSegment>], dropped: &DroppedShards) -> BTreeSet<Shard> {
     let shards = segments.iter().flat_map(|segment| {
         let of = segment.meta.info.shards.iter();

@@ -1,5 +1,5 @@
-//! Segments that have different shards of one object become one: a replica gets shards group by group, each time with a part in
-//! the same objects.
+//! Coalesces segments that reference different shards of the same shared object. They arise when a replica
+//! receives its shards in several moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::segment::SegmentMeta;
 use crate::segment::open::{OpenSegment, Uncommitted, Unfinished, end_path};
 
-/// The most segments of one change of the manifest.
+/// Maximum number of coalesced segments per manifest commit.
 const AT_A_TIME: usize = 1000;
 
 impl Engine {
-    /// Unites segments that can be.
+    /// Coalesces segments that reference the same shared object into one segment each.
     pub(super) async fn unite_shared(self: &Arc<Self>) -> Result<(), StoreError> {
-        // Mostly there are none, and nothing has to wait for a merge to find that out.
+        // Usually there is nothing to do, so check before waiting for the compaction lock.
         if self.several_of_one_object().is_empty() {
             return Ok(());
         }
@@ -31,7 +31,7 @@ impl Engine {
         let engine = self.clone();
         let unite = move || {
             let ends: u64 = several.iter().map(|segments| segments[0].meta.local_bytes()).sum();
-            engine.check_space("unite segments", engine.options.min_free_bytes.saturating_add(ends))?;
+            engine.check_space("coalesce segments", engine.options.min_free_bytes.saturating_add(ends))?;
             let mut united = Uncommitted::default();
             for segments in several {
                 let _files = engine.files_of_sharing()?;
@@ -57,7 +57,7 @@ impl Engine {
         let id = self.new_segment_id();
         let path = end_path(&segments_dir(&self.options), id);
         let unfinished = Unfinished::new(&self.home.trash, &path);
-        segments[0].write_end(&path).map_err(|error| failed("write the end of a segment", &error))?;
+        segments[0].write_end(&path).map_err(|error| failed("write a segment index", &error))?;
         unfinished.finish();
         let added_unix_nano = segments.iter().map(|segment| segment.meta.added_unix_nano).max();
         let added_unix_nano = added_unix_nano.unwrap_or_default();
@@ -69,7 +69,7 @@ impl Engine {
     }
 }
 
-/// Groups of segments of one window whose rows are in the same object.
+/// Returns the groups of two or more segments in `window` that reference the same shared object.
 fn of_one_object(window: &[Arc<OpenSegment>]) -> Vec<Vec<Arc<OpenSegment>>> {
     let mut objects: BTreeMap<&str, Vec<Arc<OpenSegment>>> = BTreeMap::new();
     for segment in window.iter().filter(|segment| segment.meta.is_shared()) {

@@ -1,8 +1,8 @@
-//! Segments with the rows of some shards only, for a peer that is to copy them.
+//! Exports selected shards into temporary segments for a peer to copy.
 //!
-//! A segment has rows of all shards of its window. A shard that moves is a small part of it, and the rest would be
-//! read, sent, checked and thrown away. So the owner writes the union of what the peer lacks of a window into a file of
-//! its own, which no manifest names, and which goes with the snapshot.
+//! A segment contains all shards of its window, so sending it whole to move one shard would waste most of the
+//! transfer. The sender instead merges the requested shards of a window into a temporary file, which is not
+//! in the manifest and is deleted with the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::model::{Shard, Signal, Window};
 use crate::options::StoreOptions;
 use crate::segment::open::OpenSegment;
 
-/// A segment is cut when at most one in so many of its shards is asked for, unless the peer can use no other: more than that
-/// is quicker sent whole, and written anew by the peer.
+/// Shards are exported only if at most 1/N of a window's shards are requested, or the peer requires it. Above
+/// that it is faster to send whole segments for the peer to filter.
 const WORTH_IT: usize = 2;
 
 impl Engine {
-    /// See [`crate::Store::cut`]. Blocks.
+    /// See [`crate::Store::export_shards`]. Blocking.
     pub(crate) fn cut(
         &self,
         snapshot: &Snapshot,
@@ -29,7 +29,7 @@ impl Engine {
         shards: &BTreeSet<Shard>,
         is_exact: bool,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        // The peer has what was cut for it before.
+        // The peer has already copied the previous exports.
         snapshot.cuts.lock().clear();
         let floors = self.state.lock().floors.clone();
         let mut windows: BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>> = BTreeMap::new();
@@ -40,7 +40,7 @@ impl Engine {
         let taken = Taken { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         for inputs in windows.into_values() {
-            // A store that is closed leaves its directory to the next one.
+            // A closed store must not write to its directory.
             self.is_not_closed()?;
             let rows =
                 inputs.iter().flat_map(|segment| segment.meta.info.shards.iter().map(move |s| (segment, *s)));
@@ -56,9 +56,10 @@ impl Engine {
             }
             match self.cut_window(snapshot, &inputs, taken, &floors) {
                 Ok(cut) => offers.extend(cut.map(|cut| snapshot.offer(&cut)).transpose()?),
-                // A peer leaves out by itself what it did not ask for: a full disk can still be copied from.
+                // Fall back to whole segments, which the peer filters, so that a node with a full disk can
+                // still be copied.
                 Err(error @ StoreError::Io { .. }) => {
-                    tracing::warn!(%error, "a peer gets whole segments where it needs a part of them");
+                    tracing::warn!(%error, "cannot export the requested shards; sending whole segments to the peer");
                     offers.extend(whole()?);
                 }
                 Err(error) => return Err(error),
@@ -67,7 +68,7 @@ impl Engine {
         Ok(offers)
     }
 
-    /// Writes a segment with the rows and ids that are taken of segments of one window; `None` where no row is left.
+    /// Merges the selected shards of one window into a temporary segment. Returns `None` if no rows remain.
     fn cut_window(
         &self,
         snapshot: &Snapshot,
@@ -76,15 +77,16 @@ impl Engine {
         floors: &Floors,
     ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let bytes: u64 = inputs.iter().map(|segment| segment.meta.info.bytes).sum();
-        // The store goes on taking writes meanwhile, and needs its own space for them.
+        // Leave enough space for concurrent writes.
         let StoreOptions { min_free_bytes, memtable_bytes_max, wal_keep_bytes, .. } = self.options;
         let own = min_free_bytes.saturating_mul(2).saturating_add(memtable_bytes_max.saturating_mul(2));
         let needed = own.saturating_add(wal_keep_bytes).saturating_add(bytes);
-        self.check_space("write a part of segments for a peer", needed)?;
+        self.check_space("export shards for a peer", needed)?;
         let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
         let cut = merge::write(self, &Target { id: self.new_segment_id(), level, taken }, inputs, floors)?;
         if let Some(cut) = &cut {
-            // No manifest names it: its file goes when nobody holds it, and damage to it is no loss.
+            // The export is not in the manifest: its file is deleted with the last reference, and corruption
+            // in it is not a data loss.
             cut.retire();
             snapshot.cuts.lock().push(cut.clone());
         }

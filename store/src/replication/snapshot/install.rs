@@ -1,19 +1,19 @@
-//! Installing received segments: all of a snapshot in one commit.
+//! Installs all segments received from a snapshot in one manifest commit.
 //!
-//! # Why in one commit
-//! The rows of one part may lie in segments of several windows, while a part is known, and acknowledged, by the id
-//! in the window of its first row. Were segments installed one by one, a crash in between could leave a part that
-//! is known here with only some of its rows, and nothing would ever fetch the rest.
+//! # Atomicity
+//! A part's rows may span several windows, but the part is recognized and acknowledged by its id in the first
+//! window. If segments were installed one by one, a crash could leave a known part with missing rows that
+//! would never be fetched.
 //!
-//! # How peers learn of it
-//! Installed rows have no entry in this replica's log. [`crate::manifest::log_gaps`] says what there is instead, and
-//! why that is enough.
+//! # Replication
+//! Installed rows have no entries in this replica's log. [`crate::manifest::log_gaps`] explains how peers
+//! still get them.
 //!
-//! # Which rows
-//! A peer's file may also hold rows of shards that were not asked for: of shards that this replica is no member of, or
-//! is a member of together with others, or that the peer dropped. The ids of those were not compared, so counting them
-//! as applied here could hide that other rows of the same parts are missing. Such a file is written anew with the asked
-//! shards only; any other is installed as it is, byte by byte.
+//! # Shard filtering
+//! A peer's file may contain shards that were not requested: shards that this replica does not hold, holds in
+//! a different replica set, or that the peer has dropped. Their ids were not compared, so marking them
+//! applied could hide missing rows of the same parts. Such a file is rewritten with only the requested
+//! shards; any other file is installed unchanged.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,12 +48,12 @@ impl Engine {
         compared: &DroppedBefore,
         source: Source,
     ) -> Result<Option<LogPosition>, StoreError> {
-        // Files are read, and some written anew, before anything waits for it.
+        // Verify and rewrite the files before taking the lock that appends may wait for.
         let segments = self.name_all_received(offers, shards.clone(), compared).await?;
         if segments.as_slice().is_empty() {
             return Ok(None);
         }
-        // No shard is dropped between the look at which were and the commit.
+        // Prevent shards from being dropped between the tombstone check and the commit.
         let loading = self.loading.clone().lock_owned().await;
         drop(self.state_as_compared(compared, &shards)?);
         let (reply, installed) = oneshot::channel();
@@ -62,7 +62,8 @@ impl Engine {
         installed.await.map_err(|_| StoreError::Closed)?.map(Some)
     }
 
-    /// Locks the state. Fails when the store is closed, or when a shard was dropped since `compared`.
+    /// Locks the state. Fails if the store is closed or one of `shards` was dropped after `compared` was
+    /// taken.
     fn state_as_compared(
         &self,
         compared: &DroppedBefore,
@@ -88,9 +89,10 @@ impl Engine {
             engine.check_shelved(&offers)?;
             let named = engine.name_all(offers, &shards, &floors);
             if named.is_err() {
-                // Some may have their names already. Under the old ones they would count as received after a crash.
+                // Some files may already be renamed. If a crash restored their old names, they would count as
+                // received.
                 engine.sync_segments_dir()?;
-                // The space that this took is free for whoever needs it next.
+                // Free the space used by the failed attempt.
                 empty_trash(&*engine.env.disk, &engine.home.trash);
             }
             named
@@ -98,8 +100,9 @@ impl Engine {
         self.env.tasks.blocking(name).await
     }
 
-    /// Gives received segments their names among the store's own. Work that takes long and may lack space comes first,
-    /// and leaves the copies as they are: they are not asked for again when it fails or is cut off.
+    /// Moves received segments to their final paths, rewriting any that contain unrequested shards. Rewrites
+    /// are slow and may run out of space, so they run first: after a failure, the received files need not be
+    /// fetched again.
     fn name_all(
         &self,
         offers: Vec<SegmentOffer>,
@@ -108,7 +111,8 @@ impl Engine {
     ) -> Result<Uncommitted, StoreError> {
         let mut named = Uncommitted::default();
         let (mut whole, mut replaced) = (Vec::new(), Vec::new());
-        // With a trash, a loss and a cache of their own: they are never shown so, and nobody was told of them.
+        // Use a separate `SegmentHome` (trash, loss flag and cache): these files are neither published nor
+        // acknowledged.
         let (disk, objects) = (self.env.disk.clone(), self.home.objects.clone());
         let home = SegmentHome::new(disk, self.options.segment_cache_bytes_max, objects);
         for offer in each_file_once(offers) {
@@ -125,7 +129,8 @@ impl Engine {
                 continue;
             }
             if self.check_rewrite_space(&source).is_err() {
-                // Those in the object store take next to nothing here, and would have to be received anew if this fails.
+                // Keep staged objects: they use little disk space and would have to be fetched again after a
+                // failure.
                 let is_here = |copy: &mut Arc<OpenSegment>| !copy.is_tiered();
                 self.remove_replaced(replaced.extract_if(.., is_here).collect())?;
                 self.check_rewrite_space(&source)?;
@@ -148,21 +153,21 @@ impl Engine {
 
     fn check_rewrite_space(&self, source: &OpenSegment) -> Result<(), StoreError> {
         let needed = self.options.min_free_bytes.saturating_add(source.meta.info.bytes);
-        self.check_space("write a received segment anew", needed)
+        self.check_space("rewrite a received segment", needed)
     }
 
-    /// Removes copies that were written anew, once that is durable.
+    /// Makes the rewritten segments durable, then deletes the received files that they replace.
     fn remove_replaced(&self, copies: Vec<Arc<OpenSegment>>) -> Result<(), StoreError> {
         self.sync_segments_dir()?;
-        let (shelved, here): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.is_tiered());
+        let (staged, here): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.is_tiered());
         self.discard_shelved(
-            shelved.iter().filter_map(|copy| self.home.shelf.take(&copy.meta.info)).collect(),
+            staged.iter().filter_map(|copy| self.home.shelf.take(&copy.meta.info)).collect(),
         )?;
         let remove = |copy: &Arc<OpenSegment>| self.env.disk.remove_file(copy.path());
         here.iter().try_for_each(remove).map_err(io("remove a received segment"))
     }
 
-    /// Opens a received file under the name that it came with, with the number that it is to have.
+    /// Opens a received segment at its temporary path and assigns it a segment id.
     fn open_received(
         &self,
         offer: &SegmentOffer,
@@ -181,16 +186,16 @@ impl Engine {
         Ok(Arc::new(OpenSegment::new(meta, received, home.clone())))
     }
 
-    /// Gives a received file its place among the segments.
+    /// Renames a received segment to its final path and opens it.
     fn name_received(&self, source: &OpenSegment) -> Result<Arc<OpenSegment>, StoreError> {
         let path = local_path(&segments_dir(&self.options), &source.meta);
-        self.env.disk.rename(source.path(), &path).map_err(io("give a received segment its name"))?;
+        self.env.disk.rename(source.path(), &path).map_err(io("rename a received segment"))?;
         self.adopt(source.meta.clone(), &path)
     }
 }
 
-/// Removes repeats. A peer may have the same file twice, where it got a part from two sides, each time alone in a
-/// segment. What counts in either counts.
+/// Deduplicates offers of identical files, which a peer can have if it got the same part from two sources. A
+/// shard counts as dropped only if it is dropped in every duplicate.
 fn each_file_once(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
     let mut files: BTreeMap<String, SegmentOffer> = BTreeMap::new();
     for offer in offers {
@@ -204,14 +209,15 @@ fn each_file_once(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
     files.into_values().collect()
 }
 
-/// The same segment with only rows and ids of some shards, where it need not be written anew for that.
+/// Returns the metadata of a shared segment restricted to `shards`, which needs no rewrite. Returns `None` if
+/// the segment is not shared.
 fn part_of_shared(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Option<SegmentMeta> {
     let mut part = segment.meta.clone();
     part.tiered.as_mut()?.shared_for.as_mut()?.retain(|shard| shards.contains(shard));
     Some(part)
 }
 
-/// True when a segment has no rows and ids of other shards.
+/// Returns true if all rows and request ids in `segment` belong to `shards`.
 fn has_only(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Result<bool, StoreError> {
     let ids = segment.ids().map_err(|error| damaged(segment, &error))?;
     let mut all = segment.meta.info.shards.iter().chain(ids.iter().flat_map(|id| &id.shards));

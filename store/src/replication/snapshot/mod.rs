@@ -1,10 +1,9 @@
-//! Snapshots: everything that a replica holds, as files that another one can copy (PROTOCOL, T2).
+//! Snapshots: a replica's data as files that another replica can copy (PROTOCOL, T2).
 //!
-//! A snapshot is the segments of one moment and the place in the log from which a peer can tail again. Together they
-//! hold all that was published: entries are flushed before they are truncated from the log, and the others are pulled
-//! from there. A peer asks for the ids of each segment and copies only segments with ids that it lacks and cannot pull,
-//! which is what ends the exchange: sets of ids only grow, so two replicas that install each other's segments soon find
-//! nothing that they lack.
+//! A snapshot is a point-in-time set of segments plus the log position from which to resume tailing. Together
+//! they cover all published data, because entries are flushed before the log is truncated. A peer requests
+//! each segment's request ids and copies only segments with ids that it lacks and cannot pull. Id sets only
+//! grow, so replicas that install each other's segments converge.
 
 mod cut;
 mod receive;
@@ -33,23 +32,23 @@ use crate::segment::{AppliedId, SegmentInfo};
 
 pub use receive::Incoming;
 
-/// A segment that a peer can copy.
+/// Describes a snapshot segment that a peer can copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentOffer {
-    /// Number of the segment in its snapshot.
+    /// Id of the segment within the snapshot.
     pub id: u64,
-    /// 0 after a flush, one more with every merge.
+    /// Compaction level: 0 after a flush, incremented by each merge.
     pub level: u32,
     pub info: SegmentInfo,
-    /// Tenants with rows in it, sorted.
+    /// Tenants with rows in the segment, sorted.
     pub tenants: Vec<Tenant>,
-    /// Shards that the replica dropped: rows and ids that the file has of them do not count. Sorted.
+    /// Shards that the sender has dropped, sorted. The receiver must ignore their rows and request ids.
     pub dropped: Vec<Shard>,
-    /// Its name in the object store, where replicas share it.
+    /// The segment's name in the object store, if it is a shared object.
     pub object: Option<String>,
 }
 
-/// The prefix of a replica's log that is held, for one shard.
+/// How much of another replica's log a store has replicated for one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldLog {
     pub replica: ReplicaId,
@@ -57,10 +56,10 @@ pub struct HeldLog {
     pub held: LogPrefix,
 }
 
-/// A part as one replica tells another: signal, request, digest and shard.
+/// Identifies a part across replicas: signal, request id, body digest and shard.
 type PartKey = (Signal, RequestId, u64, Shard);
 
-/// The segments of one moment. Their files stay until it is dropped.
+/// A point-in-time set of segments for a peer to copy. Pins their files until dropped.
 #[derive(Debug)]
 pub struct Snapshot {
     covered: LogPrefix,
@@ -68,35 +67,35 @@ pub struct Snapshot {
     published: LogPrefix,
     cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
     segments: Vec<Arc<OpenSegment>>,
-    /// Segments that were written for the peer.
+    /// Temporary segments exported for the peer.
     cuts: Mutex<Vec<Arc<OpenSegment>>>,
     dropped: Arc<DroppedShards>,
-    /// Parts that the log has after `covered` and that are in one segment each: a peer pulls them. A part with rows in
-    /// several windows is not among them: a copy of one of its segments, for other parts, would make it count as held,
-    /// and it would not be pulled.
+    /// Parts logged after `covered`, which the peer pulls instead of copying. Excludes parts that span
+    /// several windows: copying just one of their segments would mark them as stored, and the rest would
+    /// never be pulled.
     logged: HashSet<PartKey>,
 }
 
 impl Snapshot {
-    /// The prefix of the log after which a peer can tail, once it holds the parts that the segments have.
+    /// The log prefix after which a peer resumes tailing once it has installed the snapshot.
     pub fn covered(&self) -> LogPrefix {
         self.covered
     }
 
-    /// The log when the snapshot was taken. A peer that holds the parts that the segments have, and those of the log up
-    /// to here, holds all that this store held.
+    /// The end of the log when the snapshot was taken. A peer that installs the snapshot and tails up to here
+    /// has all data that this store had.
     pub fn published(&self) -> LogPrefix {
         self.published
     }
 
-    /// The source that a store records when it installs the segments. This replica holds each of `shards` since its
-    /// epoch.
+    /// Returns the provenance that the receiver records when it installs this snapshot. `shards` maps each
+    /// shard to the epoch at which the sender became its replica.
     pub fn source(&self, shards: BTreeMap<Shard, u64>) -> Source {
         Source { replica: self.replica, held: self.published, shards }
     }
 
-    /// The prefixes of other replicas' logs that this store held, for shards with the epoch since which it is a replica
-    /// of them. A peer that holds all that this store held holds as much of those logs.
+    /// Returns this store's cursors into other replicas' logs, which a peer can adopt once it has caught up.
+    /// `shards` maps each shard to the epoch at which this store became its replica.
     pub fn held_logs(&self, shards: &BTreeMap<Shard, u64>) -> Vec<HeldLog> {
         let of = |(replica, cursors): (&ReplicaId, &BTreeMap<Shard, Cursor>)| {
             let own = cursors.iter().filter(|(shard, cursor)| shards.get(shard) == Some(&cursor.since));
@@ -110,10 +109,10 @@ impl Snapshot {
         self.cursors.iter().flat_map(of).collect()
     }
 
-    /// Offers of all segments. Blocks.
+    /// Returns an offer for each segment in the snapshot. Blocking.
     ///
     /// # Errors
-    /// Where a segment cannot be read.
+    /// Fails if a segment cannot be read.
     pub fn offers(&self) -> Result<Vec<SegmentOffer>, StoreError> {
         self.segments.iter().map(|segment| self.offer(segment)).collect()
     }
@@ -134,10 +133,11 @@ impl Snapshot {
         })
     }
 
-    /// The ids of parts of `shards` with rows in a segment, without those that the log still has. Blocks.
+    /// Returns the request ids of `shards` in segment `id`, excluding parts that can still be pulled from the
+    /// log. Blocking.
     ///
     /// # Errors
-    /// Where there is no such segment, or it cannot be read.
+    /// Fails if the segment is unreadable or not in the snapshot.
     pub fn ids(&self, id: u64, shards: &BTreeSet<Shard>) -> Result<Vec<AppliedId>, StoreError> {
         let segment = self.segment(id)?;
         let signal = segment.meta.info.signal;
@@ -153,27 +153,29 @@ impl Snapshot {
         Ok(lacked.collect())
     }
 
-    /// At most `len` bytes of a segment's file; none at its end. Blocks.
+    /// Reads up to `len` bytes of segment `id` at `offset`; empty at end of file. Reading the last bytes also
+    /// verifies the whole segment. Blocking.
     ///
     /// # Errors
-    /// Where there is no such segment, or it cannot be read, or is damaged: with the last bytes all of it is checked.
+    /// Fails if the segment is unreadable, corrupt or not in the snapshot.
     pub fn read(&self, id: u64, offset: u64, len: u64) -> Result<Vec<u8>, StoreError> {
         let segment = self.segment(id)?;
         let bytes = segment.read_file(offset, len).map_err(|error| damaged(&segment, &error))?;
-        // The peer checks its copy whole; only here can it be known that the original is damaged.
+        // The peer verifies its copy, but only the sender can tell that the original is corrupt.
         if offset.saturating_add(len) >= segment.meta.info.bytes {
             segment.verify().map_err(|error| damaged(&segment, &error))?;
         }
         Ok(bytes)
     }
 
-    /// At most `len` bytes of what this machine's disk has of a segment; none at its end. Blocks.
+    /// Reads up to `len` bytes of a segment's local file, which for a tiered segment is its index; empty at
+    /// end of file. Blocking.
     ///
     /// # Errors
-    /// Where there is no such segment, and those of the disk.
+    /// Fails on a disk error or if the segment is not in the snapshot.
     pub fn read_end(&self, id: u64, offset: u64, len: u64) -> Result<Vec<u8>, StoreError> {
         let segment = self.segment(id)?;
-        segment.read_local(offset, len).map_err(receive::io("read the end of a segment"))
+        segment.read_local(offset, len).map_err(receive::io("read a segment index"))
     }
 
     fn segment(&self, id: u64) -> Result<Arc<OpenSegment>, StoreError> {
@@ -183,13 +185,13 @@ impl Snapshot {
     }
 }
 
-/// The prefix of this store's log that ends at `position`. The log never starts in a boot that the manifest does not
-/// know.
+/// Returns the prefix of this store's log that ends at `position`. The manifest knows every boot in the log,
+/// so the lookup cannot fail.
 fn own_prefix(state: &State, position: LogPosition) -> LogPrefix {
     state.prefix(position).expect("the boot of a position that this store gave is known")
 }
 
-/// The parts that a store holds in one window.
+/// The ids of the parts that a store has in one window.
 #[derive(Debug)]
 pub struct HeldIds {
     signal: Signal,
@@ -197,14 +199,14 @@ pub struct HeldIds {
 }
 
 impl HeldIds {
-    /// True when some part of `id` is not held.
+    /// Returns true if the store is missing any part of request `id`.
     pub fn lacks(&self, id: &AppliedId) -> bool {
         id.shards.iter().any(|shard| !self.held.contains(&(self.signal, id.request, id.digest, *shard)))
     }
 }
 
-/// A snapshot leaves what is in memtables to the log, where that is at most one in so many of the bytes that stay there
-/// after their flush. Otherwise each shard that moves would cost every peer a flush, and a few small segments.
+/// A snapshot skips the flush if the memtables are at most 1/N of the WAL retention size; the peer pulls that
+/// data from the log. Otherwise every shard move would force a flush and create small segments.
 const UNFLUSHED_SHARE: u64 = 16;
 
 impl Engine {
@@ -218,12 +220,13 @@ impl Engine {
                 (state.counters.segments_installed, is_little && is_logged)
             };
             if !is_log_enough {
-                // Entries that may be truncated from the log next are in segments from here on.
+                // Flush, so that entries that may soon be truncated from the log are in the snapshot's
+                // segments.
                 self.flush().await?;
             }
             let take = |state: &State| {
-                // The log counts from the last install on. Where one came during the flush, parts before it may be in
-                // no segment.
+                // The peer tails from the last install. If an install happened during the flush, earlier
+                // parts may not be in any segment yet, so retry.
                 if state.counters.segments_installed != installed {
                     return Ok(None);
                 }
@@ -254,8 +257,8 @@ impl Engine {
         window: Window,
         shards: BTreeSet<Shard>,
     ) -> Result<HeldIds, StoreError> {
-        // A part in a memtable is held whole, whichever window it is kept under. Memtables first: what a flush
-        // moves meanwhile is then in the segments.
+        // A part in a memtable is complete, whichever window it is filed under. Read memtables first, so that
+        // concurrently flushed parts are found in the segments.
         let (mut held, segments, dropped) = {
             let state = self.state.lock();
             let parts = state.memtables().flat_map(Memtable::parts).map(|part| part.id());

@@ -1,5 +1,5 @@
-//! Copies of a peer's segments on their way in: written under a temporary name, verified whole, and kept until
-//! they are installed, over restarts too.
+//! Receives segments from a peer. Each is written to a temporary file, verified, and kept across restarts
+//! until it is installed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::segment::open::{PARTIAL, RECEIVED, is_received};
 use crate::segment::shelf::{content_name, content_name_start};
 use crate::segment::{Segment, SegmentInfo};
 
-/// A segment file that is being received. When this is dropped unfinished, the file is received anew.
+/// A segment file being received from a peer. If dropped unfinished, the transfer must start over.
 #[derive(Debug)]
 pub struct Incoming {
     disk: Arc<dyn Disk>,
@@ -25,14 +25,14 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Appends the next bytes of the file. Blocks.
+    /// Appends the next chunk to the file. Blocking.
     ///
     /// # Errors
-    /// Where there are more than the segment has, and those of the disk.
+    /// Fails on a disk error or if the data exceeds the offered segment size.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         let end = self.written + bytes.len() as u64;
         if end > self.info.bytes {
-            let reason = format!("{end} bytes came of a segment of {}", self.info.bytes);
+            let reason = format!("received {end} bytes, expected {}", self.info.bytes);
             return Err(StoreError::Damaged { what: "a received segment".to_owned(), reason });
         }
         self.file.write_all_at(self.written, bytes).map_err(io("write a received segment"))?;
@@ -40,21 +40,21 @@ impl Incoming {
         Ok(())
     }
 
-    /// Makes the copy durable under its own name, once every byte of it is as it should be. Blocks.
+    /// Syncs and verifies the received file, then durably renames it to mark it complete. Blocking.
     ///
     /// # Errors
-    /// Where the file is not the offered one, and those of the disk.
+    /// Fails on a disk error, or if the file is corrupt or does not match the offer.
     pub fn finish(self) -> Result<(), StoreError> {
         self.file.sync_data().map_err(io("sync a received segment"))?;
         let partial = partial_path(&self.dir, &self.info);
         open_verified(&self.disk, &partial, &self.info)?;
         let whole = whole_path(&self.dir, &self.info);
-        self.disk.rename(&partial, &whole).map_err(io("name a received segment"))?;
-        self.disk.sync_dir(&self.dir).map_err(io("sync the directory of segments"))
+        self.disk.rename(&partial, &whole).map_err(io("rename a received segment"))?;
+        self.disk.sync_dir(&self.dir).map_err(io("sync the segment directory"))
     }
 }
 
-/// Opens a copy, checks that it is the segment of `info`, and reads all of it against its checksums.
+/// Opens a received segment, checks that it matches `info` and verifies all of its checksums.
 pub(super) fn open_verified(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -63,13 +63,14 @@ pub(super) fn open_verified(
     let damaged = |reason: String| StoreError::Damaged { what: path.display().to_string(), reason };
     let segment = Segment::open(disk.clone(), path).map_err(|error| damaged(error.to_string()))?;
     if segment.info() != info {
-        return Err(damaged("it is not the segment that the peer offered".to_owned()));
+        return Err(damaged("it does not match the segment that the peer offered".to_owned()));
     }
     segment.verify().map_err(|error| damaged(error.to_string()))?;
     Ok(segment)
 }
 
-/// Path of a whole copy. It is named after its content, so that an offer of the same file finds it again.
+/// Returns the path of a fully received segment. The name is content-derived, so a repeated offer finds the
+/// same file.
 pub(super) fn whole_path(dir: &Path, info: &SegmentInfo) -> PathBuf {
     dir.join(format!("{}.{RECEIVED}", content_name(info)))
 }
@@ -87,29 +88,29 @@ impl Engine {
     pub(crate) async fn receive(self: &Arc<Self>, info: SegmentInfo) -> Result<Option<Incoming>, StoreError> {
         let (disk, dir) = (self.env.disk.clone(), segments_dir(&self.options));
         let min_free_bytes = self.options.min_free_bytes;
-        // An install whose caller went away may still use the copies.
+        // A cancelled install may still be using the received files.
         let naming = self.naming.clone().lock_owned().await;
         self.is_not_closed()?;
         let engine = self.clone();
         let open = move || {
             let _naming = naming;
-            if let Some(shelved) = engine.home.shelf.get(&info) {
-                if disk.exists(&shelved.path).map_err(io("look for a received segment"))? {
+            if let Some(staged) = engine.home.shelf.get(&info) {
+                if disk.exists(&staged.path).map_err(io("check for a received segment"))? {
                     return Ok(None);
                 }
                 engine.home.shelf.take(&info);
             }
             let whole = whole_path(&dir, &info);
-            if disk.exists(&whole).map_err(io("look for a received segment"))? {
+            if disk.exists(&whole).map_err(io("check for a received segment"))? {
                 match open_verified(&disk, &whole, &info) {
                     Ok(_) => return Ok(None),
                     Err(error) => {
-                        tracing::warn!(%error, "a segment that was received before is damaged; copying it again");
-                        disk.remove_file(&whole).map_err(io("remove a damaged copy"))?;
+                        tracing::warn!(%error, "a previously received segment is corrupt; copying it again");
+                        disk.remove_file(&whole).map_err(io("remove a corrupt received segment"))?;
                     }
                 }
             }
-            let free = disk.free_bytes(&dir).map_err(io("tell how much space is free"))?;
+            let free = disk.free_bytes(&dir).map_err(io("determine the free disk space"))?;
             let needed = min_free_bytes.saturating_add(info.bytes);
             if free < needed {
                 let reason = format!("the disk is full: {free} bytes are free and {needed} are needed");
@@ -117,14 +118,14 @@ impl Engine {
             }
             let partial = partial_path(&dir, &info);
             let file: Arc<dyn DiskFile> =
-                disk.open(&partial, true).map_err(io("make a file for a segment"))?.into();
-            file.set_len(0).map_err(io("empty a file for a segment"))?;
+                disk.open(&partial, true).map_err(io("create a segment file"))?.into();
+            file.set_len(0).map_err(io("truncate a segment file"))?;
             Ok(Some(Incoming { disk, dir, file, info, written: 0 }))
         };
         self.env.tasks.blocking(open).await
     }
 
-    /// See [`crate::Store::keep_received`].
+    /// See [`crate::Store::retain_received`].
     pub(crate) async fn keep_received(
         self: &Arc<Self>,
         offered: &[SegmentInfo],

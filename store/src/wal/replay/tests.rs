@@ -1,4 +1,4 @@
-//! Logs that the store's own tests cannot bring about, written group by group.
+//! Replay tests on hand-built WALs that cannot be produced through the store's API.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::wal::writer::{WalOptions, WalWriter};
 const BOOT: Boot = Boot { counter: 1, nonce: 77 };
 const REPLICA: ReplicaId = ReplicaId(5);
 
-/// A visitor that takes everything and counts the groups.
+/// A replay visitor that counts groups.
 #[derive(Default)]
 struct Groups(usize);
 
@@ -63,7 +63,7 @@ fn read(disk: &SimDisk) -> (Result<WalReplay, OpenError>, usize) {
 }
 
 #[test]
-fn a_whole_group_behind_the_end_that_the_next_file_names_is_a_loss() {
+fn a_valid_group_after_the_recorded_end_of_a_file_is_a_loss() {
     let disk = disk();
     let mut wal = writer(&disk);
     wal.write(&[part("first")]).unwrap();
@@ -83,7 +83,7 @@ fn a_whole_group_behind_the_end_that_the_next_file_names_is_a_loss() {
     old.write_all_at(0, &both).unwrap();
     let error = read(&disk).0.unwrap_err();
     assert!(matches!(&error, OpenError::Loss { what } if what.contains("after the next file")), "{error}");
-    // Cut short it is what a full disk leaves, which nobody was told about.
+    // An incomplete group, as left by a full disk, was never acknowledged and is not a loss.
     disk.flip_bit(&file::path(dir(), 1), both.iter().rposition(|byte| *byte != 0).unwrap() as u64, 0)
         .unwrap();
     assert_eq!(read(&disk).1, 1);
@@ -91,7 +91,7 @@ fn a_whole_group_behind_the_end_that_the_next_file_names_is_a_loss() {
 }
 
 #[test]
-fn a_batch_that_spells_a_group_header_does_not_make_a_torn_tail_a_loss() {
+fn a_batch_that_mimics_a_group_header_does_not_make_a_torn_tail_a_loss() {
     for (boot, expected) in [(Boot { counter: BOOT.counter, nonce: BOOT.nonce ^ 1 }, true), (BOOT, false)] {
         let disk = disk();
         let mut wal = writer(&disk);

@@ -1,28 +1,28 @@
-//! JSON text (RFC 8259), read value by value.
+//! A pull lexer for JSON (RFC 8259).
 
 use std::borrow::Cow;
 
-/// An error in the text.
+/// A syntax or type error in the JSON input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) message: Cow<'static, str>,
-    /// Byte in the text.
+    /// Byte offset of the error in the input.
     pub(super) offset: usize,
 }
 
-/// The beginning of a value.
+/// A JSON scalar, or the opening bracket of an object or array.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token<'a> {
     Object,
     Array,
     String(Cow<'a, str>),
-    /// The text of a number, as it is written.
+    /// A number, as unparsed text.
     Number(&'a str),
     Bool(bool),
     Null,
 }
 
-/// Deepest nesting of values that are skipped.
+/// Maximum nesting depth of a skipped JSON value.
 const SKIP_DEPTH_MAX: usize = 1024;
 
 pub(super) struct Lexer<'a> {
@@ -35,12 +35,12 @@ impl<'a> Lexer<'a> {
         Lexer { text, position: 0 }
     }
 
-    /// The place of what is read next.
+    /// Current byte offset in the input.
     pub(super) fn position(&self) -> usize {
         self.position
     }
 
-    /// Reads from an earlier place again.
+    /// Rewinds the lexer to an earlier byte offset.
     pub(super) fn go_back(&mut self, position: usize) {
         self.position = position;
     }
@@ -65,12 +65,12 @@ impl<'a> Lexer<'a> {
         self.problem(format!("expected {:?}", byte as char))
     }
 
-    /// Fails unless the text ends here.
+    /// Fails if anything other than whitespace remains in the input.
     pub(super) fn end(&mut self) -> Result<(), Problem> {
-        if self.peek().is_none() { Ok(()) } else { self.problem("there is text after the request") }
+        if self.peek().is_none() { Ok(()) } else { self.problem("unexpected text after the request") }
     }
 
-    /// A value, or the opening of an object or array.
+    /// Reads a scalar, or the opening bracket of an object or array.
     pub(super) fn value(&mut self) -> Result<Token<'a>, Problem> {
         match self.peek() {
             Some(b'{') => {
@@ -86,8 +86,8 @@ impl<'a> Lexer<'a> {
             Some(b't') => self.word("true", Token::Bool(true)),
             Some(b'f') => self.word("false", Token::Bool(false)),
             Some(b'n') => self.word("null", Token::Null),
-            Some(_) => self.problem("this is not a JSON value"),
-            None => self.problem("the text ends where a value should be"),
+            Some(_) => self.problem("expected a JSON value"),
+            None => self.problem("unexpected end of input: expected a value"),
         }
     }
 
@@ -96,10 +96,11 @@ impl<'a> Lexer<'a> {
             self.position += word.len();
             return Ok(token);
         }
-        self.problem("this is not a JSON value")
+        self.problem("expected a JSON value")
     }
 
-    /// The next member's name in an object; `None` at its end. `first` is true right after the opening.
+    /// Reads the next key of an object; `None` at its end. `first` must be true right after the opening
+    /// brace.
     pub(super) fn name(&mut self, first: bool) -> Result<Option<Cow<'a, str>>, Problem> {
         if !self.another(b'}', first)? {
             return Ok(None);
@@ -127,12 +128,12 @@ impl<'a> Lexer<'a> {
             Some(b',') => {
                 self.position += 1;
                 if self.peek() == Some(close) {
-                    return self.problem("there is a comma before the end");
+                    return self.problem("trailing comma in an object or array");
                 }
                 Ok(true)
             }
             Some(_) => self.problem(format!("expected ',' or {:?}", close as char)),
-            None => self.problem("the text ends inside an object or array"),
+            None => self.problem("unexpected end of input inside an object or array"),
         }
     }
 
@@ -143,13 +144,13 @@ impl<'a> Lexer<'a> {
         let mut end = start + usize::from(bytes[start] == b'-');
         let whole = digits(end);
         if whole == 0 || whole > 1 && bytes[end] == b'0' {
-            return self.problem("this is not a JSON number");
+            return self.problem("invalid JSON number");
         }
         end += whole;
         if bytes.get(end) == Some(&b'.') {
             let fraction = digits(end + 1);
             if fraction == 0 {
-                return self.problem("this is not a JSON number");
+                return self.problem("invalid JSON number");
             }
             end += 1 + fraction;
         }
@@ -157,7 +158,7 @@ impl<'a> Lexer<'a> {
             let sign = usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
             let exponent = digits((end + 1 + sign).min(bytes.len()));
             if exponent == 0 {
-                return self.problem("this is not a JSON number");
+                return self.problem("invalid JSON number");
             }
             end += 1 + sign + exponent;
         }
@@ -188,7 +189,7 @@ impl<'a> Lexer<'a> {
                     built.push(self.escape()?);
                 }
                 Some(_) => return self.problem("a control character in a string must be escaped"),
-                None => return self.problem("the text ends inside a string"),
+                None => return self.problem("unexpected end of input inside a string"),
             }
         }
     }
@@ -203,7 +204,7 @@ impl<'a> Lexer<'a> {
             Some(b'r') => '\r',
             Some(b't') => '\t',
             Some(b'u') => return self.unicode_escape(),
-            _ => return self.problem("this escape does not exist in JSON"),
+            _ => return self.problem("invalid JSON escape sequence"),
         };
         self.position += 2;
         Ok(character)
@@ -232,7 +233,7 @@ impl<'a> Lexer<'a> {
         Ok(character)
     }
 
-    /// Skips the rest of a value whose beginning was read.
+    /// Skips the rest of the value that starts with `token`.
     pub(super) fn skip(&mut self, token: Token<'a>) -> Result<(), Problem> {
         let mut open = Vec::new();
         let mut token = token;
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_taken_and_what_is_not_json_is_refused_as_serde_json_does() {
+    fn accepts_and_rejects_the_same_input_as_serde_json() {
         for text in [
             "{}",
             "[]",

@@ -1,9 +1,9 @@
-//! OTLP/JSON (OTLP specification 1.x, "JSON Protobuf Encoding"): rewritten to the wire form in one pass, so that both
-//! encodings make the same rows.
+//! Transcodes OTLP/JSON (OTLP specification 1.x, "JSON Protobuf Encoding") to protobuf in one pass, so that
+//! both encodings produce the same rows.
 //!
-//! Beyond lowerCamelCase it takes the proto file's snake_case names, 64-bit integers as numbers or strings, and null
-//! for a default, as the protobuf JSON mapping says. Unknown names are ignored; of a name that appears twice the last
-//! one counts. Enums are numbers.
+//! Following the protobuf JSON mapping, it accepts lowerCamelCase and snake_case names, 64-bit integers as
+//! numbers or strings, and null for a default value. Unknown keys are ignored; for duplicate keys the last
+//! one wins. Enums must be numbers.
 
 mod lexer;
 mod schema;
@@ -21,28 +21,28 @@ use self::schema::{FIELDS_MAX, Field, Message, Type};
 use super::DecodeError;
 use crate::write::admit::{AdmitError, Ticket};
 
-/// Deepest nesting of messages, as on the wire.
+/// Maximum nesting depth of messages, the same as in the protobuf decoder.
 const DEPTH_MAX: usize = 100;
 
-/// An error in a JSON request, and its place.
+/// An error in a JSON request, with its location.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{path}{message} (at byte {offset})")]
 pub struct JsonError {
     /// The path to the error, as in `resourceSpans[0].scopeSpans[1].spans[3].traceId: `; empty for the request itself.
     pub path: String,
     pub message: String,
-    /// Byte in the text.
+    /// Byte offset of the error in the input.
     pub offset: usize,
 }
 
-/// A request as protobuf bytes.
+/// A JSON request transcoded to protobuf.
 pub(super) struct Rewritten {
     pub(super) wire: Vec<u8>,
-    /// Items that are left out since they are not valid, and what is wrong with the first.
+    /// The number of invalid items that were skipped, and the error of the first.
     pub(super) invalid: Option<(u64, JsonError)>,
 }
 
-/// Rewrites a request to protobuf bytes. They are charged to `ticket`.
+/// Transcodes a JSON request to protobuf, charging the output's memory to `ticket`.
 pub(super) fn to_wire(signal: Signal, text: &[u8], ticket: &mut Ticket) -> Result<Rewritten, DecodeError> {
     let text = std::str::from_utf8(text).map_err(|error| JsonError {
         path: String::new(),
@@ -94,14 +94,14 @@ enum Step {
 struct Writer<'a, 't> {
     lexer: Lexer<'a>,
     wire: Vec<u8>,
-    /// Bytes of `wire` that the ticket has paid for.
+    /// Bytes of the output buffer already charged to the memory budget.
     charged: usize,
     path: Vec<Step>,
     invalid: Option<(u64, JsonError)>,
     ticket: &'t mut Ticket,
 }
 
-/// Start and end in the wire bytes of each field of a message.
+/// The byte range in the protobuf output of each field of a message.
 type Written = [(usize, usize); FIELDS_MAX];
 
 impl<'a> Writer<'a, '_> {
@@ -113,7 +113,7 @@ impl<'a> Writer<'a, '_> {
         Ok(self.lexer.end()?)
     }
 
-    /// Reads the members of a message whose brace was read.
+    /// Transcodes a JSON object whose opening brace has been consumed.
     fn message(&mut self, message: &'static Message, depth: usize) -> Result<(), Fault> {
         let mut written: Written = [(0, 0); FIELDS_MAX];
         let mut first = true;
@@ -139,7 +139,7 @@ impl<'a> Writer<'a, '_> {
         Ok(())
     }
 
-    /// Takes back what an earlier member of the same name wrote.
+    /// Removes the output of an earlier duplicate of a JSON key, so that the last value wins.
     fn erase(&mut self, written: &mut Written, index: usize) {
         let (start, end) = written[index];
         if start == end {
@@ -174,7 +174,8 @@ impl<'a> Writer<'a, '_> {
         }
     }
 
-    /// Reads a point, log record or span, and leaves it out when it is not valid. Text that is no JSON is an error.
+    /// Transcodes a point, log record or span, skipping it if it is invalid. A JSON syntax error fails the
+    /// request.
     fn item(&mut self, field: &'static Field, depth: usize) -> Result<(), Fault> {
         let (begin, length, steps) = (self.lexer.position(), self.wire.len(), self.path.len());
         let Err(fault) = self.element(field, depth) else { return Ok(()) };
@@ -219,7 +220,8 @@ impl<'a> Writer<'a, '_> {
             Type::HexBytes => match token {
                 Token::String(text) => match hex::decode(text.as_bytes()) {
                     Ok(bytes) => self.length_delimited(field, &bytes),
-                    // No id has one byte: what belongs to it is judged as over protobuf.
+                    // Emit a one-byte id, which is never valid, so the item is handled as it would be in
+                    // protobuf.
                     Err(_) => self.length_delimited(field, &[0]),
                 },
                 _ => self.expected("a string of hex digits"),
@@ -380,12 +382,13 @@ impl<'a> Writer<'a, '_> {
                 Step::Field(name) if text.is_empty() => text.push_str(name),
                 Step::Field(name) => text.extend([".", name]),
                 Step::Index(index) => {
-                    fmt::Write::write_fmt(&mut text, format_args!("[{index}]")).expect("a string takes it");
+                    fmt::Write::write_fmt(&mut text, format_args!("[{index}]"))
+                        .expect("writing to a String cannot fail");
                 }
             }
         }
         if text.len() > PATH_LENGTH_MAX {
-            // Its names are the schema's, in ASCII; both ends say more than the middle.
+            // Slicing is safe because schema names are ASCII. Keep both ends, which are the most informative.
             let half = PATH_LENGTH_MAX / 2;
             text = format!("{} ... {}", &text[..half], &text[text.len() - half..]);
         }
@@ -396,13 +399,13 @@ impl<'a> Writer<'a, '_> {
     }
 }
 
-/// Longest path in a message, in characters.
+/// Maximum length of the JSON path in an error message, in characters.
 const PATH_LENGTH_MAX: usize = 200;
 
-/// Bytes of a length that is filled in later: enough for 32 GiB.
+/// Width in bytes of a backpatched length varint; enough for 32 GiB.
 const LENGTH_WIDTH: usize = 5;
 
-/// An integer as protobuf JSON allows it: digits, or a number with a fraction or exponent that is whole.
+/// Parses an integer. As protobuf JSON allows, it may have a fraction or exponent if its value is integral.
 fn integer(text: &str) -> Option<i128> {
     if !is_number(text) {
         return None;
@@ -415,7 +418,8 @@ fn integer(text: &str) -> Option<i128> {
     exact.then_some(value as i128)
 }
 
-/// A whole number. What 64 bits do not hold is the nearest double, as the same client has it over protobuf.
+/// A parsed JSON integer. Values outside `i64` become the nearest double, which is what the same client sends
+/// in protobuf.
 enum Whole {
     Integer(i64),
     Beyond(f64),
@@ -436,12 +440,12 @@ fn double(token: &Token<'_>) -> Option<f64> {
     }
 }
 
-/// Keeps out what Rust parses and JSON does not know, such as `+1` and `inf`.
+/// Whether `text` starts like a JSON number. Excludes forms that only Rust parses, such as `+1` and `inf`.
 fn is_number(text: &str) -> bool {
     text.strip_prefix('-').unwrap_or(text).starts_with(|first: char| first.is_ascii_digit())
 }
 
-/// Decodes base64 of either alphabet, padded or not, as the protobuf JSON mapping wants it read.
+/// Decodes standard or URL-safe base64, with or without padding, as the protobuf JSON mapping requires.
 fn base64_bytes(text: &str) -> Option<Vec<u8>> {
     let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     let alphabet = match text.contains(['-', '_']) {

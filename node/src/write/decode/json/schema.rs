@@ -1,16 +1,16 @@
-//! The messages of OTLP's requests as tables: JSON names, field numbers and types of opentelemetry-proto 1.x.
+//! Schema tables for OTLP requests: the JSON names, field numbers and types of opentelemetry-proto 1.x.
 
 /// The type of a field, which says how its value is written in JSON and on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     String,
-    /// Base64 in JSON.
+    /// Bytes, base64-encoded in JSON.
     Bytes,
-    /// Hex in JSON, as OTLP has it for trace and span ids.
+    /// Bytes, hex-encoded in JSON. OTLP uses this for trace and span ids.
     HexBytes,
     Bool,
     Int32,
-    /// What does not fit is written as a double, to the field with this number.
+    /// An `int64`. An out-of-range value is written as a double to field number `or_double` instead.
     Int64 {
         or_double: u32,
     },
@@ -19,12 +19,12 @@ pub(super) enum Type {
     Sint32,
     Fixed32,
     Fixed64,
-    /// As [`Type::Int64`].
+    /// An `sfixed64`. An out-of-range value is written as a double to field number `or_double` instead.
     Sfixed64 {
         or_double: u32,
     },
     Double,
-    /// A number only: OTLP/JSON has no enum names.
+    /// An enum, given as a number. OTLP/JSON does not allow enum names.
     Enum,
     Message(&'static Message),
 }
@@ -37,21 +37,22 @@ pub(super) struct Field {
     pub(super) number: u32,
     pub(super) kind: Type,
     pub(super) repeated: bool,
-    /// Whether its elements are points, log records or spans: one that is not valid is rejected by itself.
+    /// Whether the field's elements are points, log records or spans, which are rejected individually if
+    /// invalid.
     pub(super) has_items: bool,
 }
 
-/// A message type.
+/// The schema of a protobuf message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Message {
     pub(super) fields: &'static [Field],
 }
 
-/// Most fields that a message has: those of a span.
+/// Maximum number of fields in any OTLP message; `Span` has the most.
 pub(super) const FIELDS_MAX: usize = SPAN.fields.len();
 
 impl Message {
-    /// The field of a JSON name: lowerCamelCase, or snake_case as in the proto file.
+    /// Looks up a field and its index by JSON name, in lowerCamelCase or snake_case.
     pub(super) fn field(&'static self, name: &str) -> Option<(usize, &'static Field)> {
         self.fields.iter().enumerate().find(|(_, field)| field.is_named(name))
     }
@@ -142,7 +143,7 @@ static RESOURCE: Message = Message {
     ],
 };
 
-/// `ExportMetricsServiceRequest`.
+/// Schema of `ExportMetricsServiceRequest`.
 pub(super) static METRICS: Message =
     Message { fields: &[many("resourceMetrics", 1, Type::Message(&RESOURCE_METRICS))] };
 
@@ -265,7 +266,7 @@ static EXEMPLAR: Message = Message {
     ],
 };
 
-/// `ExportLogsServiceRequest`.
+/// Schema of `ExportLogsServiceRequest`.
 pub(super) static LOGS: Message =
     Message { fields: &[many("resourceLogs", 1, Type::Message(&RESOURCE_LOGS))] };
 
@@ -291,7 +292,7 @@ static LOG_RECORD: Message = Message {
     ],
 };
 
-/// `ExportTraceServiceRequest`.
+/// Schema of `ExportTraceServiceRequest`.
 pub(super) static TRACES: Message =
     Message { fields: &[many("resourceSpans", 1, Type::Message(&RESOURCE_SPANS))] };
 
