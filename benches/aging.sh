@@ -74,7 +74,7 @@ resident() { awk '/^VmRSS/ { print int($2 / 1024) }' "/proc/$node/status"; }
 metric() { curl -fsS "$query/metrics" | awk -v name="$1" '$1 ~ "^" name "($|{)" { sum += $2 } END { print sum }'; }
 settle() { # until nothing is merged or moved any more
   local before= now
-  while now="$(metric oteld_store_compactions_total) $(metric oteld_store_tierings_total)" && [ "$now" != "$before" ]; do
+  while now="$(metric oteld_store_compactions_total) $(metric oteld_store_segments_tiered_total)" && [ "$now" != "$before" ]; do
     before=$now
     sleep 11
   done

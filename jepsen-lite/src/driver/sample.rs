@@ -31,7 +31,7 @@ const COUNTERS: [(&str, &str); 6] = [
     ("oteld_store_segments_installed_total", evidence::SEGMENTS_INSTALLED),
     ("oteld_store_shards_dropped_total", "shards_dropped"),
     ("oteld_store_wal_groups_total", "wal_groups"),
-    ("oteld_receive_unwritten_total", "unwritten"),
+    ("oteld_receive_replication_failures_total", "unwritten"),
 ];
 
 /// The cluster's state according to the latest samples.
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn counters_are_summed_over_their_labels() {
         let text = "# TYPE oteld_store_flushes_total counter\noteld_store_flushes_total 3\nother_total 5\n\
-                    oteld_receive_unwritten_total{signal=\"logs\"} 1\noteld_receive_unwritten_total{signal=\"x\"} 2\n";
+                    oteld_receive_replication_failures_total{signal=\"logs\"} 1\noteld_receive_replication_failures_total{signal=\"x\"} 2\n";
         let expected = BTreeMap::from([("flushes".to_owned(), 3), ("unwritten".to_owned(), 3)]);
         assert_eq!(counters(text), expected);
     }

@@ -263,7 +263,7 @@ fn end_of(world: &mut World, trace: &Trace, recorder: &Recorder, failures: Vec<S
         (evidence::REPLAYED_ROWS, trace.seen().replayed_rows),
         (evidence::FLUSHES, counted("oteld.store.flushes")),
         (evidence::COMPACTIONS, counted("oteld.store.compactions")),
-        (evidence::TIERINGS, counted("oteld.store.tierings")),
+        (evidence::TIERINGS, counted("oteld.store.segments_tiered")),
         (evidence::SEGMENTS_INSTALLED, counted("oteld.store.segments_installed")),
         (evidence::PARTIAL_READS, recorder.live().partial),
         (evidence::MOVES_FINISHED, trace.seen().moves_finished),

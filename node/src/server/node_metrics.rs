@@ -23,7 +23,7 @@ use crate::storage::service::StorageParts;
 use crate::telemetry::metrics::{Metric, MetricSource, to_text};
 use crate::telemetry::stages::StageCollector;
 
-/// Time over which the ingest rate is taken.
+/// Period over which the ingest rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(10);
 
 /// Reads the metrics and the status of a node. Cheap to clone.
@@ -38,22 +38,22 @@ struct Inner {
     front: Option<Arc<Front>>,
     /// The sockets that the node listens on.
     sockets: Mutex<Vec<Arc<Connections>>>,
-    /// Items accepted so far, at the last times that the status was read.
+    /// Recent samples of the accepted-items counter, for the ingest rate.
     accepted: Mutex<VecDeque<(Instant, u64)>>,
-    /// What is in segments, and until when that is taken to be so.
-    held: Mutex<Option<(Instant, Held)>>,
+    /// Cached segment statistics and their expiry time.
+    segment_stats: Mutex<Option<(Instant, SegmentStats)>>,
 }
 
-/// What is in the segments of a store.
+/// Storage usage of a store's segments, by shard and by tenant.
 #[derive(Clone, Default)]
-struct Held {
+struct SegmentStats {
     shard_bytes: BTreeMap<Shard, u64>,
     shared_bytes: BTreeMap<Shard, u64>,
     stored: Vec<Stored>,
 }
 
-/// What was added up of all segments is good for so many times as long as that took.
-const HELD_FOR: u32 = 50;
+/// Lifetime of the cached segment statistics, as a multiple of the time taken to compute them.
+const STATS_TTL_FACTOR: u32 = 50;
 
 impl NodeMetrics {
     pub(super) fn new(
@@ -64,17 +64,17 @@ impl NodeMetrics {
         front: Option<Arc<Front>>,
     ) -> Self {
         let (env, config) = (env.clone(), config.clone());
-        let (sockets, accepted, held) = Default::default();
-        NodeMetrics(Arc::new(Inner { env, config, store, parts, front, sockets, accepted, held }))
+        let (sockets, accepted, segment_stats) = Default::default();
+        NodeMetrics(Arc::new(Inner { env, config, store, parts, front, sockets, accepted, segment_stats }))
     }
 
-    /// Adds a socket whose connections are to be seen.
+    /// Registers a listener for the connection metrics.
     pub(super) fn watch(&self, connections: Arc<Connections>) {
         self.0.sockets.lock().push(connections);
     }
 
-    /// The node's metrics, for `/metrics` and the exporter; none once the node is gone. An exporter keeps its sources for
-    /// as long as the process runs, which may start many nodes.
+    /// Returns the metric source for `/metrics` and the exporter. It holds a weak reference, because the exporter
+    /// outlives node restarts.
     pub(super) fn source(&self) -> MetricSource {
         let inner = Arc::downgrade(&self.0);
         MetricSource::new(move || inner.upgrade().map(|inner| inner.metrics()).unwrap_or_default())
@@ -107,37 +107,36 @@ impl Inner {
         if let Some(store) = &self.store {
             store_metrics(store, &mut metrics);
             object_store_metrics(store, &mut metrics);
-            // From the start on, when nothing is copied yet: names that come later are not exported.
+            // Always present: the exporter registers only the metrics that exist at startup.
             catch_up_metrics(self.parts.get(), &mut metrics);
         }
         self.sockets.lock().iter().for_each(|socket| socket_metrics(socket, &mut metrics));
         metrics
     }
 
-    /// Adds up what is in all segments. Others ask each second, and there may be years of it: so it is added up again only after
-    /// a while that is long beside the time that this takes.
-    fn held(&self) -> Held {
-        let Some(store) = &self.store else { return Held::default() };
+    /// Returns the segment statistics, cached: peers poll every second, and computing them visits every segment.
+    fn segment_stats(&self) -> SegmentStats {
+        let Some(store) = &self.store else { return SegmentStats::default() };
         let begun = Instant::now();
-        let mut known = self.held.lock();
-        if let Some((until, held)) = &*known
+        let mut cached = self.segment_stats.lock();
+        if let Some((until, segment_stats)) = &*cached
             && begun < *until
         {
-            return held.clone();
+            return segment_stats.clone();
         }
         let pin = store.pin();
-        let held = Held {
+        let segment_stats = SegmentStats {
             shard_bytes: pin.shard_bytes(),
             shared_bytes: pin.shared_bytes(),
             stored: store.stored(self.env.clock.now_unix_nanos()),
         };
-        *known = Some((begun + begun.elapsed() * HELD_FOR, held.clone()));
-        held
+        *cached = Some((begun + begun.elapsed() * STATS_TTL_FACTOR, segment_stats.clone()));
+        segment_stats
     }
 
     fn own_status(&self) -> OwnStatus {
         let store = self.store.as_ref().map(Store::status);
-        let Held { shard_bytes, shared_bytes, stored } = self.held();
+        let SegmentStats { shard_bytes, shared_bytes, stored } = self.segment_stats();
         OwnStatus {
             name: self.config.node.name.clone(),
             replica: self.store.as_ref().map(|store| store.replica()),
@@ -157,14 +156,14 @@ impl Inner {
         }
     }
 
-    /// What an operator has to know of, although everything goes on.
+    /// Non-fatal problems to report in the cluster status.
     fn problems(&self, store: Option<&StoreStatus>) -> Vec<String> {
         let mut problems = Vec::new();
         if let Some(store) = store {
             if store.set_aside > 0 {
                 problems.push(format!(
-                    "{} batches of acknowledged rows cannot be decoded by this version and are in the store's directory \
-                     `aside`: please report it, and remove them once they are not needed",
+                    "{} batches of acknowledged rows cannot be decoded and are quarantined in the store's `aside` \
+                     directory; report this as a bug, and delete them when they are no longer needed",
                     store.set_aside
                 ));
             }
@@ -175,13 +174,12 @@ impl Inner {
         let full = sockets.iter().filter(|socket| socket.is_full());
         problems.extend(full.map(|socket| {
             let Connections { what, max, .. } = &**socket;
-            format!("all {max} connections for {what} are taken: `listen.connections_max` allows more")
+            format!("all {max} connections for {what} are in use; raise `listen.connections_max`")
         }));
         problems
     }
 
-    /// Items a second since the oldest entry of `accepted` within `RATE_SPAN`, or since the last one where all are
-    /// older.
+    /// Ingest rate in items per second over `RATE_SPAN`, or since the previous call if that was longer ago.
     fn rate(&self, accepted: u64) -> f64 {
         let now = Instant::now();
         let mut earlier = self.accepted.lock();
@@ -202,43 +200,48 @@ fn accepted_items(front: &Front) -> u64 {
 fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
     for count in front.receive.metrics.snapshot() {
         for (name, unit, help, value) in [
-            ("oteld.receive.requests", "{request}", "Export requests that began.", count.requests),
-            ("oteld.receive.body", "By", "Bytes of export requests as they came.", count.bytes_received),
+            ("oteld.receive.requests", "{request}", "Export requests received.", count.requests),
+            ("oteld.receive.body", "By", "Request bytes before decompression.", count.bytes_received),
             ("oteld.receive.items", "{item}", "Items acknowledged.", count.items_accepted),
-            ("oteld.receive.items_rejected", "{item}", "Items that could not be kept.", count.items_rejected),
+            ("oteld.receive.items_rejected", "{item}", "Items rejected individually.", count.items_rejected),
             ("oteld.receive.refused", "{request}", "Requests refused for size or memory.", count.refused),
-            ("oteld.receive.invalid", "{request}", "Requests that were not valid.", count.invalid),
-            ("oteld.receive.unwritten", "{request}", "Requests that were not replicated.", count.unwritten),
+            ("oteld.receive.invalid", "{request}", "Requests rejected as invalid.", count.invalid),
+            (
+                "oteld.receive.replication_failures",
+                "{request}",
+                "Requests that failed to reach a write quorum.",
+                count.replication_failures,
+            ),
         ] {
             let metric = Metric::counter(name, unit, help, value);
             metrics.push(metric.with("signal", count.signal.name()).with("protocol", count.protocol.name()));
         }
     }
     let repeats = front.receive.repeats.counts();
-    let help = "Log requests with the bytes of an earlier one, by what they were taken for.";
-    for (taken_for, count) in
+    let help = "Log requests identical to an earlier one, by retry classification.";
+    for (classified_as, count) in
         [("retry", repeats.retries), ("request", repeats.requests), ("unknown", repeats.unknown)]
     {
-        let metric = Metric::counter("oteld.receive.equal_requests", "{request}", help, count);
-        metrics.push(metric.with("taken_for", taken_for));
+        let metric = Metric::counter("oteld.receive.identical_requests", "{request}", help, count);
+        metrics.push(metric.with("classified_as", classified_as));
     }
     let admission = front.receive.admission.snapshot();
-    let help = "Memory that requests in flight hold.";
+    let help = "Memory reserved by write requests in flight.";
     metrics.push(Metric::gauge("oteld.admit.memory", "By", help, admission.used_bytes));
-    let help = "The budget for requests in flight.";
+    let help = "Memory limit for write requests in flight.";
     let budget = front.receive.admission.options().memory_bytes_max as u64;
     metrics.push(Metric::gauge("oteld.admit.memory_limit", "By", help, budget));
-    let help = "Bytes that queries hold on the front, of what storage nodes found and of what is made of it.";
+    let help = "Tracked memory of running queries on the front.";
     metrics.push(Metric::gauge("oteld.query.memory", "By", help, front.query_memory.bytes()));
 }
 
 fn socket_metrics(socket: &Connections, metrics: &mut Vec<Metric>) {
-    let help = "Connections that clients have open.";
+    let help = "Open client connections.";
     let open = Metric::gauge("oteld.connections", "{connection}", help, socket.open());
-    let help = "The most connections that a socket has at once.";
+    let help = "Connection limit of a listener.";
     let max = Metric::gauge("oteld.connections.limit", "{connection}", help, socket.max as u64);
-    let help = "Connections closed or refused since the socket had as many as it may.";
-    let closed = Metric::counter("oteld.connections.closed_for_room", "{connection}", help, socket.closed());
+    let help = "Connections closed or refused because a listener was at its limit.";
+    let closed = Metric::counter("oteld.connections.shed", "{connection}", help, socket.closed());
     metrics.extend([open, max, closed].map(|metric| metric.with("socket", socket.what)));
 }
 
@@ -246,9 +249,9 @@ fn catch_up_metrics(parts: Option<&StorageParts>, metrics: &mut Vec<Metric>) {
     let (done, total) = parts.map_or((0, 0), |parts| parts.fetchers.catch_up_bytes());
     let pinned = parts.map_or(0, |parts| parts.snapshots.pinned() as u64);
     for (name, unit, help, value) in [
-        ("oteld.catch_up.copied", "By", "Bytes of peers' segments that came, of the copy under way.", done),
-        ("oteld.catch_up.size", "By", "Bytes of peers' segments to copy; 0 when none are.", total),
-        ("oteld.catch_up.snapshots", "{snapshot}", "Snapshots of this store that peers copy.", pinned),
+        ("oteld.catch_up.copied", "By", "Bytes received in the current snapshot transfer.", done),
+        ("oteld.catch_up.size", "By", "Size of the current snapshot transfer; 0 if there is none.", total),
+        ("oteld.catch_up.snapshots", "{snapshot}", "Snapshots of this store that peers are copying.", pinned),
     ] {
         metrics.push(Metric::gauge(name, unit, help, value));
     }
@@ -257,12 +260,12 @@ fn catch_up_metrics(parts: Option<&StorageParts>, metrics: &mut Vec<Metric>) {
 fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
     let status = store.status();
     for (name, unit, help, value) in [
-        ("oteld.store.segments", "{segment}", "Segments, wherever they are.", status.segments),
+        ("oteld.store.segments", "{segment}", "Local and tiered segments.", status.segments),
         ("oteld.store.segment_size", "By", "Bytes of segments on disk.", status.segment_bytes),
         (
             "oteld.store.tiered_size",
             "By",
-            "Bytes of the objects that segments are in, which replicas share.",
+            "Bytes of tiered objects, including those shared with other replicas.",
             status.tiered_bytes,
         ),
         ("oteld.store.wal_size", "By", "Bytes of WAL on disk.", status.wal_bytes),
@@ -270,39 +273,39 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
         (
             "oteld.store.query_memory",
             "By",
-            "Bytes that queries hold of what they found.",
+            "Tracked memory of running queries on the storage node.",
             store.query_memory().bytes(),
         ),
         ("oteld.store.request_ids", "{request}", "Requests in memtables.", status.ids),
         (
             "oteld.store.request_filter_size",
             "By",
-            "Memory that tells repeated requests from new ones once they are in segments.",
+            "Memory of the request id filters that deduplicate retries.",
             status.id_filter_bytes,
         ),
         (
             "oteld.store.segment_cache_size",
             "By",
-            "Memory of the directories, series and streams of segments that were read lately.",
+            "Memory of the segment metadata cache.",
             status.segment_cache_bytes,
         ),
         (
-            "oteld.store.batches_set_aside",
+            "oteld.store.quarantined_batches",
             "{batch}",
-            "Batches whose rows could not be decoded, kept in files.",
+            "Batches quarantined because they cannot be decoded.",
             status.set_aside,
         ),
         (
             "oteld.store.lost",
             "",
-            "1 when synced data was lost and the store serves nobody.",
+            "1 when synced data was lost and the store is out of service.",
             store.lost().is_some().into(),
         ),
         ("oteld.store.read_only", "", "1 when the store refuses writes.", status.read_only.is_some().into()),
         (
             "oteld.store.maintenance_failing",
             "",
-            "1 when the last flush or merge failed.",
+            "1 when the last flush, compaction or tiering pass failed.",
             status.maintenance_error.is_some().into(),
         ),
     ] {
@@ -310,12 +313,17 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
     }
     for (name, unit, help, value) in [
         ("oteld.store.flushes", "{flush}", "Memtables written as segments.", status.flushes),
-        ("oteld.store.compactions", "{compaction}", "Merges of segments.", status.compactions),
-        ("oteld.store.tierings", "{segment}", "Segments moved into the object store.", status.tierings),
+        ("oteld.store.compactions", "{compaction}", "Compactions completed.", status.compactions),
+        (
+            "oteld.store.segments_tiered",
+            "{segment}",
+            "Segments moved into the object store.",
+            status.tierings,
+        ),
         (
             "oteld.store.segments_installed",
             "{segment}",
-            "Segments copied from peers whose logs no longer reached back.",
+            "Segments copied from peers by snapshot transfer.",
             status.segments_installed,
         ),
         (
@@ -324,14 +332,13 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
             "Shards whose rows were deleted here after they moved to other stores.",
             status.shards_dropped,
         ),
-        ("oteld.store.wal_groups", "{group}", "Groups synced to the WAL.", status.wal_groups),
+        ("oteld.store.wal_groups", "{group}", "WAL group commits.", status.wal_groups),
     ] {
         metrics.push(Metric::counter(name, unit, help, value));
     }
     for signal in Signal::ALL {
         let floor = store.floor(&Tenant::default(), signal) / 1_000_000_000;
-        let help =
-            "Event time since 1970 below which the default tenant has no rows; 0 while everything is kept.";
+        let help = "Unix time before which the default tenant's data has expired; 0 if none has.";
         let metric = Metric::gauge("oteld.store.retention_floor", "s", help, floor);
         metrics.push(metric.with("signal", signal.name()));
     }
@@ -341,7 +348,7 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
         let metric = Metric::gauge(
             "oteld.store.rows",
             "{row}",
-            "Rows stored, copies in several segments included.",
+            "Rows stored, including duplicates that await compaction.",
             rows,
         );
         metrics.push(metric.with("signal", signal.name()));

@@ -39,7 +39,7 @@ pub(super) struct Counters {
     bytes_decoded: Counter,
     refused: Counter,
     invalid: Counter,
-    unwritten: Counter,
+    replication_failures: Counter,
     items_accepted: Counter,
     items_rejected: Counter,
 }
@@ -61,7 +61,7 @@ impl Counters {
         let counter = match failure.stage {
             Stage::Admit => &self.refused,
             Stage::Receive => &self.invalid,
-            Stage::Write => &self.unwritten,
+            Stage::Write => &self.replication_failures,
         };
         counter.inc();
     }
@@ -95,7 +95,7 @@ pub struct ReceiveCount {
     /// Requests rejected as invalid or incomplete.
     pub invalid: u64,
     /// Requests that failed to replicate.
-    pub unwritten: u64,
+    pub replication_failures: u64,
     /// Points, log records or spans of acknowledged requests.
     pub items_accepted: u64,
     /// Items rejected from otherwise successful requests (partial success).
@@ -123,7 +123,7 @@ impl ReceiveMetrics {
                     bytes_decoded: counters.bytes_decoded.get(),
                     refused: counters.refused.get(),
                     invalid: counters.invalid.get(),
-                    unwritten: counters.unwritten.get(),
+                    replication_failures: counters.replication_failures.get(),
                     items_accepted: counters.items_accepted.get(),
                     items_rejected: counters.items_rejected.get(),
                 }
