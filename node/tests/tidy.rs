@@ -47,14 +47,16 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("recovery", "model batch wal segment manifest memtable engine options error"),
             ("write", "model batch wal segment manifest memtable engine error"),
             ("compaction", "model column batch wal segment manifest memtable engine error"),
+            ("tiering", "model column segment manifest engine compaction error"),
+            ("maintenance", "engine tiering error"),
             ("scan", "model column page segment manifest memtable engine"),
             (
                 "store",
-                "model column batch segment manifest engine recovery write compaction scan options error",
+                "model column batch segment manifest engine recovery write maintenance scan options error",
             ),
             (
                 "replication",
-                "model column batch wal segment manifest memtable engine compaction store options error",
+                "model column batch wal segment manifest memtable engine compaction tiering store options error",
             ),
         ],
     ),

@@ -24,14 +24,16 @@ pub mod store;
 
 mod write;
 mod compaction;
+mod tiering;
+mod maintenance;
 pub mod replication;
 pub mod scan;
 
 pub use column::canonical;
 pub use compaction::digest::ShardDigest;
-pub use compaction::orphans::ReplicaObjects;
 pub use engine::log_index::{TailEntry, TailPage};
 pub use engine::status::StoreStatus;
+pub use engine::usage::Stored;
 pub use error::{AppendError, OpenError, StoreError, TailError};
 pub use manifest::FenceEntry;
 pub use manifest::cursor::Cursor;
@@ -43,4 +45,5 @@ pub use replication::drop_shards::ShardDrop;
 pub use replication::snapshot::{HeldIds, HeldLog, Incoming, SegmentOffer, Snapshot};
 pub use scan::pin::Pin;
 pub use store::Store;
+pub use tiering::orphans::ReplicaObjects;
 pub use write::append::Appended;

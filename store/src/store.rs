@@ -12,13 +12,14 @@ use tokio::task::JoinHandle;
 
 use crate::batch::Batch;
 use crate::column::TableFormat;
-use crate::compaction::maintenance;
 use crate::engine::Engine;
 use crate::engine::queue::{Command, queue, queue_units_max};
 use crate::engine::request_ids::Origin;
 use crate::engine::state::WriteState;
 use crate::engine::status::StoreStatus;
+use crate::engine::usage::Stored;
 use crate::error::{AppendError, OpenError, StoreError};
+use crate::maintenance;
 use crate::manifest::FenceEntry;
 use crate::manifest::floors::Floors;
 use crate::model::{Shard, Signal, Tenant};
@@ -26,7 +27,6 @@ use crate::options::StoreOptions;
 use crate::recovery::{self, Recovered};
 use crate::scan::QueryMemory;
 use crate::scan::pin::Pin;
-use crate::scan::stored::Stored;
 use crate::write::append::Appended;
 use crate::write::group_commit;
 

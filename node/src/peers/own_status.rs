@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_ids::{ReplicaId, Shard};
-use oteld_store::scan::stored::Stored;
+use oteld_store::Stored;
 use serde::{Deserialize, Serialize};
 
 /// A node's self-reported status. For compatibility between versions, fields may only be added.

@@ -3,13 +3,9 @@
 
 pub(crate) mod digest;
 pub(crate) mod flush;
-pub(crate) mod maintenance;
 pub(crate) mod merge;
-pub(crate) mod orphans;
 pub(crate) mod pick;
-mod retention;
-pub(crate) mod sharing;
-pub(crate) mod tiering;
+pub(crate) mod retention;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -120,7 +116,7 @@ impl Engine {
     }
 
     /// Returns the ids of the segments currently excluded from compaction.
-    fn postponed(&self) -> BTreeSet<u64> {
+    pub(crate) fn postponed(&self) -> BTreeSet<u64> {
         let mut postponed = self.postponed.lock();
         postponed.retain(|_, until| *until > Instant::now());
         postponed.keys().copied().collect()
@@ -161,7 +157,7 @@ impl Engine {
     }
 
     /// Picks the inputs of the next compaction in one signal and window, or `None` if none is due.
-    fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
+    pub(crate) fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
         let (fan_in, bytes_max) = (self.options.compact_fan_in, self.options.compact_bytes_max);
         let candidate = |segment: &Arc<OpenSegment>| {
             let SegmentMeta { id, level, info, outline, .. } = &segment.meta;
@@ -194,7 +190,7 @@ impl Engine {
         self.is_quiet_for(window, self.options.settled_after)
     }
 
-    fn is_quiet_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
+    pub(crate) fn is_quiet_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
         let settled_after = time.as_nanos() as u64;
         let now = self.env.clock.now_unix_nanos();
         // `abs_diff`, because a timestamp far in the future came from a wrong clock.
@@ -203,7 +199,7 @@ impl Engine {
 
     /// Checks that the disk can hold an output as large as `inputs`, on top of the space reserved for
     /// appends. Inputs without live rows need no space.
-    fn check_merge_space(
+    pub(crate) fn check_merge_space(
         &self,
         inputs: &[Arc<OpenSegment>],
         dropped: &DroppedShards,

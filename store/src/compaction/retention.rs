@@ -11,7 +11,7 @@ use crate::segment::open::OpenSegment;
 
 /// Grace period before an expired shared object is deleted. It protects running queries and replicas that
 /// have not yet seen the new retention floor.
-pub(super) const READERS_NANOS: u64 = 3_600_000_000_000;
+pub(crate) const READERS_NANOS: u64 = 3_600_000_000_000;
 
 impl Engine {
     /// Deletes segments whose window is below the retention floor of every tenant in the segment.

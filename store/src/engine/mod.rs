@@ -8,6 +8,7 @@ pub(crate) mod request_ids;
 pub(crate) mod set_aside;
 pub(crate) mod state;
 pub(crate) mod status;
+pub(crate) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
 
 use crate::compaction::digest::ShardDigest;
-use crate::compaction::orphans::ReplicaObjects;
 use crate::manifest::dropped_shards::DroppedBefore;
 use crate::replication::drop_shards::ShardDrop;
 use crate::replication::snapshot::{HeldIds, Incoming, SegmentOffer, Snapshot};
 use crate::segment::SegmentInfo;
 use crate::store::Store;
+use crate::tiering::orphans::ReplicaObjects;
 
 use crate::error::StoreError;
 use crate::manifest::log_gaps::Source;

@@ -15,7 +15,6 @@ pub mod reference;
 mod seen;
 mod seen_traces;
 mod series_choice;
-pub mod stored;
 mod times;
 
 use std::collections::BTreeSet;

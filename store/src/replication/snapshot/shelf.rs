@@ -13,13 +13,13 @@ use oteld_env::Object;
 
 use super::SegmentOffer;
 use super::receive::{self, partial_path, whole_path};
-use crate::compaction::tiering::{LOOK, Uploaded, failed};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::segment::open::{OpenSegment, SegmentHome, Unfinished};
 use crate::segment::place::Place;
 use crate::segment::shelf::{Shelved, content_name};
 use crate::segment::{SegmentFile, SegmentInfo, SegmentMeta, Tiered};
+use crate::tiering::objects::{LOOK, Uploaded, failed};
 
 /// Number of objects sampled to determine whether a peer uses the same object store.
 const LOOKED_FOR: usize = 8;

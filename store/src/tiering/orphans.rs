@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use oteld_ids::ReplicaId;
 
-use super::tiering::{LOOK, failed};
+use super::objects::{LOOK, failed};
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::segment::place::objects_folder;

@@ -17,8 +17,10 @@
 //! longer, adopts the matching objects and uploads the remaining shards. An unreachable replica therefore
 //! does not block tiering, and a window ends up in few objects even if nodes hold different shards.
 
-mod look;
-mod unite;
+pub(crate) mod objects;
+mod reconcile;
+mod coalesce;
+pub(crate) mod orphans;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,13 +32,13 @@ use oteld_env::{Objects, bound};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Caller;
+use crate::compaction::Caller;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::model::{Shard, Signal, Window};
 use crate::segment::open::{OpenSegment, Uncommitted};
-use look::{Look, Progress};
+use reconcile::{Look, Progress};
 
 /// Multiplier on the idle time required before late data in an already tiered window is uploaded, since each
 /// upload adds an object.

@@ -9,9 +9,9 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::sharing::Sharing;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
+use crate::tiering::Sharing;
 
 /// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use oteld_env::bound;
 
 use super::shards_of;
-use crate::compaction::tiering::failed;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::segment::SegmentMeta;
 use crate::segment::open::{OpenSegment, Uncommitted, Unfinished, end_path};
+use crate::tiering::objects::failed;
 
 /// Maximum number of coalesced segments per manifest commit.
 const AT_A_TIME: usize = 1000;

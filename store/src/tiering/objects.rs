@@ -14,9 +14,9 @@ use std::time::Duration;
 use oteld_env::{Object, Objects};
 use tokio::time::Instant;
 
-use super::merge::damaged;
-use super::retention::READERS_NANOS;
-use super::{Caller, IsOver};
+use crate::compaction::merge::damaged;
+use crate::compaction::retention::READERS_NANOS;
+use crate::compaction::{Caller, IsOver};
 use crate::engine::{Engine, ObjectLooks};
 use crate::error::StoreError;
 use crate::manifest::floors::floor_of;
@@ -279,7 +279,7 @@ impl Engine {
     }
 
     /// Deletes the objects that are scheduled for deletion.
-    pub(super) async fn remove_objects(
+    pub(crate) async fn remove_objects(
         self: &Arc<Self>,
         objects: &Arc<dyn Objects>,
     ) -> Result<(), StoreError> {

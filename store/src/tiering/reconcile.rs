@@ -10,7 +10,6 @@ use super::shards_of;
 use crate::compaction::IsOver;
 use crate::compaction::digest::{ShardDigest, add_window};
 use crate::compaction::merge::{self, Taken, Target, damaged};
-use crate::compaction::tiering::{LOOK, failed, write};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
@@ -19,6 +18,7 @@ use crate::model::{RequestId, Shard};
 use crate::segment::open::{OpenSegment, SegmentHome, Uncommitted, Unfinished, end_path};
 use crate::segment::place::{Place, shared_folder};
 use crate::segment::{AppliedId, Outline, SegmentError, SegmentFile, SegmentMeta, Tiered, is_absence};
+use crate::tiering::objects::{LOOK, failed, write};
 
 /// Number of failed reads after which another replica's object is skipped.
 const TRIES: u32 = 3;
