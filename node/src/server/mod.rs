@@ -6,37 +6,35 @@ pub mod health;
 mod node_metrics;
 mod front;
 mod not_found;
+mod routes;
+mod startup;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
-use axum::middleware::from_fn;
 use oteld_cluster::handle::{DirectoryError, MetaHandle, MetaLog, MetaOptions, MyNode, Status};
 use oteld_cluster::membership::Founder;
-use oteld_cluster::state::{self, ClusterState, Roles, Settings};
+use oteld_cluster::state::{ClusterState, Roles, Settings};
 use oteld_env::{Env, Stages};
-use oteld_ids::{ClusterId, Signal};
+use oteld_ids::Signal;
 use oteld_store::{OpenError, Store};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
-use self::connections::Connections;
 use self::front::Front;
 use self::health::Readiness;
 use self::node_metrics::NodeMetrics;
+use self::startup::Startup;
 use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
-use crate::config::{Config, RetentionConfig, Role};
-use crate::moves::client::MoveClient;
-use crate::moves::driver::Driver;
+use crate::config::{Config, Role};
 use crate::peers::connections::Peers;
-use crate::peers::failure_detector::{self, FailureDetector, Unreachable};
+use crate::peers::failure_detector::FailureDetector;
 use crate::storage::join;
 use crate::storage::service::{NodeService, StorageParts};
 use crate::telemetry::metrics::MetricSource;
@@ -157,66 +155,6 @@ impl Node {
         Ok(node)
     }
 
-    /// Binds all listeners enabled by the node's roles and configuration.
-    async fn listen(
-        &mut self,
-        env: &Env,
-        service: NodeService,
-        front: Option<&Front>,
-        gatherer: Gatherer,
-    ) -> Result<(), StartError> {
-        let config = self.config.clone();
-        let between_nodes = health::grpc(env, self.readiness.clone())
-            .add_service(self.meta.service())
-            .add_service(service.into_server())
-            .into_axum_router()
-            .layer(from_fn(not_found::unless_grpc));
-        let listen = &config.listen;
-        self.addresses.node =
-            self.serve(env, "other nodes", "listen.node", &listen.node, between_nodes).await?;
-        let mut queries = health::router(self.readiness.clone())
-            .merge(self.metrics.router())
-            .merge(crate::admin::http::router(gatherer));
-        if let Some(front) = front {
-            // The health routes include the fallback that returns a gRPC status for unknown methods.
-            let grpc = health::grpc(env, self.readiness.clone()).into_axum_router().merge(front.grpc());
-            let grpc = grpc.layer(from_fn(not_found::unless_grpc));
-            self.addresses.otlp_grpc =
-                self.serve(env, "OTLP/gRPC", "listen.otlp_grpc", &listen.otlp_grpc, grpc).await?;
-            let http = front.http().fallback(not_found::of_otlp);
-            self.addresses.otlp_http =
-                self.serve(env, "OTLP/HTTP", "listen.otlp_http", &listen.otlp_http, http).await?;
-            queries = queries.merge(front.queries());
-        }
-        let queries = queries.fallback(not_found::of_queries);
-        self.addresses.query = self.serve(env, "queries", "listen.query", &listen.query, queries).await?;
-        Ok(())
-    }
-
-    async fn serve(
-        &mut self,
-        env: &Env,
-        what: &'static str,
-        key: &'static str,
-        address: &str,
-        router: Router,
-    ) -> Result<Option<SocketAddr>, StartError> {
-        if address.is_empty() {
-            return Ok(None);
-        }
-        let max = match self.config.listen.connections_max {
-            0 => connections::connections_max(),
-            max => max,
-        };
-        let connections = Connections::new(what, max);
-        self.metrics.watch(connections.clone());
-        let served = listener::serve(env, address, router, connections, self.stop.clone()).await;
-        let (local, task) =
-            served.map_err(|error| StartError::Listen { what, key, address: address.to_owned(), error })?;
-        self.servers.push(task);
-        Ok(Some(local))
-    }
-
     pub fn name(&self) -> &str {
         &self.config.node.name
     }
@@ -322,162 +260,6 @@ impl Node {
     }
 }
 
-/// Background task that joins the cluster once the listeners are bound, and then keeps the node's readiness
-/// up to date.
-struct Startup {
-    env: Env,
-    config: Arc<Config>,
-    store: Option<Store>,
-    meta: MetaHandle,
-    view: ClusterView,
-    peers: Peers,
-    parts: Arc<OnceLock<StorageParts>>,
-    unreachable: watch::Receiver<Unreachable>,
-    stop: CancellationToken,
-    ready: watch::Sender<Readiness>,
-}
-
-impl Startup {
-    async fn run(self) {
-        let stop = self.stop.clone();
-        if self.config.has(Role::Meta) {
-            let client = MoveClient { view: self.view.clone(), connections: self.peers.clone() };
-            let driver = Driver { env: self.env.clone(), meta: self.meta.clone(), client };
-            self.env.tasks.spawn(stop.clone().run_until_cancelled_owned(driver.run()));
-        }
-        stop.run_until_cancelled(self.join()).await;
-    }
-
-    async fn join(self) {
-        let mut changes = self.view.changes();
-        let Some(cluster) = self.formed().await else { return };
-        if let Some(store) = &self.store {
-            let dir = &self.config.node.data_dir;
-            let joined =
-                join::join(&self.env, store, dir, cluster, &self.view, &self.peers, self.stop.clone());
-            match joined.await {
-                Ok(parts) => {
-                    join::make_room(&self.env, store, dir, &self.view, &self.peers, self.stop.clone());
-                    let _ = self.parts.set(parts);
-                }
-                Err(reason) => {
-                    error!(%reason, "this node cannot serve storage");
-                    self.say(Err(reason.to_string()));
-                    return;
-                }
-            }
-        }
-        if self.placed().await.is_none() {
-            return;
-        }
-        let my = my_node(&self.config, self.store.as_ref());
-        // If the address changed, peers cannot reach this node until the metadata is updated.
-        self.say(Err(format!("waiting for the cluster to register this node at {}", my.address)));
-        if changes.wait_for(|state| knows(state, &my)).await.is_err() {
-            return;
-        }
-        if self.store.as_ref().is_none_or(|store| store.lost().is_none()) {
-            let retention = retention_text(&changes.borrow());
-            info!(node = my.name, %cluster, retention, "joined its cluster");
-        }
-        self.compare_retention(&changes.borrow());
-        let lost = async {
-            match &self.store {
-                Some(store) => store.until_lost().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            // Not logged here: the store has done so.
-            reason = lost => self.say(Err(reason)),
-            () = self.follow_reachability() => {}
-        }
-    }
-
-    /// Waits until the cluster is bootstrapped, reporting unreachable nodes in the readiness meanwhile.
-    async fn formed(&self) -> Option<ClusterId> {
-        let (mut changes, mut unreachable) = (self.view.changes(), self.unreachable.clone());
-        loop {
-            let missing = failure_detector::names(&unreachable.borrow_and_update());
-            let missing = if missing.is_empty() { missing } else { format!("; no response from {missing}") };
-            self.say(Err(format!("waiting for the meta group to form or become reachable{missing}")));
-            tokio::select! {
-                biased;
-                formed = changes.wait_for(|state| state.cluster.is_some()) => return formed.ok()?.cluster,
-                changed = unreachable.changed() => changed.ok()?,
-            }
-        }
-    }
-
-    /// Keeps the readiness up to date after joining. A node is not ready if its meta member stopped. A front
-    /// also needs a reachable quorum for at least one shard, so that load balancers avoid fronts that cannot
-    /// write.
-    async fn follow_reachability(&self) {
-        let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
-        let mut said = None;
-        loop {
-            let can_serve = match (&*stopped.borrow_and_update(), self.config.has(Role::Front)) {
-                (Some(why), _) => Err(format!("the meta member stopped: {why}")),
-                (None, true) => {
-                    failure_detector::can_serve(&self.view.state(), &unreachable.borrow_and_update())
-                }
-                (None, false) => Ok(()),
-            };
-            if said.as_ref() != Some(&can_serve) {
-                match &can_serve {
-                    Ok(()) => info!(node = self.config.node.name, "ready"),
-                    Err(reason) => warn!(reason, "this node is not ready"),
-                }
-                said = Some(can_serve.clone());
-                self.say(can_serve);
-            }
-            let changed = tokio::select! {
-                biased;
-                changed = unreachable.changed() => changed,
-                changed = stopped.changed() => changed,
-            };
-            if changed.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Warns if the configured `retention` differs from the cluster's, because the key applies only at
-    /// bootstrap.
-    fn compare_retention(&self, state: &ClusterState) {
-        if self.config.has(Role::Meta) && is_retention_ignored(&self.config.retention, state) {
-            warn!(
-                in_effect = retention_text(state),
-                "ignoring `retention` in the configuration: it applies only to a new cluster; use `otelctl retention set`"
-            );
-        }
-    }
-
-    /// Waits for the initial shard placement, reporting progress in the readiness. Returns `None` if the node
-    /// stops first.
-    async fn placed(&self) -> Option<()> {
-        let mut changes = self.view.changes();
-        let is_alone = self.config.meta.members.len() <= 1;
-        let mut said = None;
-        loop {
-            let waits_for = awaited(&changes.borrow_and_update(), is_alone);
-            let Some(reason) = waits_for else { return Some(()) };
-            if said.as_ref() != Some(&reason) {
-                info!(reason, "not ready yet");
-                self.say(Err(reason.clone()));
-                said = Some(reason);
-            }
-            changes.changed().await.ok()?;
-        }
-    }
-
-    fn say(&self, readiness: Readiness) {
-        // The previous value is not needed.
-        let _ = self.ready.send_replace(readiness);
-    }
-}
-
 fn my_node(config: &Config, store: Option<&Store>) -> MyNode {
     let address = match config.advertise.is_empty() {
         true => config.listen.node.clone(),
@@ -494,28 +276,6 @@ fn my_node(config: &Config, store: Option<&Store>) -> MyNode {
         zone: Some(config.node.zone.clone()).filter(|zone| !zone.is_empty()),
         replica: store.map(Store::replica),
     }
-}
-
-/// Explains why the shards are not placed yet, with advice for single-node setups; `None` once they are
-/// placed.
-fn awaited(state: &ClusterState, is_alone: bool) -> Option<String> {
-    let Settings { expected_storage_nodes: expected, replication_factor, .. } = state.settings;
-    let joined = state.placeable().len();
-    let advice = match is_alone && replication_factor > 1 {
-        true => ". For a single-node cluster, bootstrap with meta.replication_factor: 1",
-        false => "",
-    };
-    state.shards.is_empty().then(|| {
-        format!(
-            "waiting to place the shards: {joined} of {expected} expected storage nodes have joined{advice}"
-        )
-    })
-}
-
-/// Returns true if the metadata lists this node with its current address and store.
-fn knows(state: &ClusterState, my: &MyNode) -> bool {
-    let same = |node: &state::Node| node.address == my.address && node.replica == my.replica;
-    state.nodes.values().any(|node| node.name == my.name && same(node))
 }
 
 /// Formats the retention of each signal for logs and messages.
@@ -551,25 +311,4 @@ fn meta_options(config: &Config, log: MetaLog) -> MetaOptions {
     };
     let replace_after = config.meta.replace_after;
     MetaOptions { log, replace_after, ..MetaOptions::new(founders(config), settings) }
-}
-
-/// Returns true if `configured` sets a retention that differs from the cluster's. The default, `forever`, counts as unset.
-fn is_retention_ignored(configured: &RetentionConfig, state: &ClusterState) -> bool {
-    let differs =
-        |(signal, seconds): (&Signal, &u64)| *seconds != 0 && state.retention_seconds(*signal) != *seconds;
-    configured.seconds().iter().any(differs)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_configured_retention_that_differs_causes_a_warning() {
-        let mut state = ClusterState::default();
-        state.settings.retention_seconds = RetentionConfig::all("7d").seconds();
-        assert!(!is_retention_ignored(&RetentionConfig::default(), &state));
-        assert!(!is_retention_ignored(&RetentionConfig::all("7d"), &state));
-        assert!(is_retention_ignored(&RetentionConfig::all("30d"), &state));
-    }
 }

@@ -1,0 +1,222 @@
+//! Joins the cluster after the listeners are bound, and tracks the node's readiness.
+
+use std::sync::{Arc, OnceLock};
+
+use oteld_cluster::handle::{MetaHandle, MyNode};
+use oteld_cluster::state::{self, ClusterState, Settings};
+use oteld_env::Env;
+use oteld_ids::{ClusterId, Signal};
+use oteld_store::Store;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use super::health::Readiness;
+use super::{my_node, retention_text};
+use crate::cluster_view::ClusterView;
+use crate::config::{Config, RetentionConfig, Role};
+use crate::moves::client::MoveClient;
+use crate::moves::driver::Driver;
+use crate::peers::connections::Peers;
+use crate::peers::failure_detector::{self, Unreachable};
+use crate::storage::join;
+use crate::storage::service::StorageParts;
+
+/// Background task that joins the cluster once the listeners are bound, and then keeps the node's readiness
+/// up to date.
+pub(super) struct Startup {
+    pub env: Env,
+    pub config: Arc<Config>,
+    pub store: Option<Store>,
+    pub meta: MetaHandle,
+    pub view: ClusterView,
+    pub peers: Peers,
+    pub parts: Arc<OnceLock<StorageParts>>,
+    pub unreachable: watch::Receiver<Unreachable>,
+    pub stop: CancellationToken,
+    pub ready: watch::Sender<Readiness>,
+}
+
+impl Startup {
+    pub(super) async fn run(self) {
+        let stop = self.stop.clone();
+        if self.config.has(Role::Meta) {
+            let client = MoveClient { view: self.view.clone(), connections: self.peers.clone() };
+            let driver = Driver { env: self.env.clone(), meta: self.meta.clone(), client };
+            self.env.tasks.spawn(stop.clone().run_until_cancelled_owned(driver.run()));
+        }
+        stop.run_until_cancelled(self.join()).await;
+    }
+
+    async fn join(self) {
+        let mut changes = self.view.changes();
+        let Some(cluster) = self.formed().await else { return };
+        if let Some(store) = &self.store {
+            let dir = &self.config.node.data_dir;
+            let joined =
+                join::join(&self.env, store, dir, cluster, &self.view, &self.peers, self.stop.clone());
+            match joined.await {
+                Ok(parts) => {
+                    join::make_room(&self.env, store, dir, &self.view, &self.peers, self.stop.clone());
+                    let _ = self.parts.set(parts);
+                }
+                Err(reason) => {
+                    error!(%reason, "this node cannot serve storage");
+                    self.say(Err(reason.to_string()));
+                    return;
+                }
+            }
+        }
+        if self.placed().await.is_none() {
+            return;
+        }
+        let my = my_node(&self.config, self.store.as_ref());
+        // If the address changed, peers cannot reach this node until the metadata is updated.
+        self.say(Err(format!("waiting for the cluster to register this node at {}", my.address)));
+        if changes.wait_for(|state| knows(state, &my)).await.is_err() {
+            return;
+        }
+        if self.store.as_ref().is_none_or(|store| store.lost().is_none()) {
+            let retention = retention_text(&changes.borrow());
+            info!(node = my.name, %cluster, retention, "joined its cluster");
+        }
+        self.compare_retention(&changes.borrow());
+        let lost = async {
+            match &self.store {
+                Some(store) => store.until_lost().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            // Not logged here: the store has done so.
+            reason = lost => self.say(Err(reason)),
+            () = self.follow_reachability() => {}
+        }
+    }
+
+    /// Waits until the cluster is bootstrapped, reporting unreachable nodes in the readiness meanwhile.
+    async fn formed(&self) -> Option<ClusterId> {
+        let (mut changes, mut unreachable) = (self.view.changes(), self.unreachable.clone());
+        loop {
+            let missing = failure_detector::names(&unreachable.borrow_and_update());
+            let missing = if missing.is_empty() { missing } else { format!("; no response from {missing}") };
+            self.say(Err(format!("waiting for the meta group to form or become reachable{missing}")));
+            tokio::select! {
+                biased;
+                formed = changes.wait_for(|state| state.cluster.is_some()) => return formed.ok()?.cluster,
+                changed = unreachable.changed() => changed.ok()?,
+            }
+        }
+    }
+
+    /// Keeps the readiness up to date after joining. A node is not ready if its meta member stopped. A front
+    /// also needs a reachable quorum for at least one shard, so that load balancers avoid fronts that cannot
+    /// write.
+    async fn follow_reachability(&self) {
+        let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
+        let mut said = None;
+        loop {
+            let can_serve = match (&*stopped.borrow_and_update(), self.config.has(Role::Front)) {
+                (Some(why), _) => Err(format!("the meta member stopped: {why}")),
+                (None, true) => {
+                    failure_detector::can_serve(&self.view.state(), &unreachable.borrow_and_update())
+                }
+                (None, false) => Ok(()),
+            };
+            if said.as_ref() != Some(&can_serve) {
+                match &can_serve {
+                    Ok(()) => info!(node = self.config.node.name, "ready"),
+                    Err(reason) => warn!(reason, "this node is not ready"),
+                }
+                said = Some(can_serve.clone());
+                self.say(can_serve);
+            }
+            let changed = tokio::select! {
+                biased;
+                changed = unreachable.changed() => changed,
+                changed = stopped.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Warns if the configured `retention` differs from the cluster's, because the key applies only at
+    /// bootstrap.
+    fn compare_retention(&self, state: &ClusterState) {
+        if self.config.has(Role::Meta) && is_retention_ignored(&self.config.retention, state) {
+            warn!(
+                in_effect = retention_text(state),
+                "ignoring `retention` in the configuration: it applies only to a new cluster; use `otelctl retention set`"
+            );
+        }
+    }
+
+    /// Waits for the initial shard placement, reporting progress in the readiness. Returns `None` if the node
+    /// stops first.
+    async fn placed(&self) -> Option<()> {
+        let mut changes = self.view.changes();
+        let is_alone = self.config.meta.members.len() <= 1;
+        let mut said = None;
+        loop {
+            let waits_for = awaited(&changes.borrow_and_update(), is_alone);
+            let Some(reason) = waits_for else { return Some(()) };
+            if said.as_ref() != Some(&reason) {
+                info!(reason, "not ready yet");
+                self.say(Err(reason.clone()));
+                said = Some(reason);
+            }
+            changes.changed().await.ok()?;
+        }
+    }
+
+    fn say(&self, readiness: Readiness) {
+        // The previous value is not needed.
+        let _ = self.ready.send_replace(readiness);
+    }
+}
+
+/// Explains why the shards are not placed yet, with advice for single-node setups; `None` once they are
+/// placed.
+fn awaited(state: &ClusterState, is_alone: bool) -> Option<String> {
+    let Settings { expected_storage_nodes: expected, replication_factor, .. } = state.settings;
+    let joined = state.placeable().len();
+    let advice = match is_alone && replication_factor > 1 {
+        true => ". For a single-node cluster, bootstrap with meta.replication_factor: 1",
+        false => "",
+    };
+    state.shards.is_empty().then(|| {
+        format!(
+            "waiting to place the shards: {joined} of {expected} expected storage nodes have joined{advice}"
+        )
+    })
+}
+
+/// Returns true if the metadata lists this node with its current address and store.
+fn knows(state: &ClusterState, my: &MyNode) -> bool {
+    let same = |node: &state::Node| node.address == my.address && node.replica == my.replica;
+    state.nodes.values().any(|node| node.name == my.name && same(node))
+}
+
+/// Returns true if `configured` sets a retention that differs from the cluster's. The default, `forever`, counts as unset.
+fn is_retention_ignored(configured: &RetentionConfig, state: &ClusterState) -> bool {
+    let differs =
+        |(signal, seconds): (&Signal, &u64)| *seconds != 0 && state.retention_seconds(*signal) != *seconds;
+    configured.seconds().iter().any(differs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_configured_retention_that_differs_causes_a_warning() {
+        let mut state = ClusterState::default();
+        state.settings.retention_seconds = RetentionConfig::all("7d").seconds();
+        assert!(!is_retention_ignored(&RetentionConfig::default(), &state));
+        assert!(!is_retention_ignored(&RetentionConfig::all("7d"), &state));
+        assert!(is_retention_ignored(&RetentionConfig::all("30d"), &state));
+    }
+}
