@@ -5,6 +5,7 @@
 //! `disallowed_methods`). [`Env::real`] uses the real machine. Simulations use turmoil's clock, network and
 //! tasks and a disk that loses unsynced data, so that a seed replays a whole cluster.
 
+pub mod backoff;
 pub mod bounds;
 pub mod clock;
 pub mod dialer;
@@ -21,6 +22,7 @@ pub mod tasks;
 
 use std::sync::Arc;
 
+pub use backoff::Backoff;
 pub use bounds::bound;
 pub use clock::Clock;
 pub use dialer::Dialer;

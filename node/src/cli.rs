@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use oteld_env::mutant::{self, Mutant};
 use oteld_env::objects::OpenBlockCache;
 use oteld_env::open_files::raise_open_files_max;
-use oteld_env::{Env, ObjectStores, machine};
+use oteld_env::{Backoff, Env, ObjectStores, machine};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info};
 
@@ -81,9 +81,9 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Initial backoff before restarting a node whose store failed. Doubles on repeated failures.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Backoff before restarting a node whose store failed. Doubles on repeated failures.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RESTART_BACKOFF_MAX);
+const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Time allowed for blocking tasks to finish at process exit.
 const STOP_WAIT: Duration = Duration::from_secs(5);
@@ -157,7 +157,7 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
     if let Some(faults) = &faults {
         faults.listen().await?;
     }
-    let mut backoff = RESTART_PAUSE;
+    let mut backoff = RESTART_BACKOFF;
     let mut is_first = true;
     loop {
         let begun = Instant::now();
@@ -169,11 +169,11 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
             Ok(node) => node,
             Err(error) if is_first => return Err(error.to_string()),
             Err(error) => {
-                error!(%error, "cannot restart the node; retrying in {} s", backoff.as_secs());
-                if timeout(backoff, signals.next()).await.is_ok() {
+                let delay = backoff.next_delay(&env.random);
+                error!(%error, "cannot restart the node; retrying in {} s", delay.as_secs_f64().round());
+                if timeout(delay, signals.next()).await.is_ok() {
                     return Ok(());
                 }
-                backoff = (backoff * 2).min(RESTART_PAUSE_MAX);
                 continue;
             }
         };
@@ -184,28 +184,29 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
         let stays_lost = node.is_lost();
         let needs_restart = async {
             let reason = node.needs_restart().await;
-            let backoff = if begun.elapsed() > RESTART_PAUSE_MAX { RESTART_PAUSE } else { backoff };
+            if begun.elapsed() > RESTART_BACKOFF_MAX {
+                backoff.reset();
+            }
+            let delay = backoff.next_delay(&env.random);
             // The node keeps serving without writes during the backoff.
             error!(
                 reason,
                 "the store no longer accepts writes; restarting the node in {} s",
-                backoff.as_secs()
+                delay.as_secs_f64().round()
             );
-            sleep(backoff).await;
-            backoff
+            sleep(delay).await;
         };
-        let waited = tokio::select! {
-            () = signals.next() => None,
-            waited = needs_restart, if !stays_lost => Some(waited),
+        let is_shutdown = tokio::select! {
+            () = signals.next() => true,
+            () = needs_restart, if !stays_lost => false,
         };
-        if waited.is_none() {
+        if is_shutdown {
             info!("stopping: finishing in-flight requests and closing the store");
         }
         node.stop().await;
-        let Some(waited) = waited else {
+        if is_shutdown {
             telemetry.stop();
             return Ok(());
-        };
-        backoff = (waited * 2).min(RESTART_PAUSE_MAX);
+        }
     }
 }

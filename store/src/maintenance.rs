@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use oteld_env::{Backoff, Random};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -15,10 +16,10 @@ use crate::tiering::Sharing;
 
 /// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);
-/// Initial backoff after a failure; doubles with each consecutive failure, up to `BACKOFF_MAX`. Appends wake
+/// Backoff after a failure; doubles with each consecutive failure, up to `BACKOFF_MAX`. Appends wake
 /// the background tasks, which would otherwise retry hundreds of times a second on a full disk.
-const PAUSE: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), BACKOFF_MAX);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Interval at which a persistent failure is logged again.
 const REMIND: Duration = Duration::from_secs(600);
 
@@ -31,7 +32,7 @@ pub(crate) async fn record_loss(engine: Arc<Engine>, mut stop: watch::Receiver<b
         let _ = loss.wait_for(Option::is_some).await;
         while let Err(error) = engine.record_loss().await {
             tracing::error!(%error, "cannot record the data loss in the manifest; retrying");
-            tokio::time::sleep(PAUSE_MAX).await;
+            tokio::time::sleep(BACKOFF_MAX).await;
         }
     };
     tokio::select! {
@@ -144,7 +145,7 @@ async fn pause_after(
     if *stop.borrow() {
         return true;
     }
-    let (pause, is_news) = failures.add(&error, Instant::now());
+    let (pause, is_news) = failures.add(&error, Instant::now(), &engine.env.random);
     if is_news {
         tracing::warn!(task, error, "background task failed; retrying");
     }
@@ -154,16 +155,16 @@ async fn pause_after(
 /// Tracks a task's consecutive failures, for backoff and log rate limiting.
 #[derive(Debug, Default)]
 struct Failures {
-    count: u32,
+    /// `None` until the first failure.
+    backoff: Option<Backoff>,
     /// The most recently logged error and when it was logged.
     said: Option<(String, Instant)>,
 }
 
 impl Failures {
     /// Records a failure. Returns the backoff before the next attempt and whether to log the error.
-    fn add(&mut self, error: &str, now: Instant) -> (Duration, bool) {
-        let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.count)).min(PAUSE_MAX);
-        self.count += 1;
+    fn add(&mut self, error: &str, now: Instant, random: &Random) -> (Duration, bool) {
+        let pause = self.backoff.get_or_insert(BACKOFF).next_delay(random);
         // Ignore digits: byte counts and file names differ between attempts.
         let gist: String = error.chars().filter(|c| !c.is_ascii_digit()).collect();
         let is_news = self.said.as_ref().is_none_or(|(said, at)| *said != gist || now - *at >= REMIND);
@@ -175,7 +176,7 @@ impl Failures {
 
     /// Resets the failure count. Returns true if there were failures.
     fn end(&mut self) -> bool {
-        std::mem::take(self).count > 0
+        std::mem::take(self).backoff.is_some()
     }
 }
 
@@ -186,19 +187,21 @@ mod tests {
     #[test]
     fn a_persistent_failure_backs_off_and_is_logged_rarely() {
         let mut failures = Failures::default();
+        let random = Random::from_seed(1);
         let mut now = Instant::now();
         let end = now + Duration::from_secs(3600);
         let (mut attempts, mut lines) = (0, 0);
         while now < end {
-            let (pause, is_news) = failures.add(&format!("{attempts} bytes are free"), now);
+            let (pause, is_news) = failures.add(&format!("{attempts} bytes are free"), now, &random);
             attempts += 1;
             lines += u32::from(is_news);
             now += pause;
         }
         assert!(attempts < 3600 / 15 + 10, "{attempts} attempts in an hour");
         assert_eq!(lines, 6, "one every ten minutes");
-        assert!(failures.add("another reason", now).1, "a different error is logged immediately");
+        assert!(failures.add("another reason", now, &random).1, "a different error is logged immediately");
         assert!(failures.end() && !failures.end());
-        assert_eq!(failures.add("another reason", now), (PAUSE, true), "a success resets the backoff");
+        let (pause, is_news) = failures.add("another reason", now, &random);
+        assert!(pause <= BACKOFF.peek() && is_news, "a success resets the backoff");
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use oteld_cluster::handle::{DirectoryError, MetaHandle, MetaLog, MetaOptions, MyNode, Status};
 use oteld_cluster::membership::Founder;
 use oteld_cluster::state::{ClusterState, Roles, Settings};
-use oteld_env::{Env, Stages};
+use oteld_env::{Backoff, Env, Stages};
 use oteld_ids::Signal;
 use oteld_store::{OpenError, Store};
 use thiserror::Error;
@@ -42,9 +42,8 @@ use crate::telemetry::metrics::MetricSource;
 /// Time allowed for in-flight requests to finish at shutdown.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
-/// Initial backoff between write probes of a failed disk; doubles after each probe.
-const DISK_PAUSE: Duration = Duration::from_secs(1);
-const DISK_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Backoff between write probes of a failed disk; doubles after each probe.
+const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 #[derive(Debug, Error)]
 pub enum StartError {
@@ -72,7 +71,7 @@ pub struct Node {
     meta: MetaHandle,
     store: Option<Store>,
     metrics: NodeMetrics,
-    stages: Arc<Stages>,
+    env: Env,
     readiness: watch::Receiver<Readiness>,
     stop: CancellationToken,
     servers: Vec<JoinHandle<()>>,
@@ -115,7 +114,7 @@ impl Node {
             meta: meta.clone(),
             store: store.clone(),
             metrics: metrics.clone(),
-            stages: env.stages.clone(),
+            env: env.clone(),
             readiness: readiness.clone(),
             stop: stop.clone(),
             servers: Vec::new(),
@@ -175,7 +174,7 @@ impl Node {
 
     /// Returns the latency histograms of the node's write and query stages.
     pub fn stages(&self) -> &Stages {
-        &self.stages
+        &self.env.stages
     }
 
     /// Returns a human-readable summary of the cluster's retention per signal.
@@ -217,11 +216,11 @@ impl Node {
             return reason;
         }
         // A restart would fail while the disk rejects writes; keep serving reads until it recovers.
-        let mut pause = DISK_PAUSE;
+        let mut backoff = DISK_BACKOFF;
         while let Err(error) = store.try_disk().await {
-            warn!(%error, "the disk is not writable; retrying in {} s", pause.as_secs());
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(DISK_PAUSE_MAX);
+            let delay = backoff.next_delay(&self.env.random);
+            warn!(%error, "the disk is not writable; retrying in {} s", delay.as_secs_f64().round());
+            tokio::time::sleep(delay).await;
         }
         reason
     }

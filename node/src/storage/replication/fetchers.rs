@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use oteld_env::Env;
+use oteld_env::{Backoff, Env};
 use oteld_ids::{LogPrefix, NodeId, ReplicaId};
 use oteld_proto::node::Refusal;
 use oteld_store::Store;
@@ -25,9 +25,9 @@ use crate::storage::replication::catch_up::CatchUp;
 use crate::storage::replication::fetch_groups::{Arrangement, Memberships, Standing, arrange};
 use crate::storage::replication::fetcher::{FetchError, Fetcher, Progress};
 
-/// Initial and maximum backoff after a failure to tail a peer.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Backoff after a failure to tail a peer.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), RETRY_BACKOFF_MAX);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Another replica of some of this store's shards.
 struct Peer {
@@ -178,7 +178,7 @@ impl Fetchers {
                 biased;
                 changed = metadata.changed() => if changed.is_err() { return },
                 changed = fence.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(RETRY_PAUSE_MAX), if learnt.is_err() => {}
+                () = tokio::time::sleep(RETRY_BACKOFF_MAX), if learnt.is_err() => {}
             }
         }
     }
@@ -249,7 +249,7 @@ impl Fetchers {
     }
 
     async fn run_group(&self, replica: ReplicaId, node: NodeId, group: FetchGroup) {
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = RETRY_BACKOFF;
         let mut said_lost = false;
         // A replica that lost data no longer serves requests, so it need not replicate.
         while self.store.lost().is_none() {
@@ -260,7 +260,7 @@ impl Fetchers {
                         Progress::Level => Standing::Level,
                         Progress::More => Standing::Behind,
                     };
-                    pause = RETRY_PAUSE;
+                    backoff.reset();
                 }
                 Err(error) => {
                     self.set_behind(&group, true);
@@ -272,8 +272,7 @@ impl Fetchers {
                     } else {
                         debug!(peer = %self.view.name_of(replica), %error, "cannot tail the peer's WAL");
                     }
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                    tokio::time::sleep(backoff.next_delay(&self.env.random)).await;
                 }
             }
         }

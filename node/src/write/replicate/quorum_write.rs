@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig, Tally};
+use oteld_env::Backoff;
 use oteld_ids::{Epoch, ReplicaId};
 use oteld_proto::node::part_reply::Outcome;
 use oteld_proto::node::{AppendReply, Envelope, PartReply};
@@ -20,9 +21,8 @@ use crate::write::replicate::replica_client::ReplicaError;
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, Written};
 
-/// Initial and maximum exponential backoff before retrying replicas that did not acknowledge.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Backoff before retrying replicas that did not acknowledge.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Timeout for one round of appends, after which unresponsive replicas are retried.
 const ROUND_MAX: Duration = Duration::from_secs(3);
@@ -126,7 +126,7 @@ impl<'a> QuorumWrite<'a> {
             // Only small requests share a batch, so an oversized batch holds a single request.
             return self.refuse_as_too_large(bytes);
         }
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = RETRY_BACKOFF;
         let mut with_entries = false;
         loop {
             let round = self.round(with_entries).await;
@@ -139,12 +139,11 @@ impl<'a> QuorumWrite<'a> {
             with_entries = round.need_entries;
             let newer = self.adopt_newer();
             let hopeless = self.is_unreachable(&round) && self.begun.elapsed() >= UNREACHABLE_MAX;
-            if hopeless || Instant::now() + pause >= self.deadline {
+            if hopeless || Instant::now() + backoff.peek() >= self.deadline {
                 return self.give_up(&problem);
             }
             if !newer && !with_entries {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                tokio::time::sleep(backoff.next_delay(&self.replicas.env.random)).await;
             }
         }
     }
