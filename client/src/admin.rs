@@ -17,14 +17,14 @@
 //!
 //! | method and path | body | response body (200) |
 //! |---|---|---|
-//! | `POST /api/v1/admin/nodes/{name}` | [`ChangeNode`] | [`Changed`] |
-//! | `POST /api/v1/admin/shards/{shard}/move` | [`MoveShard`] | [`Changed`] |
-//! | `POST /api/v1/admin/shards/replicas` | [`ChangeReplicas`] | [`Changed`] |
-//! | `POST /api/v1/admin/shards/layouts` | [`ChangeShardCount`] | [`Changed`] |
-//! | `POST /api/v1/admin/retention` | [`ChangeRetention`] | [`Changed`] |
-//! | `POST /api/v1/admin/rebalance` | [`ChangeRebalance`] | [`Changed`] |
-//! | `POST /api/v1/admin/losses` | [`AcceptLoss`] | [`Changed`] |
-//! | `POST /api/v1/admin/cluster/recovery` | [`RecoverMeta`] | [`Changed`] |
+//! | `POST /api/v1/admin/nodes/{name}` | [`ChangeNode`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/shards/{shard}/move` | [`MoveShard`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/shards/replicas` | [`ChangeReplicas`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/shards/layouts` | [`ChangeShardCount`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/retention` | [`ChangeRetention`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/rebalance` | [`ChangeRebalance`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/losses` | [`AcceptLoss`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/cluster/recovery` | [`RecoverMeta`] | [`ChangeResponse`] |
 //!
 //! For the backup endpoints, see [`backup`].
 //!
@@ -359,7 +359,7 @@ pub struct ChangeRebalance {
 
 /// Response to a successful admin change, including a no-op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
+pub struct ChangeResponse {
     /// Human-readable description of the outcome.
     pub message: String,
 }

@@ -13,9 +13,10 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::admin::{
-    self, AcceptLoss, ChangeNode, ChangeRebalance, ChangeReplicas, ChangeRetention, ChangeShardCount,
-    Changed, ClusterStatus, LostShard, MoveShard, NodeChange, NodeStatus, OrphanedObjects, RebalanceChange,
-    RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
+    self, AcceptLoss, ChangeNode, ChangeRebalance, ChangeReplicas, ChangeResponse, ChangeRetention,
+    ChangeShardCount, ClusterStatus, LostShard, MoveShard, NodeChange, NodeStatus, OrphanedObjects,
+    RebalanceChange, RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison, ShardLayout,
+    ShardStatus, StorageStatus,
 };
 
 /// HTTP client for one node. Cheap to clone.
@@ -32,7 +33,7 @@ pub enum ClientError {
     Endpoint { endpoint: String, reason: String },
     /// Transport failure: the connection was refused, timed out or was interrupted.
     #[error("no response from {url}: {cause}")]
-    NoAnswer { url: String, cause: String },
+    NoResponse { url: String, cause: String },
     /// The server returned an error status; `message` is the server's error text.
     #[error("{url} returned {status}: {message}")]
     Refused { url: String, status: u16, message: String },
@@ -59,7 +60,7 @@ pub enum Language {
 
 /// Evaluation time or time range of a query, in Unix nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum QueryTime {
     /// Now, or for TraceQL the server's default range.
     Default,
     At(u64),
@@ -134,20 +135,20 @@ impl Client {
         self.get(admin::REBALANCE_PATH, &[]).await
     }
 
-    pub async fn change_rebalance(&self, change: RebalanceChange) -> Result<Changed, ClientError> {
+    pub async fn change_rebalance(&self, change: RebalanceChange) -> Result<ChangeResponse, ClientError> {
         self.post(admin::REBALANCE_PATH, &ChangeRebalance { change }).await
     }
 
-    pub async fn change_node(&self, name: &str, change: NodeChange) -> Result<Changed, ClientError> {
+    pub async fn change_node(&self, name: &str, change: NodeChange) -> Result<ChangeResponse, ClientError> {
         self.post(&format!("{}/{name}", admin::NODES_PATH), &ChangeNode { change }).await
     }
 
-    pub async fn move_shard(&self, shard: u32, from: &str, to: &str) -> Result<Changed, ClientError> {
+    pub async fn move_shard(&self, shard: u32, from: &str, to: &str) -> Result<ChangeResponse, ClientError> {
         let body = MoveShard { from: from.to_owned(), to: to.to_owned() };
         self.post(&format!("{}/{shard}/move", admin::SHARDS_PATH), &body).await
     }
 
-    pub async fn change_replicas(&self, replicas: u32) -> Result<Changed, ClientError> {
+    pub async fn change_replicas(&self, replicas: u32) -> Result<ChangeResponse, ClientError> {
         self.post(admin::REPLICAS_PATH, &ChangeReplicas { replicas }).await
     }
 
@@ -155,7 +156,7 @@ impl Client {
         self.get(admin::LAYOUTS_PATH, &[]).await
     }
 
-    pub async fn change_shard_count(&self, shards: u32) -> Result<Changed, ClientError> {
+    pub async fn change_shard_count(&self, shards: u32) -> Result<ChangeResponse, ClientError> {
         self.post(admin::LAYOUTS_PATH, &ChangeShardCount { shards }).await
     }
 
@@ -183,7 +184,7 @@ impl Client {
         self.get(admin::RETENTION_PATH, &[]).await
     }
 
-    pub async fn change_retention(&self, change: &ChangeRetention) -> Result<Changed, ClientError> {
+    pub async fn change_retention(&self, change: &ChangeRetention) -> Result<ChangeResponse, ClientError> {
         self.post(admin::RETENTION_PATH, change).await
     }
 
@@ -191,11 +192,11 @@ impl Client {
         self.get(admin::LOSSES_PATH, &[]).await
     }
 
-    pub async fn accept_loss(&self, shards: Vec<u32>) -> Result<Changed, ClientError> {
+    pub async fn accept_loss(&self, shards: Vec<u32>) -> Result<ChangeResponse, ClientError> {
         self.post(admin::LOSSES_PATH, &AcceptLoss { shards }).await
     }
 
-    pub async fn recover_meta(&self, asked: &RecoverMeta) -> Result<Changed, ClientError> {
+    pub async fn recover_meta(&self, asked: &RecoverMeta) -> Result<ChangeResponse, ClientError> {
         self.post(admin::RECOVERY_PATH, asked).await
     }
 
@@ -205,7 +206,7 @@ impl Client {
         &self,
         language: Language,
         query: &str,
-        when: When,
+        when: QueryTime,
         limit: Option<u32>,
     ) -> Result<Value, ClientError> {
         let (path, mut parameters) = query_parameters(language, query, when);
@@ -213,14 +214,14 @@ impl Client {
             parameters.push(("limit", limit.to_string()));
         }
         let mut url = self.url(path);
-        let mut asked = self.ask(self.http.get(url.clone()).query(&parameters), &url).await;
+        let mut asked = self.execute(self.http.get(url.clone()).query(&parameters), &url).await;
         if asked.as_ref().is_err_and(ClientError::is_for_metrics) && language == Language::TraceQl {
             let (path, parameters) = span_metrics_parameters(query, when);
             url = self.url(path);
-            asked = self.ask(self.http.get(url.clone()).query(&parameters), &url).await;
+            asked = self.execute(self.http.get(url.clone()).query(&parameters), &url).await;
         }
         let (headers, body) = asked?;
-        let mut answer: Value = parsed(&body, &url)?;
+        let mut answer: Value = parse_response(&body, &url)?;
         // Tempo responses have no field for warnings, so the server sends them in a header.
         if let (Some(warning), Some(answer)) = (headers.get(WARNING), answer.as_object_mut()) {
             answer.insert("warnings".to_owned(), vec![String::from_utf8_lossy(warning.as_bytes())].into());
@@ -253,18 +254,18 @@ impl Client {
         request: reqwest::RequestBuilder,
         url: &Url,
     ) -> Result<T, ClientError> {
-        let (_, body) = self.ask(request, url).await?;
-        parsed(&body, url)
+        let (_, body) = self.execute(request, url).await?;
+        parse_response(&body, url)
     }
 
-    async fn ask(
+    async fn execute(
         &self,
         mut request: reqwest::RequestBuilder,
         url: &Url,
     ) -> Result<(HeaderMap, Bytes), ClientError> {
         let named = url.to_string();
         let no_answer =
-            |error: reqwest::Error| ClientError::NoAnswer { url: named.clone(), cause: root_cause(&error) };
+            |error: reqwest::Error| ClientError::NoResponse { url: named.clone(), cause: root_cause(&error) };
         if let Some(tenant) = &self.tenant {
             request = request.header("X-Scope-OrgID", tenant);
         }
@@ -283,7 +284,7 @@ impl Client {
     }
 }
 
-fn parsed<T: DeserializeOwned>(body: &[u8], url: &Url) -> Result<T, ClientError> {
+fn parse_response<T: DeserializeOwned>(body: &[u8], url: &Url) -> Result<T, ClientError> {
     let unexpected =
         |error: serde_json::Error| ClientError::Unexpected { url: url.to_string(), cause: error.to_string() };
     serde_json::from_slice(body).map_err(unexpected)
@@ -292,9 +293,9 @@ fn parsed<T: DeserializeOwned>(body: &[u8], url: &Url) -> Result<T, ClientError>
 fn query_parameters(
     language: Language,
     query: &str,
-    when: When,
+    when: QueryTime,
 ) -> (&'static str, Vec<(&'static str, String)>) {
-    let range = matches!(when, When::Range { .. });
+    let range = matches!(when, QueryTime::Range { .. });
     let (path, name) = match (language, range) {
         (Language::PromQl, false) => ("/prometheus/api/v1/query", "query"),
         (Language::PromQl, true) => ("/prometheus/api/v1/query_range", "query"),
@@ -304,9 +305,9 @@ fn query_parameters(
     };
     let mut parameters = vec![(name, query.to_owned())];
     match when {
-        When::Default => {}
-        When::At(time) => parameters.push(("time", api_time(language, time))),
-        When::Range { start, end, step } => {
+        QueryTime::Default => {}
+        QueryTime::At(time) => parameters.push(("time", api_time(language, time))),
+        QueryTime::Range { start, end, step } => {
             parameters.push(("start", api_time(language, start)));
             parameters.push(("end", api_time(language, end)));
             match (language, step) {
@@ -323,20 +324,20 @@ fn query_parameters(
     (path, parameters)
 }
 
-fn span_metrics_parameters(query: &str, when: When) -> (&'static str, Vec<(&'static str, String)>) {
+fn span_metrics_parameters(query: &str, when: QueryTime) -> (&'static str, Vec<(&'static str, String)>) {
     let mut parameters = vec![("q", query.to_owned())];
     let path = match when {
-        When::Range { start, end, step } => {
+        QueryTime::Range { start, end, step } => {
             parameters.push(("start", start.to_string()));
             parameters.push(("end", end.to_string()));
             parameters.extend(step.map(|step| ("step", step.as_secs_f64().to_string())));
             "/tempo/api/metrics/query_range"
         }
-        When::At(time) => {
+        QueryTime::At(time) => {
             parameters.push(("end", time.to_string()));
             "/tempo/api/metrics/query"
         }
-        When::Default => "/tempo/api/metrics/query",
+        QueryTime::Default => "/tempo/api/metrics/query",
     };
     (path, parameters)
 }
@@ -396,7 +397,7 @@ mod tests {
 
     #[test]
     fn a_prometheus_range_without_a_step_has_a_hundred() {
-        let when = When::Range { start: TIME, end: TIME + 3_600_000_000_000, step: None };
+        let when = QueryTime::Range { start: TIME, end: TIME + 3_600_000_000_000, step: None };
         let (path, parameters) = query_parameters(Language::PromQl, "up", when);
         assert_eq!(path, "/prometheus/api/v1/query_range");
         assert!(parameters.contains(&("step", "36".to_owned())));

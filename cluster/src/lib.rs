@@ -11,7 +11,7 @@
 //!
 //! [`raft`] replicates the metadata among the meta members, and [`handle`] exposes it to the rest of a node.
 
-pub mod absence;
+pub mod dead_nodes;
 mod checked_file;
 pub mod command;
 pub mod handle;

@@ -78,21 +78,21 @@ pub fn next_moves(state: &ClusterState, at_once: usize, weights: &Weights) -> Ve
     moves.retain_mut(|planned| {
         let Some(shard) = state.shard(planned.shard) else { return false };
         let old = &shard.entry.old;
-        planned.new = few_newcomers(state, old, std::mem::take(&mut planned.new));
-        is_enough(state, old, &planned.new) && has_majority(state, old)
+        planned.new = limit_new_replicas(state, old, std::mem::take(&mut planned.new));
+        has_enough_replicas(state, old, &planned.new) && has_majority(state, old)
     });
     moves.truncate(at_once.saturating_sub(under_way));
     moves
 }
 
 /// Returns whether the `new` replica set meets the replication factor or is at least as large as `old`.
-pub(crate) fn is_enough(state: &ClusterState, old: &[Member], new: &[(NodeId, ReplicaId)]) -> bool {
+pub(crate) fn has_enough_replicas(state: &ClusterState, old: &[Member], new: &[(NodeId, ReplicaId)]) -> bool {
     new.len() >= old.len().min(state.replication_factor() as usize)
 }
 
 /// Returns the in-progress moves that can never finish because a target store is lost. Cancelling them is
 /// always safe (PROTOCOL, M6), and they are then planned again.
-pub fn hopeless_moves(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
+pub fn moves_to_lost_stores(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
     let newcomer_is_gone = |shard: &&ShardEntry| {
         let is_old = |member: &Member| shard.entry.old.iter().any(|old| old.replica == member.replica);
         shard.entry.new.iter().flatten().any(|member| !is_old(member) && !exists(state, member))
@@ -120,7 +120,7 @@ pub(crate) fn exists(state: &ClusterState, member: &Member) -> bool {
 
 /// Returns an intermediate replica set between `old` and `new` in which new replicas are a minority. Returns
 /// `new` itself if too few old replicas can stay.
-pub(crate) fn few_newcomers(
+pub(crate) fn limit_new_replicas(
     state: &ClusterState,
     old: &[Member],
     new: Vec<(NodeId, ReplicaId)>,
@@ -317,7 +317,7 @@ mod tests {
         let newcomer = |planned: &&PlannedMove| planned.new.iter().any(|(node, _)| *node == NodeId(6));
         let PlannedMove { shard, expect, new } = planned.iter().find(newcomer).unwrap().clone();
         apply(&mut state, &mut index, Command::StartMove { shard, expect, id: MoveId(1), new });
-        assert_eq!(hopeless_moves(&state), []);
+        assert_eq!(moves_to_lost_stores(&state), []);
         let register = Command::RegisterNode {
             name: "n6".into(),
             address: "n6:7070".into(),
@@ -327,12 +327,12 @@ mod tests {
             feature_level: FEATURE_LEVEL,
         };
         apply(&mut state, &mut index, register);
-        let hopeless = hopeless_moves(&state);
+        let hopeless = moves_to_lost_stores(&state);
         assert_eq!(hopeless, [(shard, Epoch(expect.0 + 1), MoveId(1))]);
         for (shard, expect, id) in hopeless {
             apply(&mut state, &mut index, Command::CancelMove { shard, expect, id });
         }
-        assert_eq!(hopeless_moves(&state), []);
+        assert_eq!(moves_to_lost_stores(&state), []);
     }
 
     #[test]

@@ -103,7 +103,7 @@ pub fn next_rebalance_moves(state: &ClusterState, weights: &Weights) -> Vec<Plan
     next.filter_map(|swap| planned_move(state, &[swap])).collect()
 }
 
-fn under_way(state: &ClusterState) -> usize {
+fn moves_in_progress(state: &ClusterState) -> usize {
     state.shards.iter().filter(|shard| shard.moving.is_some()).count()
 }
 
@@ -118,7 +118,7 @@ pub fn next_rebalance(state: &ClusterState, weights: &Weights) -> Option<Command
             is_due.then(|| Rebalance::Running.set(state))
         }
         Rebalance::Running => {
-            let is_done = under_way(state) == 0 && swaps(state, weights).next().is_none();
+            let is_done = moves_in_progress(state) == 0 && swaps(state, weights).next().is_none();
             is_done.then(|| Rebalance::Idle.set(state))
         }
         Rebalance::Paused | Rebalance::Cancelled => None,

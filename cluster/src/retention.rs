@@ -69,17 +69,17 @@ pub fn agreed_time(leader_unix_nano: u64, nodes: usize, mut clocks: Vec<u64>) ->
 /// Whether to accept a new cluster time now or defer it as a suspicious clock jump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Take,
+    Accept,
     /// The time jumped forward, and the jump has not yet persisted for [`LEAP_WAIT`].
-    Doubt,
+    Defer,
 }
 
 /// Decides whether to accept a new cluster time, given the previous one (0 if none) and how long the jump has
 /// already been deferred (`doubted`).
-pub fn judge(last_unix_nano: u64, now_unix_nano: u64, doubted: Duration) -> Verdict {
+pub fn check_time_jump(last_unix_nano: u64, now_unix_nano: u64, doubted: Duration) -> Verdict {
     let leap = now_unix_nano.saturating_sub(last_unix_nano);
     let leapt = last_unix_nano > 0 && leap > LEAP_MAX.as_nanos() as u64;
-    if leapt && doubted < LEAP_WAIT { Verdict::Doubt } else { Verdict::Take }
+    if leapt && doubted < LEAP_WAIT { Verdict::Defer } else { Verdict::Accept }
 }
 
 #[cfg(test)]
@@ -130,14 +130,14 @@ mod tests {
         let (hour, day) = (3600 * 1_000_000_000, Duration::from_secs(24 * 3600));
         let last = 1000 * 24 * hour;
         for (last, now, doubted, expected) in [
-            (last, last + 2 * hour, Duration::ZERO, Verdict::Take),
-            (last, last - 900 * hour, Duration::ZERO, Verdict::Take),
-            (last, last + 7 * hour, Duration::ZERO, Verdict::Doubt),
-            (last, last + 7 * hour, day / 2, Verdict::Doubt),
-            (last, last + 7 * hour, day, Verdict::Take),
-            (0, last, Duration::ZERO, Verdict::Take),
+            (last, last + 2 * hour, Duration::ZERO, Verdict::Accept),
+            (last, last - 900 * hour, Duration::ZERO, Verdict::Accept),
+            (last, last + 7 * hour, Duration::ZERO, Verdict::Defer),
+            (last, last + 7 * hour, day / 2, Verdict::Defer),
+            (last, last + 7 * hour, day, Verdict::Accept),
+            (0, last, Duration::ZERO, Verdict::Accept),
         ] {
-            assert_eq!(judge(last, now, doubted), expected, "{last} {now} {doubted:?}");
+            assert_eq!(check_time_jump(last, now, doubted), expected, "{last} {now} {doubted:?}");
         }
     }
 

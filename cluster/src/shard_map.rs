@@ -36,7 +36,7 @@ pub struct ShardConfig {
 
 /// The reason why a move cannot finish yet: some stores have not caught up to the fenced WAL positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behind {
+pub enum CatchUpError {
     /// Fewer than a majority of the new replica set have caught up.
     Majority,
     Newcomer(ReplicaId),
@@ -45,7 +45,7 @@ pub enum Behind {
 /// Failure to decode a [`ShardConfig`].
 #[derive(Debug, Error)]
 #[error("cannot decode the shard configuration: {0}")]
-pub struct EntryError(#[from] rmp_serde::decode::Error);
+pub struct DecodeConfigError(#[from] rmp_serde::decode::Error);
 
 impl ShardConfig {
     /// Serializes the configuration as MessagePack with named fields, the format used on disk and in RPCs.
@@ -57,7 +57,7 @@ impl ShardConfig {
     ///
     /// # Errors
     /// If `bytes` is malformed.
-    pub fn decode(bytes: &[u8]) -> Result<ShardConfig, EntryError> {
+    pub fn decode(bytes: &[u8]) -> Result<ShardConfig, DecodeConfigError> {
         Ok(rmp_serde::from_slice(bytes)?)
     }
 
@@ -81,7 +81,7 @@ impl ShardConfig {
 
     /// Returns whether the shard accepts rows with this event time, that is, whether the time is before
     /// `until`.
-    pub fn takes(&self, time_unix_nano: u64) -> bool {
+    pub fn accepts_time(&self, time_unix_nano: u64) -> bool {
         self.until.is_none_or(|until| Window::of(time_unix_nano) < until)
     }
 
@@ -90,17 +90,17 @@ impl ShardConfig {
     ///
     /// # Errors
     /// The condition that is not met.
-    pub fn is_held(&self, holds: &BTreeSet<ReplicaId>) -> Result<(), Behind> {
+    pub fn check_caught_up(&self, holds: &BTreeSet<ReplicaId>) -> Result<(), CatchUpError> {
         let new = self.new.as_deref().unwrap_or_default();
         // Check retained replicas too: when a set shrinks, they may lack writes that the departing ones
         // acknowledged.
         if !majority(new, |replica| holds.contains(&replica)) && !oteld_env::mutant("kept-members-not-asked")
         {
-            return Err(Behind::Majority);
+            return Err(CatchUpError::Majority);
         }
         let is_newcomer = |member: &&Member| !self.old.iter().any(|old| old.replica == member.replica);
         match new.iter().filter(is_newcomer).find(|member| !holds.contains(&member.replica)) {
-            Some(member) => Err(Behind::Newcomer(member.replica)),
+            Some(member) => Err(CatchUpError::Newcomer(member.replica)),
             None => Ok(()),
         }
     }
@@ -170,7 +170,7 @@ pub fn check_epoch(message: Epoch, own: Option<&ShardConfig>, receiver: ReplicaI
 
 /// Like [`check_epoch`], for a message that carries the full shard configuration, so it also detects
 /// conflicts.
-pub fn check_entry(message: &ShardConfig, own: Option<&ShardConfig>, receiver: ReplicaId) -> Check {
+pub fn check_config(message: &ShardConfig, own: Option<&ShardConfig>, receiver: ReplicaId) -> Check {
     match own {
         Some(own) if own.epoch == message.epoch && own != message => Check::Conflict,
         own => check_epoch(message.epoch, own, receiver),
@@ -323,12 +323,12 @@ mod tests {
     fn the_greatest_epoch_wins() {
         let (old, new) = (entry(3, &[1, 2, 3], None), entry(4, &[2, 3, 4], None));
         let me = ReplicaId(1);
-        assert_eq!(check_entry(&old, None, me), Check::Adopt);
-        assert_eq!(check_entry(&old, Some(&old), me), Check::Ok);
-        assert_eq!(check_entry(&old, Some(&new), me), Check::Stale);
-        assert_eq!(check_entry(&new, Some(&old), me), Check::Adopt);
-        assert_eq!(check_entry(&new, Some(&new), me), Check::NotMember);
-        assert_eq!(check_entry(&entry(4, &[1], None), Some(&new), me), Check::Conflict);
+        assert_eq!(check_config(&old, None, me), Check::Adopt);
+        assert_eq!(check_config(&old, Some(&old), me), Check::Ok);
+        assert_eq!(check_config(&old, Some(&new), me), Check::Stale);
+        assert_eq!(check_config(&new, Some(&old), me), Check::Adopt);
+        assert_eq!(check_config(&new, Some(&new), me), Check::NotMember);
+        assert_eq!(check_config(&entry(4, &[1], None), Some(&new), me), Check::Conflict);
     }
 
     #[test]

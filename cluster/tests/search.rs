@@ -26,13 +26,13 @@ enum Without {
     /// Without PROTOCOL, R1: a read counts responses from any epoch.
     EpochsOfReads,
     /// Without PROTOCOL, R3: a read does not write its result back to its quorum.
-    CopiesBack,
+    WriteBack,
     /// Without PROTOCOL, M3: a move finishes right after fencing, before replicas catch up.
-    Copies,
+    CatchUp,
     /// Without PROTOCOL, M3: only added replicas must catch up, not retained ones.
     KeptMembers,
     /// Without PROTOCOL, M5: a departing store deletes the shard as soon as the move starts.
-    Patience,
+    DeferredDeletion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -134,7 +134,7 @@ impl Search {
         let joint = entry(2, old, Some(new));
         let asked =
             |set: usize| if without == Without::KeptMembers { set | usize::from(new & old) } else { set };
-        let may_end = std::array::from_fn(|set| joint.is_held(&stores(asked(set))).is_ok());
+        let may_end = std::array::from_fn(|set| joint.check_caught_up(&stores(asked(set))).is_ok());
         let members = [0, old, old | new, new, old];
         let checks = std::array::from_fn(|epoch| {
             std::array::from_fn(|own| {
@@ -147,7 +147,7 @@ impl Search {
     }
 
     /// Maps an epoch to the index of its shard configuration in the lookup tables.
-    fn place(&self, state: &State, epoch: u8) -> usize {
+    fn config_index(&self, state: &State, epoch: u8) -> usize {
         match (epoch, state.step) {
             (3, Step::Cancelled) => CANCELLED,
             (3, _) => FINAL,
@@ -170,8 +170,8 @@ impl Search {
         }
         state.known = state.known & !(3 << (2 * store)) | u16::from(epoch) << (2 * store);
         let stays = match self.without {
-            Without::Patience if epoch == 2 => self.new,
-            _ => self.members[self.place(state, epoch)],
+            Without::DeferredDeletion if epoch == 2 => self.new,
+            _ => self.members[self.config_index(state, epoch)],
         };
         if stays >> store & 1 == 0 {
             state.has &= !(1 << store);
@@ -179,12 +179,12 @@ impl Search {
     }
 
     /// Delivers a message with `epoch` to `store` and returns whether it is accepted (PROTOCOL, E2 to E4).
-    fn takes(&self, state: &mut State, store: u8, epoch: u8) -> bool {
+    fn accepts(&self, state: &mut State, store: u8, epoch: u8) -> bool {
         if state.lost >> store & 1 == 1 {
             return false;
         }
         let check = |state: &State| {
-            self.checks[usize::from(epoch)][self.place(state, state.known(store))][usize::from(store)]
+            self.checks[usize::from(epoch)][self.config_index(state, state.known(store))][usize::from(store)]
         };
         if check(state) == Check::Adopt {
             self.learn(state, store, epoch);
@@ -222,12 +222,12 @@ impl Search {
             // The write arrives at the store, with the front's current epoch or an earlier one.
             for epoch in 1..=state.front {
                 let mut sent = *state;
-                let to = self.members[self.place(state, epoch)];
-                if to >> store & 1 == 1 && self.takes(&mut sent, store, epoch) {
+                let to = self.members[self.config_index(state, epoch)];
+                if to >> store & 1 == 1 && self.accepts(&mut sent, store, epoch) {
                     sent.has |= 1 << store;
                     if epoch == state.front {
                         sent.acknowledged_by |= 1 << store;
-                        let epoch = self.place(&sent, epoch);
+                        let epoch = self.config_index(&sent, epoch);
                         sent.is_due |= self.quorum[epoch][usize::from(sent.acknowledged_by)];
                     }
                 }
@@ -238,7 +238,9 @@ impl Search {
             for peer in bits(peers) {
                 let mut pulled = *state;
                 let epoch = state.known(store);
-                if epoch > 0 && self.takes(&mut pulled, store, epoch) && self.takes(&mut pulled, peer, epoch)
+                if epoch > 0
+                    && self.accepts(&mut pulled, store, epoch)
+                    && self.accepts(&mut pulled, peer, epoch)
                 {
                     pulled.has |= (pulled.has >> peer & 1) << store;
                 }
@@ -253,9 +255,9 @@ impl Search {
         if let Some((leaf, epoch, set)) = state.read {
             let mut ended = State { read: None, ..*state };
             add(ended);
-            let copies = self.without != Without::CopiesBack;
+            let copies = self.without != Without::WriteBack;
             let is_current = ended.known(leaf) == epoch && ended.lost >> leaf & 1 == 0;
-            if is_current && (!copies || bits(set).all(|store| self.takes(&mut ended, store, epoch))) {
+            if is_current && (!copies || bits(set).all(|store| self.accepts(&mut ended, store, epoch))) {
                 ended.has |= if copies { set } else { 0 };
                 add(State { is_due: true, ..ended });
             }
@@ -269,14 +271,14 @@ impl Search {
             Step::Joint => {
                 for store in bits(self.old & !state.fenced) {
                     let mut fenced = *state;
-                    if self.takes(&mut fenced, store, 2) {
+                    if self.accepts(&mut fenced, store, 2) {
                         fenced.fenced |= 1 << store;
                         fenced.fenced_with |= fenced.has & 1 << store;
                         add(fenced);
                     }
                 }
                 let holds = match self.without {
-                    Without::Copies => self.new,
+                    Without::CatchUp => self.new,
                     _ => self.holders(state),
                 };
                 if self.quorum[1][usize::from(state.fenced)] && self.may_end[usize::from(holds)] {
@@ -291,7 +293,7 @@ impl Search {
     /// Explores a read served by `leaf` for every quorum that includes it (PROTOCOL, R1 and R2).
     fn reads(&self, state: &State, leaf: u8, add: &mut impl FnMut(State)) -> Result<(), State> {
         let epoch = state.known(leaf);
-        let entry = self.place(state, epoch);
+        let entry = self.config_index(state, epoch);
         // A store that is only in the new set can serve reads once the move has finished.
         let complete = self.members[if epoch == 2 { 1 } else { entry }];
         if epoch == 0 || state.read.is_some() || complete >> leaf & 1 == 0 {
@@ -307,7 +309,7 @@ impl Search {
             let mut asked = *state;
             let answers = |store| match self.without {
                 Without::EpochsOfReads => asked.lost >> store & 1 == 0,
-                _ => self.takes(&mut asked, store, epoch),
+                _ => self.accepts(&mut asked, store, epoch),
             };
             if !bits(set).all(answers) {
                 continue;
@@ -378,10 +380,10 @@ fn without_any_of_the_rules_a_read_misses_something() {
         (Without::DurableFence, REPLACE_ONE),
         (Without::JointQuorum, REPLACE_ONE),
         (Without::EpochsOfReads, REPLACE_ONE),
-        (Without::CopiesBack, REPLACE_ONE),
-        (Without::Copies, REPLACE_ONE),
+        (Without::WriteBack, REPLACE_ONE),
+        (Without::CatchUp, REPLACE_ONE),
         (Without::KeptMembers, FIVE_TO_THREE),
-        (Without::Patience, REPLACE_ONE),
+        (Without::DeferredDeletion, REPLACE_ONE),
     ] {
         let found = Search::new(old, new, without).run();
         assert!(found.is_err(), "{without:?}: {found:?} states hold");

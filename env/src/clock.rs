@@ -61,7 +61,7 @@ impl Clock {
 
     /// Nanoseconds since the Unix epoch.
     pub fn now_unix_nanos(&self) -> u64 {
-        let now = self.right_nanos();
+        let now = self.unskewed_nanos();
         now.saturating_add_signed(self.error_nanos_at(now))
     }
 
@@ -73,13 +73,13 @@ impl Clock {
     /// Skews the clock by `offset_nanos` and makes it drift by `drift_ppm` parts per million from now on.
     pub fn set_error(&self, offset_nanos: i64, drift_ppm: i64) {
         let mut value = self.error.value.write();
-        *value = Error { offset_nanos, drift_ppm, since_nanos: self.right_nanos() };
+        *value = Error { offset_nanos, drift_ppm, since_nanos: self.unskewed_nanos() };
         self.error.is_wrong.store(offset_nanos != 0 || drift_ppm != 0, Ordering::Release);
     }
 
     /// Returns the current injected skew (offset plus accumulated drift), in nanoseconds.
     pub fn error_nanos(&self) -> i64 {
-        self.error_nanos_at(self.right_nanos())
+        self.error_nanos_at(self.unskewed_nanos())
     }
 
     fn error_nanos_at(&self, now: u64) -> i64 {
@@ -89,7 +89,7 @@ impl Clock {
         self.error.value.read().nanos_at(now)
     }
 
-    fn right_nanos(&self) -> u64 {
+    fn unskewed_nanos(&self) -> u64 {
         match self.source {
             Source::System => system_nanos(),
             #[cfg(feature = "simulation")]

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::net::{Conn, Net};
 
 /// Period after a connect timeout during which further attempts fail immediately.
-const GIVEN_UP_FOR: Duration = Duration::from_millis(200);
+const REDIAL_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Opens connections to one address, failing fast shortly after a timeout.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Dialer {
     /// Any connection error, or `TimedOut`.
     pub async fn dial(&self) -> io::Result<Conn> {
         let timed_out_at = *self.timed_out_at.lock();
-        if timed_out_at.is_none_or(|at| at.elapsed() >= GIVEN_UP_FOR) {
+        if timed_out_at.is_none_or(|at| at.elapsed() >= REDIAL_BACKOFF) {
             let deadline = Instant::now() + self.wait_max;
             if let Ok(connected) = timeout_at(deadline, self.net.connect(&self.address)).await {
                 return connected;

@@ -119,7 +119,7 @@ pub struct FaultStats {
     /// Number of unsynced creates, renames and removals.
     pub unsynced_names: u64,
     /// Disk faults triggered since startup.
-    pub struck: Struck,
+    pub struck: FaultCounts,
     pub clock_offset_ms: i64,
     /// Number of connections redirected since startup.
     pub detours: u64,
@@ -129,7 +129,7 @@ pub struct FaultStats {
 
 /// Counts of triggered disk faults by kind. Writes that exceed the capacity limit count as `no_space`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Struck {
+pub struct FaultCounts {
     pub eio: u64,
     pub no_space: u64,
     pub slow: u64,

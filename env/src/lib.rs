@@ -26,7 +26,9 @@ pub use backoff::Backoff;
 pub use bounds::bound;
 pub use clock::Clock;
 pub use dialer::Dialer;
-pub use disk::{Disk, DiskFile, FaultyDisk, RealDisk, SimDisk, is_full, is_lacking, is_undecided};
+pub use disk::{
+    Disk, DiskFile, FaultyDisk, RealDisk, SimDisk, is_full, is_indeterminate, is_resource_exhausted,
+};
 pub use mutant::mutant;
 pub use net::{Conn, Listener, Net};
 pub use objects::{Object, ObjectReads, ObjectStores, Objects, SimObjects};

@@ -15,7 +15,7 @@ pub struct Mutant {
     pub name: &'static str,
     /// The guarantee that the bug violates (P1 to P10 in `docs/fault-injection.md`), whose checker must
     /// detect it.
-    pub promise: &'static str,
+    pub guarantee: &'static str,
     /// The rule or failure case of `docs/protocol.md` that the bug concerns, or the guarantee if there is
     /// none.
     pub rule: &'static str,
@@ -29,7 +29,7 @@ const fn planted(
     rule: &'static str,
     what: &'static str,
 ) -> Mutant {
-    Mutant { name, promise, rule, what }
+    Mutant { name, guarantee: promise, rule, what }
 }
 
 /// All mutants, ordered along the data path.
@@ -177,7 +177,7 @@ impl std::error::Error for UnknownMutant {}
 /// Index of the enabled mutant in `ALL`, or `usize::MAX` if none is enabled.
 static SELECTED: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-static STRUCK: AtomicU64 = AtomicU64::new(0);
+static TRIGGERED: AtomicU64 = AtomicU64::new(0);
 
 /// Enables the mutant `name` for this process, replacing any other. Call it at startup.
 ///
@@ -187,7 +187,7 @@ pub fn select(name: &str) -> Result<(), UnknownMutant> {
     let index = ALL.iter().position(|mutant| mutant.name == name).filter(|_| PLANTED);
     let index = index.ok_or_else(|| UnknownMutant(name.to_owned()))?;
     SELECTED.store(index, Ordering::Relaxed);
-    STRUCK.store(0, Ordering::Relaxed);
+    TRIGGERED.store(0, Ordering::Relaxed);
     Ok(())
 }
 
@@ -197,21 +197,21 @@ pub fn selected() -> Option<&'static Mutant> {
 }
 
 /// Returns how often the enabled mutant has triggered. If it never did, a test could not have detected it.
-pub fn struck() -> u64 {
-    STRUCK.load(Ordering::Relaxed)
+pub fn triggered() -> u64 {
+    TRIGGERED.load(Ordering::Relaxed)
 }
 
 /// Returns whether the mutant (planted bug) `name` is enabled, counting a trigger if so. Put this call last
 /// in a condition, so that only actual changes in behavior are counted.
 #[inline(always)]
 pub fn mutant(name: &str) -> bool {
-    PLANTED && strikes(name)
+    PLANTED && triggers(name)
 }
 
-fn strikes(name: &str) -> bool {
+fn triggers(name: &str) -> bool {
     debug_assert!(ALL.iter().any(|mutant| mutant.name == name), "no mutant is called {name}");
     let is_selected = selected().is_some_and(|selected| selected.name == name);
-    if is_selected && STRUCK.fetch_add(1, Ordering::Relaxed) == 0 {
+    if is_selected && TRIGGERED.fetch_add(1, Ordering::Relaxed) == 0 {
         tracing::warn!(name, "a planted bug was triggered");
     }
     is_selected
@@ -228,7 +228,7 @@ mod tests {
         let names: BTreeSet<&str> = ALL.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), ALL.len(), "a name stands for one mutant");
         let promises: BTreeSet<String> = (1..=10).map(|number| format!("P{number}")).collect();
-        for Mutant { name, promise, rule, what } in ALL {
+        for Mutant { name, guarantee: promise, rule, what } in ALL {
             let words: Vec<&str> = name.split('-').collect();
             let is_word = |word: &&str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase());
             assert!(words.len() > 1 && words.iter().all(is_word), "{name} is not kebab-case");
@@ -258,8 +258,8 @@ mod tests {
         assert_eq!(selected(), Some(&ALL[1]));
         assert_eq!(ALL.iter().filter(|planted| mutant(planted.name)).count(), 1);
         assert!(mutant(ALL[1].name));
-        assert_eq!(struck(), 2);
+        assert_eq!(triggered(), 2);
         assert_eq!(select(ALL[0].name), Ok(()));
-        assert_eq!(struck(), 0);
+        assert_eq!(triggered(), 0);
     }
 }

@@ -22,22 +22,22 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 pub enum Net {
     Tcp,
     /// Real TCP, with connections to some addresses redirected to a fault test's proxies.
-    Detoured(&'static Detours),
+    Redirected(&'static Redirects),
     #[cfg(feature = "simulation")]
     Turmoil,
 }
 
 /// Maps destination addresses (`host:port`) to the fault test proxies to connect to instead.
 #[derive(Debug, Default)]
-pub struct Detours {
+pub struct Redirects {
     by_address: RwLock<BTreeMap<String, String>>,
     taken: AtomicU64,
 }
 
-impl Detours {
+impl Redirects {
     /// Creates a redirect table and leaks it, so that [`Net`] can remain `Copy`.
-    pub fn leak(by_address: BTreeMap<String, String>) -> &'static Detours {
-        Box::leak(Box::new(Detours { by_address: RwLock::new(by_address), taken: AtomicU64::new(0) }))
+    pub fn leak(by_address: BTreeMap<String, String>) -> &'static Redirects {
+        Box::leak(Box::new(Redirects { by_address: RwLock::new(by_address), taken: AtomicU64::new(0) }))
     }
 
     /// Replaces all redirects. Established connections are not affected.
@@ -46,7 +46,7 @@ impl Detours {
     }
 
     /// Returns the number of connection attempts redirected so far.
-    pub fn taken(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 
@@ -76,7 +76,7 @@ impl Net {
     /// Listens on `addr` (`host:port`; port 0 takes a free one).
     pub async fn bind(self, addr: &str) -> io::Result<Listener> {
         match self {
-            Net::Tcp | Net::Detoured(_) => Ok(Listener::Tcp(tokio::net::TcpListener::bind(addr).await?)),
+            Net::Tcp | Net::Redirected(_) => Ok(Listener::Tcp(tokio::net::TcpListener::bind(addr).await?)),
             #[cfg(feature = "simulation")]
             Net::Turmoil => Ok(Listener::Turmoil(turmoil::net::TcpListener::bind(addr).await?)),
         }
@@ -86,7 +86,7 @@ impl Net {
     pub async fn connect(self, addr: &str) -> io::Result<Conn> {
         match self {
             Net::Tcp => connect_tcp(addr).await,
-            Net::Detoured(detours) => connect_tcp(detours.of(addr).as_deref().unwrap_or(addr)).await,
+            Net::Redirected(detours) => connect_tcp(detours.of(addr).as_deref().unwrap_or(addr)).await,
             #[cfg(feature = "simulation")]
             Net::Turmoil => Ok(Conn::Turmoil(turmoil::net::TcpStream::connect(addr).await?)),
         }
@@ -195,14 +195,14 @@ mod tests {
         let (right, proxy) =
             (Net::Tcp.bind("127.0.0.1:0").await.unwrap(), Net::Tcp.bind("127.0.0.1:0").await.unwrap());
         let address = |listener: &Listener| listener.local_addr().unwrap().to_string();
-        let detours = Detours::leak(BTreeMap::from([(address(&right), address(&proxy))]));
-        let net = Net::Detoured(detours);
+        let detours = Redirects::leak(BTreeMap::from([(address(&right), address(&proxy))]));
+        let net = Net::Redirected(detours);
         let _held = net.connect(&address(&right)).await.unwrap();
         proxy.accept().await.unwrap();
-        assert_eq!(detours.taken(), 1);
+        assert_eq!(detours.count(), 1);
         detours.set(BTreeMap::new());
         let _held = net.connect(&address(&right)).await.unwrap();
         right.accept().await.unwrap();
-        assert_eq!(detours.taken(), 1);
+        assert_eq!(detours.count(), 1);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checker::Proof;
+use crate::checker::CheckStats;
 use crate::history::event::{End, Event, FaultEnded, Outcome, Sample, Start};
 use crate::history::evidence::{
     LEADER_HIT, REPLAYED_ROWS, SHARDS_COMPARED, SHARDS_NOT_COMPARED, evidence_of,
@@ -26,7 +26,7 @@ pub struct CoverageLine {
 
 /// Counts and evidence for the faults of one kind.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Struck {
+pub(crate) struct FaultTally {
     pub(crate) began: u64,
     pub(crate) proven: u64,
     pub(crate) evidence: BTreeMap<String, u64>,
@@ -59,7 +59,7 @@ pub(crate) struct Tally {
     slowed: u64,
     pub(crate) meta_operations: u64,
     pub(crate) died: u64,
-    pub(crate) faults: BTreeMap<FaultKind, Struck>,
+    pub(crate) faults: BTreeMap<FaultKind, FaultTally>,
     open: BTreeMap<u32, FaultKind>,
     /// Highest observed value of each counter, by node and boot.
     counters: BTreeMap<(String, u32), BTreeMap<String, u64>>,
@@ -173,7 +173,7 @@ impl Tally {
     }
 
     /// Builds the coverage report, starting with the requested fault kinds.
-    pub(crate) fn lines(&self, start: &Start, proof: &Proof) -> Vec<CoverageLine> {
+    pub(crate) fn lines(&self, start: &Start, proof: &CheckStats) -> Vec<CoverageLine> {
         let mut lines: Vec<CoverageLine> =
             start.faults.iter().map(|kind| self.fault_line(*kind, true)).collect();
         let others = self.faults.keys().filter(|kind| !start.faults.contains(kind));
@@ -238,7 +238,7 @@ impl Tally {
     }
 
     /// Adds the coverage lines for events that only faults cause.
-    fn struck_lines(&self, start: &Start, proof: &Proof, lines: &mut Vec<CoverageLine>) {
+    fn struck_lines(&self, start: &Start, proof: &CheckStats, lines: &mut Vec<CoverageLine>) {
         use FaultKind::{Kill, Link, Meta, Partition, Pause, Power, Wipe};
         let asked = |kinds: &[FaultKind]| start.faults.iter().any(|kind| kinds.contains(kind));
         let ambiguous = asked(&[Kill, Power, Pause, Partition, Link, Wipe]);

@@ -1,7 +1,7 @@
 //! Tests that the HTML report is complete, escapes all text from the history, and stays small.
 #![allow(clippy::disallowed_methods, reason = "looks at what was written")]
 
-use jepsen_lite::checker::{ItemRef, Promise, Violation};
+use jepsen_lite::checker::{Guarantee, ItemRef, Violation};
 use jepsen_lite::history::event::{
     Died, End, Event, FaultBegan, FaultEnded, Moment, Read, Sample, Scope, ShardSample, Start, Write,
 };
@@ -148,7 +148,7 @@ fn the_report_escapes_text_and_loads_no_external_resources() {
 fn a_day_with_thousands_of_everything_stays_under_two_megabytes() {
     let mut verdict = judge(&history(200));
     let violation = |n: u64| Violation {
-        promise: Promise::P4,
+        promise: Guarantee::P4,
         at_us: n * 17 * SECOND,
         what: format!("item {n} is missing from a read that had to show it"),
         item: Some(ItemRef { signal: Signal::Logs, writer: 0, sequence: n * 20 }),

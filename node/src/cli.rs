@@ -86,7 +86,7 @@ const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RESTART_BA
 const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Time allowed for blocking tasks to finish at process exit.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Entry point of `oteld`. Not async, so that the server code is compiled in this crate and not again in the
 /// binary.
@@ -109,7 +109,7 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
                 .await
                 .map_err(|error| error.to_string()),
             Command::Run(options) => run(options, objects, signals).await,
-            Command::Health(options) => health::ask(&Env::real(), &options.endpoint).await,
+            Command::Health(options) => health::check_ready(&Env::real(), &options.endpoint).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
                 let text = inspect::describe(&Env::real(), file).map_err(|error| error.to_string())?;
                 writeln!(std::io::stdout(), "{text}").map_err(|error| error.to_string())
@@ -117,7 +117,7 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
         }
     });
     // Remaining tasks are blocked on a disk or object store, and their results are no longer needed.
-    runtime.shutdown_timeout(STOP_WAIT);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error),

@@ -48,7 +48,9 @@ impl ClusterView {
     pub fn newest(&self) -> ClusterState {
         let mut state = (*self.state()).clone();
         for shard in &mut state.shards {
-            if let Some(entry) = self.entry(shard.shard).filter(|entry| entry.epoch > shard.entry.epoch) {
+            if let Some(entry) =
+                self.shard_config(shard.shard).filter(|entry| entry.epoch > shard.entry.epoch)
+            {
                 shard.entry = entry;
             }
         }
@@ -73,12 +75,12 @@ impl ClusterView {
     /// The format of batches and segments that every node can read.
     pub fn table_format(&self) -> TableFormat {
         match self.feature_level() {
-            ..2 => TableFormat::ByPlace,
+            ..2 => TableFormat::Positional,
             2 => TableFormat::ById,
             3 => TableFormat::NamedByBlake3,
             4 => TableFormat::Templates,
             5..8 => TableFormat::ByMetric,
-            _ => TableFormat::Packed,
+            _ => TableFormat::Compressed,
         }
     }
 
@@ -116,7 +118,7 @@ impl ClusterView {
         let _ = timeout(wait, complete).await;
     }
 
-    pub fn entry(&self, shard: Shard) -> Option<ShardConfig> {
+    pub fn shard_config(&self, shard: Shard) -> Option<ShardConfig> {
         self.map.read().entry(shard).cloned()
     }
 

@@ -21,7 +21,7 @@ use crate::signals::Signals;
 use crate::telemetry;
 
 /// Timeout for all nodes to become ready at startup.
-const FORM_WAIT: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const NODES_MAX: u32 = 9;
 const NODES_DEFAULT: u32 = 3;
 
@@ -98,7 +98,7 @@ pub enum DevError {
     #[error(
         "the cluster did not form within {} s ({reasons}); {data_dir} may belong to another or a larger cluster; \
          use the same options as before (--nodes), or an empty directory",
-        FORM_WAIT.as_secs()
+        STARTUP_TIMEOUT.as_secs()
     )]
     NotFormed { data_dir: String, reasons: String },
 }
@@ -119,16 +119,16 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
         nodes.push(node.map_err(|error| not_started(name, error))?);
     }
     nodes.iter().for_each(|node| telemetry.observe(node.name(), &node.metrics(), node.stages()));
-    let deadline = Instant::now() + FORM_WAIT;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     for node in &nodes {
         tokio::select! {
             ready = timeout_at(deadline, node.ready()) => ready.map_err(|_| not_formed(&options, &nodes))?,
             () = signals.next() => return Ok(()),
         }
     }
-    say(&welcome(&options, &nodes[0].cluster(), &nodes[0].retention()));
+    print_stdout(&welcome(&options, &nodes[0].cluster(), &nodes[0].retention()));
     signals.next().await;
-    say("Stopping: finishing in-flight requests and closing the stores.\n");
+    print_stdout("Stopping: finishing in-flight requests and closing the stores.\n");
     telemetry.stop();
     // Stop the front first, so that no writes arrive while stores close. Stop the rest concurrently, so that
     // no node waits for stopped peers.
@@ -270,6 +270,6 @@ Press Ctrl-C to stop; the data stays in the directory for the next run.
 }
 
 /// Prints to standard output, ignoring errors such as a closed pipe.
-fn say(text: &str) {
+fn print_stdout(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

@@ -33,7 +33,7 @@ pub(crate) fn describe(env: &Env, path: &Path) -> Result<String, SegmentError> {
         "SHARE",
         "PER ROW"
     );
-    let mut shares = file.shares();
+    let mut shares = file.size_breakdown();
     shares.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     for (name, bytes) in shares {
         let (share, per_row) =

@@ -471,7 +471,7 @@ fn the_protocol_is_cited_by_names_that_it_has() {
         }
     }
     // Planted bugs that break no rule of the protocol name their promise.
-    for mutant in oteld_env::mutant::ALL.iter().filter(|mutant| mutant.rule != mutant.promise) {
+    for mutant in oteld_env::mutant::ALL.iter().filter(|mutant| mutant.rule != mutant.guarantee) {
         if !anchors.contains(mutant.rule) {
             findings.push(format!("the mutant {}: docs/protocol.md has no {}", mutant.name, mutant.rule));
         }

@@ -56,7 +56,7 @@ impl From<ScanError> for QueryError {
             ScanError::Cancelled => QueryErrorKind::Cancelled,
             ScanError::Limit { .. } | ScanError::TooLarge { .. } => QueryErrorKind::Limit,
             ScanError::Busy { .. } => QueryErrorKind::Unavailable,
-            ScanError::Damaged { .. } => QueryErrorKind::Internal,
+            ScanError::Corrupt { .. } => QueryErrorKind::Internal,
         };
         QueryError::new(kind, error.to_string())
     }

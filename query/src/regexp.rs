@@ -68,12 +68,12 @@ fn compile(pattern: &str, syntax: &str) -> Result<Regex, QueryError> {
             // The last line has the reason; earlier lines quote the translated pattern.
             other => other.to_string().lines().last().unwrap_or_default().trim().to_owned(),
         };
-        refused(&reason, pattern)
+        syntax_error(&reason, pattern)
     })
 }
 
 /// Creates a syntax error in Go's message format.
-fn refused(reason: &str, part: &str) -> QueryError {
+fn syntax_error(reason: &str, part: &str) -> QueryError {
     QueryError::bad(format!("error parsing regexp: {}: `{part}`", reason.trim_start_matches("error: ")))
 }
 
@@ -102,12 +102,12 @@ fn translated(pattern: &str) -> Result<String, QueryError> {
         }
         let operator = &before[..before.len() - reader.rest.len()];
         if let Some(first) = repeated.filter(|_| is_operator) {
-            return Err(refused("invalid nested repetition operator", &format!("{first}{operator}")));
+            return Err(syntax_error("invalid nested repetition operator", &format!("{first}{operator}")));
         }
         repeated = is_operator.then_some(operator);
     }
     if reader.depth > 0 {
-        return Err(refused("missing closing )", pattern));
+        return Err(syntax_error("missing closing )", pattern));
     }
     Ok(reader.out)
 }
@@ -149,7 +149,8 @@ impl<'a> Reader<'a> {
         match c {
             '(' => self.group()?,
             ')' => {
-                self.depth = self.depth.checked_sub(1).ok_or_else(|| refused("unexpected )", pattern))?;
+                self.depth =
+                    self.depth.checked_sub(1).ok_or_else(|| syntax_error("unexpected )", pattern))?;
                 self.take(1);
                 self.out.push(')');
             }
@@ -186,7 +187,7 @@ impl<'a> Reader<'a> {
         };
         let operator = self.take(length);
         if min > REPEAT_MAX || max.is_some_and(|max| max > REPEAT_MAX || max < min) {
-            return Err(refused("invalid repeat count", operator));
+            return Err(syntax_error("invalid repeat count", operator));
         }
         self.out.push_str(operator);
         Ok(true)
@@ -205,19 +206,19 @@ impl<'a> Reader<'a> {
                 !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
             };
             let name = named.split_once('>').map(|(name, _)| name).filter(word);
-            let Some(name) = name else { return Err(refused("invalid named capture", self.rest)) };
+            let Some(name) = name else { return Err(syntax_error("invalid named capture", self.rest)) };
             self.take(self.rest.len() - named.len() + name.len() + 1);
             self.depth += 1;
             write!(self.out, "(?P<{name}>").expect("writing to a String");
             return Ok(());
         }
-        let length = after.find([':', ')']).ok_or_else(|| refused("missing closing )", self.rest))?;
+        let length = after.find([':', ')']).ok_or_else(|| syntax_error("missing closing )", self.rest))?;
         let flags = &after[..length];
         let (on, off) = flags.split_once('-').map_or((flags, None), |(on, off)| (on, Some(off)));
         let known = |flags: &str| flags.chars().all(|flag| "imsU".contains(flag));
         let text = self.take(length + 3);
         if !known(on) || !off.is_none_or(|off| !off.is_empty() && known(off)) {
-            return Err(refused("invalid or unsupported Perl syntax", text));
+            return Err(syntax_error("invalid or unsupported Perl syntax", text));
         }
         if text.ends_with(':') {
             self.depth += 1;
@@ -270,11 +271,11 @@ impl<'a> Reader<'a> {
         let text = self.rest;
         let mut chars = text[1..].chars();
         let Some(c) = chars.next() else {
-            return Err(refused("trailing backslash at end of expression", ""));
+            return Err(syntax_error("trailing backslash at end of expression", ""));
         };
         let invalid = || {
             let shown: String = text.chars().take(2).collect();
-            refused("invalid escape sequence", &shown)
+            syntax_error("invalid escape sequence", &shown)
         };
         let code = |code: u32| match char::from_u32(code) {
             Some(c) => Ok(Escaped::Char(c)),
@@ -301,10 +302,10 @@ impl<'a> Reader<'a> {
                     Some(name) => name.split_once('}').map(|(name, _)| (name.len() + 4, name)),
                     None => name.chars().next().map(|c| (c.len_utf8() + 2, &name[..c.len_utf8()])),
                 }
-                .ok_or_else(|| refused("invalid character class range", text))?;
+                .ok_or_else(|| syntax_error("invalid character class range", text))?;
                 let (inverted, name) = name.strip_prefix('^').map_or((false, name), |name| (true, name));
                 if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-                    return Err(refused("invalid character class range", &text[..length]));
+                    return Err(syntax_error("invalid character class range", &text[..length]));
                 }
                 (length, Escaped::Unicode { negated: (c == 'P') != inverted, name })
             }
@@ -332,7 +333,7 @@ impl<'a> Reader<'a> {
     /// Translates a bracketed character class.
     fn class(&mut self) -> Result<(), QueryError> {
         let text = self.rest;
-        let unclosed = || refused("missing closing ]", text);
+        let unclosed = || syntax_error("missing closing ]", text);
         self.take(1);
         self.out.push('[');
         if self.rest.starts_with('^') {
@@ -346,7 +347,7 @@ impl<'a> Reader<'a> {
             if let Some((name, _)) = self.rest.strip_prefix("[:").and_then(|rest| rest.split_once(":]")) {
                 let named = self.take(name.len() + 4);
                 if !POSIX.contains(&name.trim_start_matches('^')) || name.starts_with("^^") {
-                    return Err(refused("invalid character class range", named));
+                    return Err(syntax_error("invalid character class range", named));
                 }
                 self.out.push_str(named);
                 continue;
@@ -371,7 +372,7 @@ impl<'a> Reader<'a> {
                     Escaped::Char(c) => u32::from(c),
                     Escaped::Surrogate => SURROGATES.1,
                     _ => {
-                        return Err(refused(
+                        return Err(syntax_error(
                             "invalid escape sequence",
                             &from[..from.len() - self.rest.len()],
                         ));
@@ -379,7 +380,7 @@ impl<'a> Reader<'a> {
                 };
                 if high < low {
                     let range = &from[..from.len() - self.rest.len()];
-                    return Err(refused("invalid character class range", range));
+                    return Err(syntax_error("invalid character class range", range));
                 }
             }
             self.range(low, high);

@@ -79,7 +79,7 @@ impl Both {
     }
 
     /// Runs a request on the store and on the reference list, and returns the replies in that order.
-    fn ask(&self, request: &LeafRequest) -> [LeafReply; 2] {
+    fn query(&self, request: &LeafRequest) -> [LeafReply; 2] {
         let pin = self.store.pin();
         [&pin as &dyn Scan, &self.rows].map(|scan| {
             let (budget, limits) = (ScanBudget::unlimited(), Limits::default());
@@ -135,7 +135,7 @@ async fn a_span_that_one_request_has_twice_counts_once() {
         by: Vec::new(),
         intervals: Intervals::one(START - 1..END),
     };
-    let [reply, _] = both.ask(&LeafRequest::Trace(traceql::LeafRequest::Metrics(request)));
+    let [reply, _] = both.query(&LeafRequest::Trace(traceql::LeafRequest::Metrics(request)));
     let LeafReply::Trace(traceql::LeafReply::Metrics(reply)) = reply else { unreachable!() };
     let counts: Vec<u64> = reply.series.values().flat_map(|of| of.values().map(|one| one.count)).collect();
     assert_eq!(counts, [1]);
@@ -169,7 +169,7 @@ async fn log_counts_match_the_reference() {
             for kind in [range, QueryTime::Instant { time_unix_nano: END }] {
                 let parameters = QueryParameters { kind, limit: 10, direction: Default::default() };
                 let plan = logql::plan(query, parameters, &Limits::default()).unwrap();
-                let answers = both.ask(&LeafRequest::Log(plan.request().unwrap())).map(|reply| {
+                let answers = both.query(&LeafRequest::Log(plan.request().unwrap())).map(|reply| {
                     let LeafReply::Log(reply) = reply else { unreachable!() };
                     plan.finish(vec![reply], &Limits::default()).unwrap()
                 });
@@ -209,7 +209,7 @@ async fn label_filters_match_the_reference() {
                     QueryTime::Range { start_unix_nano: START, end_unix_nano: END, step_nanos: END - START };
                 let parameters = QueryParameters { kind, limit: 1000, direction: Default::default() };
                 let plan = logql::plan(&query, parameters, &Limits::default()).unwrap();
-                let answers = both.ask(&LeafRequest::Log(plan.request().unwrap())).map(|reply| {
+                let answers = both.query(&LeafRequest::Log(plan.request().unwrap())).map(|reply| {
                     let LeafReply::Log(reply) = reply else { unreachable!() };
                     plan.finish(vec![reply], &Limits::default())
                 });
@@ -252,7 +252,7 @@ async fn span_metrics_and_searches_match_the_reference() {
                 by: parsed.by,
                 intervals: Intervals::aligned(time.clone(), Window::NANOS / 9, 100).unwrap(),
             };
-            let answers = both.ask(&LeafRequest::Trace(traceql::LeafRequest::Metrics(request)));
+            let answers = both.query(&LeafRequest::Trace(traceql::LeafRequest::Metrics(request)));
             let [columns, rows] = answers.map(|reply| {
                 let LeafReply::Trace(traceql::LeafReply::Metrics(reply)) = reply else { unreachable!() };
                 let mut series = reply.series;
@@ -273,7 +273,7 @@ async fn span_metrics_and_searches_match_the_reference() {
                 limit: 5,
                 spans_per_trace: 3,
             };
-            let answers = both.ask(&LeafRequest::Trace(traceql::LeafRequest::Search(request)));
+            let answers = both.query(&LeafRequest::Trace(traceql::LeafRequest::Search(request)));
             let [columns, rows] = answers.map(|reply| {
                 let LeafReply::Trace(traceql::LeafReply::Search(reply)) = reply else { unreachable!() };
                 // Compare as text so that NaNs are equal.
@@ -301,7 +301,7 @@ async fn metric_samples_match_the_reference() {
             let limits = Limits::default();
             let plan = promql::Plan::range(query, timeline, 300_000, &limits).unwrap();
             for request in [plan.leaf_request().unwrap(), plan.sample_request()] {
-                let answers = both.ask(&LeafRequest::Prom(request)).map(|reply| {
+                let answers = both.query(&LeafRequest::Prom(request)).map(|reply| {
                     let LeafReply::Prom(reply) = reply else { unreachable!() };
                     let answer = promql::evaluate(&plan, vec![reply], &limits, &ScanBudget::unlimited());
                     // Compare as text so that NaNs are equal.

@@ -92,7 +92,7 @@ fn row_set(rows: Vec<SpanRow>) -> RowSet {
     set
 }
 
-fn ask_with(
+fn run_leaf_with(
     rows: &RowSet,
     request: &LeafRequest,
     budget: &ScanBudget,
@@ -108,8 +108,8 @@ fn ask_with(
     traceql::leaf(&context, request)
 }
 
-fn ask(rows: &RowSet, request: &LeafRequest) -> Result<LeafReply, QueryError> {
-    ask_with(rows, request, &ScanBudget::unlimited(), &[0, 1])
+fn run_leaf(rows: &RowSet, request: &LeafRequest) -> Result<LeafReply, QueryError> {
+    run_leaf_with(rows, request, &ScanBudget::unlimited(), &[0, 1])
 }
 
 fn request(query: &str) -> SearchRequest {
@@ -124,7 +124,7 @@ fn request(query: &str) -> SearchRequest {
 
 fn search(rows: &RowSet, request: SearchRequest) -> SearchReply {
     let limit = request.limit;
-    let reply = ask(rows, &LeafRequest::Search(request)).unwrap().into_search().unwrap();
+    let reply = run_leaf(rows, &LeafRequest::Search(request)).unwrap().into_search().unwrap();
     search::merge(vec![reply], limit)
 }
 
@@ -252,7 +252,7 @@ fn the_newest_traces_within_the_limit_are_found() {
     assert_eq!(found(&rows, limited(2)), [3, 2]);
     assert_eq!(search(&rows, limited(1)).inspected_traces, 1);
     assert_eq!(found(&rows, limited(0)), [0_u8; 0]);
-    let error = ask(&rows, &LeafRequest::Search(limited(1_000_000))).unwrap_err();
+    let error = run_leaf(&rows, &LeafRequest::Search(limited(1_000_000))).unwrap_err();
     assert_eq!(error.kind, QueryErrorKind::Limit);
     assert!(error.message.contains("entries_max"), "{error}");
 }
@@ -273,7 +273,7 @@ fn merged_leaves_equal_a_single_leaf() {
     let whole = search(&rows, request("{}"));
     let part = |shard| {
         let request = LeafRequest::Search(request("{}"));
-        ask_with(&rows, &request, &ScanBudget::unlimited(), &[shard]).unwrap().into_search().unwrap()
+        run_leaf_with(&rows, &request, &ScanBudget::unlimited(), &[shard]).unwrap().into_search().unwrap()
     };
     assert_eq!(search::merge(vec![part(0), part(1)], 20), whole);
     assert_eq!(search::merge(vec![part(1), part(0)], 1).traces, whole.traces[..1]);
@@ -284,7 +284,7 @@ fn a_trace_that_two_leaves_have_a_part_of_is_found_once() {
     let whole = vec![span(1, 1, 0, "shop", "root", 10..50), span(1, 2, 1, "shop", "child", 60..90)];
     let leaf = |spans: &[SpanRow]| {
         let request = LeafRequest::Search(request("{}"));
-        ask(&row_set(spans.to_vec()), &request).unwrap().into_search().unwrap()
+        run_leaf(&row_set(spans.to_vec()), &request).unwrap().into_search().unwrap()
     };
     let expected = search(&row_set(whole.clone()), request("{}")).traces;
     for (one, other) in [(0, 1), (1, 0)] {
@@ -322,7 +322,7 @@ fn a_cancelled_query_stops() {
         }),
     ];
     for request in requests {
-        let error = ask_with(&shop(), &request, &budget, &[0, 1]).unwrap_err();
+        let error = run_leaf_with(&shop(), &request, &budget, &[0, 1]).unwrap_err();
         assert_eq!(error.kind, QueryErrorKind::Cancelled, "{request:?}");
     }
 }
@@ -335,7 +335,7 @@ fn traces_come_back_as_they_were_stored() {
             trace_ids: BTreeSet::from([[1; 16], [3; 16], [77; 16]]),
             time_unix_nano: time,
         });
-        ask_with(&rows, &request, &ScanBudget::unlimited(), shard).unwrap().into_traces().unwrap()
+        run_leaf_with(&rows, &request, &ScanBudget::unlimited(), shard).unwrap().into_traces().unwrap()
     };
     // Round-trip the reply through serde, as the transport does.
     let reply = serde_json::to_string(&get(EVER, &[0, 1])).unwrap();
@@ -354,7 +354,7 @@ fn traces_come_back_as_they_were_stored() {
 
 fn names_of(of: NamesOf) -> Vec<Name> {
     let request = LeafRequest::Names(NamesRequest { of, time_unix_nano: EVER });
-    let reply = ask(&shop(), &request).unwrap().into_names().unwrap();
+    let reply = run_leaf(&shop(), &request).unwrap().into_names().unwrap();
     assert_eq!(reply.incomplete, None);
     names::merge(vec![reply], usize::MAX).names.into_iter().collect()
 }
@@ -376,7 +376,7 @@ fn calls_between_services_are_counted() {
     spans.push(span(2, 1, 0, "web", "of another trace", 1..2));
     spans.push(span(2, 2, 9, "db", "its parent is not stored", 1..2));
     let request = LeafRequest::Dependencies(DependenciesRequest { time_unix_nano: EVER });
-    let reply = || ask(&row_set(spans.clone()), &request).unwrap().into_dependencies().unwrap();
+    let reply = || run_leaf(&row_set(spans.clone()), &request).unwrap().into_dependencies().unwrap();
     let pair = ("web".to_owned(), "db".to_owned());
     assert_eq!(reply().calls, [(pair.clone(), 3)].into());
     assert_eq!(dependencies::merge(vec![reply(), reply()]).unwrap().calls, [(pair, 6)].into());
@@ -407,7 +407,7 @@ fn span_metrics_are_merged_across_leaves() {
         let query = traceql::parse_metrics(text, 1000).unwrap();
         let request = LeafRequest::Metrics(series::request(&query, intervals));
         let part = |shard| {
-            let reply = ask_with(&rows, &request, &ScanBudget::unlimited(), &[shard]);
+            let reply = run_leaf_with(&rows, &request, &ScanBudget::unlimited(), &[shard]);
             reply.unwrap().into_metrics().unwrap()
         };
         let found =
@@ -481,7 +481,7 @@ fn excess_names_are_truncated_and_reported() {
     row.span.attributes = attributes;
     let of = NamesOf::Attributes { scopes: [AttributeScope::Span].into(), query: None };
     let request = LeafRequest::Names(NamesRequest { of, time_unix_nano: EVER });
-    let reply = ask(&row_set(vec![row]), &request).unwrap().into_names().unwrap();
+    let reply = run_leaf(&row_set(vec![row]), &request).unwrap().into_names().unwrap();
     assert_eq!(reply.names.len(), names::NAMES_MAX);
     assert!(reply.incomplete.is_some());
     assert_eq!(names::merge(vec![reply], 3).names.len(), 3);
@@ -557,7 +557,7 @@ proptest! {
         let request = SearchRequest { time_unix_nano: range, limit, ..request(query) };
         let leaf = |shard| {
             let request = LeafRequest::Search(request.clone());
-            ask_with(&rows, &request, &ScanBudget::unlimited(), &[shard]).unwrap().into_search().unwrap()
+            run_leaf_with(&rows, &request, &ScanBudget::unlimited(), &[shard]).unwrap().into_search().unwrap()
         };
         let merged = search::merge(vec![leaf(0), leaf(1)], limit);
         let found: Vec<u8> = merged.traces.iter().map(|trace| trace.trace_id[0]).collect();

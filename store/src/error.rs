@@ -20,7 +20,7 @@ pub enum OpenError {
         "the newest manifest, {path}, is corrupt: {reason}. Falling back to an older manifest could \
          lose committed state"
     )]
-    ManifestDamaged { path: String, reason: String },
+    ManifestCorrupt { path: String, reason: String },
     /// Synced data was lost, so the replica must no longer serve under its id (PROTOCOL, LOSS).
     #[error("{}", lost_text(.what))]
     Loss { what: String },
@@ -73,13 +73,13 @@ pub enum StoreError {
     #[error("cannot {what}: {reason}")]
     Io { what: String, reason: String },
     #[error("{what} is corrupt: {reason}")]
-    Damaged { what: String, reason: String },
+    Corrupt { what: String, reason: String },
     #[error("position {0} is not in the replication log")]
     NoSuchPosition(LogPosition),
     #[error("segment {0} is not in the snapshot")]
     NoSuchSegment(u64),
     #[error("cannot install the snapshot: one of its shards was dropped during catch-up")]
-    DroppedMeanwhile,
+    ShardDropped,
     #[error("the store already belongs to cluster {0:032x}")]
     OtherCluster(u128),
     #[error("the store is closed")]

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
-use crate::tiering::Sharing;
+use crate::tiering::TieringState;
 
 /// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), BACKOFF_MAX);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Interval at which a persistent failure is logged again.
-const REMIND: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Waits until a loss of synced data is detected and records it in the manifest. Returns early if `stop` is
 /// set.
@@ -52,13 +52,13 @@ pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<b
             () = engine.wake_flush.notified() => {}
             () = tokio::time::sleep(TICK) => {}
         }
-        if engine.refuses().is_err() {
+        if engine.check_writable().is_err() {
             return;
         }
         if engine.is_flush_due() {
-            let outcome = caught("flush memtables", engine.flush()).await;
+            let outcome = catch_panic("flush memtables", engine.flush()).await;
             engine.wake_compaction.notify_one();
-            if pause_after(&engine, "flush", outcome, &mut failures, &mut stop).await {
+            if back_off_on_error(&engine, "flush", outcome, &mut failures, &mut stop).await {
                 return;
             }
         }
@@ -75,11 +75,11 @@ pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiv
             () = engine.wake_compaction.notified() => {}
             () = tokio::time::sleep(TICK) => {}
         }
-        if engine.refuses().is_err() {
+        if engine.check_writable().is_err() {
             return;
         }
-        let outcome = caught("compact segments", engine.compact()).await;
-        if pause_after(&engine, "compaction", outcome, &mut failures, &mut stop).await {
+        let outcome = catch_panic("compact segments", engine.compact()).await;
+        if back_off_on_error(&engine, "compaction", outcome, &mut failures, &mut stop).await {
             return;
         }
     }
@@ -88,27 +88,28 @@ pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiv
 /// Runs the background tiering loop until `stop` is set or the store has failed or closed.
 pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
-    let mut sharing = Sharing::default();
+    let mut sharing = TieringState::default();
     loop {
         let mut is_more = false;
         let moved = async {
             let shared = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => None,
-                shared = engine.share_next(&mut sharing) => shared?,
+                shared = engine.tier_next(&mut sharing) => shared?,
             };
             is_more = shared.is_some();
             match shared {
-                Some(shared) => engine.commit_shared(shared).await,
+                Some(shared) => engine.commit_tiered(shared).await,
                 None => Ok(()),
             }
         };
-        let outcome = caught("tier segments to the object store", moved).await;
-        if pause_after(&engine, "tiering", outcome, &mut failures, &mut stop).await {
+        let outcome = catch_panic("tier segments to the object store", moved).await;
+        if back_off_on_error(&engine, "tiering", outcome, &mut failures, &mut stop).await {
             return;
         }
         let pause = if is_more { Duration::ZERO } else { TICK };
-        if tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok() || engine.refuses().is_err()
+        if tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok()
+            || engine.check_writable().is_err()
         {
             return;
         }
@@ -116,12 +117,15 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
 }
 
 /// Converts a panic in `work` into an error, so that the background task survives and reports it.
-async fn caught(what: &str, work: impl Future<Output = Result<(), StoreError>>) -> Result<(), StoreError> {
+async fn catch_panic(
+    what: &str,
+    work: impl Future<Output = Result<(), StoreError>>,
+) -> Result<(), StoreError> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(panicked(what)))
 }
 
 /// Records the outcome of an attempt and backs off if it failed. Returns true if the task should stop.
-async fn pause_after(
+async fn back_off_on_error(
     engine: &Engine,
     task: &'static str,
     outcome: Result<(), StoreError>,
@@ -137,7 +141,7 @@ async fn pause_after(
         };
     }
     let Some(error) = error else {
-        if failures.end() {
+        if failures.reset() {
             tracing::info!(task, "background task recovered");
         }
         return false;
@@ -158,7 +162,7 @@ struct Failures {
     /// `None` until the first failure.
     backoff: Option<Backoff>,
     /// The most recently logged error and when it was logged.
-    said: Option<(String, Instant)>,
+    last_logged: Option<(String, Instant)>,
 }
 
 impl Failures {
@@ -167,15 +171,16 @@ impl Failures {
         let pause = self.backoff.get_or_insert(BACKOFF).next_delay(random);
         // Ignore digits: byte counts and file names differ between attempts.
         let gist: String = error.chars().filter(|c| !c.is_ascii_digit()).collect();
-        let is_news = self.said.as_ref().is_none_or(|(said, at)| *said != gist || now - *at >= REMIND);
+        let is_news =
+            self.last_logged.as_ref().is_none_or(|(said, at)| *said != gist || now - *at >= LOG_INTERVAL);
         if is_news {
-            self.said = Some((gist, now));
+            self.last_logged = Some((gist, now));
         }
         (pause, is_news)
     }
 
     /// Resets the failure count. Returns true if there were failures.
-    fn end(&mut self) -> bool {
+    fn reset(&mut self) -> bool {
         std::mem::take(self).backoff.is_some()
     }
 }
@@ -200,7 +205,7 @@ mod tests {
         assert!(attempts < 3600 / 15 + 10, "{attempts} attempts in an hour");
         assert_eq!(lines, 6, "one every ten minutes");
         assert!(failures.add("another reason", now, &random).1, "a different error is logged immediately");
-        assert!(failures.end() && !failures.end());
+        assert!(failures.reset() && !failures.reset());
         let (pause, is_news) = failures.add("another reason", now, &random);
         assert!(pause <= BACKOFF.peek() && is_news, "a success resets the backoff");
     }

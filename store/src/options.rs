@@ -79,7 +79,7 @@ pub struct Tiering {
 
 impl StoreOptions {
     /// Returns the directory in which undecodable batches are quarantined.
-    pub fn aside_dir(&self) -> PathBuf {
+    pub fn quarantine_dir(&self) -> PathBuf {
         self.dir.join("aside")
     }
 }

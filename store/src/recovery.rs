@@ -10,12 +10,12 @@ use oteld_env::{Disk, Env};
 use oteld_ids::{Boot, LogPosition, ReplicaId};
 use tokio::sync::watch;
 
-use crate::batch::definition_cache::Definitions;
+use crate::batch::definition_cache::DefinitionCache;
 use crate::batch::{Batch, Definition, FormatError};
 use crate::engine::log_index::{IndexEntry, LogIndex};
+use crate::engine::quarantine;
 use crate::engine::read_back::read_back;
 use crate::engine::request_ids::RequestIds;
-use crate::engine::set_aside;
 use crate::engine::state::{Counters, State, WriteState};
 use crate::engine::{DirectoryLock, segments_dir, wal_dir};
 use crate::error::{OpenError, lost_text};
@@ -24,25 +24,25 @@ use crate::manifest::log::ManifestLog;
 use crate::manifest::{BootRecord, FileSummary, Manifest};
 use crate::memtable::Memtable;
 use crate::options::StoreOptions;
-use crate::segment::open::{OpenSegment, SegmentHome, SegmentSet};
+use crate::segment::location::objects_folder;
+use crate::segment::open::{OpenSegment, SegmentContext, SegmentSet};
 use crate::segment::open::{file_number, is_received, local_path};
-use crate::segment::place::objects_folder;
-use crate::segment::{Outline, SegmentError, SegmentFile, is_absence};
-use crate::wal::definitions::Place;
+use crate::segment::{SegmentError, SegmentFile, SegmentSummary, is_missing_or_truncated};
+use crate::wal::definitions::DefinitionLocation;
 use crate::wal::file::Group;
 use crate::wal::record::Record;
-use crate::wal::replay::{Visit, WalFacts, replay};
+use crate::wal::replay::{ReplayVisitor, WalFacts, replay};
 use crate::wal::writer::{WalFile, WalOptions, WalWriter};
 
 /// The components of a store after recovery.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredStore {
     pub state: State,
     pub manifest: ManifestLog,
     /// The WAL writer, or `None` if the replica has lost synced data.
     pub wal: Option<WalWriter>,
     pub boot: Boot,
-    pub definitions: Definitions,
-    pub home: SegmentHome,
+    pub definitions: DefinitionCache,
+    pub home: SegmentContext,
     pub lock: DirectoryLock,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Recovered {
 /// # Errors
 /// Fails if the directory is locked, unreadable or corrupt; see [`OpenError`]. Acknowledged data is left
 /// unchanged.
-pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, OpenError> {
+pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStore, OpenError> {
     let disk = &env.disk;
     let lock = prepare_directory(&**disk, options)?;
     let begun_unix_nano = env.clock.now_unix_nanos();
@@ -64,7 +64,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
         return Err(OpenError::loss(what));
     }
     let objects = options.tiering.as_ref().map(|tiering| tiering.objects.clone());
-    let home = SegmentHome::new(disk.clone(), options.segment_cache_bytes_max, objects);
+    let home = SegmentContext::new(disk.clone(), options.segment_cache_bytes_max, objects);
     let (segments, first_free) = open_segments(&home, options, &current)?;
     let mut rebuild = Rebuild::new(env, options, &current);
     let facts = WalFacts {
@@ -97,7 +97,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
     rebuild.log.start_file(wal.current(0));
     rebuild.log.recover(current.gaps.clone(), current.wal_kept);
     let set_aside =
-        set_aside::count(&**disk, options).map_err(OpenError::io("cannot list quarantined batches"))?;
+        quarantine::count(&**disk, options).map_err(OpenError::io("cannot list quarantined batches"))?;
     let mut next = current;
     end_boots(&mut next, &replayed.ends)?;
     next.boots.insert(boot.counter, BootRecord { nonce: boot.nonce, end: None });
@@ -108,9 +108,9 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
     next.wal_end = wal.end();
     next.gaps = Some(rebuild.log.gaps().clone());
     next.wal_flushed = rebuild.log.summaries(next.wal_kept, next.wal_floor);
-    disk.reach("boot.before_commit");
+    disk.crash_point("boot.before_commit");
     manifest.commit(next.clone()).map_err(OpenError::io("cannot write the manifest"))?;
-    disk.reach("boot.recorded");
+    disk.crash_point("boot.recorded");
     let state = State {
         ids: RequestIds::default(),
         memtable: rebuild.memtable,
@@ -128,7 +128,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
         writes: watch::Sender::new(WriteState::Open),
         wal_end: wal.end(),
         wal_floor: next.wal_floor,
-        counters: Counters { torn_bytes: replayed.torn_bytes, set_aside, ..Counters::default() },
+        counters: Counters { torn_bytes: replayed.torn_bytes, quarantined: set_aside, ..Counters::default() },
     };
     let rows: u64 = state.memtable.rows().values().sum();
     let took = env.clock.now_unix_nanos().saturating_sub(begun_unix_nano);
@@ -141,14 +141,18 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<Recovered, Op
         "the store is open: segments loaded and WAL replayed"
     );
     let definitions = rebuild.definitions;
-    Ok(Recovered { state, manifest, wal: Some(wal), boot, definitions, home, lock })
+    Ok(RecoveredStore { state, manifest, wal: Some(wal), boot, definitions, home, lock })
 }
 
 /// Opens only the manifest of a replica that has lost synced data, to recover its identity. Blocking.
 ///
 /// # Errors
 /// Fails if the directory is locked or the manifest is missing or corrupt.
-pub(crate) fn recover_lost(env: &Env, options: &StoreOptions, what: &str) -> Result<Recovered, OpenError> {
+pub(crate) fn recover_lost(
+    env: &Env,
+    options: &StoreOptions,
+    what: &str,
+) -> Result<RecoveredStore, OpenError> {
     let lock = prepare_directory(&*env.disk, options)?;
     let manifest = ManifestLog::open(env.disk.clone(), &options.dir)?;
     let manifest = manifest.ok_or_else(|| OpenError::loss("the manifest"))?;
@@ -173,10 +177,10 @@ pub(crate) fn recover_lost(env: &Env, options: &StoreOptions, what: &str) -> Res
         wal_floor: current.wal_floor,
         counters: Counters::default(),
     };
-    let definitions = Definitions::new(options.definitions_bytes_max);
-    let home = SegmentHome::new(env.disk.clone(), 0, None);
+    let definitions = DefinitionCache::new(options.definitions_bytes_max);
+    let home = SegmentContext::new(env.disk.clone(), 0, None);
     home.loss.send_replace(Some(what.to_owned()));
-    Ok(Recovered { state, manifest, wal: None, boot, definitions, home, lock })
+    Ok(RecoveredStore { state, manifest, wal: None, boot, definitions, home, lock })
 }
 
 fn prepare_directory(disk: &dyn Disk, options: &StoreOptions) -> Result<DirectoryLock, OpenError> {
@@ -219,7 +223,7 @@ fn first_manifest(env: &Env, options: &StoreOptions) -> Result<ManifestLog, Open
 /// Opens the manifest's segments and deletes unreferenced files. Returns the segments and the first unused
 /// file number. Reads only each file's footer, since there may be very many.
 fn open_segments(
-    home: &SegmentHome,
+    home: &SegmentContext,
     options: &StoreOptions,
     manifest: &Manifest,
 ) -> Result<(SegmentSet, u64), OpenError> {
@@ -232,7 +236,7 @@ fn open_segments(
     for meta in &manifest.segments {
         let path = local_path(&dir, meta);
         named.insert(path.clone());
-        let is_there = SegmentFile::is_there(&home.place(meta, &path), &meta.info);
+        let is_there = SegmentFile::footer_matches(&home.location(meta, &path), &meta.info);
         if !is_there.map_err(|error| open_error(error, &path))? {
             return Err(OpenError::loss(format!(
                 "segment {} does not match its manifest entry",
@@ -241,9 +245,9 @@ fn open_segments(
         }
         let mut meta = meta.clone();
         if meta.outline.is_none() {
-            let file =
-                SegmentFile::open_at(&home.place(&meta, &path)).map_err(|error| open_error(error, &path))?;
-            meta.outline = Some(Outline::of(&file));
+            let file = SegmentFile::open_at(&home.location(&meta, &path))
+                .map_err(|error| open_error(error, &path))?;
+            meta.outline = Some(SegmentSummary::of(&file));
         }
         segments.push(Arc::new(OpenSegment::new(meta, path, home.clone())));
     }
@@ -256,7 +260,8 @@ fn open_segments(
         if named.contains(&file) || is_received(&file) {
             continue;
         }
-        let is_staged = folder.as_ref().map_or(Ok(false), |folder| home.shelf.find(&**disk, &file, folder));
+        let is_staged =
+            folder.as_ref().map_or(Ok(false), |folder| home.staging.recover(&**disk, &file, folder));
         if !is_staged.map_err(OpenError::io(format!("cannot read {}", file.display())))? {
             remove(&**disk, &file)?;
         }
@@ -268,10 +273,10 @@ fn open_segments(
 /// data loss.
 fn open_error(error: SegmentError, path: &Path) -> OpenError {
     match error {
-        SegmentError::Io { source, .. } if !is_absence(&source) => {
+        SegmentError::Io { source, .. } if !is_missing_or_truncated(&source) => {
             OpenError::Io { what: format!("cannot read segment {}", path.display()), source }
         }
-        SegmentError::Damaged { source: source @ FormatError::Version { .. }, .. } => {
+        SegmentError::Corrupt { source: source @ FormatError::Version { .. }, .. } => {
             OpenError::Unreadable { path: path.display().to_string(), reason: source.to_string() }
         }
         error => OpenError::loss(format!("segment {}: {error}", path.display())),
@@ -303,7 +308,7 @@ struct Rebuild {
     cursors: BTreeMap<ReplicaId, BTreeMap<crate::model::Shard, Cursor>>,
     /// The manifest's summaries of flushed WAL files, keyed by file number.
     flushed: BTreeMap<u64, FileSummary>,
-    definitions: Definitions,
+    definitions: DefinitionCache,
     /// Definitions read so far from the current WAL file, keyed by hash.
     in_file: HashMap<u128, Arc<Definition>>,
     file: Option<WalFile>,
@@ -313,7 +318,7 @@ impl Rebuild {
     fn new(env: &Env, options: &StoreOptions, manifest: &Manifest) -> Self {
         Rebuild {
             disk: env.disk.clone(),
-            definitions: Definitions::new(options.definitions_bytes_max),
+            definitions: DefinitionCache::new(options.definitions_bytes_max),
             in_file: HashMap::new(),
             file: None,
             now_unix_nano: env.clock.now_unix_nanos(),
@@ -350,21 +355,20 @@ impl Rebuild {
         let Rebuild { definitions, in_file, .. } = self;
         batch.resolve(|hash, carried| match in_file.get(&hash) {
             Some(known) => Some(known.clone()),
-            None => {
-                carried.map(|carried| definitions.find(hash).unwrap_or_else(|| definitions.learn(carried)))
-            }
+            None => carried
+                .map(|carried| definitions.find(hash).unwrap_or_else(|| definitions.insert_copy(carried))),
         })
     }
 
     fn definition(&mut self, definition: &Definition, offset: u64) {
         if let Some(file) = &self.file {
-            file.definitions.insert(definition.hash, Place::of(definition, offset));
+            file.definitions.insert(definition.hash, DefinitionLocation::of(definition, offset));
         }
-        self.in_file.insert(definition.hash, self.definitions.learn(definition));
+        self.in_file.insert(definition.hash, self.definitions.insert_copy(definition));
     }
 }
 
-impl Visit for Rebuild {
+impl ReplayVisitor for Rebuild {
     fn flushed(&mut self, file: WalFile, end: u64) -> io::Result<()> {
         let summary = match self.flushed.remove(&file.seq) {
             Some(summary) => Some(summary),
@@ -376,7 +380,7 @@ impl Visit for Rebuild {
             None => {
                 tracing::warn!(path = %file.path.display(), "a flushed WAL file is corrupt; peers cannot tail it");
                 // Earlier files are no longer contiguous with the rest of the log.
-                self.log.forget();
+                self.log.clear();
             }
         }
         Ok(())

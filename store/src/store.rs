@@ -17,17 +17,17 @@ use crate::engine::queue::{Command, queue, queue_units_max};
 use crate::engine::request_ids::Origin;
 use crate::engine::state::WriteState;
 use crate::engine::status::StoreStatus;
-use crate::engine::usage::Stored;
+use crate::engine::usage::SegmentUsage;
 use crate::error::{AppendError, OpenError, StoreError};
 use crate::maintenance;
 use crate::manifest::FenceEntry;
 use crate::manifest::floors::Floors;
 use crate::model::{Shard, Signal, Tenant};
 use crate::options::StoreOptions;
-use crate::recovery::{self, Recovered};
+use crate::recovery::{self, RecoveredStore};
 use crate::scan::QueryMemory;
 use crate::scan::pin::Pin;
-use crate::write::append::Appended;
+use crate::write::append::AppendOutcome;
 use crate::write::group_commit;
 
 /// A handle to one node's store. Cheap to clone. Dropping the last handle without [`Store::close`] is
@@ -73,8 +73,8 @@ impl Store {
         Ok(Store::start(&env, options, recovered))
     }
 
-    fn start(env: &Env, options: StoreOptions, recovered: Recovered) -> Store {
-        let Recovered { state, manifest, wal, boot, definitions, home, lock } = recovered;
+    fn start(env: &Env, options: StoreOptions, recovered: RecoveredStore) -> Store {
+        let RecoveredStore { state, manifest, wal, boot, definitions, home, lock } = recovered;
         let (queue, receiver) = queue(options.wal_queue_max);
         let room = queue_units_max(options.wal_queue_bytes_max) as usize;
         let engine = Arc::new(Engine {
@@ -95,14 +95,14 @@ impl Store {
             flushing: tokio::sync::Mutex::new(()),
             compacting: tokio::sync::Mutex::new(()),
             writing: Arc::new(tokio::sync::Mutex::new(())),
-            naming: Arc::new(tokio::sync::Mutex::new(())),
-            cutting: Arc::new(tokio::sync::Mutex::new(())),
+            receiving: Arc::new(tokio::sync::Mutex::new(())),
+            exporting: Arc::new(tokio::sync::Mutex::new(())),
             loading: Arc::new(tokio::sync::Mutex::new(())),
             has_seen_objects: AtomicBool::new(false),
-            object_looks: Mutex::default(),
-            is_disk_short: AtomicBool::new(false),
+            object_verification: Mutex::default(),
+            is_disk_low: AtomicBool::new(false),
             may_share: AtomicBool::new(options.may_share),
-            sharing_files: Mutex::default(),
+            tiering_files: Mutex::default(),
             home,
             table_format: Mutex::new(options.table_format),
             lock: Mutex::new(Some(lock)),
@@ -271,7 +271,7 @@ impl Store {
         }
         let published = raised.clone();
         let disk = &self.engine().env.disk;
-        disk.reach("entry.before_commit");
+        disk.crash_point("entry.before_commit");
         self.engine()
             .commit(
                 move |manifest| {
@@ -292,7 +292,7 @@ impl Store {
                 },
             )
             .await?;
-        disk.reach("entry.after_commit");
+        disk.crash_point("entry.after_commit");
         Ok(())
     }
 
@@ -309,7 +309,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`AppendError`]. On error, none of the new parts is acknowledged.
-    pub async fn append(&self, batch: &Batch, parts: &[usize]) -> Result<Vec<Appended>, AppendError> {
+    pub async fn append(&self, batch: &Batch, parts: &[usize]) -> Result<Vec<AppendOutcome>, AppendError> {
         self.engine().append(batch, parts, Origin::Client).await
     }
 
@@ -319,7 +319,11 @@ impl Store {
     ///
     /// # Errors
     /// See [`AppendError`]. On error, the caller must not advance its cursor past these parts.
-    pub async fn append_pulled(&self, batch: &Batch, parts: &[usize]) -> Result<Vec<Appended>, AppendError> {
+    pub async fn append_pulled(
+        &self,
+        batch: &Batch,
+        parts: &[usize],
+    ) -> Result<Vec<AppendOutcome>, AppendError> {
         self.engine().append(batch, parts, Origin::Peer).await
     }
 
@@ -406,12 +410,12 @@ impl Store {
 
     /// Returns segment storage usage per signal and tenant. Dropped shards are included until compaction
     /// removes them.
-    pub fn stored(&self, now_unix_nano: u64) -> Vec<Stored> {
+    pub fn stored(&self, now_unix_nano: u64) -> Vec<SegmentUsage> {
         self.engine().stored(now_unix_nano)
     }
 
     /// Discards the replication cursors of all peers that are not in `replicas`.
-    pub fn keep_cursors_of(&self, replicas: &BTreeSet<ReplicaId>) {
+    pub fn retain_cursors(&self, replicas: &BTreeSet<ReplicaId>) {
         self.engine().state.lock().cursors.retain(|replica, _| replicas.contains(replica));
     }
 

@@ -53,12 +53,12 @@ struct Arguments {
 }
 
 #[derive(Default)]
-struct Dropped {
+struct Counters {
     requests: AtomicU64,
     items: AtomicU64,
 }
 
-impl Dropped {
+impl Counters {
     fn count(&self, items: usize) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.items.fetch_add(items as u64, Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl Dropped {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments = Arguments::parse();
-    let dropped = Arc::new(Dropped::default());
+    let dropped = Arc::new(Counters::default());
     let (grpc, http) = (TcpListener::bind(arguments.grpc).await?, TcpListener::bind(arguments.http).await?);
     eprintln!("OTLP/gRPC on {} OTLP/HTTP on {}", grpc.local_addr()?, http.local_addr()?);
     let mut servers = tokio::task::JoinSet::new();
@@ -89,7 +89,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-async fn serve_grpc(listener: TcpListener, dropped: Arc<Dropped>) {
+async fn serve_grpc(listener: TcpListener, dropped: Arc<Counters>) {
     let service = Null(dropped);
     macro_rules! accept_all {
         ($server:ty) => {
@@ -113,7 +113,7 @@ async fn serve_grpc(listener: TcpListener, dropped: Arc<Dropped>) {
 }
 
 #[derive(Clone)]
-struct Null(Arc<Dropped>);
+struct Null(Arc<Counters>);
 
 #[tonic::async_trait]
 impl MetricsService for Null {
@@ -173,7 +173,7 @@ fn trace_items(request: &ExportTraceServiceRequest) -> usize {
     scopes.map(|scope| scope.spans.len()).sum()
 }
 
-async fn serve_http(listener: TcpListener, dropped: Arc<Dropped>) {
+async fn serve_http(listener: TcpListener, dropped: Arc<Counters>) {
     let mut connections = tokio::task::JoinSet::new();
     loop {
         let stream = match listener.accept().await {
@@ -189,7 +189,8 @@ async fn serve_http(listener: TcpListener, dropped: Arc<Dropped>) {
         }
         let dropped = Arc::clone(&dropped);
         connections.spawn(async move {
-            let service = hyper::service::service_fn(move |request| answer(request, Arc::clone(&dropped)));
+            let service =
+                hyper::service::service_fn(move |request| handle_http(request, Arc::clone(&dropped)));
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
                 eprintln!("OTLP/HTTP: {error}");
@@ -198,11 +199,11 @@ async fn serve_http(listener: TcpListener, dropped: Arc<Dropped>) {
     }
 }
 
-async fn answer(
+async fn handle_http(
     request: Request<Incoming>,
-    dropped: Arc<Dropped>,
+    dropped: Arc<Counters>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let status = match take(request).await {
+    let status = match decode_and_count(request).await {
         Ok(items) => {
             dropped.count(items);
             StatusCode::OK
@@ -216,7 +217,7 @@ async fn answer(
 }
 
 /// Decodes an OTLP/HTTP request and returns its item count, or the HTTP error status.
-async fn take(request: Request<Incoming>) -> Result<usize, StatusCode> {
+async fn decode_and_count(request: Request<Incoming>) -> Result<usize, StatusCode> {
     let signal = Signal::ALL.into_iter().find(|signal| http_path(*signal) == request.uri().path());
     let signal = signal.ok_or(StatusCode::NOT_FOUND)?;
     if request.method() != Method::POST {

@@ -98,7 +98,7 @@ pub struct SegmentFile {
 
 /// Progress of restoring one segment file, streamed as JSON lines. The last line sets `done` or `error`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restored {
+pub struct RestoreProgress {
     /// Number of rows acknowledged by a write quorum.
     pub rows: u64,
     /// Number of rows skipped because they are outside the cluster's retention.

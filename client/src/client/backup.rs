@@ -7,7 +7,7 @@ use reqwest::{Body, Response, StatusCode, Url, header};
 
 use super::{Client, ClientError, message_of, root_cause};
 use crate::admin::backup::{
-    BackupSources, RESTORE_PATH, Restored, SEGMENT_TYPE, SNAPSHOTS_PATH, SOURCES_PATH, SegmentFile,
+    BackupSources, RESTORE_PATH, RestoreProgress, SEGMENT_TYPE, SNAPSHOTS_PATH, SOURCES_PATH, SegmentFile,
     StoreSnapshot, TakeSnapshot,
 };
 
@@ -47,8 +47,8 @@ impl Client {
         from: &BackupSources,
         segment: &SegmentFile,
         file: impl Into<Body>,
-        mut tell: impl FnMut(&Restored),
-    ) -> Result<Restored, ClientError> {
+        mut tell: impl FnMut(&RestoreProgress),
+    ) -> Result<RestoreProgress, ClientError> {
         let mut url = self.url(RESTORE_PATH);
         // A segment covers one window and layouts start at window boundaries, so exactly one layout applies.
         let layout = from.layout_at(segment.min_time_unix_nano);
@@ -68,7 +68,7 @@ impl Client {
                 if !part.ends_with(b"\n") {
                     continue;
                 }
-                let so_far: Restored =
+                let so_far: RestoreProgress =
                     serde_json::from_slice(&line).map_err(|error| answer.unexpected(error))?;
                 line.clear();
                 if let Some(message) = so_far.error {
@@ -93,8 +93,10 @@ pub struct Incoming {
 
 impl Incoming {
     async fn of(answer: reqwest::Result<Response>, url: Url) -> Result<Self, ClientError> {
-        let no_answer =
-            |error: reqwest::Error| ClientError::NoAnswer { url: url.to_string(), cause: root_cause(&error) };
+        let no_answer = |error: reqwest::Error| ClientError::NoResponse {
+            url: url.to_string(),
+            cause: root_cause(&error),
+        };
         let response = answer.map_err(no_answer)?;
         let status = response.status();
         if status == StatusCode::OK {
@@ -107,7 +109,8 @@ impl Incoming {
     /// Returns the next chunk of the body, or `None` at the end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         let chunk = self.response.chunk().await;
-        chunk.map_err(|error| ClientError::NoAnswer { url: self.url.to_string(), cause: root_cause(&error) })
+        chunk
+            .map_err(|error| ClientError::NoResponse { url: self.url.to_string(), cause: root_cause(&error) })
     }
 
     fn unexpected(&self, cause: impl ToString) -> ClientError {

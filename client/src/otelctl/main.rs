@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use oteld_client::admin::{ChangeRetention, OrphanedObjects, RecoverMeta, Verdict};
-use oteld_client::client::{Client, ClientError, Language, When};
+use oteld_client::client::{Client, ClientError, Language, QueryTime};
 use serde::Serialize;
 
 use arguments::{
@@ -110,12 +110,12 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         Command::Storage { command: None } => {
             let mut storage = client.storage().await?;
             // Keep multi-tenant segments, which may contain rows of the selected tenant.
-            storage.retain(|of| is_of(arguments, of.tenant.as_deref()));
+            storage.retain(|of| matches_tenant(arguments, of.tenant.as_deref()));
             print(output, &storage, || status_table::storage(&storage));
         }
         Command::Retention { command: RetentionCommand::List } => {
             let mut retention = client.retention().await?;
-            retention.retain(|of| is_of(arguments, of.tenant.as_deref()));
+            retention.retain(|of| matches_tenant(arguments, of.tenant.as_deref()));
             print(output, &retention, || status_table::retention(&retention));
         }
         Command::Retention { command: RetentionCommand::Set { signal, keep, yes } } => {
@@ -154,26 +154,26 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
 }
 
 /// Returns true if an entry passes the `--tenant` filter. Entries without a tenant always pass.
-fn is_of(arguments: &Arguments, tenant: Option<&str>) -> bool {
+fn matches_tenant(arguments: &Arguments, tenant: Option<&str>) -> bool {
     let asked = arguments.tenant.as_deref();
     asked.is_none() || tenant.is_none() || tenant == asked
 }
 
-fn when(language: Language, query: &QueryArguments) -> When {
+fn when(language: Language, query: &QueryArguments) -> QueryTime {
     // Log queries need a range. They start with a stream selector, whereas metric queries start with a
     // function.
     let asks_for_lines = language == Language::LogQl && query.query.trim_start().starts_with('{');
     match (query.start, query.time) {
         (None, None) if asks_for_lines => {
             let end = arguments::now_unix_nano();
-            When::Range { start: end.saturating_sub(LINES_RANGE_NANOS), end, step: query.step }
+            QueryTime::Range { start: end.saturating_sub(LINES_RANGE_NANOS), end, step: query.step }
         }
         (Some(start), _) => {
             let end = query.end.unwrap_or_else(arguments::now_unix_nano);
-            When::Range { start, end, step: query.step }
+            QueryTime::Range { start, end, step: query.step }
         }
-        (None, Some(time)) => When::At(time),
-        (None, None) => When::Default,
+        (None, Some(time)) => QueryTime::At(time),
+        (None, None) => QueryTime::Default,
     }
 }
 
@@ -189,10 +189,10 @@ fn print(output: Output, value: &impl Serialize, table: impl FnOnce() -> String)
 
 fn advice(error: &ClientError) -> Option<&'static str> {
     match error {
-        ClientError::NoAnswer { cause, .. } if cause == oteld_client::client::TIMED_OUT => {
+        ClientError::NoResponse { cause, .. } if cause == oteld_client::client::TIMED_OUT => {
             Some("To wait longer, pass --timeout SECONDS.")
         }
-        ClientError::NoAnswer { .. } => Some(
+        ClientError::NoResponse { .. } => Some(
             "Is a node running there? `oteld dev` starts a cluster whose query port is 8081.\n\
              To use another node, run otelctl --endpoint http://HOST:8081 …, or set OTELCTL_ENDPOINT.",
         ),

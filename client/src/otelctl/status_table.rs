@@ -101,7 +101,7 @@ pub(crate) fn retention(retention: &[RetentionStatus]) -> String {
         rows.add_row([
             one.signal.clone(),
             one.tenant.clone().unwrap_or_else(|| "everyone".to_owned()),
-            kept(one.seconds),
+            format_retention(one.seconds),
             or_unknown(floor.map(time::format)),
         ]);
     }
@@ -173,7 +173,7 @@ pub(crate) fn orphans(orphans: &[OrphanedObjects]) -> String {
 }
 
 /// Formats a retention period in the syntax that `retention set` accepts.
-fn kept(seconds: u64) -> String {
+fn format_retention(seconds: u64) -> String {
     match seconds / 3600 {
         0 => "forever".to_owned(),
         hours if hours % 24 == 0 => format!("{}d", hours / 24),

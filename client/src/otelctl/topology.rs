@@ -15,16 +15,16 @@ use crate::EXIT_REFUSED;
 use crate::arguments::{NodeCommand, Output, RebalanceArguments};
 use crate::status_table;
 
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long progress polling tolerates an unreachable endpoint, which may be restarting.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time without progress after which the cluster's health problems are printed.
-const STILL_MAX: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Remaining work of a topology change.
-struct Left {
+struct RemainingWork {
     /// Number of shards that still have to move.
     shards: u64,
     bytes: u64,
@@ -60,7 +60,7 @@ pub(crate) async fn node(
         let stopped = is_active.then(|| format!("{name} was activated again"));
         let (shards, bytes) =
             node.map_or((0, 0), |node| (node.shards.into(), node.shard_bytes.unwrap_or_default()));
-        Ok(Left { shards, bytes, stopped })
+        Ok(RemainingWork { shards, bytes, stopped })
     };
     if !follow(client, left).await? {
         return Ok(ExitCode::from(EXIT_REFUSED));
@@ -105,7 +105,7 @@ pub(crate) async fn rebalance(
             _ => moves.len().max(1) as u64,
         };
         let bytes = moves.iter().filter_map(|planned| planned.bytes).sum();
-        Ok(Left { shards, bytes, stopped: stopped.then(|| format!("rebalancing is {state}")) })
+        Ok(RemainingWork { shards, bytes, stopped: stopped.then(|| format!("rebalancing is {state}")) })
     };
     if !follow(client, left).await? {
         return Ok(ExitCode::from(EXIT_REFUSED));
@@ -124,7 +124,7 @@ pub(crate) async fn move_shard(
     let left = async || {
         let shards = client.shards().await?;
         let moving = shards.into_iter().find(|one| one.shard == shard && one.new.is_some());
-        Ok(Left { shards: moving.iter().count() as u64, bytes: 0, stopped: None })
+        Ok(RemainingWork { shards: moving.iter().count() as u64, bytes: 0, stopped: None })
     };
     if no_wait || !follow(client, left).await? {
         return Ok(ExitCode::SUCCESS);
@@ -145,7 +145,7 @@ pub(crate) async fn replicas(client: &Client, wanted: u32, no_wait: bool) -> Res
         let shards = client.shards().await?;
         let is_done = |shard: &&ShardStatus| shard.replicas.len() == wanted as usize && shard.new.is_none();
         let done = shards.iter().filter(is_done).count();
-        Ok(Left { shards: (shards.len() - done) as u64, bytes: 0, stopped: None })
+        Ok(RemainingWork { shards: (shards.len() - done) as u64, bytes: 0, stopped: None })
     };
     if !no_wait {
         follow(client, left).await?;
@@ -174,7 +174,7 @@ pub(crate) async fn accept_loss(client: &Client, yes: bool, output: Output) -> R
 /// Prints the cluster's health problems when progress stalls.
 async fn follow(
     client: &Client,
-    left: impl AsyncFn() -> Result<Left, ClientError>,
+    left: impl AsyncFn() -> Result<RemainingWork, ClientError>,
 ) -> Result<bool, ClientError> {
     let first = left().await?;
     if first.shards > 0 {
@@ -206,7 +206,7 @@ async fn follow(
             now.stopped.iter().for_each(|reason| eprintln!("{reason}"));
             return Ok(now.stopped.is_none());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         now = match left().await {
             Ok(next) => {
                 heard = Instant::now();
@@ -215,13 +215,13 @@ async fn follow(
                 }
                 next
             }
-            Err(ClientError::NoAnswer { .. }) if heard.elapsed() < SILENT_MAX => now,
+            Err(ClientError::NoResponse { .. }) if heard.elapsed() < UNREACHABLE_TIMEOUT => now,
             Err(error) => return Err(error),
         };
-        if moved.elapsed() >= STILL_MAX {
+        if moved.elapsed() >= STALL_TIMEOUT {
             moved = Instant::now();
             let reasons = client.cluster_status().await.map(|status| status.reasons).unwrap_or_default();
-            let say = || eprintln!("no progress for {} s; {}", STILL_MAX.as_secs(), reasons.join("; "));
+            let say = || eprintln!("no progress for {} s; {}", STALL_TIMEOUT.as_secs(), reasons.join("; "));
             bar.suspend(say);
         }
     }

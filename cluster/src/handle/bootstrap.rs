@@ -13,21 +13,21 @@ use oteld_ids::{Incarnation, MetaId};
 use oteld_proto::meta::{JoinRequest, MetaMember, ProbeReply, ProbeRequest, join_reply};
 use thiserror::Error;
 
-use super::anew::Anew;
-use super::ask::Reply;
-use super::directory::{Directory, DirectoryError, promise_path, snapshot_path};
-use super::follow::{REFUSED_PAUSE, registration};
+use super::directory::{Directory, DirectoryError, snapshot_path, vote_path};
+use super::follow::{REJECTED_BACKOFF, registration};
+use super::leader_rpc::Reply;
+use super::reset::MemberReset;
 use super::{Inner, ProposeError, open_directory};
 use crate::command::Applied;
 use crate::membership::{Founder, MetaNode, Probe, Step, first_step};
-use crate::raft::{Member, MemberOptions, StartError, found_no_space};
+use crate::raft::{Member, MemberOptions, StartError, is_disk_full};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(150);
+const PROBE_BACKOFF: Duration = Duration::from_millis(150);
 /// Backoff before restarting a member that stopped because its disk was full.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
 /// Interval between checks that the Raft membership has this member's current address.
-const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of minimum election timeouts without a leader after which a member requests to rejoin the group.
 const LEADERLESS_ELECTIONS: u32 = 6;
 
@@ -52,8 +52,8 @@ pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, Directo
     loop {
         let error = tokio::select! {
             biased;
-            how = inner.until_anew() => {
-                opened = begin_anew(&inner, how).await;
+            how = inner.wait_for_reset() => {
+                opened = reset_member(&inner, how).await;
                 continue;
             }
             Err(error) = run_once(&inner, opened) => error,
@@ -61,7 +61,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, Directo
         let why = error.to_string();
         // A stopped log stays locked until its last write finishes, however long that takes.
         let is_closing = matches!(error, BootstrapError::Directory(DirectoryError::InUse(_)));
-        if !is_closing && !found_no_space(&error) {
+        if !is_closing && !is_disk_full(&error) {
             tracing::error!(why, "the meta member has stopped; restart the node to resume");
             inner.stopped.send_replace(Some(why));
             // Keep the directory locked so that it cannot be used before the node restarts.
@@ -73,22 +73,22 @@ pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, Directo
             inner.stopped.send_replace(Some(why));
         }
         inner.stop_member().await;
-        tokio::time::sleep(REOPEN_PAUSE).await;
+        tokio::time::sleep(REOPEN_BACKOFF).await;
         opened = open_directory(&inner.env, &inner.dir, &inner.options.log).await;
     }
 }
 
 /// Stops the local member, quarantines its Raft files and opens a fresh directory.
-async fn begin_anew(inner: &Inner, how: Anew) -> Result<Directory, DirectoryError> {
+async fn reset_member(inner: &Inner, how: MemberReset) -> Result<Directory, DirectoryError> {
     inner.stop_member().await;
     inner.used.store(false, Ordering::Release);
     let (env, dir, log, my) = (&inner.env, inner.dir.clone(), inner.options.log.clone(), inner.my.clone());
     let begin = {
         let env = env.clone();
-        move || Directory::begin_anew(&env, &dir, &log, &my, &how)
+        move || Directory::reset(&env, &dir, &log, &my, &how)
     };
     let begun = env.tasks.blocking(begin).await;
-    inner.anew.send_replace(None);
+    inner.pending_reset.send_replace(None);
     begun?;
     open_directory(env, &inner.dir, &inner.options.log).await
 }
@@ -99,7 +99,7 @@ async fn run_once(
 ) -> Result<Infallible, BootstrapError> {
     let directory = opened?;
     let incarnation = directory.incarnation;
-    inner.show(&directory);
+    inner.publish_identity(&directory);
     let member = start(inner, directory).await?;
     if inner.stopped.send_replace(None).is_some() {
         tracing::info!("the meta member has resumed");
@@ -107,7 +107,7 @@ async fn run_once(
     tokio::select! {
         biased;
         error = member.stopped() => Err(StartError::from(error).into()),
-        never = stay_in(inner, incarnation) => match never {},
+        never = maintain_membership(inner, incarnation) => match never {},
     }
 }
 
@@ -154,7 +154,7 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
                             Ok(Applied::Node(id)) => inner.registered_as(id),
                             Err(ProposeError::Rejected(rejected)) => {
                                 tracing::error!(%rejected, "the cluster rejected this node's registration");
-                                tokio::time::sleep(REFUSED_PAUSE).await;
+                                tokio::time::sleep(REJECTED_BACKOFF).await;
                             }
                             answer => tracing::debug!(?answer, "waiting to be registered"),
                         }
@@ -162,19 +162,19 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
                 },
                 Step::Wait(reason) => tracing::debug!(%reason, "waiting for the meta group"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PROBE_BACKOFF).await;
         },
     };
     inner.used.store(true, Ordering::Release);
     let (env, dir) = (inner.env.clone(), inner.dir.clone());
-    inner.env.tasks.blocking(move || Directory::remember(&env, &dir, incarnation, id)).await?;
+    inner.env.tasks.blocking(move || Directory::persist_id(&env, &dir, incarnation, id)).await?;
     let options = MemberOptions {
         heartbeat: inner.options.timing.heartbeat,
         election: inner.options.timing.election,
         snapshot_entries: inner.options.snapshot_entries,
         kept_entries: inner.options.kept_entries,
         snapshot: snapshot_path(&inner.dir),
-        promise: promise_path(&inner.dir),
+        vote_file: vote_path(&inner.dir),
     };
     let member = Arc::new(Member::start(&inner.env, id, log, inner.channels.clone(), options).await?);
     if let Some(members) = members {
@@ -236,7 +236,7 @@ async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String>
         incarnation: Bytes::copy_from_slice(&incarnation.0.to_be_bytes()),
         cluster: inner.cluster_bytes(),
     };
-    let ask = inner.ask_leader(inner.options.timing.propose, true, |mut client| {
+    let ask = inner.call_leader(inner.options.timing.propose, true, |mut client| {
         let request = request.clone();
         async move {
             Ok(match client.join(request).await?.into_inner().outcome {
@@ -252,14 +252,14 @@ async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String>
 
 /// Sends a new join request if this member's address changed, or if it has had no leader for a long time,
 /// since it may have been removed while it was down.
-async fn stay_in(inner: &Inner, incarnation: Incarnation) -> Infallible {
+async fn maintain_membership(inner: &Inner, incarnation: Incarnation) -> Infallible {
     let leaderless_max = inner.options.timing.election * LEADERLESS_ELECTIONS;
     let mut leaderless = Duration::ZERO;
     loop {
-        tokio::time::sleep(ADDRESS_PAUSE).await;
+        tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
         let Some(member) = inner.member() else { continue };
-        let led = member.leads() || member.other_leader().is_some();
-        leaderless = if led { Duration::ZERO } else { leaderless + ADDRESS_PAUSE };
+        let led = member.is_leader() || member.other_leader().is_some();
+        leaderless = if led { Duration::ZERO } else { leaderless + MEMBERSHIP_CHECK_INTERVAL };
         let members = member.members();
         let moved = members.get(&member.id).is_some_and(|(node, _)| node.address != inner.my.address);
         if !moved && leaderless < leaderless_max {
@@ -274,7 +274,7 @@ async fn stay_in(inner: &Inner, incarnation: Incarnation) -> Infallible {
                     "this node is no longer in the meta group (it was removed, or the group was recovered without it); \
                      rejoining as a new member"
                 );
-                inner.begin_anew(Anew::Joining);
+                inner.request_reset(MemberReset::Rejoin);
             }
             Err(reason) => tracing::debug!(%reason, "cannot rejoin the meta group yet"),
         }

@@ -8,14 +8,14 @@ use oteld_env::Net;
 use oteld_proto::meta::{ProposeRequest, ReadRequest};
 use tonic::Status;
 
-use super::ask::{self, Reply};
+use super::leader_rpc::{self, Reply};
 use crate::command::{Applied, Command, Rejected};
-use crate::raft::{AppliedState, Channels, Written};
+use crate::raft::{AppliedState, Channels, WriteOutcome};
 use crate::state::ClusterState;
 
 /// Outcome of a single request to one meta member.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer<T> {
+pub enum MetaResponse<T> {
     Done(T),
     /// The member is not the leader, so the request had no effect. Holds the leader's address, empty if
     /// unknown.
@@ -29,7 +29,7 @@ pub enum Answer<T> {
 
 /// Log index and result of a command committed to the Raft log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Proposed {
+pub struct CommittedCommand {
     /// Raft log index of the command. Rejected commands have one too.
     pub log_index: u64,
     pub answer: Result<Applied, Rejected>,
@@ -56,36 +56,45 @@ impl MetaClient {
 
     /// Proposes a command to the member at `address` (`host:port`), without retry or timeout. If the caller
     /// cancels the call, the outcome is unknown.
-    pub async fn propose(&self, address: &str, command: &Command) -> Answer<Proposed> {
+    pub async fn propose(&self, address: &str, command: &Command) -> MetaResponse<CommittedCommand> {
         let packed = rmp_serde::to_vec_named(command).expect("serializing a command cannot fail");
         let request = ProposeRequest { packed: packed.into(), cluster: Bytes::new() };
         let mut client = match self.channels.client(address) {
             Ok(client) => client,
-            Err(error) => return Answer::NotSent(format!("{address}: {error}")),
+            Err(error) => return MetaResponse::NotSent(format!("{address}: {error}")),
         };
-        let reply = client.propose(request).await.and_then(|reply| ask::proposed(reply.into_inner()));
-        let done = |Written { index, answer }| Proposed { log_index: index, answer };
+        let reply = client
+            .propose(request)
+            .await
+            .and_then(|reply| leader_rpc::decode_propose_reply(reply.into_inner()));
+        let done = |WriteOutcome { index, answer }| CommittedCommand { log_index: index, answer };
         answer(address, reply, done)
     }
 
     /// Reads the cluster metadata from the member at `address`, without retry.
-    pub async fn read(&self, address: &str) -> Answer<StateRead> {
+    pub async fn read(&self, address: &str) -> MetaResponse<StateRead> {
         let mut client = match self.channels.client(address) {
             Ok(client) => client,
-            Err(error) => return Answer::NotSent(format!("{address}: {error}")),
+            Err(error) => return MetaResponse::NotSent(format!("{address}: {error}")),
         };
-        let reply = client.read(ReadRequest {}).await.and_then(|reply| ask::read(reply.into_inner()));
+        let reply = client.read(ReadRequest {}).await.and_then(|reply| leader_rpc::read(reply.into_inner()));
         let done = |AppliedState { index, state }| StateRead { log_index: index, state };
         answer(address, reply, done)
     }
 }
 
-fn answer<T, U>(address: &str, reply: Result<Reply<T>, Status>, done: impl FnOnce(T) -> U) -> Answer<U> {
+fn answer<T, U>(
+    address: &str,
+    reply: Result<Reply<T>, Status>,
+    done: impl FnOnce(T) -> U,
+) -> MetaResponse<U> {
     match reply {
-        Ok(Reply::Done(value)) => Answer::Done(done(value)),
-        Ok(Reply::NotLeader(leader)) => Answer::NotLeader(leader),
-        Ok(Reply::Unknown(why)) => Answer::Unknown(format!("{address}: {why}")),
-        Err(status) if ask::was_not_sent(&status) => Answer::NotSent(format!("{address}: {status}")),
-        Err(status) => Answer::Unknown(format!("{address}: {status}")),
+        Ok(Reply::Done(value)) => MetaResponse::Done(done(value)),
+        Ok(Reply::NotLeader(leader)) => MetaResponse::NotLeader(leader),
+        Ok(Reply::Unknown(why)) => MetaResponse::Unknown(format!("{address}: {why}")),
+        Err(status) if leader_rpc::was_not_sent(&status) => {
+            MetaResponse::NotSent(format!("{address}: {status}"))
+        }
+        Err(status) => MetaResponse::Unknown(format!("{address}: {status}")),
     }
 }

@@ -11,11 +11,11 @@ use oteld_ids::{Incarnation, MetaId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::anew::Anew;
 use super::options::{MetaLog, MyNode};
+use super::reset::MemberReset;
 use crate::checked_file;
 use crate::membership::MetaNode;
-use crate::raft::{BackendError, Change, LogBackend, PromiseFile, SledLog, begin_anew};
+use crate::raft::{BackendError, Change, LogBackend, SledLog, VoteFile, force_new_group};
 
 const INCARNATION: &str = "incarnation";
 /// Free disk space required to open the Raft log. sled writes while opening, and a failure caused by a full
@@ -54,7 +54,7 @@ struct Identity {
 }
 
 /// Result of validating a member's directory at startup.
-enum Found {
+enum DirectoryState {
     Usable(Incarnation, Option<MetaId>),
     Fresh,
     /// The directory is corrupt or incomplete, for the given reason.
@@ -77,25 +77,25 @@ impl Directory {
         let (log, found) = match open_log(env, dir, kind)? {
             Ok(log) => {
                 let found = match examine(env, dir, &*log) {
-                    Err(DirectoryError::Log(BackendError::Damaged(reason))) => Found::Lost(reason),
+                    Err(DirectoryError::Log(BackendError::Corrupt(reason))) => DirectoryState::Lost(reason),
                     found => found?,
                 };
                 (Some(log), found)
             }
-            Err(reason) => (None, Found::Lost(reason)),
+            Err(reason) => (None, DirectoryState::Lost(reason)),
         };
         let (log, found) = match found {
-            Found::Lost(reason) => {
+            DirectoryState::Lost(reason) => {
                 drop(log);
                 tracing::error!(%reason, "the meta directory is corrupt or incomplete; rejoining with a new member id");
-                set_aside(env, dir, kind)?;
-                (open_log(env, dir, kind)?.map_err(BackendError::Damaged)?, Found::Fresh)
+                quarantine(env, dir, kind)?;
+                (open_log(env, dir, kind)?.map_err(BackendError::Corrupt)?, DirectoryState::Fresh)
             }
             found => (log.expect("a log that was examined is open"), found),
         };
         let (incarnation, id) = match found {
-            Found::Usable(incarnation, id) => (incarnation, id),
-            _ => (found_directory(env, dir, &*log)?, None),
+            DirectoryState::Usable(incarnation, id) => (incarnation, id),
+            _ => (init_directory(env, dir, &*log)?, None),
         };
         let was_given_id = id.is_some();
         let id = if log.last()?.is_some() || log.get("vote")?.is_some() { id } else { None };
@@ -104,27 +104,27 @@ impl Directory {
 
     /// Quarantines the member's files and, when forcing a new Raft group, writes that group's initial state.
     /// Does blocking I/O.
-    pub(super) fn begin_anew(
+    pub(super) fn reset(
         env: &Env,
         dir: &Path,
         kind: &MetaLog,
         my: &MyNode,
-        how: &Anew,
+        how: &MemberReset,
     ) -> Result<(), DirectoryError> {
-        set_aside(env, dir, kind)?;
-        let Anew::Alone(state) = how else { return Ok(()) };
-        let log = open_log(env, dir, kind)?.map_err(BackendError::Damaged)?;
-        let incarnation = found_directory(env, dir, &*log)?;
+        quarantine(env, dir, kind)?;
+        let MemberReset::ForceNewGroup(state) = how else { return Ok(()) };
+        let log = open_log(env, dir, kind)?.map_err(BackendError::Corrupt)?;
+        let incarnation = init_directory(env, dir, &*log)?;
         let mut state = (**state).clone();
-        let id = state.begin_anew(my.name.clone(), incarnation);
+        let id = state.reset_meta_members(my.name.clone(), incarnation);
         let node = MetaNode { name: my.name.clone(), address: my.address.clone(), incarnation };
-        begin_anew(&*env.disk, &*log, &snapshot_path(dir), (id, node), &state)?;
+        force_new_group(&*env.disk, &*log, &snapshot_path(dir), (id, node), &state)?;
         // Write the id last: after a crash, a used log without an id is treated as lost.
-        Ok(Directory::remember(env, dir, incarnation, id)?)
+        Ok(Directory::persist_id(env, dir, incarnation, id)?)
     }
 
     /// Persists the assigned member id. Must be called before Raft runs with that id. Does blocking I/O.
-    pub(super) fn remember(env: &Env, dir: &Path, incarnation: Incarnation, id: MetaId) -> io::Result<()> {
+    pub(super) fn persist_id(env: &Env, dir: &Path, incarnation: Incarnation, id: MetaId) -> io::Result<()> {
         write_identity(env, dir, &Identity { incarnation, id: Some(id) })
     }
 }
@@ -139,7 +139,7 @@ fn identity_path(dir: &Path) -> PathBuf {
 }
 
 /// Returns the path of the file that holds the member's persisted vote.
-pub(super) fn promise_path(dir: &Path) -> PathBuf {
+pub(super) fn vote_path(dir: &Path) -> PathBuf {
     dir.join("promise")
 }
 
@@ -169,8 +169,8 @@ fn open_log(
     match opened {
         Ok(Ok(log)) => Ok(Ok(Arc::new(log))),
         Ok(Err(error)) => match error.into_io() {
-            Ok(error) if is_lock(&error) => Err(DirectoryError::InUse(path)),
-            Ok(error) if !is_damage(&error) => Err(error.into()),
+            Ok(error) if is_lock_error(&error) => Err(DirectoryError::InUse(path)),
+            Ok(error) if !is_corruption(&error) => Err(error.into()),
             Ok(error) => Ok(Err(error.to_string())),
             Err(error) => Ok(Err(error.to_string())),
         },
@@ -180,31 +180,31 @@ fn open_log(
 
 /// Returns whether sled failed to acquire its file lock, which only the error text reveals. sled holds the
 /// lock for a short time after it is closed.
-fn is_lock(error: &io::Error) -> bool {
+fn is_lock_error(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-fn is_damage(error: &io::Error) -> bool {
+fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-fn examine(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Found, DirectoryError> {
-    let lost = |reason: &str| Ok(Found::Lost(reason.to_owned()));
+fn examine(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<DirectoryState, DirectoryError> {
+    let lost = |reason: &str| Ok(DirectoryState::Lost(reason.to_owned()));
     let voted = log.get("vote")?.is_some();
     let used = voted || log.last()?.is_some();
-    match PromiseFile::new(env.disk.clone(), promise_path(dir)).broken_by(log) {
+    match VoteFile::new(env.disk.clone(), vote_path(dir)).detect_rollback(log) {
         Ok(None) => {}
-        Ok(Some(reason)) => return Ok(Found::Lost(reason)),
-        Err(BackendError::Io(error)) if is_damage(&error) => return lost(&error.to_string()),
+        Ok(Some(reason)) => return Ok(DirectoryState::Lost(reason)),
+        Err(BackendError::Io(error)) if is_corruption(&error) => return lost(&error.to_string()),
         Err(error) => return Err(error.into()),
     }
     let identity = match checked_file::read(&*env.disk, &identity_path(dir)) {
         Ok(identity) => identity,
-        Err(error) if is_damage(&error) => return lost(&error.to_string()),
+        Err(error) if is_corruption(&error) => return lost(&error.to_string()),
         Err(error) => return Err(error.into()),
     };
     let Some(identity) = identity else {
-        return if used { lost("the member identity file is missing") } else { Ok(Found::Fresh) };
+        return if used { lost("the member identity file is missing") } else { Ok(DirectoryState::Fresh) };
     };
     let Ok(identity) = serde_json::from_slice::<Identity>(&identity) else {
         return lost("cannot parse the member identity file");
@@ -220,13 +220,13 @@ fn examine(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Found, Directo
             lost("the Raft log was purged but the snapshot is missing")
         }
         Ok(Some(_)) if !voted => lost("a Raft snapshot exists but the log is missing"),
-        Ok(_) => Ok(Found::Usable(identity.incarnation, identity.id)),
-        Err(error) if is_damage(&error) => lost(&error.to_string()),
+        Ok(_) => Ok(DirectoryState::Usable(identity.incarnation, identity.id)),
+        Err(error) if is_corruption(&error) => lost(&error.to_string()),
         Err(error) => Err(error.into()),
     }
 }
 
-fn found_directory(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Incarnation, DirectoryError> {
+fn init_directory(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Incarnation, DirectoryError> {
     let incarnation = Incarnation(env.random.next_u128());
     log.write(vec![Change::Set(INCARNATION, incarnation.0.to_be_bytes().to_vec())])?;
     log.sync()?;
@@ -235,13 +235,13 @@ fn found_directory(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<Incarn
 }
 
 /// Renames the member's files with a `lost-*` extension, keeping them for inspection by an operator.
-fn set_aside(env: &Env, dir: &Path, kind: &MetaLog) -> io::Result<()> {
+fn quarantine(env: &Env, dir: &Path, kind: &MetaLog) -> io::Result<()> {
     let suffix = format!("lost-{:016x}", env.random.next_u64());
     if let MetaLog::Simulated(log) = kind {
         log.clear();
     }
     // Rename the log last, so that after a crash here the next start quarantines the remaining files too.
-    for path in [identity_path(dir), snapshot_path(dir), promise_path(dir), log_path(dir)] {
+    for path in [identity_path(dir), snapshot_path(dir), vote_path(dir), log_path(dir)] {
         if env.disk.exists(&path)? {
             env.disk.rename(&path, &path.with_extension(&suffix))?;
         }

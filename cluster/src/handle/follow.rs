@@ -12,16 +12,16 @@ use oteld_proto::meta::{HeartbeatRequest, WatchRequest};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::anew;
-use super::ask::Reply;
-use super::patch::patched;
+use super::leader_rpc::Reply;
+use super::patch::apply_patch;
+use super::reset;
 use super::{Inner, ProposeError};
 use crate::checked_file;
 use crate::command::{Applied, Command};
 use crate::state::{ClusterState, FEATURE_LEVEL, Node, NodeState};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+pub(super) const REJECTED_BACKOFF: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -118,7 +118,7 @@ async fn follow_others(inner: &Inner) -> Infallible {
                 tracing::debug!(address, %status, "the metadata watch stream failed");
             }
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
 }
 
@@ -133,7 +133,7 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
             .map_err(|error| Status::data_loss(format!("cannot decode a metadata update: {error}")))?;
         let state = Arc::new(match (reply.is_patch, last) {
             (false, _) => state,
-            (true, Some(last)) => patched(&last, state),
+            (true, Some(last)) => apply_patch(&last, state),
             (true, None) => return Err(Status::data_loss("received a metadata patch before the full state")),
         });
         inner.publish(state.clone());
@@ -162,12 +162,12 @@ pub(super) async fn register(inner: Arc<Inner>) {
                 Ok(other) => tracing::error!(?other, "node registration did not return a node id"),
                 Err(ProposeError::Rejected(rejected)) => {
                     tracing::error!(%rejected, "the cluster rejected this node's registration");
-                    tokio::time::sleep(REFUSED_PAUSE).await;
+                    tokio::time::sleep(REJECTED_BACKOFF).await;
                     continue;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "node registration failed; retrying");
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;
                 }
             }
@@ -217,11 +217,11 @@ pub(super) async fn heartbeat(inner: Arc<Inner>) {
     loop {
         let name = inner.my.name.clone();
         let time_unix_nano = inner.env.clock.now_unix_nanos();
-        if inner.member().is_some_and(|member| member.leads()) {
-            inner.heard_from(name, time_unix_nano);
-            anew::tell_strangers(&inner, time_unix_nano).await;
+        if inner.member().is_some_and(|member| member.is_leader()) {
+            inner.record_heartbeat(name, time_unix_nano);
+            reset::announce_leader(&inner, time_unix_nano).await;
         } else {
-            let ask = inner.ask_leader(HEARTBEAT_TIMEOUT, true, |mut client| {
+            let ask = inner.call_leader(HEARTBEAT_TIMEOUT, true, |mut client| {
                 let heard_index = inner.state.borrow().changed_at;
                 let (name, cluster) = (name.clone(), inner.cluster_bytes());
                 let request = HeartbeatRequest {

@@ -10,24 +10,24 @@ use tokio::time::{Instant, timeout};
 
 use super::Inner;
 use super::retain::RetentionWatch;
-use crate::absence;
 use crate::command::{Applied, Command, Rejected};
+use crate::dead_nodes;
 use crate::membership::{MetaNode, leaving, next_voters};
 use crate::plan::place_new;
 use crate::raft::{Member, WriteError};
 use crate::state::{ClusterState, Node, NodeState};
 
 /// Minimum interval between iterations of the leader loop.
-const PAUSE: Duration = Duration::from_millis(100);
-const IDLE_PAUSE: Duration = Duration::from_secs(1);
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Maximum replication lag, in log entries, at which a learner may be promoted to voter.
 const LAG_MAX: u64 = 64;
 
 /// A node counts as alive if its last heartbeat is more recent than this.
-const HEARD: Duration = Duration::from_secs(10);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// In-memory state of the meta leader, reset when leadership is lost.
-struct Watch {
+struct LeaderState {
     since: Instant,
     retention: RetentionWatch,
     /// The only unreachable storage node, a candidate to be declared dead, and when it became the candidate.
@@ -36,27 +36,27 @@ struct Watch {
     dead_since: BTreeMap<NodeId, Instant>,
 }
 
-impl Default for Watch {
+impl Default for LeaderState {
     fn default() -> Self {
         let (retention, suspect, dead_since) = Default::default();
-        Watch { since: Instant::now(), retention, suspect, dead_since }
+        LeaderState { since: Instant::now(), retention, suspect, dead_since }
     }
 }
 
 /// Runs the leader loop until the handle is closed. Does nothing while this member is not the leader.
 pub(super) async fn run(inner: Arc<Inner>) {
-    let mut watch = Watch::default();
+    let mut watch = LeaderState::default();
     let mut states = inner.state.subscribe();
     let mut idle = Duration::ZERO;
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(STEP_INTERVAL).await;
         let _ = timeout(idle, states.changed()).await;
         // Do not back off before the shards are placed: no request can be served until then.
         let is_forming = states.borrow_and_update().shards.is_empty();
-        idle = if is_forming { Duration::ZERO } else { (idle + PAUSE).min(IDLE_PAUSE) };
+        idle = if is_forming { Duration::ZERO } else { (idle + STEP_INTERVAL).min(IDLE_INTERVAL_MAX) };
         let Some(member) = inner.member() else { continue };
-        if !member.leads() {
-            watch = Watch::default();
+        if !member.is_leader() {
+            watch = LeaderState::default();
             continue;
         }
         match step(&inner, &member, &mut watch).await {
@@ -71,13 +71,13 @@ pub(super) async fn run(inner: Arc<Inner>) {
 }
 
 /// Runs one iteration of the leader loop. Returns whether it proposed a change.
-async fn step(inner: &Inner, member: &Member, watch: &mut Watch) -> Result<bool, WriteError> {
+async fn step(inner: &Inner, member: &Member, watch: &mut LeaderState) -> Result<bool, WriteError> {
     let timeout = inner.options.timing.propose;
     let state = member.watch().borrow().clone();
     let changed = change_members(member, &state, timeout).await?;
     let command = next_command(inner, member, &state)
         .or_else(|| watch.retention.next(inner, &state))
-        .or_else(|| change_of_a_node(inner, &state, watch));
+        .or_else(|| next_liveness_change(inner, &state, watch));
     let Some(command) = command else { return Ok(changed) };
     match member.write(command, timeout).await?.answer {
         // A new leader may act before it has applied the whole log, and so repeat an earlier command.
@@ -106,10 +106,12 @@ fn next_command(inner: &Inner, member: &Member, state: &ClusterState) -> Option<
 
 /// Returns a command that declares a long-unreachable storage node dead or reactivates one that is back. Only
 /// heartbeats since this member became leader count, because earlier ones went to the previous leader.
-fn change_of_a_node(inner: &Inner, state: &ClusterState, watch: &mut Watch) -> Option<Command> {
+fn next_liveness_change(inner: &Inner, state: &ClusterState, watch: &mut LeaderState) -> Option<Command> {
     let heartbeats = inner.heartbeats.lock();
     let is_heard = |name: &str| {
-        heartbeats.get(name).is_some_and(|heard| heard.at >= watch.since && heard.at.elapsed() < HEARD)
+        heartbeats
+            .get(name)
+            .is_some_and(|heard| heard.at >= watch.since && heard.at.elapsed() < LIVENESS_TIMEOUT)
     };
     let is_down = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
     watch.dead_since.retain(|id, _| is_down(id));
@@ -122,12 +124,13 @@ fn change_of_a_node(inner: &Inner, state: &ClusterState, watch: &mut Watch) -> O
             .get(&node.name)
             .is_some_and(|heard| watch.dead_since.get(&id).is_some_and(|gone| heard.at > *gone))
     };
-    if let Some(command) = absence::next_return(state, &is_back) {
+    if let Some(command) = dead_nodes::next_reactivation(state, &is_back) {
         tracing::info!(?command, "reactivating a node that was declared dead");
         return Some(command);
     }
     // Right after a leader change, no heartbeats have arrived yet.
-    let alone = absence::alone_away(state, &is_heard).filter(|_| watch.since.elapsed() >= HEARD);
+    let alone =
+        dead_nodes::sole_unreachable(state, &is_heard).filter(|_| watch.since.elapsed() >= LIVENESS_TIMEOUT);
     let node = match (alone, watch.suspect) {
         (Some(node), Some((known, _))) if known == node => node,
         (node, _) => {
@@ -193,7 +196,7 @@ pub(super) async fn admit(
     incarnation: Incarnation,
     timeout: Duration,
 ) -> Result<MetaId, WriteError> {
-    if !member.leads() {
+    if !member.is_leader() {
         return Err(WriteError::NotLeader);
     }
     if removed_names(&member.watch().borrow()).contains(name.as_str()) {

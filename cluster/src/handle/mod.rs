@@ -1,8 +1,8 @@
 //! [`MetaHandle`], through which a node watches and changes the cluster metadata. Every node has one, with or
 //! without the meta role.
 
-mod anew;
-mod ask;
+mod reset;
+mod leader_rpc;
 mod bootstrap;
 pub mod client;
 mod directory;
@@ -13,7 +13,7 @@ mod patch;
 mod retain;
 mod service;
 mod status;
-mod twin;
+mod duplicate_name;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,12 +34,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::command::{Applied, Command, Rejected};
-use crate::raft::{AppliedState, Channels, MESSAGE_BYTES_MAX, Member, ReadError, WriteError, found_no_space};
+use crate::raft::{AppliedState, Channels, MESSAGE_BYTES_MAX, Member, ReadError, WriteError, is_disk_full};
 use crate::state::ClusterState;
-use anew::Anew;
-use ask::AskError;
 use directory::Directory;
-use patch::Patches;
+use leader_rpc::LeaderRpcError;
+use patch::PatchCache;
+use reset::MemberReset;
 
 pub use crate::membership::Founder;
 pub use directory::DirectoryError;
@@ -50,7 +50,7 @@ pub use status::{MemberStatus, Status};
 
 /// Timeout for Raft's tasks to release the log after the member is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-const CLOSE_PAUSE: Duration = Duration::from_millis(5);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Failure to apply a proposed metadata command.
 #[derive(Debug, Error)]
@@ -77,7 +77,7 @@ pub struct ReadStateError(String);
 #[derive(Clone)]
 pub struct MetaHandle {
     inner: Arc<Inner>,
-    tasks: Arc<Running>,
+    tasks: Arc<BackgroundTasks>,
 }
 
 struct Inner {
@@ -101,7 +101,7 @@ struct Inner {
     /// The error that stopped the local member; `None` while it is running or bootstrapping.
     stopped: watch::Sender<Option<String>>,
     /// A requested reset of the local member's Raft state; cleared once it is carried out.
-    anew: watch::Sender<Option<Anew>>,
+    pending_reset: watch::Sender<Option<MemberReset>>,
     /// Address at which the leader was last found.
     leader: Mutex<Option<String>>,
     /// Latest heartbeat from each node, by node name. Only meaningful on the leader.
@@ -109,7 +109,7 @@ struct Inner {
     /// The reason why retention is paused, if it is. Only meaningful on the leader.
     retention_waits: Mutex<Option<String>>,
     /// Cache of the last metadata patch sent to watchers.
-    patches: Arc<Patches>,
+    patches: Arc<PatchCache>,
     /// Random nonzero id of this process, used to detect duplicate node names.
     process: u64,
     /// Set to true when the node starts shutting down.
@@ -123,9 +123,9 @@ struct Heartbeat {
     time_unix_nano: u64,
 }
 
-struct Running(Mutex<Vec<JoinHandle<()>>>);
+struct BackgroundTasks(Mutex<Vec<JoinHandle<()>>>);
 
-impl Drop for Running {
+impl Drop for BackgroundTasks {
     fn drop(&mut self) {
         for task in self.0.lock().drain(..) {
             task.abort();
@@ -165,7 +165,7 @@ impl MetaHandle {
         };
         // A full disk delays only the meta member. The node still starts, so that it can serve reads.
         let opened = match opened {
-            Some(Err(error)) if !found_no_space(&error) => return Err(error),
+            Some(Err(error)) if !is_disk_full(&error) => return Err(error),
             opened => opened,
         };
         let (disk, path) = (env.disk.clone(), dir.to_owned());
@@ -187,7 +187,7 @@ impl MetaHandle {
             member: watch::Sender::new(None),
             directory: Mutex::new(None),
             stopped: watch::Sender::new(None),
-            anew: watch::Sender::new(None),
+            pending_reset: watch::Sender::new(None),
             leader: Mutex::new(None),
             heartbeats: Mutex::new(BTreeMap::new()),
             retention_waits: Mutex::new(None),
@@ -205,13 +205,13 @@ impl MetaHandle {
         ];
         if let Some(opened) = opened {
             if let Ok(directory) = &opened {
-                inner.show(directory);
+                inner.publish_identity(directory);
             }
             tasks.push(spawner.spawn(bootstrap::run(inner.clone(), opened)));
             tasks.push(spawner.spawn(lead::run(inner.clone())));
-            tasks.push(spawner.spawn(status::say_leader(inner.clone())));
+            tasks.push(spawner.spawn(status::log_leader_changes(inner.clone())));
         }
-        Ok(MetaHandle { inner, tasks: Arc::new(Running(Mutex::new(tasks))) })
+        Ok(MetaHandle { inner, tasks: Arc::new(BackgroundTasks(Mutex::new(tasks))) })
     }
 
     /// Returns this node's gRPC service for Raft and metadata RPCs.
@@ -239,8 +239,8 @@ impl MetaHandle {
                 }
             }
         }
-        let ask = inner.ask_leader(timeout, true, |mut client| async move {
-            ask::read(client.read(ReadRequest {}).await?.into_inner())
+        let ask = inner.call_leader(timeout, true, |mut client| async move {
+            leader_rpc::read(client.read(ReadRequest {}).await?.into_inner())
         });
         let AppliedState { state, .. } = ask.await.map_err(|error| ReadStateError(error.to_string()))?;
         let known = inner.state.borrow().cluster;
@@ -270,8 +270,8 @@ impl MetaHandle {
     }
 
     /// Returns whether this node believes that it is the meta leader.
-    pub fn leads(&self) -> bool {
-        self.inner.member().is_some_and(|member| member.leads())
+    pub fn is_leader(&self) -> bool {
+        self.inner.member().is_some_and(|member| member.is_leader())
     }
 
     /// Subscribes to the error that stopped the local meta member (`None` if it has not stopped). After a
@@ -287,13 +287,13 @@ impl MetaHandle {
     /// # Errors
     /// A message for the operator if recovery is refused or times out.
     pub async fn recover_at(&self, address: &str, state: &ClusterState) -> Result<(), String> {
-        anew::recover_at(&self.inner, address, state).await
+        reset::recover_at(&self.inner, address, state).await
     }
 
     /// Fetches the meta group's status from the leader, or else from any member. `None` if no member
     /// responds.
     pub async fn status(&self) -> Option<Status> {
-        status::ask(&self.inner).await
+        status::fetch(&self.inner).await
     }
 
     /// Returns the local member's view of the meta group, or `None` if no member runs on this node.
@@ -326,7 +326,7 @@ async fn open_directory(env: &Env, dir: &Path, log: &MetaLog) -> Result<Director
         let (opened, dir, log) = (env.clone(), dir.to_owned(), log.clone());
         match env.tasks.blocking(move || Directory::open(&opened, &dir, &log)).await {
             Err(DirectoryError::InUse(_)) if Instant::now() < deadline => {
-                tokio::time::sleep(CLOSE_PAUSE).await;
+                tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
             }
             opened => return opened,
         }
@@ -339,7 +339,7 @@ impl Inner {
     }
 
     /// Publishes the directory's incarnation, and whether it has a member id, for use in probe responses.
-    fn show(&self, directory: &Directory) {
+    fn publish_identity(&self, directory: &Directory) {
         *self.incarnation.lock() = Some(directory.incarnation);
         self.used.fetch_or(directory.was_given_id, Ordering::AcqRel);
     }
@@ -353,7 +353,7 @@ impl Inner {
         let users = Arc::downgrade(&log);
         drop(log);
         while users.strong_count() > 0 {
-            tokio::time::sleep(CLOSE_PAUSE).await;
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
         }
         drop(lock);
     }
@@ -364,7 +364,7 @@ impl Inner {
         cluster.map(|id| Bytes::copy_from_slice(&id.0.to_be_bytes())).unwrap_or_default()
     }
 
-    fn heard_from(&self, name: String, time_unix_nano: u64) {
+    fn record_heartbeat(&self, name: String, time_unix_nano: u64) {
         if self.state.borrow().node_by_name(&name).is_some() {
             self.heartbeats.lock().insert(name, Heartbeat { at: Instant::now(), time_unix_nano });
         }
@@ -384,14 +384,14 @@ impl Inner {
         }
         let packed = rmp_serde::to_vec_named(&command).expect("serializing a command cannot fail");
         let packed = Bytes::from(packed);
-        let ask = self.ask_leader(timeout, false, |mut client| {
+        let ask = self.call_leader(timeout, false, |mut client| {
             let request = ProposeRequest { packed: packed.clone(), cluster: self.cluster_bytes() };
-            async move { ask::proposed(client.propose(request).await?.into_inner()) }
+            async move { leader_rpc::decode_propose_reply(client.propose(request).await?.into_inner()) }
         });
         match ask.await {
             Ok(written) => Ok(written.answer?),
-            Err(AskError::NoLeader(why)) => Err(ProposeError::NoLeader(why)),
-            Err(AskError::Unknown(why)) => Err(ProposeError::Unknown(why)),
+            Err(LeaderRpcError::NoLeader(why)) => Err(ProposeError::NoLeader(why)),
+            Err(LeaderRpcError::Unknown(why)) => Err(ProposeError::Unknown(why)),
         }
     }
 }

@@ -8,16 +8,16 @@ use crate::state::ClusterState;
 
 /// Caches the last encoded metadata patch, since most watchers need the same one.
 #[derive(Default)]
-pub(super) struct Patches(Mutex<Option<Encoded>>);
+pub(super) struct PatchCache(Mutex<Option<EncodedPatch>>);
 
-struct Encoded {
+struct EncodedPatch {
     /// [`ClusterState::changed_at`] of the state that the patch applies to.
     from: u64,
     to: u64,
     bytes: Bytes,
 }
 
-impl Patches {
+impl PatchCache {
     /// Returns the encoded patch that turns `last` into `state`.
     pub(super) fn between(&self, last: &ClusterState, state: &ClusterState) -> Bytes {
         let mut known = self.0.lock();
@@ -27,7 +27,8 @@ impl Patches {
             }
             _ => {
                 let bytes = Bytes::from(patch(last, state).encode());
-                *known = Some(Encoded { from: last.changed_at, to: state.changed_at, bytes: bytes.clone() });
+                *known =
+                    Some(EncodedPatch { from: last.changed_at, to: state.changed_at, bytes: bytes.clone() });
                 bytes
             }
         }
@@ -42,7 +43,7 @@ pub fn patch(last: &ClusterState, state: &ClusterState) -> ClusterState {
 }
 
 /// Applies `patch` to `last` and returns the resulting full state.
-pub(super) fn patched(last: &ClusterState, patch: ClusterState) -> ClusterState {
+pub(super) fn apply_patch(last: &ClusterState, patch: ClusterState) -> ClusterState {
     let mut shards = last.shards.clone();
     for shard in &patch.shards {
         match shards.get_mut(shard.shard.0 as usize) {
@@ -76,13 +77,13 @@ mod tests {
 
     #[test]
     fn a_patch_turns_the_old_state_into_the_new_one() {
-        let patches = Patches::default();
+        let patches = PatchCache::default();
         let states = [state(1, &[]), state(2, &[1, 1, 1]), state(3, &[1, 2, 1]), state(9, &[3, 2, 1, 1, 1])];
         for (last, state) in states.iter().zip(&states[1..]) {
             for _ in 0..2 {
                 let patch = ClusterState::decode(&patches.between(last, state)).expect("it was encoded");
                 assert!(patch.shards.len() < 4, "{patch:?}");
-                assert_eq!(patched(last, patch), *state);
+                assert_eq!(apply_patch(last, patch), *state);
             }
         }
     }

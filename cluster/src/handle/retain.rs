@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::Inner;
 use crate::command::Command;
-use crate::retention::{LEAP_WAIT, Verdict, agreed_time, judge};
+use crate::retention::{LEAP_WAIT, Verdict, agreed_time, check_time_jump};
 use crate::state::{ClusterState, NodeState};
 
 /// Clock readings from heartbeats older than this are ignored.
-const HEARD_MAX: Duration = Duration::from_secs(10);
+const CLOCK_READING_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Tracks how long this leader has been deferring a suspicious forward jump of the cluster time.
 #[derive(Default)]
@@ -25,14 +25,15 @@ impl RetentionWatch {
         let agreed = clocks(inner, state);
         let now = Instant::now();
         let doubted = self.doubted_since.map_or(Duration::ZERO, |since| now.duration_since(since));
-        let verdict = agreed.map_or(Verdict::Take, |time| judge(state.time_unix_nano, time, doubted));
+        let verdict =
+            agreed.map_or(Verdict::Accept, |time| check_time_jump(state.time_unix_nano, time, doubted));
         match (verdict, self.doubted_since) {
-            (Verdict::Take, _) => {
+            (Verdict::Accept, _) => {
                 self.doubted_since = None;
                 inner.retention_waits.lock().take();
             }
-            (Verdict::Doubt, Some(_)) => {}
-            (Verdict::Doubt, None) => {
+            (Verdict::Defer, Some(_)) => {}
+            (Verdict::Defer, None) => {
                 self.doubted_since = Some(now);
                 let ahead = agreed.unwrap_or(0).saturating_sub(state.time_unix_nano) / 3_600_000_000_000;
                 let why = format!(
@@ -44,7 +45,7 @@ impl RetentionWatch {
                 *inner.retention_waits.lock() = Some(why);
             }
         }
-        let unix_nano = agreed.filter(|_| verdict == Verdict::Take)?;
+        let unix_nano = agreed.filter(|_| verdict == Verdict::Accept)?;
         state.is_time_due(unix_nano).then_some(Command::AdvanceTime { unix_nano })
     }
 }
@@ -59,7 +60,7 @@ fn clocks(inner: &Inner, state: &ClusterState) -> Option<u64> {
     for node in storage {
         nodes += 1;
         let heard = heartbeats.get(&node.name).map(|heard| (heard.at.elapsed(), heard.time_unix_nano));
-        if let Some((age, time)) = heard.filter(|(age, time)| *age < HEARD_MAX && *time > 0) {
+        if let Some((age, time)) = heard.filter(|(age, time)| *age < CLOCK_READING_AGE_MAX && *time > 0) {
             clocks.push(time + age.as_nanos() as u64);
         }
     }

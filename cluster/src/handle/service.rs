@@ -20,11 +20,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::anew::Anew;
 use super::bootstrap::parse_incarnation;
+use super::reset::MemberReset;
 use super::{Inner, lead, status};
 use crate::command::Command;
-use crate::handle::patch::Patches;
+use crate::handle::patch::PatchCache;
 use crate::handle::status::member_message;
 use crate::raft::{CallError, Member, ReadError, WriteError};
 use crate::state::ClusterState;
@@ -105,8 +105,8 @@ impl Meta for MetaService {
         let outcome = match self.member() {
             Err(not_leader) => join_reply::Outcome::NotLeader(not_leader),
             Ok(member)
-                if member.leads()
-                    && let Some(why) = self.inner.twin_of(&name, &address).await =>
+                if member.is_leader()
+                    && let Some(why) = self.inner.name_conflict(&name, &address).await =>
             {
                 join_reply::Outcome::Unknown(why)
             }
@@ -132,8 +132,8 @@ impl Meta for MetaService {
         let outcome = match self.member() {
             Err(not_leader) => propose_reply::Outcome::NotLeader(not_leader),
             Ok(member)
-                if member.leads()
-                    && let Some(rejected) = self.inner.refuses(&command).await =>
+                if member.is_leader()
+                    && let Some(rejected) = self.inner.check_registration(&command).await =>
             {
                 propose_reply::Outcome::Rejected(pack(rmp_serde::to_vec_named(&rejected))?)
             }
@@ -196,13 +196,13 @@ impl Meta for MetaService {
         let HeartbeatRequest { name, time_unix_nano, heard_index, leader_address, cluster } =
             request.into_inner();
         self.check_cluster(&cluster)?;
-        let leads = self.inner.member().is_some_and(|member| member.leads());
+        let leads = self.inner.member().is_some_and(|member| member.is_leader());
         let other_leads = !leader_address.is_empty();
-        if (leads || other_leads) && !cluster.is_empty() && self.inner.is_left_behind(heard_index) {
+        if (leads || other_leads) && !cluster.is_empty() && self.inner.is_superseded(heard_index) {
             tracing::warn!(node = name, "a recovered meta group has superseded this member's; joining it");
-            self.inner.begin_anew(Anew::Joining);
+            self.inner.request_reset(MemberReset::Rejoin);
         } else if leads && !other_leads {
-            self.inner.heard_from(name, time_unix_nano);
+            self.inner.record_heartbeat(name, time_unix_nano);
             return Ok(Response::new(HeartbeatReply { not_leader: None }));
         }
         if other_leads && heard_index > self.inner.state.borrow().changed_at {
@@ -228,7 +228,7 @@ impl Meta for MetaService {
 
 /// Streams metadata updates to a watcher until it disconnects, or the member stops or stays without a leader.
 async fn send_states(
-    encoded: Arc<Patches>,
+    encoded: Arc<PatchCache>,
     member: Arc<Member>,
     request: WatchRequest,
     sender: mpsc::Sender<Result<WatchReply, Status>>,

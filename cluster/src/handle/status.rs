@@ -79,7 +79,7 @@ impl From<StatusReply> for Status {
 pub(super) fn message(inner: &Inner) -> StatusReply {
     let Some(member) = inner.member() else { return StatusReply::default() };
     let metrics = member.metrics().borrow().clone();
-    let leads = member.leads();
+    let leads = member.is_leader();
     let status = |(id, (node, voter))| {
         let role = match (metrics.current_leader == Some(id), voter) {
             (true, _) => "leader",
@@ -111,7 +111,7 @@ pub(super) fn message(inner: &Inner) -> StatusReply {
 }
 
 /// Fetches the group's status from the leader, falling back to any member that responds.
-pub(super) async fn ask(inner: &Inner) -> Option<Status> {
+pub(super) async fn fetch(inner: &Inner) -> Option<Status> {
     let own = message(inner);
     if own.member != 0 && own.member == own.leader {
         return Some(own.into());
@@ -131,13 +131,13 @@ pub(super) async fn ask(inner: &Inner) -> Option<Status> {
 }
 
 /// Logs every change of the meta leader seen by this node, until the handle is closed.
-pub(super) async fn say_leader(inner: Arc<Inner>) {
+pub(super) async fn log_leader_changes(inner: Arc<Inner>) {
     let mut members = inner.member.subscribe();
     let mut said = None;
     loop {
         let metrics = members.borrow_and_update().as_ref().map(|member| member.metrics());
         if let Some(metrics) = metrics {
-            say_leader_of(metrics, &mut said).await;
+            log_member_leader_changes(metrics, &mut said).await;
         }
         if members.changed().await.is_err() {
             return;
@@ -146,7 +146,7 @@ pub(super) async fn say_leader(inner: Arc<Inner>) {
 }
 
 /// Logs leader changes from one member's Raft metrics until that member stops.
-async fn say_leader_of(mut metrics: watch::Receiver<Metrics>, said: &mut Option<MetaId>) {
+async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, said: &mut Option<MetaId>) {
     loop {
         let (leader, term, name) = {
             let now = metrics.borrow_and_update();

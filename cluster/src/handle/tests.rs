@@ -17,18 +17,18 @@ use tokio::runtime::Runtime;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-use super::client::{Answer, MetaClient};
+use super::client::{MetaClient, MetaResponse};
 use super::*;
 use crate::state::{NodeState, Roles, Settings};
 
 mod recovery;
-mod twin;
+mod duplicate_name;
 mod watch;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A test node's name, address, roles and data directory, which persist across restarts.
-struct Place {
+struct TestNode {
     name: String,
     address: String,
     roles: Roles,
@@ -41,19 +41,19 @@ struct Process {
     name: String,
 }
 
-fn place(name: &str, meta: bool) -> Place {
+fn place(name: &str, meta: bool) -> TestNode {
     let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
     let address = listener.local_addr().expect("has an address").to_string();
     let roles = Roles { front: !meta, storage: meta, meta };
-    Place { name: name.to_owned(), address, roles, dir: tempfile::tempdir().expect("a directory") }
+    TestNode { name: name.to_owned(), address, roles, dir: tempfile::tempdir().expect("a directory") }
 }
 
-fn places() -> Vec<Place> {
+fn places() -> Vec<TestNode> {
     ["a", "b", "c"].map(|name| place(name, true)).into()
 }
 
-fn options(places: &[Place]) -> MetaOptions {
-    let founder = |place: &Place| Founder { name: place.name.clone(), address: place.address.clone() };
+fn options(places: &[TestNode]) -> MetaOptions {
+    let founder = |place: &TestNode| Founder { name: place.name.clone(), address: place.address.clone() };
     let members = places.iter().filter(|place| place.roles.meta).map(founder).collect();
     let settings = Settings {
         replication_factor: 3,
@@ -74,11 +74,11 @@ fn options(places: &[Place]) -> MetaOptions {
 }
 
 impl Process {
-    fn start(place: &Place, options: &MetaOptions) -> Process {
+    fn start(place: &TestNode, options: &MetaOptions) -> Process {
         Process::start_in(Env::real(), place, options)
     }
 
-    fn start_in(env: Env, place: &Place, options: &MetaOptions) -> Process {
+    fn start_in(env: Env, place: &TestNode, options: &MetaOptions) -> Process {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -104,7 +104,7 @@ impl Process {
 
     fn run<F: Future>(&self, future: F) -> F::Output {
         let runtime = self.runtime.as_ref().expect("runs until it is killed");
-        runtime.block_on(async { tokio::time::timeout(PATIENCE, future).await.expect("is done in time") })
+        runtime.block_on(async { tokio::time::timeout(TEST_TIMEOUT, future).await.expect("is done in time") })
     }
 
     /// Waits until the node's local copy of the metadata satisfies `condition`.
@@ -158,7 +158,7 @@ fn setting<'a>(state: &'a ClusterState, name: &str) -> Option<&'a str> {
     state.options.get(name).map(String::as_str)
 }
 
-fn start_all(places: &[Place]) -> Vec<Process> {
+fn start_all(places: &[TestNode]) -> Vec<Process> {
     let options = options(places);
     let processes: Vec<Process> = places.iter().map(|place| Process::start(place, &options)).collect();
     for process in &processes {
@@ -229,7 +229,8 @@ fn a_leader_that_restarts_reads_nothing_older_than_it_acknowledged() {
         assert_eq!(leader.set("x", &value).expect("is applied"), Applied::Done);
         let name = leader.name.clone();
         drop((leader, rest));
-        let (first, others): (Vec<&Place>, Vec<&Place>) = places.iter().partition(|place| place.name == name);
+        let (first, others): (Vec<&TestNode>, Vec<&TestNode>) =
+            places.iter().partition(|place| place.name == name);
         let ordered = first.into_iter().chain(others);
         rest = ordered.map(|place| Process::start(place, &options(&places))).collect();
         let state = loop {
@@ -259,7 +260,7 @@ fn members_that_all_moved_at_once_find_each_other() {
         });
     }
     let recorded = processes[0].wait_status(|status| {
-        let at = |place: &Place| status.members.iter().any(|member| member.address == place.address);
+        let at = |place: &TestNode| status.members.iter().any(|member| member.address == place.address);
         status.members.len() == 3 && places.iter().all(at)
     });
     assert!(recorded.leader.is_some());
@@ -350,7 +351,7 @@ fn a_newcomer_becomes_a_voter_and_leaves_the_group_with_its_node() {
 #[test]
 fn a_node_of_another_cluster_is_refused() {
     let (here, there) = (vec![place("a", true)], vec![place("a", true), place("x", false)]);
-    let single = |places: &[Place]| {
+    let single = |places: &[TestNode]| {
         let mut options = options(places);
         options.settings.expected_storage_nodes = 1;
         options
@@ -386,10 +387,10 @@ fn a_minority_answers_neither_reads_nor_commands() {
 }
 
 /// Sends a request to each member in turn until one succeeds.
-async fn until_done<T>(places: &[Place], ask: impl AsyncFn(&str) -> Answer<T>) -> T {
+async fn until_done<T>(places: &[TestNode], ask: impl AsyncFn(&str) -> MetaResponse<T>) -> T {
     loop {
         for place in places {
-            if let Answer::Done(done) = ask(&place.address).await {
+            if let MetaResponse::Done(done) = ask(&place.address).await {
                 return done;
             }
         }
@@ -444,10 +445,10 @@ fn a_request_to_a_closed_port_was_not_sent_and_one_to_a_follower_names_the_leade
     processes[0].run(async {
         let client = MetaClient::new(Env::real().net);
         let sent = client.propose(&unused, &set).await;
-        assert!(matches!(sent, Answer::NotSent(_)), "{sent:?}");
-        let hint = Answer::NotLeader(address(true).to_owned());
+        assert!(matches!(sent, MetaResponse::NotSent(_)), "{sent:?}");
+        let hint = MetaResponse::NotLeader(address(true).to_owned());
         assert_eq!(client.propose(address(false), &set).await, hint);
-        assert!(matches!(client.read(address(false)).await, Answer::NotLeader(_)));
+        assert!(matches!(client.read(address(false)).await, MetaResponse::NotLeader(_)));
     });
 }
 
@@ -456,7 +457,7 @@ fn a_member_that_was_given_an_id_says_so_before_it_runs() {
     let (fresh, given) = (places(), places());
     Directory::open(&Env::real(), given[1].dir.path(), &MetaLog::Sled)
         .and_then(|directory| {
-            Ok(Directory::remember(&Env::real(), given[1].dir.path(), directory.incarnation, MetaId(2))?)
+            Ok(Directory::persist_id(&Env::real(), given[1].dir.path(), directory.incarnation, MetaId(2))?)
         })
         .expect("remembers");
     for (places, used) in [(fresh, false), (given, true)] {
@@ -557,7 +558,7 @@ fn a_directory_without_its_log_is_quarantined() {
     let first = open().expect("opens");
     let (incarnation, id) = (first.incarnation, MetaId(7));
     assert!(matches!(open(), Err(DirectoryError::InUse(_))));
-    Directory::remember(&env, dir.path(), incarnation, id).expect("writes");
+    Directory::persist_id(&env, dir.path(), incarnation, id).expect("writes");
     first.log.write(vec![crate::raft::Change::Put(0, vec![1])]).expect("writes");
     first.log.sync().expect("syncs");
     drop(first);

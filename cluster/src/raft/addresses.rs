@@ -53,7 +53,7 @@ pub(crate) struct Attempt<'a> {
 
 impl Attempt<'_> {
     /// Records that the member responded at this address.
-    pub(crate) fn answered(mut self) {
+    pub(crate) fn succeeded(mut self) {
         self.answered = true;
     }
 }
@@ -87,7 +87,7 @@ mod tests {
         for _ in 0..2 {
             let attempt = addresses.attempt(MetaId(1), &a);
             assert_eq!(attempt.address, "new:1");
-            attempt.answered();
+            attempt.succeeded();
         }
         assert_eq!([fail(2, &other), fail(2, &other)], ["old:1", "old:1"], "it is not configured");
     }

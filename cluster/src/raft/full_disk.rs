@@ -11,11 +11,11 @@ const NO_SPACE: &str = "no space";
 
 /// Converts a storage error to openraft's error type, tagging it if the disk was full.
 pub(super) fn disk_error(error: &(dyn Error + 'static)) -> AnyError {
-    AnyError::from_dyn(error, found_no_space(error).then(|| NO_SPACE.to_owned()))
+    AnyError::from_dyn(error, is_disk_full(error).then(|| NO_SPACE.to_owned()))
 }
 
 /// Returns whether `error` or any of its sources is a disk-full error.
-pub(crate) fn found_no_space(error: &(dyn Error + 'static)) -> bool {
+pub(crate) fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
         let sled = error.downcast_ref::<sled::Error>().and_then(|error| match error {

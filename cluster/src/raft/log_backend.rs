@@ -12,7 +12,7 @@ use thiserror::Error;
 pub enum BackendError {
     /// The log is corrupt. Its directory must be quarantined and its member id never reused.
     #[error("the Raft log is corrupt: {0}")]
-    Damaged(String),
+    Corrupt(String),
     #[error("I/O error in the Raft log: {0}")]
     Io(#[from] io::Error),
     #[error("sled error in the Raft log: {0}")]

@@ -14,7 +14,7 @@ use oteld_ids::MetaId;
 use serde::de::DeserializeOwned;
 
 use super::full_disk::disk_error;
-use super::{BackendError, Change, LogBackend, LogId, PromiseFile, Types, pack};
+use super::{BackendError, Change, LogBackend, LogId, Types, VoteFile, to_msgpack};
 
 pub(super) const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
@@ -29,13 +29,13 @@ type Entry = openraft::Entry<Types>;
 #[derive(Clone)]
 pub(crate) struct LogStore {
     backend: Arc<dyn LogBackend>,
-    promise: PromiseFile,
+    vote_file: VoteFile,
     tasks: Tasks,
 }
 
 impl LogStore {
-    pub(crate) fn new(backend: Arc<dyn LogBackend>, promise: PromiseFile, tasks: Tasks) -> Self {
-        LogStore { backend, promise, tasks }
+    pub(crate) fn new(backend: Arc<dyn LogBackend>, promise: VoteFile, tasks: Tasks) -> Self {
+        LogStore { backend, vote_file: promise, tasks }
     }
 
     /// Runs `work` on the blocking thread pool and converts its error to an openraft storage error.
@@ -56,7 +56,7 @@ impl LogStore {
 }
 
 fn named<T: DeserializeOwned>(log: &dyn LogBackend, name: &str) -> Result<Option<T>, BackendError> {
-    log.get(name)?.map(|bytes| unpack(name, &bytes)).transpose()
+    log.get(name)?.map(|bytes| from_msgpack(name, &bytes)).transpose()
 }
 
 /// Reads the last Raft vote stored in the log.
@@ -77,12 +77,12 @@ pub(super) fn last_log_id(log: &dyn LogBackend) -> Result<Option<LogId>, Backend
 
 /// Deserializes the Raft log entry at `index` from `bytes`.
 pub(super) fn entry(index: u64, bytes: &[u8]) -> Result<Entry, BackendError> {
-    unpack(&format!("entry {index}"), bytes)
+    from_msgpack(&format!("entry {index}"), bytes)
 }
 
-fn unpack<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, BackendError> {
+fn from_msgpack<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, BackendError> {
     rmp_serde::from_slice(bytes)
-        .map_err(|error| BackendError::Damaged(format!("cannot decode {what}: {error}")))
+        .map_err(|error| BackendError::Corrupt(format!("cannot decode {what}: {error}")))
 }
 
 impl RaftLogReader<Types> for LogStore {
@@ -131,16 +131,16 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<MetaId>) -> Result<(), StorageError<MetaId>> {
-        let (vote, promise) = (*vote, self.promise.clone());
+        let (vote, promise) = (*vote, self.vote_file.clone());
         self.blocking(ErrorVerb::Write, ErrorSubject::Vote, move |backend| {
             // The mutant keeps the first vote, because a member with entries but no vote would not start.
             if oteld_env::mutant("vote-not-persisted") && self::vote(backend)?.is_some() {
                 return Ok(());
             }
-            backend.write(vec![Change::Set(VOTE, pack(&vote))])?;
+            backend.write(vec![Change::Set(VOTE, to_msgpack(&vote))])?;
             let last = last_log_id(backend)?;
             backend.sync()?;
-            Ok(promise.keep(vote, last)?)
+            Ok(promise.save(vote, last)?)
         })
         .await
     }
@@ -151,7 +151,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<MetaId>> {
         // No sync is needed: if the commit index is lost, the leader sends it again.
-        let bytes = pack(&committed);
+        let bytes = to_msgpack(&committed);
         self.blocking(ErrorVerb::Write, ErrorSubject::Store, move |backend| {
             backend.write(vec![Change::Set(COMMITTED, bytes)])
         })
@@ -168,8 +168,10 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let changes: Vec<Change> =
-            entries.into_iter().map(|entry| Change::Put(entry.get_log_id().index, pack(&entry))).collect();
+        let changes: Vec<Change> = entries
+            .into_iter()
+            .map(|entry| Change::Put(entry.get_log_id().index, to_msgpack(&entry)))
+            .collect();
         self.blocking(ErrorVerb::Write, ErrorSubject::Logs, move |backend| {
             backend.write(changes)?;
             if oteld_env::mutant("raft-append-not-durable") {
@@ -183,7 +185,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError<MetaId>> {
-        let promise = self.promise.clone();
+        let promise = self.vote_file.clone();
         self.blocking(ErrorVerb::Delete, ErrorSubject::Logs, move |backend| {
             promise.lower(log_id.index, backend)?;
             backend.write(vec![Change::TruncateFrom(log_id.index)])?;
@@ -193,7 +195,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError<MetaId>> {
-        let mark = Change::Set(PURGED, pack(&log_id));
+        let mark = Change::Set(PURGED, to_msgpack(&log_id));
         self.blocking(ErrorVerb::Delete, ErrorSubject::Logs, move |backend| {
             backend.write(vec![Change::PurgeThrough(log_id.index), mark])?;
             backend.sync()

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::log_store::LogStore;
 use super::runtime::with_random;
 use super::state_machine::StateMachine;
-use super::{Answer, Channels, LogBackend, Metrics, PromiseFile, Types, pack};
+use super::{ApplyResult, Channels, LogBackend, Metrics, Types, VoteFile, to_msgpack};
 use crate::command::{Applied, Command, Rejected};
 use crate::membership::MetaNode;
 use crate::state::ClusterState;
@@ -37,12 +37,12 @@ pub(crate) struct MemberOptions {
     /// Path of the snapshot file. Its directory must exist.
     pub(crate) snapshot: PathBuf,
     /// Path of the file that holds the persisted vote.
-    pub(crate) promise: PathBuf,
+    pub(crate) vote_file: PathBuf,
 }
 
 /// Log index and result of a committed command.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub(crate) struct WriteOutcome {
     /// The command's index in the log.
     pub(crate) index: u64,
     pub(crate) answer: Result<Applied, Rejected>,
@@ -124,7 +124,7 @@ impl Member {
         };
         let state_machine = StateMachine::open(env.clone(), options.snapshot, backend.clone()).await;
         let state_machine = state_machine.map_err(StartError::Snapshot)?;
-        let promise = PromiseFile::new(env.disk.clone(), options.promise);
+        let promise = VoteFile::new(env.disk.clone(), options.vote_file);
         let log = LogStore::new(backend, promise, env.tasks.clone());
         let raft = Raft::new(id, Arc::new(config), channels, log, state_machine.clone());
         let raft = with_random(env.random.clone(), raft).await.map_err(Box::new)?;
@@ -140,7 +140,7 @@ impl Member {
         self.state_machine.watch()
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.metrics().borrow().state == ServerState::Leader
     }
 
@@ -173,8 +173,12 @@ impl Member {
     }
 
     /// Commits a command and applies it.
-    pub(crate) async fn write(&self, command: Command, timeout: Duration) -> Result<Written, WriteError> {
-        if !self.leads() {
+    pub(crate) async fn write(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<WriteOutcome, WriteError> {
+        if !self.is_leader() {
             return Err(WriteError::NotLeader);
         }
         let written = tokio::time::timeout(timeout, self.raft.client_write(command)).await;
@@ -188,15 +192,15 @@ impl Member {
             }
             Ok(Err(RaftError::APIError(error))) => Err(WriteError::Unknown(error.to_string())),
             Ok(Ok(written)) => match written.data {
-                Answer(Some(answer)) => Ok(Written { index: written.log_id.index, answer }),
-                Answer(None) => unreachable!("a command always has a result"),
+                ApplyResult(Some(answer)) => Ok(WriteOutcome { index: written.log_id.index, answer }),
+                ApplyResult(None) => unreachable!("a command always has a result"),
             },
         }
     }
 
     /// Performs a linearizable read of the metadata. Fails unless this member is the leader.
     pub(crate) async fn read(&self, timeout: Duration) -> Result<AppliedState, ReadError> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(ReadError::NotLeader);
         }
         if oteld_env::mutant("stale-metadata-read") {
@@ -264,7 +268,7 @@ impl Member {
         changes: ChangeMembers<MetaId, MetaNode>,
         timeout: Duration,
     ) -> Result<(), WriteError> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(WriteError::NotLeader);
         }
         let retain = matches!(changes, ChangeMembers::AddNodes(_) | ChangeMembers::SetNodes(_));
@@ -279,11 +283,11 @@ impl Member {
     pub(crate) async fn call(&self, call: RaftCall, packed: &[u8]) -> Result<Vec<u8>, CallError> {
         match call {
             RaftCall::AppendEntries => {
-                Ok(pack(&self.raft.append_entries(rmp_serde::from_slice(packed)?).await))
+                Ok(to_msgpack(&self.raft.append_entries(rmp_serde::from_slice(packed)?).await))
             }
-            RaftCall::Vote => Ok(pack(&self.raft.vote(rmp_serde::from_slice(packed)?).await)),
+            RaftCall::Vote => Ok(to_msgpack(&self.raft.vote(rmp_serde::from_slice(packed)?).await)),
             RaftCall::InstallSnapshot => {
-                Ok(pack(&self.raft.install_snapshot(rmp_serde::from_slice(packed)?).await))
+                Ok(to_msgpack(&self.raft.install_snapshot(rmp_serde::from_slice(packed)?).await))
             }
             RaftCall::Unspecified => Err(CallError::NoSuchCall),
         }

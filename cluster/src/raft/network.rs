@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::addresses::Addresses;
-use super::{Types, pack};
+use super::{Types, to_msgpack};
 use crate::membership::{Founder, MetaNode};
 
 /// Maximum size of a meta RPC message. It must fit the entire cluster metadata.
@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// HTTP/2 keep-alive interval and timeout. An unresponsive connection is closed after twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Backoff before retrying an unreachable member.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Pool of lazily connected gRPC channels to meta members, one per address. Cheap to clone.
 #[derive(Clone)]
@@ -107,10 +107,10 @@ impl Link {
             call: call.into(),
             target: self.target.0,
             target_incarnation: Bytes::copy_from_slice(&self.node.incarnation.0.to_be_bytes()),
-            packed: pack(request).into(),
+            packed: to_msgpack(request).into(),
         };
         let reply = client.raft(request).await.map_err(|status| unreachable(&status))?;
-        attempt.answered();
+        attempt.succeeded();
         let result: Result<T, E> = rmp_serde::from_slice(&reply.into_inner().packed)
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         result.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
@@ -148,6 +148,6 @@ impl RaftNetwork<Types> for Link {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_PAUSE))
+        Backoff::new(std::iter::repeat(RETRY_BACKOFF))
     }
 }

@@ -18,7 +18,7 @@ use super::log_backend::{BackendError, Change, LogBackend};
 
 /// Maximum chunk size of a log entry. A sled leaf holds at most 20 values (split above 16, merged below 4), so it
 /// stays within 80 KiB, below the size at which sled writes unsynced blob files.
-const PIECE_BYTES: usize = 4 << 10;
+const CHUNK_BYTES: usize = 4 << 10;
 /// Size of sled's page cache. It is small because the log is short and read once.
 const CACHE_BYTES: u64 = 8 << 20;
 
@@ -90,7 +90,7 @@ impl SledLog {
             let body = verified(&key, &value)?;
             let found = expected.is_none_or(|expected| expected == (index, chunk));
             if !found || (expected.is_none() && (index, chunk) != (0, 0)) {
-                return Err(BackendError::Damaged(format!(
+                return Err(BackendError::Corrupt(format!(
                     "found entry {index} chunk {chunk}, expected {expected:?}"
                 )));
             }
@@ -101,7 +101,7 @@ impl SledLog {
         }
         match expected {
             Some((index, chunk)) if chunk != 0 => {
-                Err(BackendError::Damaged(format!("entry {index} ends before chunk {chunk}")))
+                Err(BackendError::Corrupt(format!("entry {index} ends before chunk {chunk}")))
             }
             _ => Ok(()),
         }
@@ -112,7 +112,7 @@ impl SledLog {
             None => Ok(None),
             Some(bytes) => match bytes.as_slice().try_into() {
                 Ok(bytes) => Ok(Some(u64::from_le_bytes(bytes))),
-                Err(_) => Err(BackendError::Damaged("the purge mark is not 8 bytes".to_owned())),
+                Err(_) => Err(BackendError::Corrupt("the purge mark is not 8 bytes".to_owned())),
             },
         }
     }
@@ -142,12 +142,12 @@ impl SledLog {
             }
             match entries.last_mut() {
                 Some((last, bytes)) if *last == index && missing > 0 => bytes.extend_from_slice(body),
-                _ => return Err(BackendError::Damaged(format!("a stray chunk of entry {index}"))),
+                _ => return Err(BackendError::Corrupt(format!("a stray chunk of entry {index}"))),
             }
             missing -= 1;
         }
         if missing > 0 {
-            return Err(BackendError::Damaged(format!("an entry lacks {missing} chunks")));
+            return Err(BackendError::Corrupt(format!("an entry lacks {missing} chunks")));
         }
         Ok(entries)
     }
@@ -167,7 +167,7 @@ impl LogBackend for SledLog {
                     insert(&mut batch, named_key(PURGED), &index.to_le_bytes());
                 }
                 Change::Set(name, bytes) => {
-                    assert!(bytes.len() <= PIECE_BYTES, "named values are small");
+                    assert!(bytes.len() <= CHUNK_BYTES, "named values are small");
                     insert(&mut batch, named_key(name), &bytes);
                 }
             }
@@ -203,11 +203,11 @@ impl LogBackend for SledLog {
 }
 
 fn put(batch: &mut sled::Batch, index: u64, bytes: &[u8]) {
-    let chunks = bytes.len().div_ceil(PIECE_BYTES).max(1);
+    let chunks = bytes.len().div_ceil(CHUNK_BYTES).max(1);
     let count = u16::try_from(chunks).expect("an entry is shorter than 256 MiB, as messages are");
-    let (first, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES));
+    let (first, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES));
     insert(batch, entry_key(index, 0), &[&count.to_be_bytes()[..], first].concat());
-    for (chunk, body) in (1..).zip(rest.chunks(PIECE_BYTES)) {
+    for (chunk, body) in (1..).zip(rest.chunks(CHUNK_BYTES)) {
         insert(batch, entry_key(index, chunk), body);
     }
 }
@@ -227,7 +227,7 @@ fn named_key(name: &str) -> Vec<u8> {
 }
 
 fn parse_entry_key(key: &[u8]) -> Result<(u64, u16), BackendError> {
-    let corrupt = || BackendError::Damaged("malformed log entry key".to_owned());
+    let corrupt = || BackendError::Corrupt("malformed log entry key".to_owned());
     let (index, chunk) = key.get(1..).and_then(<[u8]>::split_first_chunk::<8>).ok_or_else(corrupt)?;
     let chunk: [u8; 2] = chunk.try_into().map_err(|_| corrupt())?;
     Ok((u64::from_be_bytes(*index), u16::from_be_bytes(chunk)))
@@ -236,14 +236,14 @@ fn parse_entry_key(key: &[u8]) -> Result<(u64, u16), BackendError> {
 fn chunk_count(body: &[u8]) -> Result<u16, BackendError> {
     match body.first_chunk::<2>() {
         Some(count) if *count != [0, 0] => Ok(u16::from_be_bytes(*count)),
-        _ => Err(BackendError::Damaged("an entry has no chunk count".to_owned())),
+        _ => Err(BackendError::Corrupt("an entry has no chunk count".to_owned())),
     }
 }
 
 fn verified<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], BackendError> {
     match value.split_first_chunk::<8>() {
         Some((sum, body)) if *sum == checksum(key, body).to_le_bytes() => Ok(body),
-        _ => Err(BackendError::Damaged(format!("the checksum of {key:02x?} does not match"))),
+        _ => Err(BackendError::Corrupt(format!("the checksum of {key:02x?} does not match"))),
     }
 }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::full_disk::disk_error;
-use super::{Answer, AppliedState, LogBackend, LogId, Types, pack};
+use super::{AppliedState, ApplyResult, LogBackend, LogId, Types, to_msgpack};
 use crate::checked_file;
 use crate::membership::MetaNode;
 use crate::state::ClusterState;
@@ -32,13 +32,13 @@ pub(crate) struct StateMachine {
     path: PathBuf,
     /// Keeps the log, and thus the directory lock, in use for as long as a snapshot may be written.
     _log: Arc<dyn LogBackend>,
-    applied: Arc<Mutex<Applied>>,
-    snapshot: Arc<Mutex<Option<Saved>>>,
+    applied: Arc<Mutex<MachineState>>,
+    snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
     publish: Arc<watch::Sender<Arc<ClusterState>>>,
 }
 
 #[derive(Clone, Default)]
-struct Applied {
+struct MachineState {
     last: Option<LogId>,
     membership: StoredMembership<MetaId, MetaNode>,
     state: Arc<ClusterState>,
@@ -46,7 +46,7 @@ struct Applied {
 
 /// On-disk format of a Raft snapshot.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Saved {
+pub(super) struct StoredSnapshot {
     pub(super) meta: SnapshotMeta<MetaId, MetaNode>,
     #[serde(with = "serde_bytes_vec")]
     pub(super) state: Vec<u8>,
@@ -74,10 +74,10 @@ impl StateMachine {
     pub(crate) async fn open(env: Env, path: PathBuf, log: Arc<dyn LogBackend>) -> std::io::Result<Self> {
         let (disk, file) = (env.disk.clone(), path.clone());
         let bytes = env.tasks.blocking(move || checked_file::read(&*disk, &file)).await?;
-        let mut applied = Applied::default();
+        let mut applied = MachineState::default();
         let mut snapshot = None;
         if let Some(bytes) = bytes {
-            let saved: Saved = rmp_serde::from_slice(&bytes).map_err(std::io::Error::other)?;
+            let saved: StoredSnapshot = rmp_serde::from_slice(&bytes).map_err(std::io::Error::other)?;
             applied = restored(&saved).map_err(std::io::Error::other)?;
             snapshot = Some(saved);
         }
@@ -97,9 +97,9 @@ impl StateMachine {
         AppliedState { index: applied.last.map_or(0, |last| last.index), state: applied.state.clone() }
     }
 
-    async fn save(&self, saved: Saved) -> Result<(), StorageError<MetaId>> {
+    async fn save(&self, saved: StoredSnapshot) -> Result<(), StorageError<MetaId>> {
         let signature = saved.meta.signature();
-        let (disk, path, bytes) = (self.env.disk.clone(), self.path.clone(), pack(&saved));
+        let (disk, path, bytes) = (self.env.disk.clone(), self.path.clone(), to_msgpack(&saved));
         let written = self.env.tasks.blocking(move || checked_file::write(&*disk, &path, &bytes)).await;
         written.map_err(|error| StorageIOError::write_snapshot(Some(signature), disk_error(&error)))?;
         *self.snapshot.lock() = Some(saved);
@@ -107,8 +107,8 @@ impl StateMachine {
     }
 }
 
-fn restored(saved: &Saved) -> Result<Applied, rmp_serde::decode::Error> {
-    Ok(Applied {
+fn restored(saved: &StoredSnapshot) -> Result<MachineState, rmp_serde::decode::Error> {
+    Ok(MachineState {
         last: saved.meta.last_log_id,
         membership: saved.meta.last_membership.clone(),
         state: Arc::new(ClusterState::decode(&saved.state)?),
@@ -121,14 +121,14 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let snapshot_id = applied.last.map_or_else(|| "empty".to_owned(), |last| last.to_string());
         let meta =
             SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership, snapshot_id };
-        let saved = Saved { meta, state: applied.state.encode() };
+        let saved = StoredSnapshot { meta, state: applied.state.encode() };
         let snapshot = readable(&saved);
         self.save(saved).await?;
         Ok(snapshot)
     }
 }
 
-fn readable(saved: &Saved) -> Snapshot {
+fn readable(saved: &StoredSnapshot) -> Snapshot {
     Snapshot { meta: saved.meta.clone(), snapshot: Box::new(Cursor::new(saved.state.clone())) }
 }
 
@@ -142,7 +142,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answer>, StorageError<MetaId>>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResult>, StorageError<MetaId>>
     where
         I: IntoIterator<Item = openraft::Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -162,7 +162,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     None
                 }
             };
-            answers.push(Answer(answer));
+            answers.push(ApplyResult(answer));
         }
         if next.changed_at != applied.state.changed_at {
             applied.state = next;
@@ -184,7 +184,7 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta<MetaId, MetaNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<MetaId>> {
-        let saved = Saved { meta: meta.clone(), state: snapshot.into_inner() };
+        let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
         let applied = restored(&saved)
             .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)))?;
         self.save(saved).await?;

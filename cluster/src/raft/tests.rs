@@ -38,7 +38,7 @@ type Built = Result<(TempDir, LogStore, StateMachine), StorageError<MetaId>>;
 async fn stores(make: impl Fn(&Path) -> std::sync::Arc<dyn LogBackend>) -> Built {
     let dir = tempfile::tempdir().expect("a directory");
     let env = Env::real();
-    let promise = PromiseFile::new(env.disk.clone(), dir.path().join("promise"));
+    let promise = VoteFile::new(env.disk.clone(), dir.path().join("promise"));
     let backend = make(dir.path());
     let log = LogStore::new(backend.clone(), promise, env.tasks.clone());
     let machine = StateMachine::open(env, dir.path().join("snapshot"), backend).await.expect("opens");
@@ -130,7 +130,7 @@ fn a_log_with_a_hole_does_not_open() {
         log.sync().expect("syncs");
     }
     let error = open_log(dir.path()).expect_err("has a hole");
-    assert!(matches!(error, BackendError::Damaged(_)), "{error}");
+    assert!(matches!(error, BackendError::Corrupt(_)), "{error}");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_purged_log_must_begin_behind_the_purge() {
         log.write(entries(5..6, 10)).expect("writes");
         log.sync().expect("syncs");
     }
-    assert!(matches!(open().expect_err("lacks entry 4"), BackendError::Damaged(_)));
+    assert!(matches!(open().expect_err("lacks entry 4"), BackendError::Corrupt(_)));
 }
 
 #[test]
@@ -248,25 +248,25 @@ fn write_until_killed(dir: &Path) -> ! {
 async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
     use openraft::storage::RaftLogStorage;
     let (dir, disk) = (tempfile::tempdir().expect("a directory"), std::sync::Arc::new(RealDisk::new()));
-    let (log, promise) = (SimulatedLog::new(), PromiseFile::new(disk, dir.path().join("promise")));
+    let (log, promise) = (SimulatedLog::new(), VoteFile::new(disk, dir.path().join("promise")));
     let mut store = LogStore::new(std::sync::Arc::new(log.clone()), promise.clone(), Env::real().tasks);
     let packed =
-        |index| Change::Put(index, pack(&openraft::testing::blank_ent::<Types>(1, MetaId(1), index)));
+        |index| Change::Put(index, to_msgpack(&openraft::testing::blank_ent::<Types>(1, MetaId(1), index)));
     log.write((0..5).map(packed).collect()).expect("writes");
     store.save_vote(&openraft::Vote::new(1, MetaId(1))).await.expect("saves");
     store.save_vote(&openraft::Vote::new(2, MetaId(2))).await.expect("saves");
-    assert_eq!(promise.broken_by(&log).expect("reads"), None);
+    assert_eq!(promise.detect_rollback(&log).expect("reads"), None);
     let cut = openraft::testing::log_id(1, MetaId(1), 4);
     store.truncate(cut).await.expect("truncates");
-    assert_eq!(promise.broken_by(&log).expect("reads"), None, "the log was cut in order");
+    assert_eq!(promise.detect_rollback(&log).expect("reads"), None, "the log was cut in order");
     change(&log);
-    promise.broken_by(&log).expect("reads")
+    promise.detect_rollback(&log).expect("reads")
 }
 
 #[tokio::test]
 async fn a_log_older_than_the_persisted_vote_is_detected() {
     let older_vote = |log: &SimulatedLog| {
-        let vote = pack(&openraft::Vote::new(1, MetaId(1)));
+        let vote = to_msgpack(&openraft::Vote::new(1, MetaId(1)));
         log.write(vec![Change::Set("vote", vote)]).expect("writes");
     };
     let reason = broken_by(older_vote).await.expect("is a rollback");

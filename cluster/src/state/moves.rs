@@ -8,7 +8,7 @@ use oteld_ids::{Epoch, LogPrefix, MoveId, NodeId, ReplicaId, Shard};
 use super::shards::members;
 use super::{ClusterState, Loss, Move, MoveStep, ShardEntry};
 use crate::command::{Applied, Rejected};
-use crate::shard_map::{Behind, Member, majority};
+use crate::shard_map::{CatchUpError, Member, majority};
 
 impl ClusterState {
     /// Starts a move by entering a joint configuration of the old and `new` replica sets (PROTOCOL, M1).
@@ -95,11 +95,11 @@ impl ClusterState {
         if !matches!(&entry.moving, Some(Move { step: MoveStep::Fenced { .. }, .. })) {
             return Err(Rejected::StepMissing("the old replica set is not fenced".to_owned()));
         }
-        entry.entry.is_held(holds).map_err(|behind| match behind {
-            Behind::Majority => {
+        entry.entry.check_caught_up(holds).map_err(|behind| match behind {
+            CatchUpError::Majority => {
                 Rejected::NoMajority("too few replicas of the new set have caught up".to_owned())
             }
-            Behind::Newcomer(replica) => {
+            CatchUpError::Newcomer(replica) => {
                 Rejected::StepMissing(format!("new replica {replica} has not caught up"))
             }
         })?;

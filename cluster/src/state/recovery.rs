@@ -37,7 +37,7 @@ impl ClusterState {
             // Undo a shard count change that stores know of but the recovered metadata does not.
             shard.entry.until =
                 shard.entry.until.filter(|until| layouts.iter().any(|next| next.from == *until));
-            begin_moves_again(shard);
+            restart_move(shard);
         }
         state.next_node.0 = unix_seconds.max(state.next_node.0 + AHEAD);
         state.next_meta.0 = unix_seconds.max(state.next_meta.0 + AHEAD);
@@ -46,7 +46,7 @@ impl ClusterState {
     }
 
     /// Replaces all meta members with a single new one, and returns its id.
-    pub(crate) fn begin_anew(&mut self, name: String, incarnation: Incarnation) -> MetaId {
+    pub(crate) fn reset_meta_members(&mut self, name: String, incarnation: Incarnation) -> MetaId {
         let id = self.next_meta;
         self.next_meta = id.next();
         self.meta_members = [(id, MetaMember { name, incarnation })].into();
@@ -55,7 +55,7 @@ impl ClusterState {
 
     /// Returns a shard for which the responding replicas (`has_answered`) are not a quorum. The lost meta
     /// members may have committed a newer replica set for it that none of them knows.
-    pub fn not_surely_newest(&self, has_answered: impl Fn(&Member) -> bool) -> Option<Shard> {
+    pub fn first_unconfirmed_shard(&self, has_answered: impl Fn(&Member) -> bool) -> Option<Shard> {
         let is_sure = |shard: &&ShardEntry| {
             let answered = shard.entry.members().into_iter().filter(&has_answered);
             shard.entry.quorum().is_reached(&answered.map(|member| member.replica).collect())
@@ -65,7 +65,7 @@ impl ClusterState {
 }
 
 /// Advances the shard's epoch for recovery and resets any in-progress move to its first step.
-fn begin_moves_again(shard: &mut ShardEntry) {
+fn restart_move(shard: &mut ShardEntry) {
     shard.entry.epoch.0 += AHEAD;
     let id = shard.moving.take().map(|moving| moving.id);
     let Some(new) = &mut shard.entry.new else {
@@ -147,7 +147,7 @@ mod tests {
             (Some(&[3, 4, 5]), &[1, 3, 4], true),
         ] {
             let state = copy(70, 4, &[1, 2, 3], new);
-            let unsure = state.not_surely_newest(|member| answered.contains(&member.node.0));
+            let unsure = state.first_unconfirmed_shard(|member| answered.contains(&member.node.0));
             assert_eq!(unsure.is_none(), is_sure, "{new:?} {answered:?}");
         }
     }

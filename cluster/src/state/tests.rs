@@ -165,8 +165,11 @@ fn a_shard_count_change_fences_the_old_shards_before_opening_the_new_ones() {
     assert_eq!(state.apply(15, four), Ok(Applied::Unchanged), "a repeat is recognised");
     let epochs: Vec<u64> = state.shards.iter().map(|shard| shard.entry.epoch.0).collect();
     assert_eq!(epochs, [4, 2, 1, 1, 1, 1]);
-    assert!(state.shards[1].entry.takes(100 * Window::NANOS - 1));
-    assert!(!state.shards[1].entry.takes(100 * Window::NANOS) && state.shards[2].entry.takes(u64::MAX));
+    assert!(state.shards[1].entry.accepts_time(100 * Window::NANOS - 1));
+    assert!(
+        !state.shards[1].entry.accepts_time(100 * Window::NANOS)
+            && state.shards[2].entry.accepts_time(u64::MAX)
+    );
     assert!(matches!(state.apply(16, change(&state, 200, 2, 8)), Err(Rejected::ShardCountIs { .. })));
     assert!(matches!(state.apply(16, change(&state, 100, 6, 8)), Err(Rejected::Invalid(..))), "it is taken");
     assert_eq!(state.apply(16, change(&state, 101, 6, 1)), Ok(Applied::Done));

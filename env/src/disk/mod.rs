@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 pub use faulty::{FaultyDisk, Unsynced};
 pub use points::POINTS;
 pub use real::RealDisk;
-pub use sim::{Amount, Fault, Lost, On, SimDisk};
+pub use sim::{Amount, CrashLoss, Fault, On, SimDisk};
 
 /// Extension of the temporary file written by [`Disk::replace`].
 const TEMPORARY: &str = "tmp";
@@ -27,7 +27,7 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Returns whether `error` is a possibly transient shortage of disk space, file descriptors or memory.
-pub fn is_lacking(error: &io::Error) -> bool {
+pub fn is_resource_exhausted(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(rustix::io::Errno::from_raw_os_error);
     let lacking = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE, rustix::io::Errno::NOMEM];
     is_full(error) || errno.is_some_and(|errno| lacking.contains(&errno))
@@ -36,12 +36,12 @@ pub fn is_lacking(error: &io::Error) -> bool {
 /// A failure of [`Disk::replace`] that leaves it unknown whether the file was durably replaced.
 #[derive(Debug, thiserror::Error)]
 #[error("replacing the file failed, and either the old or the new version may survive a crash: {0}")]
-struct Undecided(io::Error);
+struct IndeterminateReplace(io::Error);
 
 /// Returns whether [`Disk::replace`] failed during or after its rename, so that either version of the file
 /// may survive a crash.
-pub fn is_undecided(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<Undecided>())
+pub fn is_indeterminate(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<IndeterminateReplace>())
 }
 
 /// A file system: real, real with injected faults, or simulated.
@@ -70,7 +70,7 @@ pub trait Disk: Send + Sync + Debug {
 
     /// Marks a crash point, one of [`POINTS`], at which a test disk may simulate a power loss. No-op in
     /// production.
-    fn reach(&self, _point: &'static str) {}
+    fn crash_point(&self, _point: &'static str) {}
 
     /// Reads the whole file at `path`.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -95,11 +95,11 @@ pub trait Disk: Send + Sync + Debug {
             self.remove_file(&temporary)?;
         }
         let file = self.open(&temporary, true)?;
-        let undecided = |error| io::Error::other(Undecided(error));
+        let undecided = |error| io::Error::other(IndeterminateReplace(error));
         let written = file
             .write_all_at(0, bytes)
             .and_then(|()| file.sync_data())
-            .inspect(|_| self.reach("replace.written"))
+            .inspect(|_| self.crash_point("replace.written"))
             .and_then(|()| {
                 self.rename(&temporary, path).map_err(|e| if is_full(&e) { e } else { undecided(e) })
             });
@@ -108,7 +108,7 @@ pub trait Disk: Send + Sync + Debug {
             let _ = self.remove_file(&temporary);
             return Err(error);
         }
-        self.reach("replace.renamed");
+        self.crash_point("replace.renamed");
         if crate::mutant("no-dir-sync-after-rename") {
             return Ok(());
         }
@@ -142,7 +142,7 @@ pub trait DiskFile: Send + Sync + Debug {
     fn sync_data(&self) -> io::Result<()>;
     /// Invalidates any cached copy of a byte range that was found corrupt. Returns whether rereading it may
     /// help.
-    fn forget_cached(&self, _offset: u64, _len: u64) -> bool {
+    fn invalidate_cached(&self, _offset: u64, _len: u64) -> bool {
         false
     }
     /// True when the file has no bytes.

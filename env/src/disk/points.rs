@@ -44,13 +44,13 @@ pub const POINTS: &[&str] = &[
 
 /// Counts hits of each crash point and tracks which ones are armed.
 #[derive(Debug, Default)]
-pub(super) struct Reached {
+pub(super) struct CrashPoints {
     counts: BTreeMap<&'static str, u64>,
     /// For each armed crash point, the number of hits left until it triggers.
     armed: BTreeMap<&'static str, u64>,
 }
 
-impl Reached {
+impl CrashPoints {
     /// Arms a crash point to trigger on its `nth` hit from now.
     pub(super) fn arm(&mut self, point: &'static str, nth: u64) {
         self.armed.insert(point, nth);

@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::points::Reached;
+use super::points::CrashPoints;
 use super::{Disk, DiskFile};
 use crate::Random;
 use content::Content;
-pub use crash::{Amount, Lost};
+pub use crash::{Amount, CrashLoss};
 pub use faults::{Fault, On};
 use faults::{Injected, error_of};
 
@@ -48,8 +48,8 @@ struct Inner {
     changes: u64,
     /// Number of operations that failed because of an injected fault or a full disk.
     struck: u64,
-    points: Reached,
-    lost: Lost,
+    points: CrashPoints,
+    lost: CrashLoss,
 }
 
 #[derive(Debug, Default)]
@@ -111,8 +111,8 @@ impl SimDisk {
             powerless: false,
             changes: 0,
             struck: 0,
-            points: Reached::default(),
-            lost: Lost::default(),
+            points: CrashPoints::default(),
+            lost: CrashLoss::default(),
         })))
     }
 
@@ -147,7 +147,7 @@ impl SimDisk {
 
     /// The number of operations that failed so far because of an injected fault or a full disk; power losses are not
     /// counted.
-    pub fn struck(&self) -> u64 {
+    pub fn triggered(&self) -> u64 {
         self.0.lock().struck
     }
 
@@ -267,7 +267,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        let struck = inner.strike(On::AnyChange);
+        let struck = inner.trigger(On::AnyChange);
         let state = inner.dirs.get_mut(dir).ok_or(io::ErrorKind::NotFound)?;
         if let Some(fault) = struck {
             return Err(error_of(fault));
@@ -308,7 +308,7 @@ impl Disk for SimDisk {
         Ok(inner.capacity_bytes.saturating_sub(inner.used_bytes()))
     }
 
-    fn reach(&self, point: &'static str) {
+    fn crash_point(&self, point: &'static str) {
         self.0.lock().reach(point);
     }
 }
@@ -356,7 +356,7 @@ impl DiskFile for SimFile {
 
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.with(|inner| {
-            let mut fault = inner.strike(On::Write);
+            let mut fault = inner.trigger(On::Write);
             if fault.is_none() && inner.used_bytes().saturating_add(bytes.len() as u64) > inner.capacity_bytes
             {
                 fault = Some(Fault::NoSpace);
@@ -386,7 +386,7 @@ impl DiskFile for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.with(|inner| {
-            let struck = inner.strike(On::Sync);
+            let struck = inner.trigger(On::Sync);
             let file = inner.file(self.id)?;
             match struck {
                 None => {

@@ -20,7 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::connect::{Mark, connect, parse};
+use super::connect::{MountMarker, connect, parse};
 use super::reader::{CachedReader, truncated};
 use super::{BlockCacheOptions, Object, ObjectReads, Objects, OpenBlockCache, ReadPart};
 
@@ -46,7 +46,7 @@ pub(super) struct Bucket {
     store: Arc<dyn ObjectStore>,
     url: String,
     /// The marker file that detects a missing mount, if the store is a directory.
-    mark: Option<Mark>,
+    mark: Option<MountMarker>,
     /// `None` if reads are uncached.
     reader: Option<Arc<CachedReader>>,
     /// The time until which reads fail fast, and the error that they return.
@@ -82,7 +82,7 @@ impl Bucket {
         let cannot = |error: &dyn std::fmt::Display| io::Error::other(format!("cannot open {url}: {error}"));
         let named = parse(url).map_err(|error| cannot(&error))?;
         std::fs::create_dir_all(&cache.dir)?;
-        let mark = Mark::put(named, &cache.dir).map_err(|error| cannot(&error))?;
+        let mark = MountMarker::put(named, &cache.dir).map_err(|error| cannot(&error))?;
         let store = connect(named).map_err(|error| cannot(&error))?;
         let reader = open_cache.map(|open| wait(open(cache.clone()))).transpose()?.map(CachedReader::new);
         Ok(Bucket { store, url: url.to_owned(), mark, reader, outage: Arc::default() })
@@ -102,7 +102,7 @@ impl Bucket {
 
     /// Fails if the store is a directory that is not mounted.
     fn check_mounted(&self) -> io::Result<()> {
-        self.mark.as_ref().map_or(Ok(()), Mark::check)
+        self.mark.as_ref().map_or(Ok(()), MountMarker::check)
     }
 
     /// The cause of the last failure, while reads fail fast because of it.

@@ -18,13 +18,13 @@ use tokio::time::timeout;
 
 /// Maximum total time for retrying a request. It can be short because failed uploads are attempted again
 /// later.
-const RETRIED_FOR: Duration = Duration::from_secs(10);
-const CONNECT_WAIT: Duration = Duration::from_secs(3);
-const ANSWER_WAIT: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A parsed object store URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Named<'a> {
+pub(super) enum StoreLocation<'a> {
     Directory(&'a str),
     /// An S3 bucket and a key prefix within it.
     S3(&'a str, &'a str),
@@ -32,17 +32,17 @@ pub(super) enum Named<'a> {
     Azure(&'a str, &'a str),
 }
 
-fn find(url: &str) -> Option<Named<'_>> {
+fn find(url: &str) -> Option<StoreLocation<'_>> {
     let (scheme, place) = url.split_once("://")?;
     let (bucket, folder) = place.split_once('/').unwrap_or((place, ""));
     match scheme {
         "file" if bucket.is_empty() && !folder.trim_start_matches('/').is_empty() => {
-            Some(Named::Directory(place))
+            Some(StoreLocation::Directory(place))
         }
         _ if bucket.is_empty() => None,
-        "s3" => Some(Named::S3(bucket, folder)),
-        "gs" => Some(Named::Google(bucket, folder)),
-        "az" => Some(Named::Azure(bucket, folder)),
+        "s3" => Some(StoreLocation::S3(bucket, folder)),
+        "gs" => Some(StoreLocation::Google(bucket, folder)),
+        "az" => Some(StoreLocation::Azure(bucket, folder)),
         _ => None,
     }
 }
@@ -57,7 +57,7 @@ pub fn check_url(url: &str) -> Result<(), String> {
 }
 
 /// Parses an object store URL; see [`check_url`] for the supported forms.
-pub(super) fn parse(url: &str) -> Result<Named<'_>, String> {
+pub(super) fn parse(url: &str) -> Result<StoreLocation<'_>, String> {
     let forms = "s3://bucket/folder, gs://bucket/folder, az://container/folder, file:///directory";
     find(url).ok_or_else(|| format!("`{url}` is not a valid object store URL: expected one of {forms}"))
 }
@@ -65,9 +65,9 @@ pub(super) fn parse(url: &str) -> Result<Named<'_>, String> {
 /// A marker file in the root of a `file://` object store, used to detect a missing mount. Objects written to
 /// an empty mount point would be hidden once the file system is mounted again.
 #[derive(Clone, Debug)]
-pub(super) struct Mark(PathBuf);
+pub(super) struct MountMarker(PathBuf);
 
-impl Mark {
+impl MountMarker {
     const NAME: &str = ".oteld-history";
     const KNOWN: &str = "marked-url";
 
@@ -77,12 +77,12 @@ impl Mark {
     ///
     /// # Errors
     /// If the directory cannot be created.
-    pub(super) fn put(named: Named<'_>, own_dir: &Path) -> io::Result<Option<Mark>> {
-        let Named::Directory(dir) = named else { return Ok(None) };
+    pub(super) fn put(named: StoreLocation<'_>, own_dir: &Path) -> io::Result<Option<MountMarker>> {
+        let StoreLocation::Directory(dir) = named else { return Ok(None) };
         let url = format!("file://{dir}");
-        let (mark, known) = (Path::new(dir).join(Mark::NAME), own_dir.join(Mark::KNOWN));
+        let (mark, known) = (Path::new(dir).join(MountMarker::NAME), own_dir.join(MountMarker::KNOWN));
         if std::fs::read_to_string(&known).is_ok_and(|marked| marked == url) {
-            return Ok(Some(Mark(mark)));
+            return Ok(Some(MountMarker(mark)));
         }
         std::fs::create_dir_all(dir)?;
         let text = "Objects of oteld are in this directory. Leave this file here.\n";
@@ -92,14 +92,14 @@ impl Mark {
             tracing::warn!(%error, dir, "cannot write the object store marker; a missing mount will not be detected");
             return Ok(None);
         }
-        Ok(Some(Mark(mark)))
+        Ok(Some(MountMarker(mark)))
     }
 
     /// Returns `not_found` unchanged if the marker exists, and otherwise a mount error, so that a missing
     /// mount is not mistaken for a lost object.
     pub(super) async fn explain(self, not_found: io::Error) -> io::Error {
         // Check on a blocking thread, since a hung file system blocks the caller.
-        match timeout(ANSWER_WAIT, spawn_blocking(move || self.check())).await {
+        match timeout(REQUEST_TIMEOUT, spawn_blocking(move || self.check())).await {
             Ok(Ok(Ok(()))) => not_found,
             Ok(Ok(Err(gone))) => gone,
             Ok(Err(_)) | Err(_) => io::Error::other("timed out accessing the object store directory"),
@@ -123,21 +123,23 @@ impl Mark {
 
 /// Creates a client for the object store. Credentials, region, account and endpoint come from the standard
 /// AWS, Google or Azure environment variables, or from the instance role.
-pub(super) fn connect(named: Named<'_>) -> Result<Arc<dyn ObjectStore>, Error> {
-    let retry = RetryConfig { retry_timeout: RETRIED_FOR, ..RetryConfig::default() };
+pub(super) fn connect(named: StoreLocation<'_>) -> Result<Arc<dyn ObjectStore>, Error> {
+    let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
     match named {
-        Named::Directory(dir) => Ok(Arc::new(LocalFileSystem::new_with_prefix(dir)?.with_fsync(true))),
-        Named::S3(bucket, folder) => {
+        StoreLocation::Directory(dir) => {
+            Ok(Arc::new(LocalFileSystem::new_with_prefix(dir)?.with_fsync(true)))
+        }
+        StoreLocation::S3(bucket, folder) => {
             let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
             let endpoint = store.get_config_value(&AmazonS3ConfigKey::Endpoint);
             Ok(in_folder(store.with_client_options(client(endpoint)).build()?, folder))
         }
-        Named::Google(bucket, folder) => {
+        StoreLocation::Google(bucket, folder) => {
             let store = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry);
             let endpoint = store.get_config_value(&GoogleConfigKey::BaseUrl);
             Ok(in_folder(store.with_client_options(client(endpoint)).build()?, folder))
         }
-        Named::Azure(container, folder) => {
+        StoreLocation::Azure(container, folder) => {
             let store = MicrosoftAzureBuilder::from_env().with_container_name(container).with_retry(retry);
             let endpoint = store.get_config_value(&AzureConfigKey::Endpoint);
             Ok(in_folder(store.with_client_options(client(endpoint)).build()?, folder))
@@ -155,8 +157,8 @@ fn client(endpoint: Option<String>) -> ClientOptions {
         .with_allow_http(true)
         // Skip system certificates for plain HTTP: loading them fails in minimal containers that have none.
         .with_no_system_certificates(endpoint.is_some_and(|url| url.starts_with("http://")))
-        .with_connect_timeout(CONNECT_WAIT)
-        .with_timeout(ANSWER_WAIT)
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout(REQUEST_TIMEOUT)
 }
 
 #[cfg(test)]
@@ -165,10 +167,10 @@ mod tests {
 
     #[test]
     fn a_url_names_a_bucket_or_a_directory() {
-        assert_eq!(parse("s3://bucket"), Ok(Named::S3("bucket", "")));
-        assert_eq!(parse("gs://bucket/some/folder"), Ok(Named::Google("bucket", "some/folder")));
-        assert_eq!(parse("az://container/folder"), Ok(Named::Azure("container", "folder")));
-        assert_eq!(parse("file:///mnt/history"), Ok(Named::Directory("/mnt/history")));
+        assert_eq!(parse("s3://bucket"), Ok(StoreLocation::S3("bucket", "")));
+        assert_eq!(parse("gs://bucket/some/folder"), Ok(StoreLocation::Google("bucket", "some/folder")));
+        assert_eq!(parse("az://container/folder"), Ok(StoreLocation::Azure("container", "folder")));
+        assert_eq!(parse("file:///mnt/history"), Ok(StoreLocation::Directory("/mnt/history")));
         for url in ["", "bucket", "s3://", "s3:///folder", "file://relative", "file:///", "https://bucket"] {
             assert!(check_url(url).is_err(), "{url}");
         }

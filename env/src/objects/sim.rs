@@ -23,12 +23,12 @@ struct Inner {
 }
 
 /// Simulated outcome of one object store request.
-enum Fate {
+enum Outcome {
     Works,
     /// The request fails without any effect.
     Fails,
     /// The request takes effect, but the caller gets an error.
-    LosesAnswer,
+    LosesResponse,
 }
 
 impl SimObjects {
@@ -43,7 +43,7 @@ impl SimObjects {
     }
 
     /// Starts or ends a simulated outage, during which every request fails.
-    pub fn set_away(&self, is_down: bool) {
+    pub fn set_unreachable(&self, is_down: bool) {
         self.0.lock().is_down = is_down;
     }
 
@@ -58,7 +58,7 @@ impl SimObjects {
     }
 
     /// Returns the number of injected request failures so far.
-    pub fn struck(&self) -> u64 {
+    pub fn triggered(&self) -> u64 {
         self.0.lock().struck
     }
 
@@ -70,20 +70,20 @@ impl SimObjects {
     fn call<T>(&self, work: impl FnOnce(&mut BTreeMap<String, Arc<[u8]>>) -> io::Result<T>) -> io::Result<T> {
         let mut inner = self.0.lock();
         let fate = match (inner.is_down, inner.fails_one_in) {
-            (true, _) => Fate::Fails,
-            (false, 0) => Fate::Works,
+            (true, _) => Outcome::Fails,
+            (false, 0) => Outcome::Works,
             (false, one_in) => match inner.random.in_range(0..2 * one_in) {
-                0 => Fate::Fails,
-                1 => Fate::LosesAnswer,
-                _ => Fate::Works,
+                0 => Outcome::Fails,
+                1 => Outcome::LosesResponse,
+                _ => Outcome::Works,
             },
         };
-        inner.struck += u64::from(!matches!(fate, Fate::Works));
+        inner.struck += u64::from(!matches!(fate, Outcome::Works));
         let failed = || Err(io::Error::other("the object store is unreachable"));
         match fate {
-            Fate::Works => work(&mut inner.objects),
-            Fate::Fails => failed(),
-            Fate::LosesAnswer => work(&mut inner.objects).and_then(|_| failed()),
+            Outcome::Works => work(&mut inner.objects),
+            Outcome::Fails => failed(),
+            Outcome::LosesResponse => work(&mut inner.objects).and_then(|_| failed()),
         }
     }
 }

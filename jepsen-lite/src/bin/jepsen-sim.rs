@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         Ok(report) => SeedLine::of(report),
         Err(error) => SeedLine::failed(cli.seed, error.clone()),
     };
-    line.mutant_struck = mutant::struck();
+    line.mutant_struck = mutant::triggered();
     println!("{}", line.to_json());
     ExitCode::from(line.result.status())
 }

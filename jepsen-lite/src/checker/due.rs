@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::history::event::{Outcome, Read, Way, Write};
+use crate::history::event::{Outcome, Read, ReadApi, Write};
 use crate::history::ranges::{Ranges, lacking};
 use crate::workload::item::{Signal, TRACE_STRIDE};
 
@@ -17,7 +17,7 @@ pub(crate) const HORIZON_US: u64 = 300_000_000;
 
 /// The event after which reads must return an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum DueCause {
     /// Acknowledged by the front with this index.
     Front(u32),
     /// Returned by a complete read in this session.
@@ -29,18 +29,18 @@ pub(crate) enum By {
 pub(crate) struct Span {
     pub(crate) to: u64,
     pub(crate) at_us: u64,
-    pub(crate) by: By,
+    pub(crate) by: DueCause,
 }
 
 /// Ranges of sequence numbers, each with a timestamp. Ranges are inserted in time order.
 #[derive(Default)]
-pub(crate) struct Timed {
+pub(crate) struct TimedRanges {
     spans: BTreeMap<u64, Span>,
     /// Timestamp and start of each range that is too recent to be coalesced.
     young: VecDeque<(u64, u64)>,
 }
 
-impl Timed {
+impl TimedRanges {
     /// Returns the ranges that overlap `from..to`, clipped to its bounds.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64, &Span)> {
         let before = self.spans.range(..from).next_back();
@@ -53,7 +53,7 @@ impl Timed {
     }
 
     /// Inserts the missing parts of `from..to`. Existing ranges keep their earlier timestamps.
-    pub(crate) fn fill(&mut self, from: u64, to: u64, at_us: u64, by: By) {
+    pub(crate) fn fill(&mut self, from: u64, to: u64, at_us: u64, by: DueCause) {
         let mut gaps = Vec::new();
         let mut at = from;
         for (start, end, _) in self.within(from, to) {
@@ -69,7 +69,7 @@ impl Timed {
             self.spans.insert(from, Span { to, at_us, by });
             self.young.push_back((at_us, from));
         }
-        self.settle(at_us);
+        self.coalesce_old(at_us);
     }
 
     /// Removes `from..to` and returns the length and timestamp of each removed range.
@@ -92,7 +92,7 @@ impl Timed {
     }
 
     /// Coalesces adjacent ranges older than [`HORIZON_US`], since no read needs their exact timestamps.
-    fn settle(&mut self, now_us: u64) {
+    fn coalesce_old(&mut self, now_us: u64) {
         let old = |at_us: u64| at_us + HORIZON_US < now_us;
         while let Some((at_us, from)) = self.young.front().copied().filter(|(at_us, _)| old(*at_us)) {
             self.young.pop_front();
@@ -125,7 +125,7 @@ impl Timed {
 }
 
 fn join(first: Span, second: Span) -> Span {
-    let by = if first.by == second.by { first.by } else { By::Several };
+    let by = if first.by == second.by { first.by } else { DueCause::Several };
     Span { to: second.to, at_us: first.at_us.max(second.at_us), by }
 }
 
@@ -137,9 +137,9 @@ pub(crate) struct WriterState {
     pub(crate) acknowledged: Ranges,
     /// Items returned by a complete read.
     pub(crate) shown: Ranges,
-    pub(crate) due: Timed,
+    pub(crate) due: TimedRanges,
     /// Acknowledged items that no complete read has returned yet.
-    awaited: Timed,
+    awaited: TimedRanges,
 }
 
 /// State of all items, by signal and writer.
@@ -160,14 +160,14 @@ impl Ledger {
             return;
         }
         state.acknowledged.insert(from, to);
-        state.due.fill(from, to, completed_us, By::Front(front));
+        state.due.fill(from, to, completed_us, DueCause::Front(front));
         let mut unseen = Vec::new();
         let shown: Vec<(u64, u64)> = state.shown.within(from, to).collect();
         lacking(from, to, &shown, |from, to| unseen.push((from, to)));
         let seen: u64 = shown.iter().map(|(from, to)| to - from).sum();
         self.visibility.add(0, seen);
         for (from, to) in unseen {
-            state.awaited.fill(from, to, completed_us, By::Front(front));
+            state.awaited.fill(from, to, completed_us, DueCause::Front(front));
         }
     }
 
@@ -180,7 +180,7 @@ impl Ledger {
             let state = self.writers.entry((read.signal, *writer)).or_default();
             for (from, to) in ranges {
                 state.shown.insert(*from, *to);
-                state.due.fill(*from, *to, read.completed_us, By::Shown(read.session));
+                state.due.fill(*from, *to, read.completed_us, DueCause::Shown(read.session));
                 for (count, at_us) in state.awaited.take(*from, *to) {
                     // Final reads say nothing about visibility latency.
                     if !read.last {
@@ -194,7 +194,7 @@ impl Ledger {
     /// Returns the items that a complete read should have returned but did not, by writer.
     pub(crate) fn lacking(&self, read: &Read) -> BTreeMap<u32, Ranges> {
         let mut lacks: BTreeMap<u32, Ranges> = BTreeMap::new();
-        let asked = asked(read);
+        let asked = requested_ranges(read);
         let writers = (read.signal, read.scope.writers.start)..(read.signal, read.scope.writers.end);
         if writers.start >= writers.end {
             return lacks;
@@ -220,16 +220,17 @@ pub(crate) fn due_to<'a>(
     to: u64,
 ) -> impl Iterator<Item = (u64, u64, &'a Span)> {
     state.due.within(from, to).filter(|(_, _, span)| {
-        span.at_us < read.invoked_us || (span.at_us == read.invoked_us && span.by == By::Shown(read.session))
+        span.at_us < read.invoked_us
+            || (span.at_us == read.invoked_us && span.by == DueCause::Shown(read.session))
     })
 }
 
 /// Returns the ranges of sequence numbers that `read` requested.
-pub(crate) fn asked(read: &Read) -> Vec<(u64, u64)> {
+pub(crate) fn requested_ranges(read: &Read) -> Vec<(u64, u64)> {
     let (from, to) = (read.scope.from, read.scope.to);
     match read.way {
-        Way::Search => vec![(from, to)],
-        Way::TraceById => {
+        ReadApi::Search => vec![(from, to)],
+        ReadApi::TraceById => {
             (from..to).step_by(TRACE_STRIDE as usize).map(|sequence| (sequence, sequence + 1)).collect()
         }
     }
@@ -274,13 +275,13 @@ mod tests {
 
     #[test]
     fn times_are_exact_within_the_horizon_and_later_beyond() {
-        let mut timed = Timed::default();
+        let mut timed = TimedRanges::default();
         for second in 0..1000u64 {
-            timed.fill(second * 10, second * 10 + 10, second * 1_000_000, By::Front(second as u32 % 2));
+            timed.fill(second * 10, second * 10 + 10, second * 1_000_000, DueCause::Front(second as u32 % 2));
         }
         assert_eq!(timed.pieces(), 302, "one range for what is old, and one a second of the horizon");
         let (_, _, young) = timed.within(9000, 9001).next().unwrap();
-        assert_eq!((young.at_us, young.by), (900_000_000, By::Front(0)));
+        assert_eq!((young.at_us, young.by), (900_000_000, DueCause::Front(0)));
         let (_, _, old) = timed.within(15, 16).next().unwrap();
         assert!(old.at_us > 1_000_000 && old.at_us + HORIZON_US < 999_000_000, "{old:?}");
         assert_eq!(timed.within(0, 10_000).map(|(from, to, _)| to - from).sum::<u64>(), 10_000);
@@ -288,9 +289,9 @@ mod tests {
 
     #[test]
     fn fill_keeps_existing_times_and_take_removes_ranges() {
-        let mut timed = Timed::default();
-        timed.fill(10, 20, 5, By::Front(0));
-        timed.fill(0, 30, 9, By::Front(1));
+        let mut timed = TimedRanges::default();
+        timed.fill(10, 20, 5, DueCause::Front(0));
+        timed.fill(0, 30, 9, DueCause::Front(1));
         let times: Vec<_> = timed.within(5, 25).map(|(from, to, span)| (from, to, span.at_us)).collect();
         assert_eq!(times, [(5, 10, 9), (10, 20, 5), (20, 25, 9)]);
         assert_eq!(timed.take(12, 22), [(8, 5), (2, 9)]);

@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 use super::due::HORIZON_US;
 use super::faults::AFTERMATH_US;
 use super::words::ReadRef;
-use super::{Found, ItemRef, Promise, Scene};
-use crate::history::event::{Outcome, Read, Way, Write};
+use super::{CheckContext, Guarantee, ItemRef, Violations};
+use crate::history::event::{Outcome, Read, ReadApi, Write};
 use crate::workload::item::Signal;
 
 /// Saturation limit of the 4-bit sent and acknowledged counters.
 const TIMES_MAX: u64 = 15;
 
 #[derive(Clone, Copy)]
-struct Sent {
+struct EchoWrite {
     invoked_us: u64,
     completed_us: u64,
     acknowledged: bool,
@@ -26,13 +26,13 @@ struct Sent {
 
 /// The echoes (deliberately identical log records) sent by one writer.
 #[derive(Default)]
-struct Book {
-    young: BTreeMap<u64, Vec<Sent>>,
+struct WriterEchoes {
+    young: BTreeMap<u64, Vec<EchoWrite>>,
     /// Echoes older than [`HORIZON_US`], sorted and packed as `number << 8 | acknowledged << 4 | sent`.
     old: Vec<u64>,
 }
 
-struct Short {
+struct Shortfall {
     read: ReadRef,
     faults: Vec<usize>,
     due: u32,
@@ -41,7 +41,7 @@ struct Short {
     since: Option<u32>,
 }
 
-struct High {
+struct Surplus {
     read: ReadRef,
     writer: u32,
     number: u64,
@@ -51,13 +51,13 @@ struct High {
 
 #[derive(Default)]
 pub(crate) struct Echoes {
-    books: BTreeMap<u32, Book>,
-    short: BTreeMap<(u32, u64), Short>,
-    high: Vec<High>,
+    books: BTreeMap<u32, WriterEchoes>,
+    short: BTreeMap<(u32, u64), Shortfall>,
+    high: Vec<Surplus>,
     told: std::collections::BTreeSet<(u32, u64)>,
 }
 
-impl Book {
+impl WriterEchoes {
     fn find(&self, number: u64) -> Result<usize, usize> {
         self.old.binary_search_by_key(&number, |packed| packed >> 8)
     }
@@ -87,7 +87,7 @@ impl Book {
     }
 
     /// Packs entries older than [`HORIZON_US`] into eight bytes each.
-    fn settle(&mut self, now_us: u64) {
+    fn compact_old(&mut self, now_us: u64) {
         while let Some(first) = self.young.first_entry()
             && first.get().iter().all(|sent| sent.completed_us + HORIZON_US < now_us)
         {
@@ -114,9 +114,9 @@ impl Echoes {
         let Some(number) = write.echo else { return };
         let book = self.books.entry(write.writer).or_default();
         let acknowledged = write.outcome == Outcome::Acknowledged;
-        let sent = Sent { invoked_us: write.invoked_us, completed_us: write.completed_us, acknowledged };
+        let sent = EchoWrite { invoked_us: write.invoked_us, completed_us: write.completed_us, acknowledged };
         book.young.entry(number).or_default().push(sent);
-        book.settle(write.completed_us);
+        book.compact_old(write.completed_us);
         for high in &mut self.high {
             if (high.writer, high.number) == (write.writer, number)
                 && sent.invoked_us <= high.read.completed_us
@@ -127,8 +127,8 @@ impl Echoes {
         self.high.retain(|high| high.shown > high.sent);
     }
 
-    pub(crate) fn read(&mut self, read: &Read, scene: &Scene, found: &mut Found) {
-        if read.signal != Signal::Logs || read.way != Way::Search {
+    pub(crate) fn read(&mut self, read: &Read, scene: &CheckContext, found: &mut Violations) {
+        if read.signal != Signal::Logs || read.way != ReadApi::Search {
             return;
         }
         for (writer, echoes) in &read.echoes {
@@ -138,7 +138,7 @@ impl Echoes {
                 let known = self.high.iter().any(|high| (high.writer, high.number) == (*writer, *number));
                 if *shown > sent && !known {
                     let (read, writer, number) = (ReadRef::of(read), *writer, *number);
-                    self.high.push(High { read, writer, number, shown: *shown, sent });
+                    self.high.push(Surplus { read, writer, number, shown: *shown, sent });
                 }
             }
         }
@@ -147,7 +147,7 @@ impl Echoes {
         }
     }
 
-    fn due(&mut self, writer: u32, read: &Read, scene: &Scene, found: &mut Found) {
+    fn due(&mut self, writer: u32, read: &Read, scene: &CheckContext, found: &mut Violations) {
         let Some(book) = self.books.get(&writer) else { return };
         let shown: BTreeMap<u64, u32> = read.echoes.get(&writer).into_iter().flatten().copied().collect();
         for number in book.within(read.scope.from, read.scope.to) {
@@ -164,7 +164,7 @@ impl Echoes {
                 None if there < due && !self.told.contains(&key) => {
                     let faults = scene.faults.touching(read.invoked_us, read.completed_us, AFTERMATH_US);
                     let faults = faults.map(|(place, _)| place).collect();
-                    let short = Short { read: ReadRef::of(read), faults, due, shown: there, since: None };
+                    let short = Shortfall { read: ReadRef::of(read), faults, due, shown: there, since: None };
                     self.short.insert(key, short);
                 }
                 None => {}
@@ -176,11 +176,11 @@ impl Echoes {
         self.short.len()
     }
 
-    pub(crate) fn finish(self, whole: bool, scene: &Scene, found: &mut Found) {
+    pub(crate) fn finish(self, whole: bool, scene: &CheckContext, found: &mut Violations) {
         for ((writer, number), short) in self.short {
-            let (due, read) = (short.due, short.read.words(&scene.start));
+            let (due, read) = (short.due, short.read.describe(&scene.start));
             let left = short.since.unwrap_or(short.shown).max(short.shown);
-            let promise = if left == 0 { Promise::P1 } else { Promise::P3 };
+            let promise = if left == 0 { Guarantee::P1 } else { Guarantee::P3 };
             let what = format!(
                 "log record echo {number} of writer {writer} was acknowledged in {due} requests but appears \
                  {left} times since {read}"
@@ -188,12 +188,12 @@ impl Echoes {
             found.add(promise, short.read.completed_us, what, Some(item(writer, number)));
         }
         for high in self.high.into_iter().filter(|_| whole) {
-            let High { read, writer, number, shown, sent } = high;
-            let words = read.words(&scene.start);
+            let Surplus { read, writer, number, shown, sent } = high;
+            let words = read.describe(&scene.start);
             let what = format!(
                 "{words} shows the log record echo {number} of writer {writer} {shown} times; {sent} requests carry it"
             );
-            let promise = if sent == 0 { Promise::P2 } else { Promise::P3 };
+            let promise = if sent == 0 { Guarantee::P2 } else { Guarantee::P3 };
             found.add(promise, read.completed_us, what, Some(item(writer, number)));
         }
     }
@@ -203,19 +203,25 @@ fn item(writer: u32, sequence: u64) -> ItemRef {
     ItemRef { signal: Signal::Logs, writer, sequence }
 }
 
-fn hidden((writer, number): (u32, u64), short: &Short, again: &Read, scene: &Scene, found: &mut Found) {
+fn hidden(
+    (writer, number): (u32, u64),
+    short: &Shortfall,
+    again: &Read,
+    scene: &CheckContext,
+    found: &mut Violations,
+) {
     let what = format!(
         "{} claims to be complete but shows log record echo {number} of writer {writer} {} times instead of {}, \
          {}; {} shows all again",
-        short.read.words(&scene.start),
+        short.read.describe(&scene.start),
         short.shown,
         short.due,
-        scene.faults.words(&short.faults),
-        ReadRef::of(again).words(&scene.start)
+        scene.faults.describe(&short.faults),
+        ReadRef::of(again).describe(&scene.start)
     );
     let at_us = short.read.completed_us;
     if !short.faults.is_empty() {
-        found.add(Promise::P5, at_us, what.clone(), Some(item(writer, number)));
+        found.add(Guarantee::P5, at_us, what.clone(), Some(item(writer, number)));
     }
-    found.add(Promise::P4, at_us, what, Some(item(writer, number)));
+    found.add(Guarantee::P4, at_us, what, Some(item(writer, number)));
 }

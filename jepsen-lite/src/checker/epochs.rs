@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::words::seconds;
-use super::{Found, Promise};
+use super::{Guarantee, Violations};
 use crate::history::event::Sample;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct Node {
 }
 
 /// A value, with the node and time at which it was first observed.
-struct Seen<T> {
+struct Observation<T> {
     what: T,
     node: String,
     at_us: u64,
@@ -33,12 +33,12 @@ struct Seen<T> {
 pub(crate) struct Epochs {
     nodes: BTreeMap<String, Node>,
     /// First observed replica set, by shard and epoch.
-    sets: BTreeMap<(u32, u64), Seen<Vec<String>>>,
-    leaders: BTreeMap<u64, Seen<String>>,
+    sets: BTreeMap<(u32, u64), Observation<Vec<String>>>,
+    leaders: BTreeMap<u64, Observation<String>>,
 }
 
 impl Epochs {
-    pub(crate) fn sample(&mut self, sample: &Sample, found: &mut Found) {
+    pub(crate) fn sample(&mut self, sample: &Sample, found: &mut Violations) {
         let node = self.nodes.entry(sample.node.clone()).or_default();
         if node.boot != sample.boot {
             (node.boot, node.epochs) = (sample.boot, BTreeMap::new());
@@ -53,7 +53,7 @@ impl Epochs {
                     seconds(*at_us),
                     now.epoch
                 );
-                found.add(Promise::P6, sample.at_us, what, None);
+                found.add(Guarantee::P6, sample.at_us, what, None);
             }
             (*epoch, *at_us) = (now.epoch, sample.at_us);
             one_set(&mut self.sets, (*shard, now.epoch), &now.set, sample, found);
@@ -61,7 +61,7 @@ impl Epochs {
         self.term(sample, found);
     }
 
-    fn term(&mut self, sample: &Sample, found: &mut Found) {
+    fn term(&mut self, sample: &Sample, found: &mut Violations) {
         let (term, at_us) = (sample.term, sample.at_us);
         let Some(member) = &sample.seen_by else { return };
         let node = self.nodes.entry(sample.node.clone()).or_default();
@@ -73,11 +73,12 @@ impl Epochs {
                 seconds(at_us),
                 sample.node,
             );
-            found.add(Promise::P6, at_us, what, None);
+            found.add(Guarantee::P6, at_us, what, None);
         }
         let Some(leader) = &sample.leader else { return };
         let node = sample.node.clone();
-        let first = self.leaders.entry(term).or_insert_with(|| Seen { what: leader.clone(), node, at_us });
+        let first =
+            self.leaders.entry(term).or_insert_with(|| Observation { what: leader.clone(), node, at_us });
         if first.what != *leader {
             let what = format!(
                 "term {term} of the meta group is led by {} for {} at {}, and by {leader} for {} at {}",
@@ -87,23 +88,23 @@ impl Epochs {
                 sample.node,
                 seconds(at_us)
             );
-            found.add(Promise::P6, at_us, what, None);
+            found.add(Guarantee::P6, at_us, what, None);
         }
     }
 }
 
 /// Checks that all samples report the same replica set, in any order, for an epoch of a shard.
 fn one_set(
-    sets: &mut BTreeMap<(u32, u64), Seen<Vec<String>>>,
+    sets: &mut BTreeMap<(u32, u64), Observation<Vec<String>>>,
     (shard, epoch): (u32, u64),
     set: &[String],
     sample: &Sample,
-    found: &mut Found,
+    found: &mut Violations,
 ) {
     let mut set = set.to_vec();
     set.sort_unstable();
     let (node, at_us) = (sample.node.clone(), sample.at_us);
-    let first = sets.entry((shard, epoch)).or_insert_with(|| Seen { what: set.clone(), node, at_us });
+    let first = sets.entry((shard, epoch)).or_insert_with(|| Observation { what: set.clone(), node, at_us });
     if first.what != set {
         let what = format!(
             "epoch {epoch} of shard {shard} is {} for {} at {}, and {} for {} at {}",
@@ -114,6 +115,6 @@ fn one_set(
             sample.node,
             seconds(at_us)
         );
-        found.add(Promise::P6, at_us, what, None);
+        found.add(Guarantee::P6, at_us, what, None);
     }
 }

@@ -21,7 +21,7 @@ impl Fault {
         self.began.at_us <= to_us && !gone
     }
 
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         let FaultBegan { kind, what, at_us, .. } = &self.began;
         let until = self.ended_us.map_or("on".to_owned(), |ended| format!("to {}", seconds(ended)));
         format!("{kind} ({what}, {} {until})", seconds(*at_us))
@@ -64,9 +64,9 @@ impl Faults {
     }
 
     /// Describes the faults at the given indexes, for example `under partition (...)`.
-    pub(crate) fn words(&self, places: &[usize]) -> String {
+    pub(crate) fn describe(&self, places: &[usize]) -> String {
         let named: Vec<String> =
-            places.iter().filter_map(|place| self.all.get(*place)).map(Fault::words).collect();
+            places.iter().filter_map(|place| self.all.get(*place)).map(Fault::describe).collect();
         match named.len() {
             0 => "with no active fault".to_owned(),
             1..=3 => format!("under {}", named.join(", ")),

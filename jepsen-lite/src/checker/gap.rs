@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::p1_durable::since;
 use super::words::{ReadRef, items};
-use super::{ItemRef, Scene};
+use super::{CheckContext, ItemRef};
 use crate::history::ranges::Ranges;
 
 /// Maximum number of writers listed in a violation message.
@@ -26,12 +26,12 @@ pub(crate) struct Gap {
 
 impl Gap {
     /// Whether the response should have been marked partial.
-    pub(crate) fn is_unsaid(&self) -> bool {
+    pub(crate) fn should_be_partial(&self) -> bool {
         self.shown_before || !self.faults.is_empty()
     }
 
     /// Describes the read and the missing items in `which`.
-    pub(crate) fn words(&self, which: &BTreeMap<u32, Ranges>, scene: &Scene) -> String {
+    pub(crate) fn describe(&self, which: &BTreeMap<u32, Ranges>, scene: &CheckContext) -> String {
         let signal = self.read.signal;
         let mut named: Vec<String> = Vec::new();
         for (writer, ranges) in which.iter().take(WRITERS_MAX) {
@@ -42,7 +42,11 @@ impl Gap {
         if which.len() > WRITERS_MAX {
             named.push(format!("and items of {} more writers", which.len() - WRITERS_MAX));
         }
-        format!("{} claims to be complete but is missing {}", self.read.words(&scene.start), named.join("; "))
+        format!(
+            "{} claims to be complete but is missing {}",
+            self.read.describe(&scene.start),
+            named.join("; ")
+        )
     }
 
     /// Returns the first item in `which`.

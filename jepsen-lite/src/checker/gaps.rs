@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use super::due::Ledger;
 use super::faults::AFTERMATH_US;
 use super::gap::Gap;
-use super::p1_durable::Lost;
+use super::p1_durable::LostItems;
 use super::words::ReadRef;
-use super::{Found, Scene, p4_visible, p5_complete};
+use super::{CheckContext, Violations, p4_visible, p5_complete};
 use crate::history::event::Read;
 use crate::history::ranges::Ranges;
 use crate::workload::item::Signal;
@@ -40,7 +40,7 @@ pub(crate) struct Gaps {
 
 impl Gaps {
     /// Checks a read for missing items. Call before recording the read in the ledger.
-    pub(crate) fn read(&mut self, read: &Read, scene: &Scene) {
+    pub(crate) fn read(&mut self, read: &Read, scene: &CheckContext) {
         self.again(read);
         if read.partial {
             return;
@@ -78,7 +78,7 @@ impl Gaps {
             let of_kind =
                 if shown_before { lacks.intersect(&state.shown) } else { lacks.subtract(&state.shown) };
             let reported = self.reported.entry(key).or_default();
-            let before = if gap.is_unsaid() { &mut reported.unsaid } else { &mut reported.late };
+            let before = if gap.should_be_partial() { &mut reported.unsaid } else { &mut reported.late };
             let new = of_kind.subtract(before);
             if new.is_empty() {
                 continue;
@@ -127,11 +127,11 @@ impl Gaps {
     }
 
     /// Describes the most recent read with missing items.
-    pub(crate) fn newest(&self, scene: &Scene) -> Option<String> {
-        self.gaps.last().map(|gap| gap.words(&gap.missing, scene))
+    pub(crate) fn newest(&self, scene: &CheckContext) -> Option<String> {
+        self.gaps.last().map(|gap| gap.describe(&gap.missing, scene))
     }
 
-    pub(crate) fn finish(self, lost: &Lost, scene: &Scene, found: &mut Found) {
+    pub(crate) fn finish(self, lost: &LostItems, scene: &CheckContext, found: &mut Violations) {
         for mut gap in self.gaps {
             for (writer, missing) in &mut gap.missing {
                 // Items that were never sent are reported by P2.

@@ -32,10 +32,10 @@ use self::echoes::Echoes;
 use self::epochs::Epochs;
 use self::faults::Faults;
 use self::gaps::Gaps;
-use self::p1_durable::Durable;
+use self::p1_durable::DurabilityChecker;
 use self::p2_phantoms::Phantoms;
-use self::p3_exact::Exact;
-use self::p5_complete::Healed;
+use self::p3_exact::CountChecker;
+use self::p5_complete::RecoveryChecker;
 use self::p6_history::{Finding, P6};
 use self::p7_moves::Moves;
 use self::p9_overload::Overload;
@@ -45,7 +45,7 @@ use crate::workload::item::Signal;
 
 /// The guarantees listed in `docs/fault-injection.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Promise {
+pub enum Guarantee {
     P1,
     P2,
     P3,
@@ -58,18 +58,18 @@ pub enum Promise {
     P10,
 }
 
-impl Promise {
-    pub const ALL: [Promise; 10] = [
-        Promise::P1,
-        Promise::P2,
-        Promise::P3,
-        Promise::P4,
-        Promise::P5,
-        Promise::P6,
-        Promise::P7,
-        Promise::P8,
-        Promise::P9,
-        Promise::P10,
+impl Guarantee {
+    pub const ALL: [Guarantee; 10] = [
+        Guarantee::P1,
+        Guarantee::P2,
+        Guarantee::P3,
+        Guarantee::P4,
+        Guarantee::P5,
+        Guarantee::P6,
+        Guarantee::P7,
+        Guarantee::P8,
+        Guarantee::P9,
+        Guarantee::P10,
     ];
 
     /// Returns the guarantee's identifier, `P1` to `P10`.
@@ -80,21 +80,21 @@ impl Promise {
 
     pub fn name(self) -> &'static str {
         match self {
-            Promise::P1 => "P1 durability",
-            Promise::P2 => "P2 no phantoms",
-            Promise::P3 => "P3 exact counts",
-            Promise::P4 => "P4 visibility",
-            Promise::P5 => "P5 partial results are flagged",
-            Promise::P6 => "P6 linearizable metadata",
-            Promise::P7 => "P7 transparent moves",
-            Promise::P8 => "P8 safe input handling",
-            Promise::P9 => "P9 backpressure",
-            Promise::P10 => "P10 leaderless data path",
+            Guarantee::P1 => "P1 durability",
+            Guarantee::P2 => "P2 no phantoms",
+            Guarantee::P3 => "P3 exact counts",
+            Guarantee::P4 => "P4 visibility",
+            Guarantee::P5 => "P5 partial results are flagged",
+            Guarantee::P6 => "P6 linearizable metadata",
+            Guarantee::P7 => "P7 transparent moves",
+            Guarantee::P8 => "P8 safe input handling",
+            Guarantee::P9 => "P9 backpressure",
+            Guarantee::P10 => "P10 leaderless data path",
         }
     }
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for Guarantee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
@@ -111,7 +111,7 @@ pub struct ItemRef {
 /// A violation of a guarantee, proven by the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    pub promise: Promise,
+    pub promise: Guarantee,
     /// When the violation was observed, in microseconds since the start of the run.
     pub at_us: u64,
     pub what: String,
@@ -123,13 +123,13 @@ const KEPT_MAX: u64 = 200;
 
 /// Collects violations.
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct Violations {
     kept: Vec<Violation>,
-    counts: BTreeMap<Promise, u64>,
+    counts: BTreeMap<Guarantee, u64>,
 }
 
-impl Found {
-    pub(crate) fn add(&mut self, promise: Promise, at_us: u64, what: String, item: Option<ItemRef>) {
+impl Violations {
+    pub(crate) fn add(&mut self, promise: Guarantee, at_us: u64, what: String, item: Option<ItemRef>) {
         let count = self.counts.entry(promise).or_default();
         *count += 1;
         if *count <= KEPT_MAX {
@@ -150,7 +150,7 @@ impl Found {
 }
 
 /// State of the run so far, shared by all checkers.
-pub(crate) struct Scene {
+pub(crate) struct CheckContext {
     pub(crate) start: Start,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
@@ -160,14 +160,14 @@ pub(crate) struct Scene {
 
 /// All checkers of a run.
 pub struct Checkers {
-    scene: Scene,
-    found: Found,
-    durable: Durable,
+    scene: CheckContext,
+    found: Violations,
+    durable: DurabilityChecker,
     phantoms: Phantoms,
-    exact: Exact,
+    exact: CountChecker,
     echoes: Echoes,
     gaps: Gaps,
-    healed: Healed,
+    healed: RecoveryChecker,
     epochs: Epochs,
     registers: P6,
     moves: Moves,
@@ -179,7 +179,7 @@ pub struct Checkers {
 
 /// Statistics that the checkers collect in addition to violations.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Proof {
+pub(crate) struct CheckStats {
     pub(crate) lost: u64,
     /// Number of acknowledged items that no final read covers.
     pub(crate) uncovered: u64,
@@ -194,7 +194,7 @@ pub(crate) struct Proof {
 
 impl Checkers {
     pub fn new(start: &Start) -> Self {
-        let scene = Scene {
+        let scene = CheckContext {
             start: start.clone(),
             ledger: Ledger::default(),
             faults: Faults::default(),
@@ -202,13 +202,13 @@ impl Checkers {
         };
         Checkers {
             scene,
-            found: Found::default(),
-            durable: Durable::default(),
+            found: Violations::default(),
+            durable: DurabilityChecker::default(),
             phantoms: Phantoms::default(),
-            exact: Exact::default(),
+            exact: CountChecker::default(),
             echoes: Echoes::default(),
             gaps: Gaps::default(),
-            healed: Healed::default(),
+            healed: RecoveryChecker::default(),
             epochs: Epochs::default(),
             registers: P6::default(),
             moves: Moves::default(),
@@ -246,10 +246,10 @@ impl Checkers {
             Event::Breach(Breach { at_us, rule, what }) => {
                 let promise = match rule.as_str() {
                     // Data skipped by a cursor still exists on other replicas, but reads miss it.
-                    "T1" => Promise::P4,
+                    "T1" => Guarantee::P4,
                     // Reads return rows that do not exist.
-                    "A1" => Promise::P2,
-                    _ => Promise::P1,
+                    "A1" => Guarantee::P2,
+                    _ => Guarantee::P1,
                 };
                 found.add(promise, *at_us, format!("{what}, violating protocol rule {rule}"), None);
             }
@@ -306,7 +306,7 @@ impl Checkers {
         self.conclude().0
     }
 
-    pub(crate) fn conclude(self) -> (Vec<Violation>, Proof) {
+    pub(crate) fn conclude(self) -> (Vec<Violation>, CheckStats) {
         let Checkers { mut scene, mut found, .. } = self;
         let lost = self.durable.finish(&scene, self.now_us, &mut found);
         self.phantoms.finish(self.whole, &scene, &mut found);
@@ -316,13 +316,13 @@ impl Checkers {
         self.healed.finish(&scene, &mut found);
         let registers = self.registers.finish();
         for Finding { at_us, what } in registers.findings {
-            found.add(Promise::P6, at_us, what, None);
+            found.add(Guarantee::P6, at_us, what, None);
         }
         let compared = self.moves.compared;
         self.moves.finish(&scene, &mut found);
         self.overload.finish(&mut found);
         let without_leader = self.leaderless.finish(&scene, &mut found);
-        let proof = Proof {
+        let proof = CheckStats {
             lost: lost.items,
             uncovered: lost.uncovered,
             visibility: std::mem::take(&mut scene.ledger.visibility),

@@ -7,7 +7,7 @@
 
 use super::faults::AFTERMATH_US;
 use super::words::seconds;
-use super::{Found, Promise, Scene};
+use super::{CheckContext, Guarantee, Violations};
 use crate::history::event::{Event, Outcome};
 use crate::history::evidence::LEADERLESS;
 use crate::nemesis::fault::FaultKind;
@@ -120,7 +120,7 @@ impl Leaderless {
         count(&mut loss.seconds[place], done && inside);
     }
 
-    pub(crate) fn finish(self, scene: &Scene, found: &mut Found) -> WithoutLeader {
+    pub(crate) fn finish(self, scene: &CheckContext, found: &mut Violations) -> WithoutLeader {
         let mut proven = WithoutLeader::default();
         for loss in self.losses.iter().filter(|loss| loss.proven) {
             for (from, to) in quiet(loss, scene) {
@@ -139,11 +139,11 @@ impl Leaderless {
                 };
                 if let Some((from, sum)) = no_write {
                     let what = format!("{}, none of {} writes was acknowledged", within(from), sum.writes);
-                    found.add(Promise::P10, at(from + WINDOW), what, None);
+                    found.add(Guarantee::P10, at(from + WINDOW), what, None);
                 }
                 if let Some((from, sum)) = no_read {
                     let what = format!("{}, none of {} reads was complete", within(from), sum.reads);
-                    found.add(Promise::P10, at(from + WINDOW), what, None);
+                    found.add(Guarantee::P10, at(from + WINDOW), what, None);
                 }
             }
         }
@@ -152,7 +152,7 @@ impl Leaderless {
 }
 
 /// Returns the intervals with no other active fault, in whole seconds since the quorum loss began.
-fn quiet(loss: &Loss, scene: &Scene) -> Vec<(usize, usize)> {
+fn quiet(loss: &Loss, scene: &CheckContext) -> Vec<(usize, usize)> {
     let Some(ended_us) = loss.ended_us else { return Vec::new() };
     let seconds = (ended_us.saturating_sub(loss.began_us + TAIL_US) / 1_000_000) as usize;
     let mut stretches = Vec::new();

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use super::due::{By, Ledger, WriterState, asked, due_to};
+use super::due::{DueCause, Ledger, WriterState, due_to, requested_ranges};
 use super::words::{front, items, seconds};
-use super::{Found, ItemRef, Promise, Scene};
+use super::{CheckContext, Guarantee, ItemRef, Violations};
 use crate::history::event::{Outcome, Read, Start, Write};
 use crate::history::ranges::Ranges;
 use crate::workload::item::Signal;
@@ -19,7 +19,7 @@ use crate::workload::item::Signal;
 const NAMED_MAX: usize = 3;
 
 #[derive(Default)]
-struct Last {
+struct FinalReads {
     /// Items that a complete final read was required to return.
     covered: Ranges,
     seen: Ranges,
@@ -29,23 +29,23 @@ struct Last {
 }
 
 #[derive(Default)]
-pub(crate) struct Durable {
+pub(crate) struct DurabilityChecker {
     /// Deadline by which the cluster must have recovered.
     healed_us: Option<u64>,
-    last: BTreeMap<(Signal, u32), Last>,
+    last: BTreeMap<(Signal, u32), FinalReads>,
 }
 
 /// Acknowledged items missing from the final reads.
 #[derive(Default)]
-pub(crate) struct Lost {
+pub(crate) struct LostItems {
     pub(crate) ranges: BTreeMap<(Signal, u32), Ranges>,
     pub(crate) items: u64,
     /// Number of acknowledged items that no final read covers.
     pub(crate) uncovered: u64,
 }
 
-impl Durable {
-    pub(crate) fn write(&mut self, write: &Write, scene: &Scene, found: &mut Found) {
+impl DurabilityChecker {
+    pub(crate) fn write(&mut self, write: &Write, scene: &CheckContext, found: &mut Violations) {
         if write.outcome != Outcome::Rejected {
             return;
         }
@@ -58,10 +58,10 @@ impl Durable {
             write.why.as_deref().unwrap_or("no reason given")
         );
         let item = ItemRef { signal: write.signal, writer: write.writer, sequence: write.from };
-        found.add(Promise::P1, write.completed_us, what, Some(item));
+        found.add(Guarantee::P1, write.completed_us, what, Some(item));
     }
 
-    pub(crate) fn healing(&mut self, at_us: u64, scene: &Scene) {
+    pub(crate) fn healing(&mut self, at_us: u64, scene: &CheckContext) {
         self.healed_us = Some(at_us.saturating_add(scene.start.recover_us_max));
     }
 
@@ -79,7 +79,7 @@ impl Durable {
                 true => (&mut last.asked, &mut last.shown),
                 false => (&mut last.covered, &mut last.seen),
             };
-            for (from, to) in asked(read) {
+            for (from, to) in requested_ranges(read) {
                 due_to(read, state, from, to).for_each(|(from, to, _)| covered.insert(from, to));
             }
             let seen = read.seen.get(&writer).map_or(&[][..], Vec::as_slice);
@@ -87,9 +87,9 @@ impl Durable {
         }
     }
 
-    pub(crate) fn finish(self, scene: &Scene, at_us: u64, found: &mut Found) -> Lost {
-        let mut result = Lost::default();
-        let nothing = Last::default();
+    pub(crate) fn finish(self, scene: &CheckContext, at_us: u64, found: &mut Violations) -> LostItems {
+        let mut result = LostItems::default();
+        let nothing = FinalReads::default();
         for (key, state) in &scene.ledger.writers {
             let last = self.last.get(key).unwrap_or(&nothing);
             let uncovered = state.acknowledged.subtract(&last.covered);
@@ -107,7 +107,7 @@ impl Durable {
                 let Some((first, _)) = ranges.iter().next() else { continue };
                 let how = how.replace("{}", &since(state, &ranges, &scene.start));
                 let what = format!("{} {how}", items(signal, writer, &ranges));
-                found.add(Promise::P1, at_us, what, Some(ItemRef { signal, writer, sequence: first }));
+                found.add(Guarantee::P1, at_us, what, Some(ItemRef { signal, writer, sequence: first }));
                 result.items += ranges.count();
                 let all: &mut Ranges = result.ranges.entry(*key).or_default();
                 ranges.iter().for_each(|(from, to)| all.insert(from, to));
@@ -124,9 +124,9 @@ pub(crate) fn since(state: &WriterState, ranges: &Ranges, start: &Start) -> Stri
     for (_, _, span) in spans {
         let at = seconds(span.at_us);
         let one = match span.by {
-            By::Front(place) => format!("acknowledged at {at} by {}", front(start, place)),
-            By::Shown(session) => format!("shown to session {session} at {at}"),
-            By::Several => format!("acknowledged or shown until {at}"),
+            DueCause::Front(place) => format!("acknowledged at {at} by {}", front(start, place)),
+            DueCause::Shown(session) => format!("shown to session {session} at {at}"),
+            DueCause::Several => format!("acknowledged or shown until {at}"),
         };
         if !named.contains(&one) {
             if named.len() == NAMED_MAX {

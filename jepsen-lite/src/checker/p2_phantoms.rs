@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use super::due::asked;
+use super::due::requested_ranges;
 use super::words::{ReadRef, items};
-use super::{Found, ItemRef, Promise, Scene};
+use super::{CheckContext, Guarantee, ItemRef, Violations};
 use crate::history::event::{Read, Write};
 use crate::history::ranges::{Ranges, lacking};
 use crate::workload::item::Signal;
@@ -19,18 +19,18 @@ use crate::workload::item::Signal;
 const AHEAD_MAX: usize = 10_000;
 
 /// Items returned by a read before any write of them was recorded.
-struct Ahead {
+struct UnmatchedRead {
     ranges: Ranges,
     read: ReadRef,
 }
 
 #[derive(Default)]
 pub(crate) struct Phantoms {
-    ahead: BTreeMap<(Signal, u32), Vec<Ahead>>,
+    ahead: BTreeMap<(Signal, u32), Vec<UnmatchedRead>>,
 }
 
 impl Phantoms {
-    pub(crate) fn write(&mut self, write: &Write, scene: &Scene, found: &mut Found) {
+    pub(crate) fn write(&mut self, write: &Write, scene: &CheckContext, found: &mut Violations) {
         let key = (write.signal, write.writer);
         let Some(waiting) = self.ahead.get_mut(&key) else { return };
         for ahead in waiting.iter_mut() {
@@ -49,17 +49,17 @@ impl Phantoms {
         }
     }
 
-    pub(crate) fn read(&mut self, read: &Read, scene: &Scene, found: &mut Found) {
+    pub(crate) fn read(&mut self, read: &Read, scene: &CheckContext, found: &mut Violations) {
         if read.strange_count > 0 || !read.strange.is_empty() {
             let count = read.strange_count.max(read.strange.len() as u32);
             let what = format!(
                 "{} shows {count} items that no client sent: {}",
-                ReadRef::of(read).words(&scene.start),
+                ReadRef::of(read).describe(&scene.start),
                 read.strange.join("; ")
             );
-            found.add(Promise::P2, read.completed_us, what, None);
+            found.add(Guarantee::P2, read.completed_us, what, None);
         }
-        let asked: Ranges = asked(read).into_iter().collect();
+        let asked: Ranges = requested_ranges(read).into_iter().collect();
         for (writer, seen) in &read.seen {
             let key = (read.signal, *writer);
             let seen: Ranges = seen.iter().copied().collect();
@@ -72,7 +72,7 @@ impl Phantoms {
         }
     }
 
-    fn unknown(&mut self, key: (Signal, u32), seen: &Ranges, read: &Read, scene: &Scene) {
+    fn unknown(&mut self, key: (Signal, u32), seen: &Ranges, read: &Read, scene: &CheckContext) {
         let mut unknown = Ranges::new();
         match scene.ledger.writers.get(&key) {
             Some(state) => {
@@ -92,13 +92,13 @@ impl Phantoms {
             unknown = unknown.subtract(&ahead.ranges);
         }
         if !unknown.is_empty() && waiting.len() < AHEAD_MAX {
-            waiting.push(Ahead { ranges: unknown, read: ReadRef::of(read) });
+            waiting.push(UnmatchedRead { ranges: unknown, read: ReadRef::of(read) });
         }
     }
 
     /// Reports items that were read but never sent. Skipped for a truncated history, which lacks in-flight
     /// writes.
-    pub(crate) fn finish(self, whole: bool, scene: &Scene, found: &mut Found) {
+    pub(crate) fn finish(self, whole: bool, scene: &CheckContext, found: &mut Violations) {
         if !whole {
             return;
         }
@@ -120,10 +120,10 @@ fn report(
     ranges: &Ranges,
     read: &ReadRef,
     why: &str,
-    scene: &Scene,
-    found: &mut Found,
+    scene: &CheckContext,
+    found: &mut Violations,
 ) {
-    let what = format!("{} shows {}, {why}", read.words(&scene.start), items(signal, writer, ranges));
+    let what = format!("{} shows {}, {why}", read.describe(&scene.start), items(signal, writer, ranges));
     let first = ranges.iter().next().map(|(sequence, _)| ItemRef { signal, writer, sequence });
-    found.add(Promise::P2, read.completed_us, what, first);
+    found.add(Guarantee::P2, read.completed_us, what, first);
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::due::HORIZON_US;
 use super::words::{ReadRef, front, items, seconds};
-use super::{Found, ItemRef, Promise, Scene};
+use super::{CheckContext, Guarantee, ItemRef, Violations};
 use crate::history::event::{Count, CountOf, Read, Write};
 use crate::history::ranges::{Ranges, lacking, slots_within};
 use crate::workload::item::Signal;
@@ -28,21 +28,21 @@ fn counted(of: CountOf) -> (Signal, &'static [u64]) {
 }
 
 /// A count that exceeds the recorded writes. In-flight writes may still explain it.
-struct High {
+struct ExcessCount {
     count: Count,
     /// Number of counted items that no recorded write explains.
     excess: u64,
 }
 
 #[derive(Default)]
-pub(crate) struct Exact {
+pub(crate) struct CountChecker {
     told: BTreeMap<(Signal, u32), Ranges>,
-    high: VecDeque<High>,
+    high: VecDeque<ExcessCount>,
 }
 
-impl Exact {
+impl CountChecker {
     /// Credits a write against counts that were too high. Call before recording the write in the ledger.
-    pub(crate) fn write(&mut self, write: &Write, scene: &Scene, found: &mut Found) {
+    pub(crate) fn write(&mut self, write: &Write, scene: &CheckContext, found: &mut Violations) {
         if self.high.is_empty() {
             return;
         }
@@ -69,7 +69,7 @@ impl Exact {
         }
     }
 
-    pub(crate) fn read(&mut self, read: &Read, scene: &Scene, found: &mut Found) {
+    pub(crate) fn read(&mut self, read: &Read, scene: &CheckContext, found: &mut Violations) {
         let mut twice: BTreeMap<u32, (Ranges, u32)> = BTreeMap::new();
         for (writer, sequence, times) in read.repeated.iter().filter(|(_, _, times)| *times > 1) {
             let told = self.told.entry((read.signal, *writer)).or_default();
@@ -81,16 +81,16 @@ impl Exact {
             }
         }
         for (writer, (ranges, most)) in twice {
-            let read_words = ReadRef::of(read).words(&scene.start);
+            let read_words = ReadRef::of(read).describe(&scene.start);
             let named = items(read.signal, writer, &ranges);
             let what = format!("{read_words} shows {named} more than once, up to {most} times");
             let first = ranges.iter().next();
             let item = first.map(|(sequence, _)| ItemRef { signal: read.signal, writer, sequence });
-            found.add(Promise::P3, read.completed_us, what, item);
+            found.add(Guarantee::P3, read.completed_us, what, item);
         }
     }
 
-    pub(crate) fn count(&mut self, count: &Count, scene: &Scene, found: &mut Found) {
+    pub(crate) fn count(&mut self, count: &Count, scene: &CheckContext, found: &mut Violations) {
         let (signal, slots) = counted(count.of);
         let scope = &count.scope;
         let (mut least, mut most) = (0, 0);
@@ -104,28 +104,28 @@ impl Exact {
             }
         }
         if count.total > most {
-            self.high.push_back(High { count: count.clone(), excess: count.total - most });
+            self.high.push_back(ExcessCount { count: count.clone(), excess: count.total - most });
         }
         if count.total < least && !count.partial {
             let what = format!("{}; expected at least {least}", words(count, scene));
-            found.add(Promise::P3, count.completed_us, what, None);
+            found.add(Guarantee::P3, count.completed_us, what, None);
         }
     }
 
-    pub(crate) fn finish(self, whole: bool, scene: &Scene, found: &mut Found) {
+    pub(crate) fn finish(self, whole: bool, scene: &CheckContext, found: &mut Violations) {
         if whole {
             self.high.iter().for_each(|high| too_many(high, scene, found));
         }
     }
 }
 
-fn too_many(high: &High, scene: &Scene, found: &mut Found) {
+fn too_many(high: &ExcessCount, scene: &CheckContext, found: &mut Violations) {
     let count = &high.count;
     let what = format!("{}; that is {} more than were sent", words(count, scene), high.excess);
-    found.add(Promise::P3, count.completed_us, what, None);
+    found.add(Guarantee::P3, count.completed_us, what, None);
 }
 
-fn words(count: &Count, scene: &Scene) -> String {
+fn words(count: &Count, scene: &CheckContext) -> String {
     let of = match count.of {
         CountOf::Sums => "delta sums",
         CountOf::Histograms => "histograms",

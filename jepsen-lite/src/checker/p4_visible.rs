@@ -6,21 +6,21 @@
 //! `set-full` checker and on Elle's monotonic reads.
 
 use super::gap::Gap;
-use super::{Found, Promise, Scene};
+use super::{CheckContext, Guarantee, Violations};
 
-pub(crate) fn judge(gap: &Gap, scene: &Scene, found: &mut Found) {
+pub(crate) fn judge(gap: &Gap, scene: &CheckContext, found: &mut Violations) {
     if !gap.again.is_empty() {
-        let again = gap.again_by.as_ref().map(|read| read.words(&scene.start)).unwrap_or_default();
-        let what = format!("{}; {again} shows them", gap.words(&gap.again, scene));
-        found.add(Promise::P4, gap.read.completed_us, what, gap.first(&gap.again));
+        let again = gap.again_by.as_ref().map(|read| read.describe(&scene.start)).unwrap_or_default();
+        let what = format!("{}; {again} shows them", gap.describe(&gap.again, scene));
+        found.add(Guarantee::P4, gap.read.completed_us, what, gap.first(&gap.again));
     }
     if !gap.missing.is_empty() {
-        let what = format!("{}; no later read shows them", gap.words(&gap.missing, scene));
-        found.add(Promise::P4, gap.read.completed_us, what, gap.first(&gap.missing));
+        let what = format!("{}; no later read shows them", gap.describe(&gap.missing, scene));
+        found.add(Guarantee::P4, gap.read.completed_us, what, gap.first(&gap.missing));
     }
 }
 
-pub(crate) fn more(count: u64, found: &mut Found) {
+pub(crate) fn more(count: u64, found: &mut Violations) {
     let what = format!("{count} more reads claim to be complete but are missing items");
-    found.add(Promise::P4, 0, what, None);
+    found.add(Guarantee::P4, 0, what, None);
 }

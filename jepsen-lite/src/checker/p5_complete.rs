@@ -7,25 +7,25 @@
 
 use super::gap::Gap;
 use super::words::{front, seconds};
-use super::{Found, Promise, Scene};
+use super::{CheckContext, Guarantee, Violations};
 use crate::history::event::{Count, Event, Read};
 
-pub(crate) fn judge(gap: &Gap, scene: &Scene, found: &mut Found) {
-    if gap.again.is_empty() || !gap.is_unsaid() {
+pub(crate) fn judge(gap: &Gap, scene: &CheckContext, found: &mut Violations) {
+    if gap.again.is_empty() || !gap.should_be_partial() {
         return;
     }
-    let again = gap.again_by.as_ref().map(|read| read.words(&scene.start)).unwrap_or_default();
+    let again = gap.again_by.as_ref().map(|read| read.describe(&scene.start)).unwrap_or_default();
     let what = format!(
         "{}, {}; the items existed: {again} shows them",
-        gap.words(&gap.again, scene),
-        scene.faults.words(&gap.faults)
+        gap.describe(&gap.again, scene),
+        scene.faults.describe(&gap.faults)
     );
-    found.add(Promise::P5, gap.read.completed_us, what, gap.first(&gap.again));
+    found.add(Guarantee::P5, gap.read.completed_us, what, gap.first(&gap.again));
 }
 
 /// Detects partial responses after the recovery deadline.
 #[derive(Default)]
-pub(crate) struct Healed {
+pub(crate) struct RecoveryChecker {
     /// Recovery deadline, after which no response may be partial.
     since_us: Option<u64>,
     /// Number of partial responses after the recovery deadline.
@@ -33,8 +33,8 @@ pub(crate) struct Healed {
     first: Option<(u64, String)>,
 }
 
-impl Healed {
-    pub(crate) fn event(&mut self, event: &Event, scene: &Scene) {
+impl RecoveryChecker {
+    pub(crate) fn event(&mut self, event: &Event, scene: &CheckContext) {
         let (what, invoked_us, completed_us, place) = match event {
             Event::Healing(moment) => {
                 self.since_us = Some(moment.at_us.saturating_add(scene.start.recover_us_max));
@@ -64,11 +64,11 @@ impl Healed {
         }
     }
 
-    pub(crate) fn finish(self, scene: &Scene, found: &mut Found) {
+    pub(crate) fn finish(self, scene: &CheckContext, found: &mut Violations) {
         let Some((at_us, first)) = self.first else { return };
         let bound = seconds(scene.start.recover_us_max);
         let what =
             format!("{first} is partial, more than {bound} after healing; {} such responses", self.partial);
-        found.add(Promise::P5, at_us, what, None);
+        found.add(Guarantee::P5, at_us, what, None);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::linearizable::{self, Answer};
+use super::linearizable::{self, Linearizability};
 use super::log_order::LogOrder;
 use super::log_values;
 use crate::history::event::{Event, MetaOp};
@@ -12,7 +12,7 @@ use crate::history::event::{Event, MetaOp};
 /// Maximum search states per register, a few seconds of work.
 const STATES_MAX: u64 = 20_000_000;
 /// Maximum number of log index violations reported individually. The rest are counted.
-const TOLD_MAX: usize = 10;
+const REPORTED_MAX: usize = 10;
 
 /// A violation of metadata linearizability (P6).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl P6 {
     pub fn event(&mut self, event: &Event) {
         let Event::Meta(operation) = event else { return };
         if let Some(what) = self.order.operation(operation) {
-            if self.findings.len() < TOLD_MAX {
+            if self.findings.len() < REPORTED_MAX {
                 self.findings.push(Finding { at_us: operation.completed_us, what });
             } else {
                 self.untold += 1;
@@ -71,12 +71,12 @@ impl P6 {
                 result.findings.push(Finding { at_us, what: format!("register {key}: {what}") });
             }
             match linearizable::check(&operations, STATES_MAX) {
-                Answer::Linearizable => {}
-                Answer::Not(found) => {
+                Linearizability::Linearizable => {}
+                Linearizability::Not(found) => {
                     let at_us = found.last.completed_us;
                     result.findings.push(Finding { at_us, what: found.to_string() });
                 }
-                Answer::Undecided(why) => result.undecided.push(format!("register {key}: {why}")),
+                Linearizability::Undecided(why) => result.undecided.push(format!("register {key}: {why}")),
             }
         }
         result

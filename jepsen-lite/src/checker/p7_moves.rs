@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::words::{ReadRef, seconds};
-use super::{Found, Promise, Scene};
-use crate::history::event::{Outcome, Read, Sample, Way, Write};
+use super::{CheckContext, Guarantee, Violations};
+use crate::history::event::{Outcome, Read, ReadApi, Sample, Write};
 use crate::workload::item::Signal;
 
 /// Longest write stall allowed during a shard move when no fault explains it.
@@ -19,9 +19,9 @@ pub(crate) const GAP_US: u64 = 5_000_000;
 /// Maximum number of read digests kept for comparison. The oldest are evicted first.
 const KEPT_MAX: usize = 200_000;
 
-type Key = (Signal, Way, (u32, u32), (u64, u64));
+type Key = (Signal, ReadApi, (u32, u32), (u64, u64));
 
-struct Shown {
+struct ReadDigest {
     /// Hash of the identities and multiplicities of the returned items.
     items: u64,
     digest: u64,
@@ -37,7 +37,7 @@ struct Ingest {
 
 #[derive(Default)]
 pub(crate) struct Moves {
-    kept: BTreeMap<Key, Shown>,
+    kept: BTreeMap<Key, ReadDigest>,
     order: VecDeque<Key>,
     ingest: BTreeMap<Signal, Ingest>,
     /// Recent times at which a shard move was observed, in seconds.
@@ -47,7 +47,7 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    pub(crate) fn read(&mut self, read: &Read, scene: &Scene, found: &mut Found) {
+    pub(crate) fn read(&mut self, read: &Read, scene: &CheckContext, found: &mut Violations) {
         if read.partial || read.strange_count > 0 || read.digest == 0 {
             return;
         }
@@ -56,7 +56,7 @@ impl Moves {
         let items = hasher.finish();
         let scope = &read.scope;
         let key = (read.signal, read.way, (scope.writers.start, scope.writers.end), (scope.from, scope.to));
-        let shown = Shown { items, digest: read.digest, read: ReadRef::of(read) };
+        let shown = ReadDigest { items, digest: read.digest, read: ReadRef::of(read) };
         let Some(before) = self.kept.get_mut(&key) else {
             self.kept.insert(key, shown);
             self.order.push_back(key);
@@ -72,15 +72,15 @@ impl Moves {
             if before.digest != read.digest {
                 let what = format!(
                     "{} and {} show the same {} of writers {}..{} and sequences {}..{}, with different content",
-                    before.read.words(&scene.start),
-                    shown.read.words(&scene.start),
+                    before.read.describe(&scene.start),
+                    shown.read.describe(&scene.start),
                     read.signal.name(),
                     scope.writers.start,
                     scope.writers.end,
                     scope.from,
                     scope.to
                 );
-                found.add(Promise::P7, read.completed_us, what, None);
+                found.add(Guarantee::P7, read.completed_us, what, None);
             }
         }
         *before = shown;
@@ -97,7 +97,7 @@ impl Moves {
         }
     }
 
-    pub(crate) fn write(&mut self, write: &Write, scene: &Scene, found: &mut Found) {
+    pub(crate) fn write(&mut self, write: &Write, scene: &CheckContext, found: &mut Violations) {
         let ingest = self.ingest.entry(write.signal).or_default();
         let since_us =
             ingest.in_vain.map_or(write.invoked_us, |(since_us, _)| since_us.min(write.invoked_us));
@@ -112,7 +112,7 @@ impl Moves {
         }
     }
 
-    fn gap(&self, signal: Signal, from_us: u64, to_us: u64, scene: &Scene, found: &mut Found) {
+    fn gap(&self, signal: Signal, from_us: u64, to_us: u64, scene: &CheckContext, found: &mut Violations) {
         // Before the first acknowledgement a cluster is starting.
         if from_us == 0 || to_us - from_us <= GAP_US {
             return;
@@ -126,11 +126,11 @@ impl Moves {
                 seconds(from_us),
                 seconds(to_us)
             );
-            found.add(Promise::P7, to_us, what, None);
+            found.add(Guarantee::P7, to_us, what, None);
         }
     }
 
-    pub(crate) fn finish(self, scene: &Scene, found: &mut Found) {
+    pub(crate) fn finish(self, scene: &CheckContext, found: &mut Violations) {
         for (signal, ingest) in &self.ingest {
             if let Some((since_us, at_us)) = ingest.in_vain
                 && at_us.saturating_sub(since_us) > GAP_US

@@ -7,11 +7,11 @@
 
 use super::faults::AFTERMATH_US;
 use super::words::{front, seconds};
-use super::{Found, Promise, Scene};
+use super::{CheckContext, Guarantee, Violations};
 use crate::history::event::{Died, Probe};
 use crate::nemesis::fault::FaultKind;
 
-pub(crate) fn probe(probe: &Probe, scene: &Scene, found: &mut Found) {
+pub(crate) fn probe(probe: &Probe, scene: &CheckContext, found: &mut Violations) {
     let faulty = || scene.faults.any(probe.invoked_us, probe.completed_us, AFTERMATH_US);
     let wrong = match probe.status {
         Some(status) if probe.expect.contains(&status) => {
@@ -38,11 +38,11 @@ pub(crate) fn probe(probe: &Probe, scene: &Scene, found: &mut Found) {
             seconds(probe.invoked_us),
             probe.expect.iter().map(u16::to_string).collect::<Vec<_>>().join(" or ")
         );
-        found.add(Promise::P8, probe.completed_us, what, None);
+        found.add(Guarantee::P8, probe.completed_us, what, None);
     }
 }
 
-pub(crate) fn died(died: &Died, scene: &Scene, found: &mut Found) {
+pub(crate) fn died(died: &Died, scene: &CheckContext, found: &mut Violations) {
     let explains = |kind: FaultKind| match kind {
         // The driver may observe the exit before it records the fault that caused it.
         FaultKind::Kill | FaultKind::Power | FaultKind::Wipe => Some(0),
@@ -65,7 +65,7 @@ pub(crate) fn died(died: &Died, scene: &Scene, found: &mut Found) {
         let faults: Vec<usize> = faults.map(|(place, _)| place).collect();
         let (node, at) = (&died.node, seconds(died.at_us));
         let what =
-            format!("{node} exited unexpectedly at {at}, {}: {}", scene.faults.words(&faults), died.how);
-        found.add(Promise::P8, died.at_us, what, None);
+            format!("{node} exited unexpectedly at {at}, {}: {}", scene.faults.describe(&faults), died.how);
+        found.add(Guarantee::P8, died.at_us, what, None);
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::words::{front, seconds};
-use super::{Found, Promise, Scene};
+use super::{CheckContext, Guarantee, Violations};
 use crate::history::event::{Probe, Sample};
 
 /// Whether the probe tests overload handling rather than invalid input.
@@ -17,7 +17,7 @@ pub(crate) fn is_overload(probe: &Probe) -> bool {
 #[derive(Default)]
 pub(crate) struct Overload {
     /// Peak usage that exceeded its budget, by memory kind and node.
-    over: BTreeMap<(Memory, String), Most>,
+    over: BTreeMap<(Memory, String), Peak>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,14 +28,14 @@ enum Memory {
 
 /// Peak observed memory usage and its time.
 #[derive(Clone, Copy)]
-struct Most {
+struct Peak {
     at_us: u64,
     bytes: u64,
     budget: u64,
 }
 
 impl Overload {
-    pub(crate) fn probe(&mut self, probe: &Probe, scene: &Scene, found: &mut Found) {
+    pub(crate) fn probe(&mut self, probe: &Probe, scene: &CheckContext, found: &mut Violations) {
         let Some(status @ (429 | 503)) = probe.status else { return };
         if is_overload(probe) && !probe.retry_after {
             let what = format!(
@@ -44,11 +44,11 @@ impl Overload {
                 front(&scene.start, probe.front),
                 seconds(probe.invoked_us)
             );
-            found.add(Promise::P9, probe.completed_us, what, None);
+            found.add(Guarantee::P9, probe.completed_us, what, None);
         }
     }
 
-    pub(crate) fn sample(&mut self, sample: &Sample, scene: &Scene) {
+    pub(crate) fn sample(&mut self, sample: &Sample, scene: &CheckContext) {
         for (memory, bytes, budget) in [
             (Memory::Requests, sample.request_bytes, sample.request_bytes_max),
             (Memory::Resident, sample.resident_bytes, scene.start.resident_bytes_max),
@@ -57,7 +57,7 @@ impl Overload {
             if budget == 0 || bytes <= budget {
                 continue;
             }
-            let now = Most { at_us: sample.at_us, bytes, budget };
+            let now = Peak { at_us: sample.at_us, bytes, budget };
             let most = self.over.entry((memory, sample.node.clone()));
             let most = most.or_insert(now);
             if bytes > most.bytes {
@@ -70,9 +70,9 @@ impl Overload {
         self.over.len()
     }
 
-    pub(crate) fn finish(self, found: &mut Found) {
+    pub(crate) fn finish(self, found: &mut Violations) {
         let mib = |bytes: u64| bytes / (1 << 20);
-        for ((memory, node), Most { at_us, bytes, budget }) in self.over {
+        for ((memory, node), Peak { at_us, bytes, budget }) in self.over {
             let at = seconds(at_us);
             let what = match memory {
                 Memory::Requests => {
@@ -83,7 +83,7 @@ impl Overload {
                     format!("{node} has {bytes} MiB resident at {at}; the limit is {budget} MiB")
                 }
             };
-            found.add(Promise::P9, at_us, what, None);
+            found.add(Guarantee::P9, at_us, what, None);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Formats times, items and reads for violation messages.
 
-use crate::history::event::{Read, Start, Way};
+use crate::history::event::{Read, ReadApi, Start};
 use crate::history::ranges::Ranges;
 use crate::workload::item::Signal;
 
@@ -41,7 +41,7 @@ pub(crate) fn front(start: &Start, place: u32) -> String {
 pub(crate) struct ReadRef {
     pub(crate) session: u32,
     pub(crate) signal: Signal,
-    pub(crate) way: Way,
+    pub(crate) way: ReadApi,
     pub(crate) invoked_us: u64,
     pub(crate) completed_us: u64,
     pub(crate) front: u32,
@@ -54,10 +54,10 @@ impl ReadRef {
     }
 
     /// Formats the read, for example `the read of session 2 by front-1 from 1.200 s to 1.300 s`.
-    pub(crate) fn words(&self, start: &Start) -> String {
+    pub(crate) fn describe(&self, start: &Start) -> String {
         let way = match self.way {
-            Way::Search => "read",
-            Way::TraceById => "read of a trace",
+            ReadApi::Search => "read",
+            ReadApi::TraceById => "read of a trace",
         };
         format!(
             "the {way} of session {} by {} from {} to {}",

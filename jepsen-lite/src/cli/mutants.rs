@@ -49,7 +49,7 @@ pub(crate) struct MutantsOptions {
 }
 
 /// The result for one planted bug.
-struct Tried {
+struct MutantResult {
     mutant: &'static Mutant,
     /// Seeds in which the expected checker detected the bug.
     caught: BTreeSet<u64>,
@@ -61,7 +61,7 @@ struct Tried {
 
 pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
     if options.list {
-        for Mutant { name, what, promise, rule } in mutant::ALL {
+        for Mutant { name, what, guarantee: promise, rule } in mutant::ALL {
             println!("{name:<36} {promise:<4} {rule:<12} {what}");
         }
         return Ok(ExitCode::SUCCESS);
@@ -74,7 +74,7 @@ pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
     let mut tried = Vec::new();
     for mutant in chosen {
         let one = attempt(options, mutant, |seed, seed_options| run_seed(&simulator, seed, seed_options))?;
-        println!("{}", in_words(&one));
+        println!("{}", describe(&one));
         let _ = std::io::stdout().flush();
         tried.push(one);
     }
@@ -103,16 +103,16 @@ fn attempt(
     options: &MutantsOptions,
     mutant: &'static Mutant,
     run: impl Fn(u64, &SeedOptions) -> Result<SeedLine, String> + Sync,
-) -> Result<Tried, String> {
+) -> Result<MutantResult, String> {
     let seed_options = SeedOptions { mutant: Some(mutant.name.into()), ..SeedOptions::default() };
-    let mut tried = Tried { mutant, caught: BTreeSet::new(), also: Vec::new(), seeds: 0, struck: 0 };
+    let mut tried = MutantResult { mutant, caught: BTreeSet::new(), also: Vec::new(), seeds: 0, struck: 0 };
     let each = |line: SeedLine| {
         tried.seeds += 1;
         tried.struck += line.mutant_struck;
         for violation in &line.violations {
             // A violation in a run that never triggered the bug is not a detection and needs separate
             // investigation.
-            match line.mutant_struck > 0 && violation.promise.number() == mutant.promise {
+            match line.mutant_struck > 0 && violation.promise.number() == mutant.guarantee {
                 true => drop(tried.caught.insert(line.seed)),
                 false => tried.also.push(violation.promise.number().to_owned()),
             }
@@ -130,30 +130,38 @@ fn attempt(
     Ok(tried)
 }
 
-fn in_words(tried: &Tried) -> String {
-    let Tried { mutant, caught, also, seeds, struck } = tried;
+fn describe(tried: &MutantResult) -> String {
+    let MutantResult { mutant, caught, also, seeds, struck } = tried;
     let name = mutant.name;
     match caught.len() {
         found @ 1.. => {
             let with: Vec<String> = caught.iter().map(u64::to_string).collect();
-            format!("{name}: found by {} with {found} of {seeds} seeds: {}", mutant.promise, with.join(", "))
+            format!(
+                "{name}: found by {} with {found} of {seeds} seeds: {}",
+                mutant.guarantee,
+                with.join(", ")
+            )
         }
         0 if *struck == 0 => format!("{name}: NOT FOUND in {seeds} seeds: never triggered"),
         0 if also.is_empty() => format!("{name}: NOT FOUND in {seeds} seeds, triggered {struck} times"),
         0 => {
-            format!("{name}: found by {} only, not by {}, in {seeds} seeds", also.join(", "), mutant.promise)
+            format!(
+                "{name}: found by {} only, not by {}, in {seeds} seeds",
+                also.join(", "),
+                mutant.guarantee
+            )
         }
     }
 }
 
-fn table(tried: &[Tried]) -> Table {
+fn table(tried: &[MutantResult]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::ASCII_MARKDOWN).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(["planted bug", "rule", "violates", "found with", "first seed", "also violated"]);
-    for Tried { mutant, caught, also, seeds, .. } in tried {
+    for MutantResult { mutant, caught, also, seeds, .. } in tried {
         let found = format!("{} of {seeds} seeds", caught.len());
         let first = caught.first().map_or("-".to_owned(), u64::to_string);
-        table.add_row([mutant.name, mutant.rule, mutant.promise, &found, &first, &also.join(", ")]);
+        table.add_row([mutant.name, mutant.rule, mutant.guarantee, &found, &first, &also.join(", ")]);
     }
     table
 }

@@ -66,7 +66,7 @@ pub(crate) fn replay(options: &ReplayOptions) -> Result<ExitCode, String> {
         println!("  {what:<28} {count}");
     }
     println!("trace: {} lines, {}", line.trace.0, line.trace.1);
-    match line.broken_in_words().as_slice() {
+    match line.describe_violations().as_slice() {
         [] if line.undecided.is_empty() => println!("all guarantees held"),
         [] => {
             line.undecided.iter().for_each(|what| println!("unknown: {what}"));

@@ -63,7 +63,7 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
     run_seeds(0..seeds * chosen.len() as u64, options.jobs, run, |(place, line)| {
         totals[place].add(&line);
         if totals[place].seeds == seeds {
-            match tell(chosen[place], &totals[place]) {
+            match print_result(chosen[place], &totals[place]) {
                 Judgement::Invalid => broken += 1,
                 Judgement::Unknown => unknown += 1,
                 Judgement::Valid => {}
@@ -81,7 +81,7 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
 }
 
 /// Prints and returns a scenario's result.
-fn tell(scenario: &Scenario, totals: &Totals) -> Judgement {
+fn print_result(scenario: &Scenario, totals: &Totals) -> Judgement {
     let happened = |what: &str| totals.coverage.get(what).copied().unwrap_or(0);
     let never = scenario.proof.iter().copied().filter(|what| happened(what) == 0);
     let mut missing: Vec<String> =
@@ -96,7 +96,7 @@ fn tell(scenario: &Scenario, totals: &Totals) -> Judgement {
     };
     println!("{word:<8} {:<44} {} seeds; {proof}", scenario.name, totals.seeds);
     for line in totals.broken.values() {
-        line.broken_in_words().iter().take(6).for_each(|what| println!("         {what}"));
+        line.describe_violations().iter().take(6).for_each(|what| println!("         {what}"));
         println!("         jepsen-lite replay --seed {} --scenario {}", line.seed, scenario.name);
     }
     missing.iter().for_each(|what| println!("         {what}"));

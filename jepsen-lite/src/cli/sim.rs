@@ -119,7 +119,7 @@ fn show(line: &SeedLine) {
         line.trace.0,
         line.trace.1
     );
-    let broken = line.broken_in_words();
+    let broken = line.describe_violations();
     for what in broken.iter().take(LINES_MAX) {
         let _ = writeln!(out, "  {what}");
     }

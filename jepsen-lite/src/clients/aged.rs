@@ -21,10 +21,10 @@ use crate::workload::answer::of_lines;
 const PAUSE_MS: Range<u64> = 50..500;
 
 /// Polling interval while waiting for expired records to disappear.
-const AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A record that was acknowledged.
-struct Aged {
+struct AgedRecord {
     number: u64,
     time_unix_nano: u64,
 }
@@ -39,7 +39,7 @@ pub(super) async fn aged(shared: Rc<Shared>) {
         let pause = shared.env.random.in_range(PAUSE_MS);
         shared.sleep_in_work(Duration::from_millis(pause)).await;
         if shared.one_in(3) {
-            look(&shared, &records).await;
+            check_retention(&shared, &records).await;
         } else {
             records.extend(write(&shared, number, some_time(&shared, floor)).await);
             number += 1;
@@ -47,18 +47,18 @@ pub(super) async fn aged(shared: Rc<Shared>) {
     }
     let deadline = Instant::now() + shared.plan.recover_max;
     loop {
-        let old = look(&shared, &records).await;
+        let old = check_retention(&shared, &records).await;
         match old {
             Some(0) => return,
             Some(old) if Instant::now() >= deadline => {
                 let bound = shared.plan.recover_max.as_secs();
                 let what =
                     format!("{old} log records below the retention floor are still shown after {bound} s");
-                return tell(&shared, "A1", what);
+                return record_violation(&shared, "A1", what);
             }
             // The readers report unavailability.
             None if Instant::now() >= deadline => return,
-            _ => tokio::time::sleep(AGAIN).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -80,31 +80,33 @@ fn text(number: u64) -> String {
 }
 
 /// Sends one log record. Returns `None` unless it was acknowledged.
-async fn write(shared: &Shared, number: u64, time_unix_nano: u64) -> Option<Aged> {
+async fn write(shared: &Shared, number: u64, time_unix_nano: u64) -> Option<AgedRecord> {
     let address = &shared.targets.fronts[shared.some_front()].otlp_http;
     let request = Request::post("/v1/logs").header("content-type", PROTOBUF);
     let body = noise(&text(number), time_unix_nano);
-    let answer = shared.pool.exchange(address, request, body.into(), shared.plan.answer_wait).await.ok()?;
+    let answer = shared.pool.exchange(address, request, body.into(), shared.plan.write_timeout).await.ok()?;
     // A non-empty body is a `partial_success`.
     if answer.status == 200 && !answer.body.is_empty() && time_unix_nano >= shared.plan.floor_unix_nano {
         let what =
             format!("a log record above the retention floor was rejected as too old (time {time_unix_nano})");
-        tell(shared, "failure 13", what);
+        record_violation(shared, "failure 13", what);
     }
-    (answer.status == 200).then_some(Aged { number, time_unix_nano })
+    (answer.status == 200).then_some(AgedRecord { number, time_unix_nano })
 }
 
 /// Checks that each record above the retention floor appears exactly once. Returns the number of expired
 /// records still visible, or `None` if the query failed or was partial.
-async fn look(shared: &Shared, records: &[Aged]) -> Option<usize> {
+async fn check_retention(shared: &Shared, records: &[AgedRecord]) -> Option<usize> {
     let floor = shared.plan.floor_unix_nano;
     let path = shared.run.aged(floor - 2 * Window::NANOS..floor + 2 * Window::NANOS);
     let address = &shared.targets.fronts[shared.some_front()].query;
-    let answer = shared.pool.exchange(address, Request::get(&path), Bytes::new(), shared.plan.read_wait);
+    let answer = shared.pool.exchange(address, Request::get(&path), Bytes::new(), shared.plan.read_timeout);
     let answer = answer.await.ok().filter(|answer| answer.status == 200)?;
     let (lines, false) = of_lines(&answer.body).ok()? else { return None };
     shared.count(evidence::AGED_LOOKS);
-    for Aged { number, time_unix_nano } in records.iter().filter(|record| record.time_unix_nano >= floor) {
+    for AgedRecord { number, time_unix_nano } in
+        records.iter().filter(|record| record.time_unix_nano >= floor)
+    {
         let sent = (*time_unix_nano, text(*number));
         let count = lines.iter().filter(|line| **line == sent).count();
         if count != 1 {
@@ -112,13 +114,13 @@ async fn look(shared: &Shared, records: &[Aged]) -> Option<usize> {
             let what = format!(
                 "log record {number}, {after} s above the retention floor, was acknowledged but appears {count} times"
             );
-            tell(shared, "failure 13", what);
+            record_violation(shared, "failure 13", what);
         }
     }
     Some(lines.iter().filter(|(time, _)| *time < floor).count())
 }
 
-fn tell(shared: &Shared, rule: &str, what: String) {
+fn record_violation(shared: &Shared, rule: &str, what: String) {
     let at_us = shared.timeline.now_us();
     shared.recorder.record(Event::Breach(Breach { at_us, rule: rule.to_owned(), what }));
 }

@@ -17,17 +17,17 @@ use crate::history::evidence;
 const AT_ONCE: usize = 4;
 
 /// Delay before comparing diverged replicas again.
-const AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Compares the replicas of all shards, in random batches, until they match or `plan.recover_max` elapses.
 /// Returns descriptions of the remaining differences.
 pub(super) async fn compare(shared: &Rc<Shared>) -> Vec<String> {
     let deadline = Instant::now() + shared.plan.recover_max;
     let mut open = loop {
-        match ask::<Vec<ShardStatus>>(shared, SHARDS_PATH).await {
+        match get_json::<Vec<ShardStatus>>(shared, SHARDS_PATH).await {
             Ok(shards) => break shards.iter().map(|shard| shard.shard).collect::<Vec<_>>(),
             Err(why) if Instant::now() >= deadline => return vec![format!("cannot list shards: {why}")],
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     let mut differ = Vec::new();
@@ -58,12 +58,12 @@ async fn until_equal(
     loop {
         let named: Vec<String> = shards.iter().map(ToString::to_string).collect();
         let path = format!("{COMPARE_PATH}?before_unix_nano={}&shards={}", u64::MAX, named.join(","));
-        match ask::<Vec<ShardComparison>>(shared, &path).await {
+        match get_json::<Vec<ShardComparison>>(shared, &path).await {
             Ok(compared) => {
                 let (equal, differ): (Vec<_>, Vec<_>) = compared.into_iter().partition(|shard| shard.equal);
                 shared.recorder.add(evidence::SHARDS_COMPARED, equal.len() as u64);
                 shards.retain(|open| !equal.iter().any(|shard| shard.shard == *open));
-                words = differ.iter().map(|shard| (shard.shard, in_words(shared, shard))).collect();
+                words = differ.iter().map(|shard| (shard.shard, describe(shared, shard))).collect();
             }
             Err(why) => tracing::debug!(target: "jepsen", %why, "cannot compare replicas"),
         }
@@ -71,11 +71,11 @@ async fn until_equal(
             shards.retain(|shard| !words.contains_key(shard));
             return (words.into_values().collect(), shards);
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn in_words(shared: &Shared, shard: &ShardComparison) -> String {
+fn describe(shared: &Shared, shard: &ShardComparison) -> String {
     let says = |replica: &ReplicaDigest| match (&replica.rows, &replica.error) {
         (Some(rows), _) => format!("{} has {rows} rows", replica.node),
         (None, error) => format!("{}: {}", replica.node, error.as_deref().unwrap_or("no response")),
@@ -85,7 +85,7 @@ fn in_words(shared: &Shared, shard: &ShardComparison) -> String {
     format!("the replicas of shard {} still differ after {bound} s: {}", shard.shard, replicas.join(", "))
 }
 
-async fn ask<T: DeserializeOwned>(shared: &Shared, path: &str) -> Result<T, String> {
+async fn get_json<T: DeserializeOwned>(shared: &Shared, path: &str) -> Result<T, String> {
     let address = &shared.targets.fronts[shared.some_front()].query;
     let answer = shared.pool.exchange(address, Request::get(path), Bytes::new(), shared.plan.recover_max);
     let answer = answer.await.map_err(|error| error.reason().to_owned())?;

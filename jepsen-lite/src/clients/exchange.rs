@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const IDLE_MAX: usize = 16;
 
 /// Timeout for establishing a connection.
-pub(super) const CONNECT_WAIT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sending side of a connection.
 type Sender = SendRequest<Full<Bytes>>;
@@ -30,7 +30,7 @@ pub struct Pool {
 
 /// An HTTP response with its full body.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     /// Value of the `Retry-After` header, if present.
     pub retry_after: Option<Duration>,
@@ -39,17 +39,17 @@ pub struct Answer {
 
 /// The reason a request received no response.
 #[derive(Clone, Debug)]
-pub enum NoAnswer {
+pub enum RequestError {
     /// No connection was made: the request had no effect.
     NotSent(String),
     /// The request may or may not have had its effect.
     Lost(String),
 }
 
-impl NoAnswer {
+impl RequestError {
     pub fn reason(&self) -> &str {
         match self {
-            NoAnswer::NotSent(reason) | NoAnswer::Lost(reason) => reason,
+            RequestError::NotSent(reason) | RequestError::Lost(reason) => reason,
         }
     }
 }
@@ -69,10 +69,10 @@ impl Pool {
         request: http::request::Builder,
         body: Bytes,
         wait: Duration,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<HttpResponse, RequestError> {
         let mut sender = self.connection(address).await?;
         let request = request.header("host", address).body(Full::new(body));
-        let request = request.map_err(|error| NoAnswer::NotSent(error.to_string()))?;
+        let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
         let exchange = async {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
             let (head, body) = response.into_parts();
@@ -80,7 +80,7 @@ impl Pool {
             Ok::<_, String>((head, body))
         };
         let answered = timeout(wait, exchange).await.map_err(|_| "request timed out".to_owned());
-        let (head, body) = answered.and_then(|answered| answered).map_err(NoAnswer::Lost)?;
+        let (head, body) = answered.and_then(|answered| answered).map_err(RequestError::Lost)?;
         let after = head.headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         let retry_after = after.and_then(|value| value.parse().ok()).map(Duration::from_secs);
         let mut idle = self.idle.borrow_mut();
@@ -88,10 +88,10 @@ impl Pool {
         if idle.len() < IDLE_MAX {
             idle.push(sender);
         }
-        Ok(Answer { status: head.status.as_u16(), retry_after, body })
+        Ok(HttpResponse { status: head.status.as_u16(), retry_after, body })
     }
 
-    async fn connection(&self, address: &str) -> Result<Sender, NoAnswer> {
+    async fn connection(&self, address: &str) -> Result<Sender, RequestError> {
         loop {
             let kept = self.idle.borrow_mut().get_mut(address).and_then(Vec::pop);
             match kept {
@@ -111,7 +111,9 @@ impl Pool {
             });
             Ok(sender)
         };
-        let connected = timeout(CONNECT_WAIT, connect).await;
-        connected.unwrap_or_else(|_| Err("connection attempt timed out".into())).map_err(NoAnswer::NotSent)
+        let connected = timeout(CONNECT_TIMEOUT, connect).await;
+        connected
+            .unwrap_or_else(|_| Err("connection attempt timed out".into()))
+            .map_err(RequestError::NotSent)
     }
 }

@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use oteld_env::Env;
 use tokio::time::timeout;
 
-use super::exchange::{Answer, CONNECT_WAIT, NoAnswer};
+use super::exchange::{CONNECT_TIMEOUT, HttpResponse, RequestError};
 use crate::workload::item::Signal;
 
 /// Size of the gRPC message prefix: compression flag and length.
@@ -24,7 +24,7 @@ type Sender = SendRequest<Full<Bytes>>;
 
 /// A single-threaded gRPC client with one connection per address. Clones share the connections.
 #[derive(Clone)]
-pub(super) struct Calls {
+pub(super) struct GrpcClient {
     env: Env,
     connections: Rc<RefCell<BTreeMap<String, Sender>>>,
 }
@@ -38,9 +38,9 @@ fn method(signal: Signal) -> &'static str {
     }
 }
 
-impl Calls {
+impl GrpcClient {
     pub(super) fn new(env: Env) -> Self {
-        Calls { env, connections: Rc::default() }
+        GrpcClient { env, connections: Rc::default() }
     }
 
     /// Sends an OTLP export to `address` (`host:port`). The gRPC status is mapped to its OTLP/HTTP
@@ -55,7 +55,7 @@ impl Calls {
         metadata: &[(&str, String)],
         message: Bytes,
         wait: Duration,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<HttpResponse, RequestError> {
         let mut sender = self.connection(address).await?;
         let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
         framed.put_u8(0);
@@ -68,7 +68,7 @@ impl Calls {
             request = request.header(*name, value);
         }
         let request = request.body(Full::new(framed.freeze()));
-        let request = request.map_err(|error| NoAnswer::NotSent(error.to_string()))?;
+        let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
         let call = async {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
             let (head, body) = response.into_parts();
@@ -81,11 +81,11 @@ impl Calls {
         called.and_then(|called| called).map_err(|why| {
             // In-flight calls keep this connection; later calls open a new one.
             self.connections.borrow_mut().remove(address);
-            NoAnswer::Lost(why)
+            RequestError::Lost(why)
         })
     }
 
-    async fn connection(&self, address: &str) -> Result<Sender, NoAnswer> {
+    async fn connection(&self, address: &str) -> Result<Sender, RequestError> {
         if let Some(sender) = self.connections.borrow().get(address).filter(|sender| !sender.is_closed()) {
             return Ok(sender.clone());
         }
@@ -100,16 +100,16 @@ impl Calls {
             });
             Ok(sender)
         };
-        let connected = timeout(CONNECT_WAIT, connect).await;
+        let connected = timeout(CONNECT_TIMEOUT, connect).await;
         let sender = connected
             .unwrap_or_else(|_| Err("connection attempt timed out".into()))
-            .map_err(NoAnswer::NotSent)?;
+            .map_err(RequestError::NotSent)?;
         self.connections.borrow_mut().insert(address.to_owned(), sender.clone());
         Ok(sender)
     }
 }
 
-fn answer(trailers: &HeaderMap, body: Bytes) -> Answer {
+fn answer(trailers: &HeaderMap, body: Bytes) -> HttpResponse {
     let text = |name: &str| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // Map to the equivalent OTLP/HTTP status.
     let status = match text("grpc-status") {
@@ -124,5 +124,5 @@ fn answer(trailers: &HeaderMap, body: Bytes) -> Answer {
         200 => body.slice(HEADER_BYTES.min(body.len())..),
         _ => Bytes::from(format!("grpc-status {}: {}", text("grpc-status"), text("grpc-message"))),
     };
-    Answer { status, retry_after: None, body }
+    HttpResponse { status, retry_after: None, body }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oteld_cluster::command::{Command, Rejected};
-use oteld_cluster::handle::client::{Answer, MetaClient, Proposed};
+use oteld_cluster::handle::client::{CommittedCommand, MetaClient, MetaResponse};
 use oteld_cluster::state::ClusterState;
 use oteld_env::Env;
 use tokio::time::{Instant, sleep, timeout};
@@ -117,14 +117,14 @@ impl Session {
                 MetaCall::CompareAndSet { expect, to } => self.compare_and_set(key, expect, to).await,
             };
             match asked {
-                Answer::Done(outcome) => return (invoked_us, outcome),
+                MetaResponse::Done(outcome) => return (invoked_us, outcome),
                 // Do not retry: the command may have been applied.
-                Answer::Unknown(_) if call != MetaCall::Get => {
+                MetaResponse::Unknown(_) if call != MetaCall::Get => {
                     self.next();
                     return (invoked_us, MetaOutcome::Unknown);
                 }
-                Answer::NotLeader(leader) => self.follow(&leader, &silent),
-                Answer::NotSent(_) | Answer::Unknown(_) => {
+                MetaResponse::NotLeader(leader) => self.follow(&leader, &silent),
+                MetaResponse::NotSent(_) | MetaResponse::Unknown(_) => {
                     silent.insert(self.at);
                     self.next();
                 }
@@ -149,19 +149,24 @@ impl Session {
         }
     }
 
-    async fn get(&self, key: u32) -> Answer<MetaOutcome> {
+    async fn get(&self, key: u32) -> MetaResponse<MetaOutcome> {
         let read = timeout(CALL_TIMEOUT, self.client.read(&self.members[self.at])).await;
-        settled(read, |read| {
+        to_outcome(read, |read| {
             let value = value_of(&read.state, key);
             MetaOutcome::Value { value, index: read.log_index }
         })
     }
 
-    async fn compare_and_set(&self, key: u32, expect: Option<u64>, to: Option<u64>) -> Answer<MetaOutcome> {
+    async fn compare_and_set(
+        &self,
+        key: u32,
+        expect: Option<u64>,
+        to: Option<u64>,
+    ) -> MetaResponse<MetaOutcome> {
         let text = |value: Option<u64>| value.map(|value| value.to_string());
         let command = Command::SetSetting { name: name(key), expect: text(expect), to: text(to) };
         let proposed = timeout(CALL_TIMEOUT, self.client.propose(&self.members[self.at], &command)).await;
-        settled(proposed, |Proposed { log_index: index, answer }| match answer {
+        to_outcome(proposed, |CommittedCommand { log_index: index, answer }| match answer {
             Ok(_) => MetaOutcome::Applied { index },
             Err(Rejected::Differs { actual, .. }) => {
                 MetaOutcome::Differs { actual: actual.as_deref().map(number), index }
@@ -173,16 +178,16 @@ impl Session {
 }
 
 /// Converts a response to an outcome. A timeout is an unknown outcome.
-fn settled<T>(
-    answer: Result<Answer<T>, tokio::time::error::Elapsed>,
+fn to_outcome<T>(
+    answer: Result<MetaResponse<T>, tokio::time::error::Elapsed>,
     outcome: impl FnOnce(T) -> MetaOutcome,
-) -> Answer<MetaOutcome> {
+) -> MetaResponse<MetaOutcome> {
     match answer {
-        Ok(Answer::Done(done)) => Answer::Done(outcome(done)),
-        Ok(Answer::NotLeader(leader)) => Answer::NotLeader(leader),
-        Ok(Answer::NotSent(why)) => Answer::NotSent(why),
-        Ok(Answer::Unknown(why)) => Answer::Unknown(why),
-        Err(elapsed) => Answer::Unknown(elapsed.to_string()),
+        Ok(MetaResponse::Done(done)) => MetaResponse::Done(outcome(done)),
+        Ok(MetaResponse::NotLeader(leader)) => MetaResponse::NotLeader(leader),
+        Ok(MetaResponse::NotSent(why)) => MetaResponse::NotSent(why),
+        Ok(MetaResponse::Unknown(why)) => MetaResponse::Unknown(why),
+        Err(elapsed) => MetaResponse::Unknown(elapsed.to_string()),
     }
 }
 

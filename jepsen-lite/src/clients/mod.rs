@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::exchange::Pool;
-use self::grpc::Calls;
+use self::grpc::GrpcClient;
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 use crate::workload::item::{Run, Signal, TENANT_WRITERS};
@@ -68,7 +68,7 @@ pub struct Plan {
     pub items_per_request: Range<u64>,
     /// Whether to send distinct requests with identical bytes, all of which must be stored. Requires that
     /// fronts do not crash, since a front then loses the state that distinguishes such requests from retries.
-    pub says_again: bool,
+    pub sends_identical_requests: bool,
     pub readers: u32,
     /// Delay between a reader's queries, in milliseconds.
     pub read_pause_ms: Range<u64>,
@@ -94,11 +94,11 @@ pub struct Plan {
     /// `ingest.request_bytes_max` of the fronts.
     pub request_bytes_max: u64,
     /// Timeout for one write attempt, after which the client retries.
-    pub answer_wait: Duration,
+    pub write_timeout: Duration,
     /// Timeout for one query.
-    pub read_wait: Duration,
+    pub read_timeout: Duration,
     /// How long a write is retried before its outcome is recorded as unknown.
-    pub give_up: Duration,
+    pub retry_timeout: Duration,
     /// Time allowed for full recovery after healing.
     pub recover_max: Duration,
 }
@@ -115,7 +115,7 @@ pub enum Phase {
 const KEPT_MAX: u64 = 1_024;
 
 /// A request that a front has just acknowledged.
-pub struct Acknowledged {
+pub struct AcknowledgedRequest {
     pub signal: Signal,
     /// Tenant name, empty for the default tenant.
     pub tenant: String,
@@ -124,7 +124,7 @@ pub struct Acknowledged {
 }
 
 /// Callback for each acknowledged request, for drivers that can inspect the stores directly.
-pub type Inspect = Box<dyn Fn(Acknowledged)>;
+pub type Inspect = Box<dyn Fn(AcknowledgedRequest)>;
 
 /// Handles that the driver provides to the clients.
 pub struct Driver {
@@ -144,7 +144,7 @@ struct Shared {
     recorder: Recorder,
     phase: watch::Receiver<Phase>,
     pool: Pool,
-    calls: Calls,
+    calls: GrpcClient,
     /// Next unused sequence number, by signal and writer.
     ends: RefCell<BTreeMap<(Signal, u32), u64>>,
     /// A random sample of the requests acknowledged during the run.
@@ -184,7 +184,7 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
 /// replicas. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
     let Driver { timeline, recorder, phase, inspect } = driver;
-    let (pool, calls) = (Pool::new(env.clone()), Calls::new(env.clone()));
+    let (pool, calls) = (Pool::new(env.clone()), GrpcClient::new(env.clone()));
     let (ends, acknowledged) = (RefCell::default(), RefCell::default());
     let shared = Rc::new(Shared {
         env,
@@ -242,7 +242,7 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
         }
     }
     let session = shared.plan.readers;
-    failures.extend(read::last(&shared, session, deadline).await);
+    failures.extend(read::final_reads(&shared, session, deadline).await);
     failures.extend(agree::compare(&shared).await);
     failures
 }

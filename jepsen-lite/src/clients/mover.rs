@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use oteld_cluster::command::Command;
-use oteld_cluster::handle::client::{Answer, MetaClient};
+use oteld_cluster::handle::client::{MetaClient, MetaResponse};
 use oteld_cluster::plan::place_new;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, ShardEntry};
@@ -29,7 +29,7 @@ pub(super) async fn mover(shared: Rc<Shared>) {
         let pause = Duration::from_millis(shared.env.random.in_range(shared.plan.move_pause_ms.clone()));
         shared.sleep_in_work(pause).await;
         for member in &shared.targets.meta {
-            let Ok(Answer::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
+            let Ok(MetaResponse::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
             for command in moves(&shared, &read.state) {
                 // The sampled epochs show whether the move started.
                 let _ = timeout(WAIT, client.propose(member, &command)).await;
@@ -46,7 +46,7 @@ pub(super) async fn change_shard_count(shared: &Shared) {
     let from = Window(Window::of(shared.run.start_unix_nano).0 + 1);
     loop {
         for member in &shared.targets.meta {
-            let Ok(Answer::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
+            let Ok(MetaResponse::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
             let state = read.state;
             if state.later_layouts.iter().any(|layout| layout.is_open) {
                 return;

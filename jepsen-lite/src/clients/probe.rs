@@ -27,7 +27,7 @@ pub(super) const PROTOBUF: &str = "application/x-protobuf";
 const PAUSE_MS: std::ops::Range<u64> = 200..2_500;
 
 /// Delay before retrying a failed or partial query.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Number of kinds of invalid request that [`bad`] generates.
 const KINDS: u64 = 11;
@@ -36,7 +36,7 @@ const KINDS: u64 = 11;
 const BURST: usize = 16;
 
 /// A probe request and its acceptable HTTP statuses.
-struct Bad {
+struct ProbeRequest {
     kind: &'static str,
     expect: &'static [u16],
     /// Whether to send the request to the query port instead of the OTLP port.
@@ -59,7 +59,7 @@ pub(super) async fn prober(shared: Rc<Shared>) {
             1 => keys.extend(use_key(&shared, turn).await),
             2 if !keys.is_empty() => {
                 let key = &keys[shared.env.random.in_range(0..keys.len() as u64) as usize];
-                let probe = tried(&shared, used_key(&shared, key, turn)).await;
+                let probe = send_probe(&shared, used_key(&shared, key, turn)).await;
                 match probe.status {
                     Some(200) => taken.push((text_under(key, turn), probe)),
                     _ => shared.recorder.record(Event::Probe(probe)),
@@ -81,9 +81,9 @@ pub(super) async fn prober(shared: Rc<Shared>) {
 /// Sends a request with a new idempotency key. Returns the key if the request was acknowledged.
 async fn use_key(shared: &Rc<Shared>, turn: usize) -> Option<String> {
     let key = format!("probe-{turn}");
-    let Bad { request, body, .. } = used_key(shared, &key, 0);
+    let ProbeRequest { request, body, .. } = used_key(shared, &key, 0);
     let address = &shared.targets.fronts[shared.some_front()].otlp_http;
-    let answer = shared.pool.exchange(address, request, body, shared.plan.answer_wait).await;
+    let answer = shared.pool.exchange(address, request, body, shared.plan.write_timeout).await;
     answer.is_ok_and(|answer| answer.status == 200).then_some(key)
 }
 
@@ -97,23 +97,24 @@ async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
     let deadline = Instant::now() + shared.plan.recover_max;
     while Instant::now() < deadline {
         let address = &shared.targets.fronts[shared.some_front()].query;
-        let answer = shared.pool.exchange(address, Request::get(&path), Bytes::new(), shared.plan.read_wait);
+        let answer =
+            shared.pool.exchange(address, Request::get(&path), Bytes::new(), shared.plan.read_timeout);
         if let Ok(answer) = answer.await
             && let Ok((count, false)) = of_count(&answer.body)
         {
             return Some(count == 1);
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     None
 }
 
 /// Builds a request with idempotency key `key` and a body that depends on `version`. Treating a different
 /// body as a retry would lose data.
-fn used_key(shared: &Shared, key: &str, version: usize) -> Bad {
+fn used_key(shared: &Shared, key: &str, version: usize) -> ProbeRequest {
     let body = noise(&text_under(key, version), shared.run.start_unix_nano);
     let request = post("/v1/logs", PROTOBUF).header("idempotency-key", key);
-    Bad {
+    ProbeRequest {
         kind: "another body under a used idempotency key",
         expect: &[409],
         is_query: false,
@@ -122,17 +123,17 @@ fn used_key(shared: &Shared, key: &str, version: usize) -> Bad {
     }
 }
 
-async fn one(shared: &Rc<Shared>, bad: Bad) {
-    let probe = tried(shared, bad).await;
+async fn one(shared: &Rc<Shared>, bad: ProbeRequest) {
+    let probe = send_probe(shared, bad).await;
     shared.recorder.record(Event::Probe(probe));
 }
 
-async fn tried(shared: &Rc<Shared>, bad: Bad) -> Probe {
+async fn send_probe(shared: &Rc<Shared>, bad: ProbeRequest) -> Probe {
     let number = shared.some_front();
     let front = &shared.targets.fronts[number];
     let address = if bad.is_query { &front.query } else { &front.otlp_http };
     let invoked_us = shared.timeline.now_us();
-    let answer = shared.pool.exchange(address, bad.request, bad.body, shared.plan.answer_wait).await;
+    let answer = shared.pool.exchange(address, bad.request, bad.body, shared.plan.write_timeout).await;
     let (status, explained, retry_after, busy) = match &answer {
         Ok(answer) => {
             let busy = String::from_utf8_lossy(&answer.body).contains("memory budget");
@@ -164,19 +165,19 @@ fn post(path: &str, content_type: &str) -> http::request::Builder {
     Request::post(path).header("content-type", content_type)
 }
 
-fn bad(shared: &Shared, kind: usize) -> Bad {
+fn bad(shared: &Shared, kind: usize) -> ProbeRequest {
     let whole = || {
         let block = Block { signal: Signal::Logs, writer: u32::MAX, sequences: 1..5, echo: None };
         shared.run.request(&block).bytes
     };
-    let otlp = |kind, expect, request, body: Vec<u8>| Bad {
+    let otlp = |kind, expect, request, body: Vec<u8>| ProbeRequest {
         kind,
         expect,
         is_query: false,
         request,
         body: body.into(),
     };
-    let query = |kind, expect, path: &str| Bad {
+    let query = |kind, expect, path: &str| ProbeRequest {
         kind,
         expect,
         is_query: true,
@@ -239,7 +240,7 @@ async fn burst(shared: &Rc<Shared>) {
         let body = noise(&format!("{number:016} ").repeat(size / 17), shared.run.start_unix_nano);
         let (kind, expect) = ("burst", &[200, 503][..]);
         let request = post("/v1/logs", PROTOBUF);
-        let bad = Bad { kind, expect, is_query: false, request, body: body.into() };
+        let bad = ProbeRequest { kind, expect, is_query: false, request, body: body.into() };
         let shared = shared.clone();
         tokio::task::spawn_local(async move { one(&shared, bad).await })
     });

@@ -9,13 +9,13 @@ use oteld::tenancy::TENANT_HEADER;
 use tokio::time::Instant;
 
 use super::{Phase, Shared};
-use crate::history::event::{Count, CountOf, Event, Read, Scope, Way};
+use crate::history::event::{Count, CountOf, Event, Read, ReadApi, Scope};
 use crate::workload::answer::{of_count, of_search, of_trace};
 use crate::workload::item::{Item, SLOTS, Signal, tenant_of};
 use crate::workload::query::trace_scope;
 
 /// Delay before retrying a final read.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Issues random reads until healing begins. Reads cover fixed ranges of sequence numbers (cells), so the
 /// same query repeats while its rows are flushed, compacted and moved.
@@ -49,7 +49,7 @@ fn failed(shared: &Shared, session: u32, signal: Signal, scope: Scope, invoked_u
 }
 
 /// Reads all written data, retrying each range until its response is complete. Returns the liveness failures.
-pub(super) async fn last(shared: &Rc<Shared>, session: u32, deadline: Instant) -> Vec<String> {
+pub(super) async fn final_reads(shared: &Rc<Shared>, session: u32, deadline: Instant) -> Vec<String> {
     let mut failures = Vec::new();
     for (signal, writers) in
         Signal::ALL.into_iter().flat_map(|signal| shared.tenants().into_iter().map(move |w| (signal, w)))
@@ -60,7 +60,7 @@ pub(super) async fn last(shared: &Rc<Shared>, session: u32, deadline: Instant) -
             let to = (from + shared.plan.cell).min(end);
             let scope = Scope { writers: writers.clone(), from, to };
             // The final reads may outlast the recovery deadline, so give each range time for a retry.
-            let deadline = deadline.max(Instant::now() + shared.plan.read_wait * 2);
+            let deadline = deadline.max(Instant::now() + shared.plan.read_timeout * 2);
             if let Err(why) = until_complete(shared, session, signal, scope, deadline).await {
                 let bound = shared.plan.recover_max.as_secs();
                 failures.push(format!(
@@ -101,7 +101,7 @@ async fn until_complete(
         if is_over {
             return Err(why);
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -144,7 +144,7 @@ async fn search(
 ) -> Result<bool, String> {
     let path = shared.run.search(signal, &scope);
     let mut read = Read { session, signal, scope, ..Read::default() };
-    let body = ask(shared, &path, "application/json", &mut read, &[200]).await?.1;
+    let body = send_query(shared, &path, "application/json", &mut read, &[200]).await?.1;
     of_search(shared.run, &body, &mut read).map_err(|error| error.0)?;
     read.last = last;
     let partial = read.partial;
@@ -162,9 +162,11 @@ async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), String> {
     let trace = Item { writer, sequence: shared.env.random.in_range(0..end) }.trace();
     let path = shared.run.trace_by_id(writer, trace);
     let scope = trace_scope(writer, trace);
-    let mut read = Read { session, signal: Signal::Traces, way: Way::TraceById, scope, ..Read::default() };
+    let mut read =
+        Read { session, signal: Signal::Traces, way: ReadApi::TraceById, scope, ..Read::default() };
     // In Tempo, 206 is a partial result and 404 is a complete, empty one.
-    let (status, body) = ask(shared, &path, "application/protobuf", &mut read, &[200, 206, 404]).await?;
+    let (status, body) =
+        send_query(shared, &path, "application/protobuf", &mut read, &[200, 206, 404]).await?;
     if status != 404 {
         of_trace(shared.run, &body, &mut read).map_err(|error| error.0)?;
     }
@@ -173,7 +175,7 @@ async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), String> {
     Ok(())
 }
 
-async fn ask(
+async fn send_query(
     shared: &Shared,
     path: &str,
     accept: &str,
@@ -186,7 +188,7 @@ async fn ask(
     let tenant = tenant_of(read.scope.writers.start).1;
     let request = Request::get(path).header("accept", accept).header(TENANT_HEADER, tenant);
     let address = &shared.targets.fronts[front].query;
-    let answer = shared.pool.exchange(address, request, Bytes::new(), shared.plan.read_wait).await;
+    let answer = shared.pool.exchange(address, request, Bytes::new(), shared.plan.read_timeout).await;
     read.completed_us = shared.timeline.now_us();
     let answer = answer.map_err(|error| error.reason().to_owned())?;
     if !right.contains(&answer.status) {
@@ -203,7 +205,7 @@ async fn count(shared: &Rc<Shared>, session: u32, of: CountOf, scope: Scope) -> 
     }
     let path = shared.run.count(of, &scope);
     let mut read = Read { scope: scope.clone(), ..Read::default() };
-    let body = ask(shared, &path, "application/json", &mut read, &[200]).await?.1;
+    let body = send_query(shared, &path, "application/json", &mut read, &[200]).await?.1;
     let (total, partial) = of_count(&body).map_err(|error| error.0)?;
     let Read { invoked_us, completed_us, front, .. } = read;
     let count = Count { session, of, scope, invoked_us, completed_us, front, partial, total };

@@ -13,8 +13,8 @@ use oteld::write::receive::IDEMPOTENCY_KEY_HEADER;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::exchange::NoAnswer;
-use super::{Acknowledged, Phase, Shared};
+use super::exchange::RequestError;
+use super::{AcknowledgedRequest, Phase, Shared};
 use crate::history::event::{Event, Outcome, Write};
 use crate::history::evidence;
 use crate::workload::item::{Signal, otlp_path, tenant_of};
@@ -38,7 +38,7 @@ const LESSER_ONE_IN: u64 = 6;
 const EQUAL_REQUESTS: usize = 3;
 
 /// A request that is sent later than its successors.
-struct Held {
+struct DelayedRequest {
     due: Instant,
     block: Block,
 }
@@ -49,16 +49,16 @@ const FRESH_ITEMS: u64 = 64;
 /// Writes until healing begins, then sends the delayed requests and waits for all requests to finish.
 pub(super) async fn writer(shared: Rc<Shared>, writer: u32) {
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let mut held: Vec<Held> = Vec::new();
+    let mut held: Vec<DelayedRequest> = Vec::new();
     let mut blocks = Blocks { writer, echo: None };
     while shared.phase() == Phase::Work {
         let block = blocks.next(&shared);
         let pause = shared.pause_after(block.count());
         if shared.one_in(HOLD_ONE_IN) {
             let late = Duration::from_millis(shared.env.random.in_range(500..10_000));
-            held.push(Held { due: Instant::now() + late, block });
+            held.push(DelayedRequest { due: Instant::now() + late, block });
         } else {
-            let again = shared.plan.says_again.then(|| block.to_be_said_again()).flatten();
+            let again = shared.plan.sends_identical_requests.then(|| block.identical_request()).flatten();
             start(&shared, &in_flight, block).await;
             for _ in 0..EQUAL_REQUESTS {
                 if let Some(again) = &again {
@@ -139,7 +139,7 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
     let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
     let shared = shared.clone();
     tokio::task::spawn_local(async move {
-        let deadline = Instant::now() + shared.plan.give_up;
+        let deadline = Instant::now() + shared.plan.retry_timeout;
         let write = send(&shared, &block, deadline).await;
         let (outcome, front) = (write.outcome, write.front as usize);
         shared.recorder.record(Event::Write(write));
@@ -241,7 +241,7 @@ enum Attempt {
 
 async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> Attempt {
     let front = &shared.targets.fronts[front % shared.targets.fronts.len()];
-    let (tenant, wait) = (tenant_of(block.writer).1, shared.plan.answer_wait);
+    let (tenant, wait) = (tenant_of(block.writer).1, shared.plan.write_timeout);
     let (sent, idempotency_key) = (Bytes::from(body.bytes), block.idempotency_key());
     let mut headers = vec![(TENANT_HEADER, tenant.clone())];
     headers.extend(idempotency_key.clone().map(|key| (IDEMPOTENCY_KEY_HEADER, key)));
@@ -257,7 +257,7 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
     let answer = match answered {
         Ok(answer) => answer,
         Err(no_answer) => {
-            let ambiguous = matches!(no_answer, NoAnswer::Lost(_));
+            let ambiguous = matches!(no_answer, RequestError::Lost(_));
             return Attempt::Again { why: no_answer.reason().to_owned(), after: None, ambiguous };
         }
     };
@@ -267,7 +267,7 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
         200 if answer.body.is_empty() || &answer.body[..] == b"{}" => {
             // Among identical requests, only one gets the id derived from their bytes.
             if let Some(inspect) = shared.inspect.as_ref().filter(|_| block.count() > 0) {
-                inspect(Acknowledged { signal: block.signal, tenant, idempotency_key, body: sent });
+                inspect(AcknowledgedRequest { signal: block.signal, tenant, idempotency_key, body: sent });
             }
             Attempt::Acknowledged
         }

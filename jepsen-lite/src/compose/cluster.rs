@@ -15,7 +15,7 @@ use super::container::{Attachment, Container};
 use super::container_control::ContainerControl;
 use super::docker::{self, words};
 use super::plan::Plan;
-use crate::driver::{self, Addresses, Running, Scene, ask};
+use crate::driver::{self, Addresses, RunContext, RunningNode, requests};
 use crate::local::process::resident_bytes;
 
 /// Timeout for starting all containers, and separately for all nodes to become ready.
@@ -125,7 +125,7 @@ impl Cluster {
                 let container = self.inspect(std::slice::from_ref(name)).await?.remove(0).1;
                 Ok(container.is_gone().then(|| container.how_it_ended()))
             };
-            if let Err(wrong) = ask::until_ready(&node.addresses.query, deadline, ended).await {
+            if let Err(wrong) = requests::until_ready(&node.addresses.query, deadline, ended).await {
                 let tail = docker::output(&words(&["logs", "--tail", TAIL_LINES, &node.id], &[]));
                 let tail = tail.map_or_else(|error| error, |(out, err)| out + &err);
                 return Err(format!("{name}: {wrong}:\n{tail}"));
@@ -138,7 +138,7 @@ impl Cluster {
     async fn check_meta(&self) -> Result<(), String> {
         let topology = &self.plan.topology;
         let query = &self.nodes[&topology.fronts[0]].addresses.query;
-        let status: ClusterStatus = ask::get_json(query, CLUSTER_STATUS_PATH, START_WAIT).await?;
+        let status: ClusterStatus = requests::get_json(query, CLUSTER_STATUS_PATH, START_WAIT).await?;
         let members: Vec<&String> = status.meta.members.iter().map(|member| &member.node).collect();
         let mut named: Vec<&String> = topology.meta.iter().collect();
         named.sort();
@@ -193,9 +193,9 @@ impl driver::Cluster for Cluster {
         self.plan.addresses.clone()
     }
 
-    fn running(&self) -> Vec<Running> {
+    fn running(&self) -> Vec<RunningNode> {
         let running = self.nodes.iter().filter(|(_, node)| node.is_up && !node.is_paused);
-        let running = running.map(|(name, node)| Running {
+        let running = running.map(|(name, node)| RunningNode {
             node: name.clone(),
             boot: node.boot,
             resident_bytes: node.resident_bytes(),
@@ -204,7 +204,7 @@ impl driver::Cluster for Cluster {
         running.collect()
     }
 
-    fn control(cluster: Rc<RefCell<Self>>, scene: Scene) -> ContainerControl {
+    fn control(cluster: Rc<RefCell<Self>>, scene: RunContext) -> ContainerControl {
         ContainerControl::new(cluster, scene)
     }
 }

@@ -14,23 +14,23 @@ use super::cluster::{Cluster, Node, inspect};
 use super::container::Container;
 use super::docker;
 use super::witness::{Observation, Witness};
-use crate::driver::Scene;
-use crate::driver::nemesis::{Active, InForce, NodeControl};
+use crate::driver::RunContext;
+use crate::driver::nemesis::{ActiveFault, ActiveFaults, NodeControl};
 use crate::history::evidence;
 use crate::nemesis::fault::{Fault, Link, Shape};
 
 /// Interval between inspections of all containers.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Retries of `docker pause`, which can fail with "unable to freeze" on a busy machine.
 const PAUSE_TRIES: u32 = 3;
 
 /// Node names with their `docker inspect` results.
-type Looked = Vec<(String, Container)>;
+type ContainerStates = Vec<(String, Container)>;
 
 pub(crate) struct ContainerControl {
     cluster: Rc<RefCell<Cluster>>,
-    scene: Scene,
+    scene: RunContext,
     witness: Witness,
     /// Container states from the last inspection, by node name.
     containers: BTreeMap<String, Container>,
@@ -39,7 +39,7 @@ pub(crate) struct ContainerControl {
 }
 
 impl ContainerControl {
-    pub(super) fn new(cluster: Rc<RefCell<Cluster>>, scene: Scene) -> Self {
+    pub(super) fn new(cluster: Rc<RefCell<Cluster>>, scene: RunContext) -> Self {
         ContainerControl {
             cluster,
             scene,
@@ -59,7 +59,7 @@ impl ContainerControl {
         self.cluster.borrow_mut().nodes.get_mut(name).map(change)
     }
 
-    async fn inspect(&self, names: &[String]) -> Result<Looked, String> {
+    async fn inspect(&self, names: &[String]) -> Result<ContainerStates, String> {
         let ids = self.ids(names)?;
         inspect(names, &ids).await
     }
@@ -73,7 +73,7 @@ impl ContainerControl {
 
     /// Kills the running containers of `nodes` simultaneously. Only confirmed SIGKILL exits count as
     /// evidence.
-    async fn kill<Mark>(&self, active: &mut Active<Mark>, nodes: &[String]) -> Result<(), String> {
+    async fn kill<Mark>(&self, active: &mut ActiveFault<Mark>, nodes: &[String]) -> Result<(), String> {
         let mut running = self.inspect(nodes).await?;
         for (name, container) in &running {
             if let Some(how) = self.end_of(name, container) {
@@ -153,7 +153,7 @@ impl ContainerControl {
     /// Requests the list of unreachable nodes from the first running, connected front, unless a request is in
     /// flight.
     fn call_witness(&mut self) {
-        if self.witness.is_asked() {
+        if self.witness.is_pending() {
             return;
         }
         let cluster = self.cluster.borrow();
@@ -163,7 +163,7 @@ impl ContainerControl {
         };
         let mut fronts = cluster.nodes.iter().filter(|(_, node)| !node.addresses.otlp_http.is_empty());
         if let Some((_, front)) = fronts.find(|(name, _)| hears(name)) {
-            self.witness.ask(front.addresses.query.clone());
+            self.witness.start_request(front.addresses.query.clone());
         }
     }
 }
@@ -176,13 +176,14 @@ impl NodeControl for ContainerControl {
     }
 
     fn is_due(&self) -> bool {
-        self.witness.has_answered() || self.looked.elapsed() >= LOOK_EVERY
+        self.witness.has_answered() || self.looked.elapsed() >= POLL_INTERVAL
     }
 
     async fn ended(&mut self) -> Result<Vec<(String, String)>, String> {
         self.looked = Instant::now();
         // Take the front's report first: it must predate the container states.
-        self.observation = if self.witness.has_answered() { self.witness.answer().await } else { None };
+        self.observation =
+            if self.witness.has_answered() { self.witness.take_response().await } else { None };
         self.containers = self.inspect(&self.nodes()).await?.into_iter().collect();
         let ended = |(name, container)| Some((String::clone(name), self.end_of(name, container)?));
         Ok(self.containers.iter().filter_map(ended).collect())
@@ -222,7 +223,7 @@ impl NodeControl for ContainerControl {
         Some(said.map_or_else(|_| String::new(), |(out, err)| out + &err))
     }
 
-    async fn strike(&mut self, active: &mut Active<()>) -> Result<(), String> {
+    async fn inject(&mut self, active: &mut ActiveFault<()>) -> Result<(), String> {
         let fault = active.timed.fault.clone();
         match &fault {
             Fault::Kill { nodes } | Fault::Meta { nodes, pauses: false } => self.kill(active, nodes).await,
@@ -234,7 +235,7 @@ impl NodeControl for ContainerControl {
         }
     }
 
-    async fn look(&mut self, active: &mut InForce<()>) -> Result<(), String> {
+    async fn collect_evidence(&mut self, active: &mut ActiveFaults<()>) -> Result<(), String> {
         let mut is_any_isolated = false;
         for active in active.values_mut() {
             let Some(node) = isolated(&active.timed.fault) else { continue };
@@ -252,7 +253,11 @@ impl NodeControl for ContainerControl {
         Ok(())
     }
 
-    async fn undo(&mut self, active: &mut Active<()>, others: &mut InForce<()>) -> Result<(), String> {
+    async fn undo(
+        &mut self,
+        active: &mut ActiveFault<()>,
+        others: &mut ActiveFaults<()>,
+    ) -> Result<(), String> {
         let fault = &active.timed.fault;
         if let Some(node) = isolated(fault) {
             if others.values().any(|other| isolated(&other.timed.fault).as_ref() == Some(&node)) {

@@ -27,7 +27,7 @@ pub(super) struct Nodes {
 }
 
 /// Parses a service name (`storage-N`, `meta-N` or `front-N`) into role and number.
-fn place(name: &str) -> Option<(&str, u32)> {
+fn parse_node_name(name: &str) -> Option<(&str, u32)> {
     let (role, number) = name.rsplit_once('-')?;
     ["storage", "meta", "front"].contains(&role).then_some(())?;
     Some((role, number.parse().ok()?))
@@ -46,7 +46,7 @@ pub(super) fn nodes(
 ) -> Result<Nodes, String> {
     let services = config.get_mut("services").and_then(Value::as_object_mut);
     let mut services = services.map(std::mem::take).unwrap_or_default();
-    services.retain(|name, _| place(name).is_some());
+    services.retain(|name, _| parse_node_name(name).is_some());
     let topology = topology(&services);
     if topology.storage.is_empty() || topology.fronts.is_empty() {
         return Err("the Compose file has no services named storage-N or none named front-N: the compose \
@@ -95,7 +95,7 @@ pub(super) fn nodes(
 
 fn topology(services: &Map<String, Value>) -> Topology {
     let of = |role: &str| {
-        let places = services.keys().filter_map(|name| Some((place(name)?, name.clone())));
+        let places = services.keys().filter_map(|name| Some((parse_node_name(name)?, name.clone())));
         let mut places: Vec<_> = places.filter(|((of, _), _)| *of == role).collect();
         places.sort_by_key(|((_, number), _)| *number);
         places.into_iter().map(|(_, name)| name).collect::<Vec<String>>()

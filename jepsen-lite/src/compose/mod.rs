@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use self::cluster::Cluster;
 pub use self::plan::Plan;
-use crate::driver::{self, Progress, Settings, Work, Worked};
+use crate::driver::{self, Progress, RunResult, Settings, Work};
 use crate::nemesis::fault::FaultKind;
 use crate::nemesis::schedule;
 use crate::nemesis::topology::Topology;
@@ -66,7 +66,7 @@ pub async fn run(
     settings: Settings,
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     show: impl FnMut(&Progress),
-) -> Result<Worked, String> {
+) -> Result<RunResult, String> {
     let cluster = Cluster::prepare(plan, &settings.dir)?;
     driver::run(cluster, settings, clients, show).await
 }

@@ -7,7 +7,7 @@ use oteld_client::admin::{CLUSTER_STATUS_PATH, ClusterStatus, NodeState};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::driver::ask;
+use crate::driver::requests;
 
 /// Timeout for a cluster status request, during which the front waits for unreachable nodes.
 const WAIT: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    pub(super) fn is_asked(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.asking.is_some()
     }
 
@@ -37,16 +37,16 @@ impl Witness {
     }
 
     /// Starts a cluster status request to the front at address `query`. Must be called on a `LocalSet`.
-    pub(super) fn ask(&mut self, query: String) {
+    pub(super) fn start_request(&mut self, query: String) {
         let asked = Instant::now();
         self.asking = Some(tokio::task::spawn_local(async move {
-            let status: ClusterStatus = ask::get_json(&query, CLUSTER_STATUS_PATH, WAIT).await.ok()?;
+            let status: ClusterStatus = requests::get_json(&query, CLUSTER_STATUS_PATH, WAIT).await.ok()?;
             Some(Observation { asked, silent: silent(&status) })
         }));
     }
 
     /// Waits for the pending request. Returns `None` if there is none or it failed.
-    pub(super) async fn answer(&mut self) -> Option<Observation> {
+    pub(super) async fn take_response(&mut self) -> Option<Observation> {
         // Treat a panic as a failed request.
         self.asking.take()?.await.ok().flatten()
     }

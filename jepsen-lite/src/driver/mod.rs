@@ -1,7 +1,7 @@
 //! Code shared by the local and compose drivers: run phases, the nemesis and node sampling. Each driver
 //! supplies the cluster and the means to control its nodes.
 
-pub(crate) mod ask;
+pub(crate) mod requests;
 pub(crate) mod sample;
 pub(crate) mod nemesis;
 mod run;
@@ -12,10 +12,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
 pub(crate) use self::run::run;
-pub use self::run::{Progress, Settings, Stage, Work, Worked};
+pub use self::run::{Progress, RunResult, Settings, Stage, Work};
 
 use self::nemesis::NodeControl;
-use self::sample::Seen;
+use self::sample::ClusterView;
 use crate::history::event::{Died, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
@@ -53,7 +53,7 @@ pub struct Addresses {
 }
 
 /// The information needed to sample a running node.
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     pub(crate) node: String,
     /// Number of times the node has been started.
     pub(crate) boot: u32,
@@ -64,14 +64,14 @@ pub(crate) struct Running {
 
 /// Run state that the nemesis needs: clock, recorder, cluster view and seed.
 #[derive(Clone)]
-pub(crate) struct Scene {
+pub(crate) struct RunContext {
     pub(crate) timeline: Timeline,
     pub(crate) recorder: Recorder,
-    pub(crate) seen: Rc<RefCell<Seen>>,
+    pub(crate) seen: Rc<RefCell<ClusterView>>,
     pub(crate) seed: u64,
 }
 
-impl Scene {
+impl RunContext {
     /// Records a process exit that no fault caused.
     pub(crate) fn died(&self, node: &str, how: String) {
         let at_us = self.timeline.now_us();
@@ -93,10 +93,10 @@ pub(crate) trait Cluster: Sized + 'static {
     fn addresses(&self) -> BTreeMap<String, Addresses>;
 
     /// The nodes that run at the moment.
-    fn running(&self) -> Vec<Running>;
+    fn running(&self) -> Vec<RunningNode>;
 
     /// Creates the controller that injects faults into the cluster's nodes.
-    fn control(cluster: Rc<RefCell<Self>>, scene: Scene) -> Self::Control;
+    fn control(cluster: Rc<RefCell<Self>>, scene: RunContext) -> Self::Control;
 }
 
 /// Returns a loopback address unique to this process. Outgoing connections use 127.0.0.1, so they cannot take

@@ -5,33 +5,33 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
-use super::{Scene, rows_read_back};
+use super::{RunContext, rows_read_back};
 use crate::history::event::{Event, FaultBegan, FaultEnded};
 use crate::history::evidence;
 use crate::nemesis::fault::Fault;
 use crate::nemesis::partition::cuts_off;
-use crate::nemesis::schedule::Timed;
+use crate::nemesis::schedule::ScheduledFault;
 
 /// A process exit within this time after a disk fault is attributed to that fault.
 const AFTERMATH_US: u64 = 5_000_000;
 
 /// An active fault. `Mark` is driver-specific state captured when the fault began.
-pub(crate) struct Active<Mark> {
-    pub(crate) timed: Timed,
+pub(crate) struct ActiveFault<Mark> {
+    pub(crate) timed: ScheduledFault,
     pub(crate) evidence: BTreeMap<&'static str, u64>,
     /// When injection of the fault finished.
     pub(crate) since: Instant,
     pub(crate) mark: Mark,
 }
 
-impl<Mark> Active<Mark> {
+impl<Mark> ActiveFault<Mark> {
     pub(crate) fn count(&mut self, what: &'static str, count: u64) {
         *self.evidence.entry(what).or_default() += count;
     }
 }
 
 /// Active faults, by their id in the schedule.
-pub(crate) type InForce<Mark> = BTreeMap<u32, Active<Mark>>;
+pub(crate) type ActiveFaults<Mark> = BTreeMap<u32, ActiveFault<Mark>>;
 
 /// Controls and observes a cluster's processes or containers. Errors are reported but do not abort the run.
 pub(crate) trait NodeControl: 'static {
@@ -56,16 +56,16 @@ pub(crate) trait NodeControl: 'static {
     async fn output(&self, node: &str) -> Option<String>;
 
     /// Injects a fault.
-    async fn strike(&mut self, active: &mut Active<Self::Mark>) -> Result<(), String>;
+    async fn inject(&mut self, active: &mut ActiveFault<Self::Mark>) -> Result<(), String>;
 
     /// Collects evidence that the active faults are taking effect.
-    async fn look(&mut self, active: &mut InForce<Self::Mark>) -> Result<(), String>;
+    async fn collect_evidence(&mut self, active: &mut ActiveFaults<Self::Mark>) -> Result<(), String>;
 
     /// Reverts a fault, without restarting killed nodes. The faults in `others` stay active.
     async fn undo(
         &mut self,
-        active: &mut Active<Self::Mark>,
-        others: &mut InForce<Self::Mark>,
+        active: &mut ActiveFault<Self::Mark>,
+        others: &mut ActiveFaults<Self::Mark>,
     ) -> Result<(), String>;
 
     /// Clears any fault state left on a node by a failed `undo`.
@@ -75,8 +75,8 @@ pub(crate) trait NodeControl: 'static {
 /// Injects faults into a cluster and collects evidence of their effect.
 pub(crate) struct Nemesis<C: NodeControl> {
     control: C,
-    scene: Scene,
-    active: InForce<C::Mark>,
+    scene: RunContext,
+    active: ActiveFaults<C::Mark>,
     /// Restarted storage nodes that have not logged their WAL replay yet.
     starting: BTreeSet<String>,
     /// End time of each node's most recent disk fault.
@@ -88,7 +88,7 @@ pub(crate) struct Nemesis<C: NodeControl> {
 }
 
 impl<C: NodeControl> Nemesis<C> {
-    pub(super) fn new(control: C, scene: Scene) -> Self {
+    pub(super) fn new(control: C, scene: RunContext) -> Self {
         Nemesis {
             control,
             scene,
@@ -101,7 +101,7 @@ impl<C: NodeControl> Nemesis<C> {
         }
     }
 
-    pub(super) async fn begin(&mut self, timed: &Timed) {
+    pub(super) async fn begin(&mut self, timed: &ScheduledFault) {
         let (id, fault) = (timed.id, &timed.fault);
         if fault.destroys() {
             if self.has_destroyed && !self.scene.seen.borrow().is_whole {
@@ -111,23 +111,23 @@ impl<C: NodeControl> Nemesis<C> {
             self.has_destroyed = true;
         }
         // Record earlier exits first, so that they are not attributed to this fault.
-        self.look().await;
+        self.poll_nodes().await;
         self.scene.recorder.record(Event::FaultBegan(FaultBegan::of(timed, self.scene.timeline.now_us())));
         let hits_leader = self.hits_leader(fault);
-        let mut active = Active {
+        let mut active = ActiveFault {
             timed: timed.clone(),
             evidence: BTreeMap::new(),
             since: Instant::now(),
             mark: C::Mark::default(),
         };
-        match self.control.strike(&mut active).await {
+        match self.control.inject(&mut active).await {
             Ok(()) => active.count(evidence::LEADER_HIT, u64::from(hits_leader)),
             Err(error) => self.note(format!("#{id} {fault}: {error}")),
         }
         active.since = Instant::now();
         self.active.insert(id, active);
         // Poll at once, since a short fault leaves little time to collect evidence.
-        self.look().await;
+        self.poll_nodes().await;
     }
 
     fn hits_leader(&self, fault: &Fault) -> bool {
@@ -143,7 +143,7 @@ impl<C: NodeControl> Nemesis<C> {
         if !self.active.contains_key(&id) {
             return;
         }
-        self.look().await;
+        self.poll_nodes().await;
         let Some(mut active) = self.active.remove(&id) else { return };
         if let Err(error) = self.undo(&mut active).await {
             self.note(format!("#{id} {}: {error}", active.timed.fault));
@@ -155,7 +155,7 @@ impl<C: NodeControl> Nemesis<C> {
         self.scene.recorder.record(Event::FaultEnded(FaultEnded::new(id, at_us, active.evidence)));
     }
 
-    async fn undo(&mut self, active: &mut Active<C::Mark>) -> Result<(), String> {
+    async fn undo(&mut self, active: &mut ActiveFault<C::Mark>) -> Result<(), String> {
         let undone = self.control.undo(active, &mut self.active).await;
         let fault = &active.timed.fault;
         if fault.stops_nodes() || matches!(fault, Fault::Disk { .. }) {
@@ -172,12 +172,12 @@ impl<C: NodeControl> Nemesis<C> {
     /// Polls the nodes if a poll is due. Call periodically.
     pub(super) async fn tick(&mut self) {
         if self.control.is_due() {
-            self.look().await;
+            self.poll_nodes().await;
         }
     }
 
     /// Handles node exits and collects evidence for the active faults.
-    async fn look(&mut self) {
+    async fn poll_nodes(&mut self) {
         match self.control.ended().await {
             Ok(ended) => self.notice_ends(ended).await,
             Err(error) => return self.note(error),
@@ -192,14 +192,14 @@ impl<C: NodeControl> Nemesis<C> {
             let is_leaderless = nodes.iter().all(|node| self.control.is_stopped(node));
             active.count(evidence::LEADERLESS, u64::from(is_leaderless));
         }
-        if let Err(error) = self.control.look(&mut self.active).await {
+        if let Err(error) = self.control.collect_evidence(&mut self.active).await {
             self.note(error);
         }
     }
 
     async fn notice_ends(&mut self, ended: Vec<(String, String)>) {
         for (name, how) in ended {
-            let strikes = |active: &&mut Active<C::Mark>| active.timed.fault.nodes().contains(&name);
+            let strikes = |active: &&mut ActiveFault<C::Mark>| active.timed.fault.nodes().contains(&name);
             let mut by_fault = false;
             for active in self.active.values_mut().filter(strikes) {
                 match &active.timed.fault {
@@ -244,7 +244,7 @@ impl<C: NodeControl> Nemesis<C> {
             self.end(id).await;
         }
         self.is_healing = true;
-        self.look().await;
+        self.poll_nodes().await;
     }
 
     async fn mend(&mut self) {

@@ -13,12 +13,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use super::nemesis::{Nemesis, NodeControl};
-use super::sample::{self, Seen};
-use super::{Addresses, Cluster, Scene};
+use super::sample::{self, ClusterView};
+use super::{Addresses, Cluster, RunContext};
 use crate::history::event::{End, Event, Moment, Start};
 use crate::history::file::HistoryWriter;
 use crate::history::recorder::{Live, Recorder};
-use crate::nemesis::schedule::{Step, Timed, steps};
+use crate::nemesis::schedule::{ScheduledFault, Step, steps};
 use crate::timeline::Timeline;
 use crate::verdict::Verdict;
 
@@ -30,7 +30,7 @@ pub struct Settings {
     pub start: Start,
     /// Duration of the workload, measured from when the cluster is ready.
     pub time: Duration,
-    pub schedule: Vec<Timed>,
+    pub schedule: Vec<ScheduledFault>,
     /// Directory for the history.
     pub dir: PathBuf,
 }
@@ -63,7 +63,7 @@ pub struct Progress {
 }
 
 /// The result of a run.
-pub struct Worked {
+pub struct RunResult {
     pub verdict: Verdict,
     /// Descriptions of the faults that could not be injected as scheduled.
     pub notes: Vec<String>,
@@ -83,7 +83,7 @@ pub(crate) async fn run<C: Cluster>(
     settings: Settings,
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     mut show: impl FnMut(&Progress),
-) -> Result<Worked, String> {
+) -> Result<RunResult, String> {
     let live = Live::default();
     show(&Progress { stage: Stage::Starting, elapsed: Duration::ZERO, live, in_force: Vec::new() });
     let mut interrupts = Interrupts::listen()?;
@@ -99,10 +99,10 @@ pub(crate) async fn run<C: Cluster>(
     let fronts = settings.start.nodes.get("front").cloned().unwrap_or_default();
     let work = Work { timeline, recorder: recorder.clone(), nodes: cluster.addresses(), fronts, healing };
     let cluster = Rc::new(RefCell::new(cluster));
-    let seen = Rc::<RefCell<Seen>>::default();
+    let seen = Rc::<RefCell<ClusterView>>::default();
     let sampler = sample::run(cluster.clone(), timeline, recorder.clone(), seen.clone());
     let sampler = tokio::task::spawn_local(sampler);
-    let scene = Scene { timeline, recorder: recorder.clone(), seen, seed: settings.start.seed };
+    let scene = RunContext { timeline, recorder: recorder.clone(), seen, seed: settings.start.seed };
     let mut conductor = Conductor {
         nemesis: Nemesis::new(C::control(cluster, scene.clone()), scene),
         begun: Instant::now(),
@@ -122,7 +122,7 @@ pub(crate) async fn run<C: Cluster>(
     let failures = conductor.failures.unwrap_or_default();
     let end = End { at_us: timeline.now_us(), failures: failures.clone(), ..End::default() };
     let outcome = recorder.finish(end).map_err(unwritten)?;
-    Ok(Worked { verdict: outcome.verdict, notes: conductor.nemesis.into_notes(), failures, interrupted })
+    Ok(RunResult { verdict: outcome.verdict, notes: conductor.nemesis.into_notes(), failures, interrupted })
 }
 
 /// Listens for SIGINT and SIGTERM, both of which end a run gracefully.
@@ -161,7 +161,12 @@ struct Conductor<C: NodeControl> {
 impl<C: NodeControl> Conductor<C> {
     /// Executes the fault schedule for `time`, then heals the cluster. Returns whether the run was
     /// interrupted.
-    async fn faults(&mut self, schedule: &[Timed], time: Duration, show: &mut impl FnMut(&Progress)) -> bool {
+    async fn faults(
+        &mut self,
+        schedule: &[ScheduledFault],
+        time: Duration,
+        show: &mut impl FnMut(&Progress),
+    ) -> bool {
         let mut steps: VecDeque<(u64, Step<'_>)> = steps(schedule).into();
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

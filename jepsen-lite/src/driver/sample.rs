@@ -9,7 +9,7 @@ use oteld_client::admin::{CLUSTER_STATUS_PATH, ClusterStatus, ReplicaStatus, SHA
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::{Cluster, Running, ask};
+use super::{Cluster, RunningNode, requests};
 use crate::history::event::{Event, Sample, ShardSample};
 use crate::history::evidence;
 use crate::history::recorder::Recorder;
@@ -36,7 +36,7 @@ const COUNTERS: [(&str, &str); 6] = [
 
 /// The cluster's state according to the latest samples.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ClusterView {
     pub(crate) leader: Option<String>,
     /// Whether every replica of every shard is where it should be.
     pub(crate) is_whole: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Seen {
     sets: BTreeMap<u32, (u64, Vec<String>)>,
 }
 
-impl Seen {
+impl ClusterView {
     fn status(&mut self, status: &ClusterStatus) {
         self.leader.clone_from(&status.meta.leader);
         self.is_whole =
@@ -71,7 +71,7 @@ pub(super) async fn run(
     cluster: Rc<RefCell<impl Cluster>>,
     timeline: Timeline,
     recorder: Recorder,
-    seen: Rc<RefCell<Seen>>,
+    seen: Rc<RefCell<ClusterView>>,
 ) {
     let mut ticks = tokio::time::interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -79,7 +79,7 @@ pub(super) async fn run(
         ticks.tick().await;
         let mut asked = JoinSet::new();
         for (index, running) in cluster.borrow().running().into_iter().enumerate() {
-            let Running { node, boot, resident_bytes, query } = running;
+            let RunningNode { node, boot, resident_bytes, query } = running;
             let sample = Sample { node, boot, resident_bytes, ..Sample::default() };
             let of_cluster = (round + index) % CLUSTER_ROUNDS == 0;
             asked.spawn_local(ask(sample, query, of_cluster));
@@ -98,7 +98,7 @@ pub(super) async fn run(
 }
 
 async fn ask(mut sample: Sample, query: String, of_cluster: bool) -> (Sample, Option<ClusterStatus>) {
-    if let Ok((200, body)) = ask::get(&query, "/metrics", WAIT).await {
+    if let Ok((200, body)) = requests::get(&query, "/metrics", WAIT).await {
         let text = String::from_utf8_lossy(&body);
         sample.counters = counters(&text);
         sample.request_bytes = gauge(&text, "oteld_admit_memory_bytes");
@@ -107,10 +107,10 @@ async fn ask(mut sample: Sample, query: String, of_cluster: bool) -> (Sample, Op
     if !of_cluster {
         return (sample, None);
     }
-    if let Ok(shards) = ask::get_json::<Vec<ShardStatus>>(&query, SHARDS_PATH, WAIT).await {
+    if let Ok(shards) = requests::get_json::<Vec<ShardStatus>>(&query, SHARDS_PATH, WAIT).await {
         sample.shards = shards.into_iter().map(|shard| (shard.shard, of_shard(shard))).collect();
     }
-    let status = ask::get_json::<ClusterStatus>(&query, CLUSTER_STATUS_PATH, WAIT).await.ok();
+    let status = requests::get_json::<ClusterStatus>(&query, CLUSTER_STATUS_PATH, WAIT).await.ok();
     if let Some(status) = &status {
         sample.seen_by.clone_from(&status.meta.seen_by);
         sample.leader.clone_from(&status.meta.leader);
@@ -162,7 +162,7 @@ mod tests {
             let set: Vec<String> = set.iter().map(ToString::to_string).collect();
             BTreeMap::from([(0, ShardSample { epoch, new: new.then(|| set.clone()), set })])
         };
-        let mut seen = Seen::default();
+        let mut seen = ClusterView::default();
         let answers = [
             (at(1, &["a", "b"], false), 0),
             (at(2, &["a", "b"], true), 0),

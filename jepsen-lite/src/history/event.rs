@@ -9,7 +9,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::nemesis::fault::FaultKind;
-use crate::nemesis::schedule::Timed;
+use crate::nemesis::schedule::ScheduledFault;
 use crate::workload::item::Signal;
 
 /// History format version. Readers reject other versions.
@@ -156,7 +156,7 @@ pub struct Scope {
 /// The API that a read used. Only responses from the same API are compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Way {
+pub enum ReadApi {
     /// A PromQL instant query, LogQL range query or Jaeger search, depending on the signal.
     #[default]
     Search,
@@ -171,7 +171,7 @@ pub struct Read {
     pub session: u32,
     pub signal: Signal,
     #[serde(default)]
-    pub way: Way,
+    pub way: ReadApi,
     pub scope: Scope,
     pub invoked_us: u64,
     pub completed_us: u64,
@@ -309,8 +309,8 @@ pub struct FaultBegan {
 }
 
 impl FaultBegan {
-    pub(crate) fn of(timed: &Timed, at_us: u64) -> FaultBegan {
-        let Timed { id, fault, .. } = timed;
+    pub(crate) fn of(timed: &ScheduledFault, at_us: u64) -> FaultBegan {
+        let ScheduledFault { id, fault, .. } = timed;
         FaultBegan { id: *id, kind: fault.kind(), what: fault.to_string(), nodes: fault.nodes(), at_us }
     }
 }

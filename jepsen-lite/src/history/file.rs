@@ -14,7 +14,7 @@ use super::event::{Event, FORMAT};
 pub const NAME: &str = "history.jsonl.zst";
 
 /// Flush interval in microseconds of run time. Bounds the events lost if the harness is killed.
-const HELD_US_MAX: u64 = 1_000_000;
+const FLUSH_INTERVAL_US: u64 = 1_000_000;
 
 const LEVEL: i32 = 3;
 
@@ -52,7 +52,7 @@ impl HistoryWriter {
         serde_json::to_writer(&mut self.line, event)?;
         self.line.push(b'\n');
         let at_us = event.at_us().unwrap_or(0);
-        let flush = at_us >= self.flushed_us + HELD_US_MAX;
+        let flush = at_us >= self.flushed_us + FLUSH_INTERVAL_US;
         let mut written = self.encoder.write_all(&self.line);
         if flush {
             written = written.and_then(|()| self.encoder.flush());
@@ -223,7 +223,7 @@ mod tests {
         let (read, errors): (Vec<_>, Vec<_>) = read(dir.path()).unwrap().partition(Result::is_ok);
         let read: Vec<Event> = read.into_iter().map(Result::unwrap).collect();
         let (last, written) = (read.last().unwrap().at_us().unwrap(), events[89].at_us().unwrap());
-        assert!(written - last <= HELD_US_MAX, "{last} of {written}");
+        assert!(written - last <= FLUSH_INTERVAL_US, "{last} of {written}");
         assert_eq!(read, events[..read.len()]);
         let error = errors.into_iter().next().unwrap().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::UnexpectedEof);

@@ -17,7 +17,7 @@ use super::mesh::Mesh;
 use super::node::Node;
 use super::process::Launch;
 use super::process_control::ProcessControl;
-use crate::driver::{self, Addresses, Running, Scene, ask, loopback};
+use crate::driver::{self, Addresses, RunContext, RunningNode, loopback, requests};
 use crate::nemesis::topology::Topology;
 
 /// Timeout for all processes to become ready, generous enough for a busy machine.
@@ -113,7 +113,7 @@ impl Cluster {
         for node in self.nodes.values_mut() {
             let query = node.addresses.query.clone();
             let ended = async || Ok(node.ended().map(|status| format!("exited with {status}")));
-            if let Err(wrong) = ask::until_ready(&query, deadline, ended).await {
+            if let Err(wrong) = requests::until_ready(&query, deadline, ended).await {
                 return Err(format!("{}: {wrong}:\n{}", node.name, node.tail()));
             }
         }
@@ -141,8 +141,8 @@ impl driver::Cluster for Cluster {
         self.nodes.iter().map(|(name, node)| (name.clone(), node.addresses.clone())).collect()
     }
 
-    fn running(&self) -> Vec<Running> {
-        let running = |node: &Node| Running {
+    fn running(&self) -> Vec<RunningNode> {
+        let running = |node: &Node| RunningNode {
             node: node.name.clone(),
             boot: node.boot,
             resident_bytes: node.resident_bytes(),
@@ -151,7 +151,7 @@ impl driver::Cluster for Cluster {
         self.nodes.values().filter(|node| node.runs()).map(running).collect()
     }
 
-    fn control(cluster: Rc<RefCell<Self>>, scene: Scene) -> ProcessControl {
+    fn control(cluster: Rc<RefCell<Self>>, scene: RunContext) -> ProcessControl {
         ProcessControl::new(cluster, scene)
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use oteld_env::disk::On;
-use oteld_env::faults::{DiskFault, DiskFaultKind, FaultCommand, FaultReply, FaultStats, Struck};
+use oteld_env::faults::{DiskFault, DiskFaultKind, FaultCommand, FaultCounts, FaultReply, FaultStats};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -31,7 +31,7 @@ impl std::fmt::Display for ControlError {
 }
 
 /// Returns the number of disk operations affected by injected faults.
-pub(super) fn disk_struck(struck: Struck) -> u64 {
+pub(super) fn disk_struck(struck: FaultCounts) -> u64 {
     struck.eio + struck.no_space + struck.slow
 }
 
@@ -60,7 +60,7 @@ fn operation(on: DiskOp) -> On {
 ///
 /// # Errors
 /// Fails if the process rejects a command or does not respond in time.
-pub(super) async fn tell(socket: &Path, commands: &[FaultCommand]) -> Result<(), ControlError> {
+pub(super) async fn send_commands(socket: &Path, commands: &[FaultCommand]) -> Result<(), ControlError> {
     converse(socket, commands).await.map(drop)
 }
 
@@ -132,7 +132,7 @@ mod tests {
     async fn commands_are_lines_in_order() {
         let heard = with_answers("{\"ok\":true}\n{\"ok\":true}", async |path| {
             let commands = [FaultCommand::Heal, disk(DiskHow::FailedSync).unwrap()];
-            tell(path, &commands).await.unwrap();
+            send_commands(path, &commands).await.unwrap();
         })
         .await;
         assert_eq!(heard[0], r#"{"do":"heal"}"#);
@@ -154,7 +154,7 @@ mod tests {
         .await;
         with_answers(r#"{"ok":false,"error":"no such point"}"#, async |path| {
             let crash = FaultCommand::CrashAt { point: "x".into(), nth: 1 };
-            let Err(ControlError::Refused(error)) = tell(path, &[crash]).await else { panic!() };
+            let Err(ControlError::Refused(error)) = send_commands(path, &[crash]).await else { panic!() };
             assert!(error.contains("no such point") && error.contains("CrashAt"), "{error}");
         })
         .await;

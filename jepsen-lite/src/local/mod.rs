@@ -12,7 +12,7 @@ mod flip;
 mod process_control;
 
 use self::cluster::Cluster;
-use crate::driver::{self, Progress, Settings, Work, Worked};
+use crate::driver::{self, Progress, RunResult, Settings, Work};
 
 /// Runs a test on local processes. `clients` runs the workload and returns its liveness failures. Must run on
 /// a `LocalSet`, on a thread that outlives the processes.
@@ -24,6 +24,6 @@ pub async fn run(
     settings: Settings,
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     show: impl FnMut(&Progress),
-) -> Result<Worked, String> {
+) -> Result<RunResult, String> {
     driver::run(Cluster::prepare(options)?, settings, clients, show).await
 }

@@ -73,7 +73,7 @@ impl Node {
 
     /// Sends SIGKILL without waiting, so that several nodes can be killed at once. Call [`Node::reap`]
     /// afterwards.
-    pub fn strike(&self) {
+    pub fn send_kill(&self) {
         if let Some(process) = &self.process {
             // Fails only if the process has already exited.
             let _ = process.signal(Signal::KILL);
@@ -110,7 +110,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the signal cannot be sent.
-    pub fn go_on(&mut self) -> Result<(), String> {
+    pub fn resume(&mut self) -> Result<(), String> {
         self.paused = false;
         self.signal(Signal::CONT)
     }

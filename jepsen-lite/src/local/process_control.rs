@@ -17,9 +17,9 @@ use super::control::{self, ControlError};
 use super::flip::flip;
 use super::link::{Counts, Rule};
 use super::node::Node;
-use crate::driver::Scene;
-use crate::driver::ask::{get_json, post_json};
-use crate::driver::nemesis::{Active, InForce, NodeControl};
+use crate::driver::RunContext;
+use crate::driver::nemesis::{ActiveFault, ActiveFaults, NodeControl};
+use crate::driver::requests::{get_json, post_json};
 use crate::history::evidence;
 use crate::nemesis::fault::{DiskHow, Fault, Link, LinkHow};
 
@@ -31,7 +31,7 @@ const ADMIN_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) struct ProcessControl {
     cluster: Rc<RefCell<Cluster>>,
-    scene: Scene,
+    scene: RunContext,
     random: Random,
     /// Nodes that have not yet been sent their current set of faults.
     unsettled: BTreeSet<String>,
@@ -64,7 +64,7 @@ fn command(fault: &Fault) -> Option<FaultCommand> {
 }
 
 impl ProcessControl {
-    pub(super) fn new(cluster: Rc<RefCell<Cluster>>, scene: Scene) -> Self {
+    pub(super) fn new(cluster: Rc<RefCell<Cluster>>, scene: RunContext) -> Self {
         let random = Random::from_seed(scene.seed);
         ProcessControl { cluster, scene, random, unsettled: BTreeSet::new(), drained: BTreeSet::new() }
     }
@@ -83,7 +83,7 @@ impl ProcessControl {
             }
         }
         // Signal all processes first so that they die simultaneously.
-        running.iter().for_each(|name| cluster.nodes[*name].strike());
+        running.iter().for_each(|name| cluster.nodes[*name].send_kill());
         for name in nodes {
             if let Some(node) = cluster.nodes.get_mut(name) {
                 node.reap();
@@ -92,7 +92,7 @@ impl ProcessControl {
         running.len() as u64
     }
 
-    fn impose(&self, active: &mut Active<Mark>, links: &[Link], rule: Rule) {
+    fn impose(&self, active: &mut ActiveFault<Mark>, links: &[Link], rule: Rule) {
         let cluster = self.cluster.borrow();
         active.mark.links = cluster.mesh.counts(links);
         cluster.mesh.impose(active.timed.id, links, rule);
@@ -107,7 +107,7 @@ impl ProcessControl {
             };
             let slow = DiskHow::Slow { ms: 2 * UNSYNCED_WAIT.as_millis() as u64 };
             // An unresponsive node has no fsync to interrupt.
-            let _ = control::tell(&socket, control::disk(slow).as_slice()).await;
+            let _ = control::send_commands(&socket, control::disk(slow).as_slice()).await;
         }
         let deadline = Instant::now() + UNSYNCED_WAIT;
         while Instant::now() < deadline {
@@ -141,7 +141,7 @@ impl ProcessControl {
     }
 
     /// Tries a request on each running node until one succeeds.
-    async fn ask_any<T>(&self, ask: impl AsyncFn(&str) -> Result<T, String>) -> Result<T, String> {
+    async fn request_any<T>(&self, ask: impl AsyncFn(&str) -> Result<T, String>) -> Result<T, String> {
         let running = |node: &&Node| node.runs() && !node.is_stopped();
         let addresses: Vec<String> = self
             .cluster
@@ -163,13 +163,13 @@ impl ProcessControl {
 
     async fn change_node(&self, name: &str, change: NodeChange) -> Result<(), String> {
         let (path, body) = (format!("{NODES_PATH}/{name}"), ChangeNode { change });
-        self.ask_any(async |address| post_json(address, &path, &body, ADMIN_WAIT).await).await
+        self.request_any(async |address| post_json(address, &path, &body, ADMIN_WAIT).await).await
     }
 
     /// Counts the shards assigned to a node, using the target replica set for moving shards.
     async fn shards_of(&self, name: &str) -> Result<u32, String> {
         let shards: Vec<ShardStatus> =
-            self.ask_any(async |address| get_json(address, SHARDS_PATH, ADMIN_WAIT).await).await?;
+            self.request_any(async |address| get_json(address, SHARDS_PATH, ADMIN_WAIT).await).await?;
         let keeps = |shard: &&ShardStatus| {
             shard.new.as_ref().unwrap_or(&shard.replicas).iter().any(|replica| replica.node == name)
         };
@@ -178,10 +178,10 @@ impl ProcessControl {
 
     /// Sends the active faults to the processes that need an update. Unresponsive processes are retried on
     /// the next call.
-    async fn settle(&mut self, active: &mut InForce<Mark>) -> Result<(), String> {
+    async fn sync_faults(&mut self, active: &mut ActiveFaults<Mark>) -> Result<(), String> {
         let mut refused = Vec::new();
         for name in std::mem::take(&mut self.unsettled) {
-            let of_node = |active: &&mut Active<Mark>| active.timed.fault.nodes().contains(&name);
+            let of_node = |active: &&mut ActiveFault<Mark>| active.timed.fault.nodes().contains(&name);
             let socket = {
                 let cluster = self.cluster.borrow();
                 cluster.nodes.get(&name).filter(|node| node.runs()).map(|node| node.control.clone())
@@ -195,7 +195,7 @@ impl ProcessControl {
                     all.extend(command(&active.timed.fault));
                 }
             }
-            match control::tell(&socket, &all).await {
+            match control::send_commands(&socket, &all).await {
                 Ok(()) => active.values_mut().filter(of_node).for_each(|active| active.mark.is_spent = true),
                 Err(ControlError::Refused(error)) => refused.push(format!("{name}: {error}")),
                 Err(ControlError::Silent(_)) => {
@@ -248,7 +248,7 @@ impl NodeControl for ProcessControl {
         cluster.nodes.get(node).filter(|node| node.pid().is_some()).map(|node| node.output())
     }
 
-    async fn strike(&mut self, active: &mut Active<Mark>) -> Result<(), String> {
+    async fn inject(&mut self, active: &mut ActiveFault<Mark>) -> Result<(), String> {
         let fault = active.timed.fault.clone();
         match &fault {
             Fault::Kill { nodes } | Fault::Meta { nodes, pauses: false } => {
@@ -300,8 +300,8 @@ impl NodeControl for ProcessControl {
         Ok(())
     }
 
-    async fn look(&mut self, active: &mut InForce<Mark>) -> Result<(), String> {
-        let settled = self.settle(active).await;
+    async fn collect_evidence(&mut self, active: &mut ActiveFaults<Mark>) -> Result<(), String> {
+        let settled = self.sync_faults(active).await;
         // Reactivation needs a meta group leader, so retry on each poll.
         if let Some(node) = self.drained.first().cloned()
             && self.change_node(&node, NodeChange::Activate).await.is_ok()
@@ -330,7 +330,11 @@ impl NodeControl for ProcessControl {
         settled
     }
 
-    async fn undo(&mut self, active: &mut Active<Mark>, others: &mut InForce<Mark>) -> Result<(), String> {
+    async fn undo(
+        &mut self,
+        active: &mut ActiveFault<Mark>,
+        others: &mut ActiveFaults<Mark>,
+    ) -> Result<(), String> {
         let fault = active.timed.fault.clone();
         let has_struck = active.evidence.get(evidence::DISK_STRUCK).is_some_and(|struck| *struck > 0);
         match &fault {
@@ -352,7 +356,7 @@ impl NodeControl for ProcessControl {
                     if node.is_stopped() {
                         active.count(evidence::PAUSED_MS, active.since.elapsed().as_millis() as u64);
                     }
-                    node.go_on()?;
+                    node.resume()?;
                 }
             }
             Fault::CrashAt { .. } if !active.evidence.contains_key(evidence::POINT_HIT) => {
@@ -372,13 +376,13 @@ impl NodeControl for ProcessControl {
         if command(&fault).is_some() {
             self.unsettled.extend(fault.nodes());
         }
-        self.settle(others).await
+        self.sync_faults(others).await
     }
 
     async fn mend(&mut self, node: &str) -> Result<(), String> {
         let mut cluster = self.cluster.borrow_mut();
         let node = cluster.node(node)?;
-        if node.is_stopped() { node.go_on() } else { Ok(()) }
+        if node.is_stopped() { node.resume() } else { Ok(()) }
     }
 }
 

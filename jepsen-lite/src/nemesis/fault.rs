@@ -280,8 +280,8 @@ impl fmt::Display for Fault {
             Fault::Power { nodes } => write!(f, "power loss of {}", nodes.join(" ")),
             Fault::CrashAt { node, point, nth } => write!(f, "power loss of {node} at {point}, hit {nth}"),
             Fault::Pause { node } => write!(f, "pause {node}"),
-            Fault::Partition { shape, cut } => write!(f, "partition, {shape}: {}", in_words(cut)),
-            Fault::Link { links, how } => write!(f, "{how}: {}", in_words(links)),
+            Fault::Partition { shape, cut } => write!(f, "partition, {shape}: {}", describe_links(cut)),
+            Fault::Link { links, how } => write!(f, "{how}: {}", describe_links(links)),
             Fault::Disk { node, how } => write!(f, "disk of {node}: {how}"),
             Fault::Clock { node, offset_ms, drift_ppm: 0 } => write!(f, "clock of {node}: {offset_ms:+} ms"),
             Fault::Clock { node, offset_ms, drift_ppm } => {
@@ -338,7 +338,7 @@ impl fmt::Display for DiskHow {
 }
 
 /// Formats links as `a b | c d` if bidirectional and `a > b c` if one-way.
-fn in_words(links: &[Link]) -> String {
+fn describe_links(links: &[Link]) -> String {
     let all: BTreeSet<(&str, &str)> = links.iter().map(|(from, to)| (from.as_str(), to.as_str())).collect();
     let ends: BTreeSet<&str> = all.iter().map(|(from, _)| *from).collect();
     if ends.len() > 2
@@ -391,7 +391,7 @@ mod tests {
             (&[], ""),
         ];
         for (pairs, words) in table {
-            assert_eq!(in_words(&links(pairs)), words);
+            assert_eq!(describe_links(&links(pairs)), words);
         }
     }
 

@@ -25,7 +25,7 @@ const FIRST_LEADERLESS_MS: u64 = 9_000;
 
 /// A scheduled fault with its start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timed {
+pub struct ScheduledFault {
     /// Zero-based fault id, which stays the same when the schedule is filtered.
     pub id: u32,
     /// Start time in milliseconds since the run began.
@@ -34,7 +34,7 @@ pub struct Timed {
     pub fault: Fault,
 }
 
-impl Timed {
+impl ScheduledFault {
     pub fn end_ms(&self) -> u64 {
         self.at_ms + self.lasts_ms
     }
@@ -44,7 +44,7 @@ impl Timed {
     }
 }
 
-impl fmt::Display for Timed {
+impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (at, lasts) = (self.at_ms as f64 / 1e3, self.lasts_ms as f64 / 1e3);
         write!(f, "#{:<3} {at:>8.3} s for {lasts:>6.3} s  {:<9} {}", self.id, self.fault.kind(), self.fault)
@@ -54,12 +54,12 @@ impl fmt::Display for Timed {
 /// The start or end of a scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    Begin(&'a Timed),
-    End(&'a Timed),
+    Begin(&'a ScheduledFault),
+    End(&'a ScheduledFault),
 }
 
 /// Returns all fault starts and ends sorted by time. Ties put ends first, then sort by id.
-pub fn steps(schedule: &[Timed]) -> Vec<(u64, Step<'_>)> {
+pub fn steps(schedule: &[ScheduledFault]) -> Vec<(u64, Step<'_>)> {
     let begins = schedule.iter().map(|timed| (timed.at_ms, Step::Begin(timed)));
     let ends = schedule.iter().map(|timed| (timed.end_ms(), Step::End(timed)));
     let mut steps: Vec<_> = begins.chain(ends).collect();
@@ -76,7 +76,7 @@ pub struct Only(pub Vec<u32>);
 
 impl Only {
     /// Returns the selected faults of `schedule`.
-    pub fn of(&self, schedule: &[Timed]) -> Vec<Timed> {
+    pub fn of(&self, schedule: &[ScheduledFault]) -> Vec<ScheduledFault> {
         schedule.iter().filter(|timed| self.0.contains(&timed.id)).cloned().collect()
     }
 }
@@ -138,7 +138,7 @@ pub fn schedule(
     from_ms: u64,
     to_ms: u64,
     replication_factor: u32,
-) -> Vec<Timed> {
+) -> Vec<ScheduledFault> {
     let kinds: BTreeSet<FaultKind> = kinds.iter().copied().collect();
     let kinds: Vec<FaultKind> =
         kinds.into_iter().filter(|kind| possible(*kind, topology, replication_factor).is_ok()).collect();
@@ -171,7 +171,7 @@ struct Plan<'a> {
     to_ms: u64,
     /// Typical duration of a fault, in milliseconds.
     pace_ms: u64,
-    faults: Vec<Timed>,
+    faults: Vec<ScheduledFault>,
 }
 
 impl Plan<'_> {
@@ -219,7 +219,7 @@ impl Plan<'_> {
                 let kind = kinds[self.random.in_range(0..kinds.len() as u64) as usize];
                 self.add(kind, at_ms, lasts_ms, true);
             }
-            let all_over_ms = self.faults.iter().map(Timed::end_ms).max().unwrap_or(at_ms);
+            let all_over_ms = self.faults.iter().map(ScheduledFault::end_ms).max().unwrap_or(at_ms);
             at_ms = at_ms.max(all_over_ms) + self.random.in_range(pace_ms..pace_ms * 4);
         }
     }
@@ -236,7 +236,7 @@ impl Plan<'_> {
             .flat_map(|timed| timed.fault.nodes())
             .collect();
         // Faults are added in start order, so only earlier ones need checking.
-        let heals = |timed: &Timed| timed.fault.destroys() && at_ms < timed.end_ms() + HEAL_MS;
+        let heals = |timed: &ScheduledFault| timed.fault.destroys() && at_ms < timed.end_ms() + HEAL_MS;
         let may_destroy = self.may_lose_one && !self.faults.iter().any(heals);
         let chooser = Chooser {
             random: &self.random,
@@ -249,7 +249,7 @@ impl Plan<'_> {
         };
         let Some(fault) = chooser.fault(kind) else { return false };
         self.wipe_is_due &= kind != FaultKind::Wipe;
-        self.faults.push(Timed { id: self.faults.len() as u32, at_ms, lasts_ms, fault });
+        self.faults.push(ScheduledFault { id: self.faults.len() as u32, at_ms, lasts_ms, fault });
         true
     }
 }
@@ -272,7 +272,7 @@ mod tests {
         FaultKind::Drain,
     ];
 
-    fn of(seed: u64, to_ms: u64) -> Vec<Timed> {
+    fn of(seed: u64, to_ms: u64) -> Vec<ScheduledFault> {
         schedule(seed, &Topology::new(5, 3, 2), Cuts::Links, &FaultKind::ALL, 5_000, to_ms, 3)
     }
 
@@ -317,7 +317,8 @@ mod tests {
         let mut losses = 0;
         for seed in 0..100 {
             let faults = of(seed, 1_000_000);
-            let destroyed: Vec<&Timed> = faults.iter().filter(|timed| timed.fault.destroys()).collect();
+            let destroyed: Vec<&ScheduledFault> =
+                faults.iter().filter(|timed| timed.fault.destroys()).collect();
             assert!(destroyed.windows(2).all(|pair| pair[1].at_ms >= pair[0].end_ms() + HEAL_MS));
             assert!(destroyed.iter().all(|timed| timed.fault.nodes().len() == 1));
             losses += destroyed.len();
@@ -381,7 +382,7 @@ mod tests {
     #[test]
     fn a_timed_fault_is_one_readable_line() {
         let fault = Fault::Pause { node: "meta-1".into() };
-        let timed = Timed { id: 4, at_ms: 12_345, lasts_ms: 2_000, fault };
+        let timed = ScheduledFault { id: 4, at_ms: 12_345, lasts_ms: 2_000, fault };
         assert_eq!(timed.to_string(), "#4     12.345 s for  2.000 s  pause     pause meta-1");
     }
 }

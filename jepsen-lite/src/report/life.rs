@@ -3,9 +3,9 @@
 use super::markup::text;
 use super::timetable::{Row, Timetable, table};
 use crate::checker::ItemRef;
-use crate::checker::due::asked;
+use crate::checker::due::requested_ranges;
 use crate::checker::words::{front, seconds};
-use crate::history::event::{Outcome, Read, Start, Way, Write};
+use crate::history::event::{Outcome, Read, ReadApi, Start, Write};
 
 /// Maximum number of writes kept per item. Normally there is one.
 const WRITES_MAX: usize = 8;
@@ -22,7 +22,7 @@ struct Reads {
     /// Number of copies of the item that each read returned.
     times: u32,
     partial: bool,
-    way: Way,
+    way: ReadApi,
     count: u64,
     /// Invocation time of the group's first read.
     invoked_us: u64,
@@ -45,7 +45,7 @@ impl Reads {
         };
         let answer = if self.are_wrong() { format!("<b>{answer}</b>") } else { answer };
         let complete = if self.partial { "partial" } else { "complete" };
-        let way = if self.way == Way::TraceById { " by trace id" } else { "" };
+        let way = if self.way == ReadApi::TraceById { " by trace id" } else { "" };
         format!(
             "{answer} by {} {complete} reads{way}: the first of session {} by {}, the last until {}",
             self.count,
@@ -57,12 +57,12 @@ impl Reads {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Life {
+pub(super) struct ItemTimeline {
     writes: Vec<Write>,
     reads: Vec<Reads>,
 }
 
-impl Life {
+impl ItemTimeline {
     pub(super) fn write(&mut self, item: ItemRef, write: &Write) {
         let is_carried = (write.signal, write.writer) == (item.signal, item.writer)
             && (write.from..write.to).contains(&item.sequence);
@@ -77,7 +77,9 @@ impl Life {
             |ranges: &[(u64, u64)]| ranges.iter().any(|(from, to)| (*from..*to).contains(&sequence));
         let seen = read.seen.get(&writer).is_some_and(|ranges| is_within(ranges));
         let had_to_show = || {
-            self.is_due(read.invoked_us) && read.scope.writers.contains(&writer) && is_within(&asked(read))
+            self.is_due(read.invoked_us)
+                && read.scope.writers.contains(&writer)
+                && is_within(&requested_ranges(read))
         };
         // Skip reads that are irrelevant to this item.
         if read.signal != signal || !(seen || had_to_show()) {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use self::life::Life;
+use self::life::ItemTimeline;
 use self::timetable::Timetable;
 use crate::checker::ItemRef;
 use crate::history::event::{Event, Start};
@@ -23,14 +23,14 @@ use crate::verdict::{Judge, Verdict};
 const STORIES_MAX: usize = 12;
 
 /// Report data collected while streaming a history. Its size is bounded regardless of run length.
-struct Story {
+struct ReportData {
     start: Start,
     timetable: Timetable,
     /// Timelines of the first items involved in violations.
-    lives: BTreeMap<ItemRef, Life>,
+    lives: BTreeMap<ItemRef, ItemTimeline>,
 }
 
-impl Story {
+impl ReportData {
     fn new(verdict: &Verdict) -> Self {
         let mut lives = BTreeMap::new();
         for item in verdict.violations.iter().filter_map(|violation| violation.item) {
@@ -38,7 +38,7 @@ impl Story {
                 lives.entry(item).or_default();
             }
         }
-        Story { start: Start::default(), timetable: Timetable::default(), lives }
+        ReportData { start: Start::default(), timetable: Timetable::default(), lives }
     }
 
     fn event(&mut self, event: &Event) {
@@ -53,7 +53,7 @@ impl Story {
 
 /// Renders the HTML report in a single pass over `events`.
 pub fn render(events: impl IntoIterator<Item = impl Borrow<Event>>, verdict: &Verdict) -> String {
-    let mut story = Story::new(verdict);
+    let mut story = ReportData::new(verdict);
     events.into_iter().for_each(|event| story.event(event.borrow()));
     page::render(verdict, story)
 }
@@ -73,7 +73,7 @@ pub fn write(dir: &Path, out: &Path) -> Result<(), String> {
         judge.event(event);
     })?;
     let verdict = judge.finish();
-    let mut story = Story::new(&verdict);
+    let mut story = ReportData::new(&verdict);
     each(dir, |event| story.event(event))?;
     let page = page::render(&verdict, story);
     std::fs::write(out, page).map_err(|error| format!("cannot write the report {}: {error}", out.display()))

@@ -1,6 +1,6 @@
 //! Assembles the HTML page: verdict, item timelines and event table, with inline CSS.
 
-use super::Story;
+use super::ReportData;
 use super::markup::text;
 use crate::checker::ItemRef;
 use crate::verdict::Verdict;
@@ -10,8 +10,8 @@ const STYLE: &str = include_str!("page.css");
 /// Content Security Policy that blocks scripts and network access, in case escaping ever fails.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
-pub(super) fn render(verdict: &Verdict, story: Story) -> String {
-    let Story { start, mut timetable, lives } = story;
+pub(super) fn render(verdict: &Verdict, story: ReportData) -> String {
+    let ReportData { start, mut timetable, lives } = story;
     timetable.violations(&verdict.violations, lives.keys());
     let mut stories = String::new();
     for (place, (item, life)) in lives.iter().enumerate() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oteld_cluster::command::Command;
-use oteld_cluster::handle::client::{Answer, MetaClient};
+use oteld_cluster::handle::client::{MetaClient, MetaResponse};
 use oteld_cluster::state::{ClusterState, NodeState};
 use oteld_env::Net;
 use tokio::sync::watch;
@@ -22,9 +22,9 @@ pub(super) async fn follow(net: Net, members: Vec<String>, drained: watch::Recei
     let client = MetaClient::new(net);
     loop {
         for member in &members {
-            let Ok(Answer::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
+            let Ok(MetaResponse::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
             let Some(change) = change(&read.state, &drained.borrow()) else { break };
-            if let Ok(Answer::Done(_)) = timeout(WAIT, client.propose(member, &change)).await {
+            if let Ok(MetaResponse::Done(_)) = timeout(WAIT, client.propose(member, &change)).await {
                 break;
             }
         }

@@ -18,20 +18,20 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::START_UNIX_NANO;
 use super::world::Machine;
-use crate::clients::Acknowledged;
+use crate::clients::AcknowledgedRequest;
 use crate::history::event::{Breach, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 
 /// Interval between checks of the replication cursors.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of WAL entries fetched at a time.
 const ENTRIES_MAX: usize = 4096;
 
 /// Checks invariants directly on a simulation's stores. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Inside(Rc<Parts>);
+pub(super) struct StoreInspector(Rc<Parts>);
 
 struct Parts {
     machines: BTreeMap<String, Rc<Machine>>,
@@ -42,9 +42,9 @@ struct Parts {
     dropped: RefCell<BTreeMap<(ReplicaId, Shard), (DroppedBefore, LogPrefix)>>,
 }
 
-impl Inside {
+impl StoreInspector {
     pub(super) fn new(machines: BTreeMap<String, Rc<Machine>>, recorder: Recorder) -> Self {
-        Inside(Rc::new(Parts {
+        StoreInspector(Rc::new(Parts {
             machines,
             recorder,
             checked: RefCell::default(),
@@ -53,7 +53,7 @@ impl Inside {
     }
 
     /// Checks in the background that an acknowledged request is on a quorum. Must run on a `LocalSet`.
-    pub(super) fn acknowledged(&self, acknowledged: Acknowledged) {
+    pub(super) fn acknowledged(&self, acknowledged: AcknowledgedRequest) {
         let this = self.clone();
         tokio::task::spawn_local(async move { this.is_on_majorities(acknowledged).await });
     }
@@ -61,13 +61,13 @@ impl Inside {
     /// Periodically verifies the replication cursors of all stores, until canceled.
     pub(super) async fn follow_cursors(self) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let stores = self.stores();
             for (store, peer) in
                 stores.values().flat_map(|one| stores.values().map(move |other| (one, other)))
             {
                 if store.replica() != peer.replica() {
-                    self.holds_what_it_says(store, peer).await;
+                    self.check_cursors(store, peer).await;
                 }
             }
         }
@@ -94,13 +94,13 @@ impl Inside {
         newest
     }
 
-    fn tell(&self, rule: &str, what: String) {
+    fn record_violation(&self, rule: &str, what: String) {
         let at_us = Timeline::simulated().now_us();
         self.0.recorder.record(Event::Breach(Breach { at_us, rule: rule.to_owned(), what }));
     }
 
-    async fn is_on_majorities(&self, acknowledged: Acknowledged) {
-        let Acknowledged { signal, tenant, idempotency_key, body } = acknowledged;
+    async fn is_on_majorities(&self, acknowledged: AcknowledgedRequest) {
+        let AcknowledgedRequest { signal, tenant, idempotency_key, body } = acknowledged;
         let tenant = if tenant.is_empty() { Tenant::default() } else { Tenant::new(&tenant) };
         let request = match idempotency_key {
             Some(key) => request_id_of_key(&tenant, signal, &key),
@@ -134,7 +134,7 @@ impl Inside {
                 |member: &&Member| stores.contains_key(&member.replica) && !held.contains(&member.replica);
             let lacking = entry.old.iter().filter(lacks).count();
             if (entry.old.len() - lacking) * 2 <= entry.old.len() {
-                self.tell("F1", format!(
+                self.record_violation("F1", format!(
                     "a {} request was acknowledged, but {lacking} of the {} replicas of shard {shard} lack it",
                     signal.name(),
                     entry.old.len()
@@ -158,7 +158,7 @@ impl Inside {
     }
 
     /// Checks that `store` has all data covered by its cursors into the WAL of `peer`.
-    async fn holds_what_it_says(&self, store: &Store, peer: &Store) {
+    async fn check_cursors(&self, store: &Store, peer: &Store) {
         let entries = self.entries();
         let member_since = |entry: &ShardConfig| {
             let members = entry.members();
@@ -184,7 +184,7 @@ impl Inside {
                 continue;
             }
             if lacking > 0 && store.floor(&Tenant::default(), Signal::Logs) == 0 {
-                self.tell("T1", format!(
+                self.record_violation("T1", format!(
                     "a store's cursor for shard {shard} covers a peer's WAL up to {held}, but {lacking} parts are missing"
                 ));
             }

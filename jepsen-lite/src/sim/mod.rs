@@ -22,12 +22,12 @@ use oteld_env::disk::SimDisk;
 use oteld_env::{Clock, Random, WorkQueue};
 use tokio::sync::watch;
 
-use self::inside::Inside;
+use self::inside::StoreInspector;
 pub use self::nemesis::KINDS;
 use self::nemesis::Nemesis;
 use self::scenario::Scenario;
 use self::trace::Trace;
-use self::world::{RECOVERED, Shape, World, env_of};
+use self::world::{RECOVERY_TIMEOUT, Shape, World, env_of};
 use crate::clients::{self, Driver, Phase};
 use crate::history::event::{End, Event, FORMAT, Moment, Start};
 use crate::history::evidence;
@@ -35,7 +35,7 @@ use crate::history::file::HistoryWriter;
 use crate::history::recorder::{Outcome, Recorder};
 use crate::nemesis::fault::FaultKind;
 use crate::nemesis::partition::Cuts;
-use crate::nemesis::schedule::{Only, Step, Timed, schedule, steps};
+use crate::nemesis::schedule::{Only, ScheduledFault, Step, schedule, steps};
 use crate::simulations::SeedOptions;
 use crate::timeline::Timeline;
 use crate::workload::item::Run;
@@ -70,7 +70,7 @@ pub struct SimOptions {
 /// The result of a seed.
 pub struct SeedReport {
     pub seed: u64,
-    pub schedule: Vec<Timed>,
+    pub schedule: Vec<ScheduledFault>,
     pub outcome: Outcome,
     /// Coverage counters, keyed by the names in [`crate::history::evidence`].
     pub coverage: BTreeMap<String, u64>,
@@ -91,7 +91,7 @@ struct Shared {
 /// When the simulation itself fails.
 pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, String> {
     // If the data is unreadable, the final reads take several recovery timeouts to give up.
-    let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERED * 12;
+    let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERY_TIMEOUT * 12;
     let shape = match options.scenario {
         Some(scenario) => (scenario.shape)(),
         None => Shape::of_seed(options.seed),
@@ -144,7 +144,7 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
 }
 
 /// Builds the fault schedule for the seed or scenario, filtered by `options.only`.
-fn faults_of(options: &SimOptions, shape: &Shape, from_ms: u64) -> Vec<Timed> {
+fn faults_of(options: &SimOptions, shape: &Shape, from_ms: u64) -> Vec<ScheduledFault> {
     let (seed, topology) = (options.seed, &shape.topology);
     let all = match options.scenario {
         Some(scenario) => scenario.schedule(topology, seed, from_ms),
@@ -201,7 +201,7 @@ fn recorder(options: &SimOptions, shape: &Shape) -> Result<Recorder, String> {
         // Fault coverage is checked across all seeds, not per seed.
         faults: Vec::new(),
         mutant: options.mutant.clone(),
-        recover_us_max: RECOVERED.as_micros() as u64,
+        recover_us_max: RECOVERY_TIMEOUT.as_micros() as u64,
         resident_bytes_max: 0,
     };
     let file = match &options.dir {
@@ -224,7 +224,7 @@ fn add_clients(
 ) {
     let targets = World::targets(&shape.topology);
     let (recorder, shared, plan) = (recorder.clone(), shared.clone(), shape.plan.clone());
-    let inside = Inside::new(world.machines.clone(), recorder.clone());
+    let inside = StoreInspector::new(world.machines.clone(), recorder.clone());
     let drained = world.drained.subscribe();
     world.sim.client("clients", async move {
         let no_disk = SimDisk::new(Random::from_seed(seed), 0);

@@ -16,7 +16,7 @@ use super::world::{DATA_DIR, DISK_BYTES, Machine, World};
 use crate::history::event::{FaultBegan, FaultEnded};
 use crate::history::evidence;
 use crate::nemesis::fault::{DiskHow, DiskOp, Fault, FaultKind, LinkHow};
-use crate::nemesis::schedule::Timed;
+use crate::nemesis::schedule::ScheduledFault;
 
 /// The fault kinds that the simulator supports.
 pub const KINDS: [FaultKind; 9] = [
@@ -42,10 +42,10 @@ type Evidence = BTreeMap<String, u64>;
 /// Injects faults into the simulation and tracks the active ones.
 pub(super) struct Nemesis {
     trace: Trace,
-    in_force: BTreeMap<u32, InForce>,
+    in_force: BTreeMap<u32, ActiveFault>,
 }
 
-struct InForce {
+struct ActiveFault {
     evidence: Evidence,
     /// Nodes with a pending power loss, and its deadline in milliseconds. All lose power when the first does
     /// so mid-write.
@@ -60,12 +60,12 @@ impl Nemesis {
         Nemesis { trace, in_force: BTreeMap::new() }
     }
 
-    pub(super) fn begin(&mut self, world: &mut World, timed: &Timed) -> FaultBegan {
+    pub(super) fn begin(&mut self, world: &mut World, timed: &ScheduledFault) -> FaultBegan {
         self.trace.add(&timed.to_string());
         let fault = &timed.fault;
         let counted_before = match fault {
             Fault::Disk { node, .. } => struck(&world.machines[node]),
-            Fault::Store { .. } => world.objects.struck(),
+            Fault::Store { .. } => world.objects.triggered(),
             Fault::Drain { node } => world.shards_on(node),
             _ => 0,
         };
@@ -77,12 +77,12 @@ impl Nemesis {
             }
             _ => None,
         };
-        let evidence = self.strike(world, fault);
-        self.in_force.insert(timed.id, InForce { evidence, powerless_soon, before, counted_before });
+        let evidence = self.inject(world, fault);
+        self.in_force.insert(timed.id, ActiveFault { evidence, powerless_soon, before, counted_before });
         FaultBegan::of(timed, world.sim.elapsed().as_micros() as u64)
     }
 
-    fn strike(&self, world: &mut World, fault: &Fault) -> Evidence {
+    fn inject(&self, world: &mut World, fault: &Fault) -> Evidence {
         let mut evidence = Evidence::new();
         match fault {
             Fault::Kill { nodes } => self.end(world, nodes, &mut evidence, lose_nothing),
@@ -98,12 +98,12 @@ impl Nemesis {
                     flip_bits(machine, bits, evidence);
                 });
             }
-            Fault::Disk { node, how } => hurt_disk(&world.machines[node], *how),
+            Fault::Disk { node, how } => inject_disk_fault(&world.machines[node], *how),
             Fault::CrashAt { node, point, nth } => {
                 let known = POINTS.iter().find(|known| *known == point).expect("schedules name known points");
                 world.machines[node].disk.arm(known, *nth);
             }
-            Fault::Store { fails_one_in: 1 } => world.objects.set_away(true),
+            Fault::Store { fails_one_in: 1 } => world.objects.set_unreachable(true),
             Fault::Store { fails_one_in } => world.objects.fail_one_in(*fails_one_in),
             Fault::Pause { .. } => unreachable!("the simulator does not support pause faults"),
             Fault::Drain { node } => {
@@ -178,7 +178,7 @@ impl Nemesis {
     }
 
     /// Kills the process of every machine whose disk has lost power.
-    pub(super) fn notice_power_loss(&mut self, world: &mut World, schedule: &[Timed]) {
+    pub(super) fn notice_power_loss(&mut self, world: &mut World, schedule: &[ScheduledFault]) {
         self.finish_power_losses(world);
         let dark = world.machines.values().filter(|machine| machine.disk.is_powerless());
         let dark: Vec<String> = dark.map(|machine| machine.name.clone()).collect();
@@ -196,8 +196,8 @@ impl Nemesis {
         }
     }
 
-    pub(super) fn finish(&mut self, world: &mut World, timed: &Timed) -> FaultEnded {
-        let InForce { mut evidence, before, counted_before, .. } =
+    pub(super) fn finish(&mut self, world: &mut World, timed: &ScheduledFault) -> FaultEnded {
+        let ActiveFault { mut evidence, before, counted_before, .. } =
             self.in_force.remove(&timed.id).expect("a fault ends once, after it began");
         self.trace.add(&format!("end of {timed}"));
         let mut held = |links: &[(String, String)], what: &str, world: &World| {
@@ -258,9 +258,9 @@ impl Nemesis {
                 });
             }
             Fault::Store { .. } => {
-                world.objects.set_away(false);
+                world.objects.set_unreachable(false);
                 world.objects.fail_one_in(0);
-                add(&mut evidence, evidence::STORE_STRUCK, world.objects.struck() - counted_before);
+                add(&mut evidence, evidence::STORE_STRUCK, world.objects.triggered() - counted_before);
             }
             Fault::CrashAt { node, .. } => {
                 world.machines[node].disk.disarm();
@@ -278,7 +278,7 @@ fn add(evidence: &mut Evidence, what: &str, count: u64) {
 
 /// Operations of a machine's disk that failed or were slow so far.
 fn struck(machine: &Machine) -> u64 {
-    machine.disk.struck() + machine.work.slowed()
+    machine.disk.triggered() + machine.work.slowed()
 }
 
 fn start_again(world: &mut World, node: &str) {
@@ -341,7 +341,7 @@ fn flip_bits(machine: &Machine, bits: u32, evidence: &mut Evidence) {
     }
 }
 
-fn hurt_disk(machine: &Machine, how: DiskHow) {
+fn inject_disk_fault(machine: &Machine, how: DiskHow) {
     let disk = &machine.disk;
     let repeat = |on: On| (0..DISK_FAILURES).for_each(|after| disk.inject(on, after, DiskFault::Io));
     match how {

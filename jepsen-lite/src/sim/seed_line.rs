@@ -78,7 +78,7 @@ impl SeedLine {
     }
 
     /// Describes the liveness failures and violations, one per line.
-    pub fn broken_in_words(&self) -> Vec<String> {
+    pub fn describe_violations(&self) -> Vec<String> {
         let violations = self.violations.iter().map(|one| format!("{}: {}", one.promise, one.what));
         self.failures.iter().map(|failure| format!("liveness: {failure}")).chain(violations).collect()
     }

@@ -88,7 +88,7 @@ impl Trace {
     }
 
     fn watch_node(&self, event: &Event<'_>) {
-        let mut said = Said::default();
+        let mut said = EvidenceFields::default();
         event.record(&mut said);
         let mut inner = self.lock();
         if let (Some(leader), Some(term)) = (said.leader, said.term)
@@ -180,14 +180,14 @@ impl Visit for Message {
 
 /// The fields of a node's log event that serve as coverage evidence.
 #[derive(Default)]
-struct Said {
+struct EvidenceFields {
     leader: Option<String>,
     term: Option<u64>,
     is_end_of_move: bool,
     unflushed_rows: u64,
 }
 
-impl Visit for Said {
+impl Visit for EvidenceFields {
     fn record_u64(&mut self, field: &Field, value: u64) {
         match field.name() {
             "unflushed_rows" => self.unflushed_rows = value,

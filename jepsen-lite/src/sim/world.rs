@@ -33,7 +33,7 @@ pub(super) const DATA_DIR: &str = "/data";
 pub(super) const DISK_BYTES: u64 = 1 << 30;
 
 /// Time allowed after the last fault for all data to become readable.
-pub(super) const RECOVERED: Duration = Duration::from_secs(60);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum request size on a simulated front.
 const REQUEST_BYTES_MAX: u64 = 256 << 10;
@@ -107,9 +107,9 @@ impl Shape {
         let plan = Plan {
             readers: 12,
             read_pause_ms: 20..150,
-            answer_wait: Duration::from_millis(800),
-            read_wait: Duration::from_secs(3),
-            give_up: Duration::from_secs(1),
+            write_timeout: Duration::from_millis(800),
+            read_timeout: Duration::from_secs(3),
+            retry_timeout: Duration::from_secs(1),
             ..self.plan
         };
         Shape { plan, may_shrink_bounds: false, ..self }
@@ -137,7 +137,7 @@ fn plan() -> Plan {
         writers: 4,
         items_per_second: 240,
         items_per_request: 1..16,
-        says_again: false,
+        sends_identical_requests: false,
         readers: 4,
         read_pause_ms: 100..1000,
         cell: 512,
@@ -150,10 +150,10 @@ fn plan() -> Plan {
         burst_every: 8,
         floor_unix_nano: 0,
         request_bytes_max: REQUEST_BYTES_MAX,
-        answer_wait: Duration::from_secs(4),
-        read_wait: Duration::from_secs(10),
-        give_up: Duration::from_secs(20),
-        recover_max: RECOVERED,
+        write_timeout: Duration::from_secs(4),
+        read_timeout: Duration::from_secs(10),
+        retry_timeout: Duration::from_secs(20),
+        recover_max: RECOVERY_TIMEOUT,
     }
 }
 

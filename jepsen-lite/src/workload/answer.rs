@@ -9,19 +9,19 @@ use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::item::{Item, Line, Run, SeriesSlot, Signal, TRACE_STRIDE, hex, tenant_of};
-use crate::history::event::{Read, Scope, Way};
+use crate::history::event::{Read, ReadApi, Scope};
 
 /// Maximum number of unexpected entries recorded per read.
 const STRANGE_MAX: usize = 5;
 
 /// Error for a response that does not match the API's schema.
 #[derive(Debug)]
-pub struct Misshapen(pub String);
+pub struct MalformedResponse(pub String);
 
 /// Collects the items that a response contains.
-struct Seen {
+struct ItemCollector {
     run: Run,
-    way: Way,
+    way: ReadApi,
     scope: Scope,
     items: BTreeMap<u32, Vec<u64>>,
     echoes: BTreeMap<u32, BTreeMap<u64, u32>>,
@@ -35,17 +35,19 @@ struct Seen {
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn of_search(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen> {
+pub fn of_search(run: Run, body: &[u8], read: &mut Read) -> Result<(), MalformedResponse> {
     let answer: Value = serde_json::from_slice(body)
-        .map_err(|error| Misshapen(format!("the response is not valid JSON: {error}")))?;
+        .map_err(|error| MalformedResponse(format!("the response is not valid JSON: {error}")))?;
     read.partial = is_partial(&answer);
-    let mut seen = Seen::new(run, read);
+    let mut seen = ItemCollector::new(run, read);
     let collected = match read.signal {
         Signal::Metrics => seen.samples(&answer),
         Signal::Logs => seen.lines(&answer),
         Signal::Traces => seen.traces(&answer),
     };
-    collected.ok_or_else(|| Misshapen(format!("malformed search response: {:.300}", answer.to_string())))?;
+    collected.ok_or_else(|| {
+        MalformedResponse(format!("malformed search response: {:.300}", answer.to_string()))
+    })?;
     seen.finish(read);
     Ok(())
 }
@@ -54,10 +56,11 @@ pub fn of_search(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen
 ///
 /// # Errors
 /// Fails if the body cannot be decoded.
-pub fn of_trace(run: Run, body: &[u8], read: &mut Read) -> Result<(), Misshapen> {
+pub fn of_trace(run: Run, body: &[u8], read: &mut Read) -> Result<(), MalformedResponse> {
     // The same fields as `tempopb.Trace`.
-    let trace = ExportTraceServiceRequest::decode(body).map_err(|error| Misshapen(error.to_string()))?;
-    let mut seen = Seen::new(run, read);
+    let trace =
+        ExportTraceServiceRequest::decode(body).map_err(|error| MalformedResponse(error.to_string()))?;
+    let mut seen = ItemCollector::new(run, read);
     for group in &trace.resource_spans {
         let resource = group.resource.encode_to_vec_or_empty();
         for span in group.scope_spans.iter().flat_map(|scope| &scope.spans) {
@@ -84,16 +87,16 @@ fn is_same(mut sent: Span, span: &Span) -> bool {
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn of_count(body: &[u8]) -> Result<(u64, bool), Misshapen> {
+pub fn of_count(body: &[u8]) -> Result<(u64, bool), MalformedResponse> {
     let answer: Value = serde_json::from_slice(body)
-        .map_err(|error| Misshapen(format!("the response is not valid JSON: {error}")))?;
+        .map_err(|error| MalformedResponse(format!("the response is not valid JSON: {error}")))?;
     let total = || match answer["data"]["result"].as_array()?.as_slice() {
         [] => Some(0),
         [one] => one["value"][1].as_str()?.parse::<f64>().ok().map(|total| total as u64),
         _ => None,
     };
-    let total =
-        total().ok_or_else(|| Misshapen(format!("malformed count response: {:.300}", answer.to_string())))?;
+    let total = total()
+        .ok_or_else(|| MalformedResponse(format!("malformed count response: {:.300}", answer.to_string())))?;
     Ok((total, is_partial(&answer)))
 }
 
@@ -101,17 +104,18 @@ pub fn of_count(body: &[u8]) -> Result<(u64, bool), Misshapen> {
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn of_lines(body: &[u8]) -> Result<(Vec<(u64, String)>, bool), Misshapen> {
+pub fn of_lines(body: &[u8]) -> Result<(Vec<(u64, String)>, bool), MalformedResponse> {
     let answer: Value = serde_json::from_slice(body)
-        .map_err(|error| Misshapen(format!("the response is not valid JSON: {error}")))?;
+        .map_err(|error| MalformedResponse(format!("the response is not valid JSON: {error}")))?;
     let line = |entry: &Value| Some((entry[0].as_str()?.parse().ok()?, entry[1].as_str()?.to_owned()));
     let lines = || {
         let streams = answer["data"]["result"].as_array()?;
         let entries: Option<Vec<_>> = streams.iter().map(|stream| stream["values"].as_array()).collect();
         entries?.into_iter().flatten().map(line).collect::<Option<Vec<_>>>()
     };
-    let lines = lines()
-        .ok_or_else(|| Misshapen(format!("malformed log query response: {:.300}", answer.to_string())))?;
+    let lines = lines().ok_or_else(|| {
+        MalformedResponse(format!("malformed log query response: {:.300}", answer.to_string()))
+    })?;
     Ok((lines, is_partial(&answer)))
 }
 
@@ -131,9 +135,9 @@ impl<M: Message> EncodeOption for Option<M> {
     }
 }
 
-impl Seen {
+impl ItemCollector {
     fn new(run: Run, read: &Read) -> Self {
-        Seen {
+        ItemCollector {
             run,
             way: read.way,
             scope: read.scope.clone(),
@@ -263,8 +267,8 @@ impl Seen {
         let Scope { writers, from, to } = &self.scope;
         let inside = writers.contains(&item.writer) && (*from..*to).contains(&item.sequence);
         match self.way {
-            Way::Search => inside,
-            Way::TraceById => inside && (item.sequence - from).is_multiple_of(TRACE_STRIDE),
+            ReadApi::Search => inside,
+            ReadApi::TraceById => inside && (item.sequence - from).is_multiple_of(TRACE_STRIDE),
         }
     }
 

@@ -95,7 +95,7 @@ pub struct Run {
 
 /// Hash domain that separates items, traces and duplicate log records.
 #[derive(Clone, Copy)]
-enum Of {
+enum HashDomain {
     Item = 0,
     Trace = 1,
     Echo = 2,
@@ -130,7 +130,7 @@ impl Run {
 
     /// The value of a gauge or a histogram; exact in a double.
     pub fn value(self, item: Item) -> i64 {
-        ((self.mix(Of::Item, item.writer, item.sequence) >> 16) & 0xffff_ffff) as i64
+        ((self.mix(HashDomain::Item, item.writer, item.sequence) >> 16) & 0xffff_ffff) as i64
     }
 
     /// Returns a conflicting value for a gauge point: half the item's value.
@@ -151,13 +151,13 @@ impl Run {
     /// The body of the item's log record.
     pub fn body(self, item: Item) -> String {
         let Item { writer, sequence } = item;
-        let check = self.mix(Of::Item, writer, sequence);
+        let check = self.mix(HashDomain::Item, writer, sequence);
         format!("run={} writer={writer} sequence={sequence} check={check:016x}", self.seed)
     }
 
     /// Returns the body of an echo, a log record sent identically in several requests.
     pub fn echo_body(self, writer: u32, echo: u64) -> String {
-        let check = self.mix(Of::Echo, writer, echo);
+        let check = self.mix(HashDomain::Echo, writer, echo);
         format!("run={} writer={writer} echo={echo} check={check:016x}", self.seed)
     }
 
@@ -175,7 +175,7 @@ impl Run {
 
     /// Returns the item's trace id and span id, which encode its identity and a checksum.
     pub fn span_ids(self, item: Item) -> ([u8; 16], [u8; 8]) {
-        let span = self.mix(Of::Item, item.writer, item.sequence) | 1;
+        let span = self.mix(HashDomain::Item, item.writer, item.sequence) | 1;
         (self.trace_id(item.writer, item.trace()), span.to_be_bytes())
     }
 
@@ -184,7 +184,7 @@ impl Run {
         let mut id = [0; 16];
         let writer = writer % TENANT_WRITERS;
         // Set the low bit, because an all-zero id is invalid in OTLP.
-        id[..8].copy_from_slice(&(self.mix(Of::Trace, writer, trace) | 1).to_be_bytes());
+        id[..8].copy_from_slice(&(self.mix(HashDomain::Trace, writer, trace) | 1).to_be_bytes());
         id[8..12].copy_from_slice(&writer.to_be_bytes());
         id[12..].copy_from_slice(&(trace as u32).to_be_bytes());
         id
@@ -204,7 +204,7 @@ impl Run {
     }
 
     /// Hashes the seed, domain, writer and number with SplitMix64.
-    fn mix(self, of: Of, writer: u32, number: u64) -> u64 {
+    fn mix(self, of: HashDomain, writer: u32, number: u64) -> u64 {
         let identity = self.seed ^ (u64::from(writer) << 32) ^ ((of as u64) << 24);
         // Add SplitMix64's increment first, so that no input in use maps to zero, an invalid OTLP id.
         let mut z = identity.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(number + 1));

@@ -68,7 +68,7 @@ impl Block {
 
     /// Derives a request with a single log record, to be sent as several distinct but identical requests.
     /// `None` unless this is a log request with at least two items.
-    pub fn to_be_said_again(&self) -> Option<Block> {
+    pub fn identical_request(&self) -> Option<Block> {
         let first = self.sequences.start;
         (self.signal == Signal::Logs && self.count() > 1).then(|| Block {
             sequences: first..first,

@@ -1,7 +1,7 @@
 //! Duplicates, echoes, counts and digests.
 
-use jepsen_lite::checker::Promise::*;
-use jepsen_lite::history::event::{Outcome, Read, Way};
+use jepsen_lite::checker::Guarantee::*;
+use jepsen_lite::history::event::{Outcome, Read, ReadApi};
 use jepsen_lite::workload::item::Signal;
 
 use crate::model::*;
@@ -105,7 +105,7 @@ fn a_partial_count_may_be_low_and_not_high() {
 }
 
 /// Finds a read with the same query and result as an earlier one.
-fn read_again(history: &mut History, way: Way) -> Option<&mut Read> {
+fn read_again(history: &mut History, way: ReadApi) -> Option<&mut Read> {
     let mut kept = std::collections::BTreeMap::new();
     history.reads().filter(|read| read.way == way && !read.partial && !read.seen.is_empty()).find(|read| {
         let scope = &read.scope;
@@ -117,7 +117,7 @@ fn read_again(history: &mut History, way: Way) -> Option<&mut Read> {
 
 #[test]
 fn other_bytes_of_the_same_items_are_found() {
-    for way in [Way::Search, Way::TraceById] {
+    for way in [ReadApi::Search, ReadApi::TraceById] {
         let found = (0..30).map(clean).find_map(|mut history| {
             read_again(&mut history, way)?.digest += 1;
             Some(history)

@@ -1,7 +1,7 @@
 //! Tests the detection of lost, temporarily missing, late, altered and phantom items.
 
-use jepsen_lite::checker::Promise::*;
-use jepsen_lite::history::event::{Event, Outcome, Read, Scope, Way, Write};
+use jepsen_lite::checker::Guarantee::*;
+use jepsen_lite::history::event::{Event, Outcome, Read, ReadApi, Scope, Write};
 use jepsen_lite::workload::item::Signal;
 
 use crate::model::*;
@@ -20,7 +20,7 @@ fn acknowledged(history: &mut History, signal: Signal) -> (u32, u64, u64) {
 fn covers(read: &Read, signal: Signal, writer: u32, sequence: u64) -> bool {
     let scope = &read.scope;
     let inside = scope.writers.contains(&writer) && (scope.from..scope.to).contains(&sequence);
-    read.signal == signal && read.way == Way::Search && inside
+    read.signal == signal && read.way == ReadApi::Search && inside
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jepsen_lite::checker::Promise;
+use jepsen_lite::checker::Guarantee;
 use jepsen_lite::history::event::*;
 use jepsen_lite::history::evidence::{self, evidence_of};
 use jepsen_lite::nemesis::fault::FaultKind;
@@ -206,7 +206,7 @@ fn read(
     if signal == Signal::Traces && random.one_in(2) {
         let from = random.within(0, end) / (TRACE_STRIDE * TRACE_SPANS) * (TRACE_STRIDE * TRACE_SPANS);
         let from = from + random.within(0, TRACE_STRIDE);
-        read.way = Way::TraceById;
+        read.way = ReadApi::TraceById;
         read.scope = Scope { writers: one..one + 1, from, to: from + (TRACE_SPANS - 1) * TRACE_STRIDE + 1 };
     }
     show(&mut read, snapshot_us, effects);
@@ -219,8 +219,8 @@ fn show(read: &mut Read, at_us: u64, effects: &[Effect]) {
     let mut echoes: BTreeMap<u32, BTreeMap<u64, u32>> = BTreeMap::new();
     let scope = read.scope.clone();
     let asked = |sequence: u64| match read.way {
-        Way::Search => true,
-        Way::TraceById => (sequence - scope.from).is_multiple_of(TRACE_STRIDE),
+        ReadApi::Search => true,
+        ReadApi::TraceById => (sequence - scope.from).is_multiple_of(TRACE_STRIDE),
     };
     let here = |sequence: u64| {
         (scope.from..scope.to).contains(&sequence)
@@ -370,8 +370,8 @@ impl History {
     }
 
     /// Returns the distinct guarantees that the history violates.
-    pub(crate) fn broken(&self) -> Vec<Promise> {
-        let mut promises: Vec<Promise> =
+    pub(crate) fn broken(&self) -> Vec<Guarantee> {
+        let mut promises: Vec<Guarantee> =
             self.verdict().violations.iter().map(|found| found.promise).collect();
         promises.dedup();
         promises

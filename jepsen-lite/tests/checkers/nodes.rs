@@ -1,7 +1,7 @@
 //! Tests the checkers of node behavior: epochs, terms, rejections, crashes, memory, moves and meta quorum
 //! loss.
 
-use jepsen_lite::checker::Promise::*;
+use jepsen_lite::checker::Guarantee::*;
 use jepsen_lite::history::event::{Died, Event, Outcome};
 use jepsen_lite::verdict::Judgement;
 use jepsen_lite::workload::item::Signal;

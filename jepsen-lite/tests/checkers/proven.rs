@@ -1,6 +1,6 @@
 //! Tests the verdict for insufficient coverage and for truncated or missing histories.
 
-use jepsen_lite::checker::Promise::P1;
+use jepsen_lite::checker::Guarantee::P1;
 use jepsen_lite::history::event::{Event, Outcome};
 use jepsen_lite::history::evidence::{LEADER_HIT, REPLAYED_ROWS};
 use jepsen_lite::history::file::{HistoryWriter, NAME};

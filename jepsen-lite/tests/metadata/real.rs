@@ -9,7 +9,7 @@ use jepsen_lite::history::event::{Event, MetaOutcome};
 use jepsen_lite::timeline::Timeline;
 use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, Role};
 use oteld::server::Node;
-use oteld_cluster::handle::client::{Answer, MetaClient};
+use oteld_cluster::handle::client::{MetaClient, MetaResponse};
 use oteld_env::Env;
 use tokio::sync::watch;
 use tokio::task::LocalSet;
@@ -76,7 +76,7 @@ impl World {
         loop {
             for (index, address) in self.addresses.iter().enumerate() {
                 let asked = tokio::time::timeout(Duration::from_secs(2), client.read(address)).await;
-                if let Ok(Answer::Done(_)) = asked {
+                if let Ok(MetaResponse::Done(_)) = asked {
                     return index;
                 }
             }

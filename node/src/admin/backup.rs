@@ -19,24 +19,28 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::gather::Gatherer;
-use super::topology::{Refused, name_of};
-use super::verdict::{Gathered, layouts, retention};
-use crate::peers::envelope::{carry, envelope};
+use super::topology::{AdminError, name_of};
+use super::verdict::{ClusterReport, layouts, retention};
+use crate::peers::envelope::{envelope, epoch_with_config};
 
 /// Timeout for a store to catch up, flush and return a snapshot.
-const SNAPSHOT_WAIT: Duration = Duration::from_secs(300);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Minimum cluster feature level that supports backup snapshots.
 const SINCE_LEVEL: u32 = 5;
 
 impl Gatherer {
-    pub(super) async fn backup_sources(&self, prefer: &BTreeSet<String>) -> Result<BackupSources, Refused> {
+    pub(super) async fn backup_sources(
+        &self,
+        prefer: &BTreeSet<String>,
+    ) -> Result<BackupSources, AdminError> {
         let gathered = self.gather().await;
         let state = &gathered.state;
         let cluster = state.cluster.filter(|_| !state.shards.is_empty());
-        let cluster = cluster.ok_or_else(|| Refused::Conflict("the cluster has no shards yet".to_owned()))?;
+        let cluster =
+            cluster.ok_or_else(|| AdminError::Conflict("the cluster has no shards yet".to_owned()))?;
         if state.feature_level < SINCE_LEVEL {
-            return Err(Refused::Conflict(
+            return Err(AdminError::Conflict(
                 "cannot back up: some nodes run a version without backup support; upgrade them first".into(),
             ));
         }
@@ -58,7 +62,7 @@ impl Gatherer {
         })
     }
 
-    pub(super) async fn take_snapshot(&self, asked: TakeSnapshot) -> Result<StoreSnapshot, Refused> {
+    pub(super) async fn take_snapshot(&self, asked: TakeSnapshot) -> Result<StoreSnapshot, AdminError> {
         let shards: BTreeSet<Shard> = asked.shards.into_iter().map(Shard).collect();
         let backup = Bytes::copy_from_slice(&self.env.random.next_u128().to_be_bytes());
         let (mut client, replica, envelope) = self.store(&asked.node, &shards)?;
@@ -77,23 +81,23 @@ impl Gatherer {
             }
             Ok::<_, Status>(Ok((id, segments)))
         };
-        let unavailable = |why: &str| Refused::NoAnswer(format!("{}: {why}", asked.node));
+        let unavailable = |why: &str| AdminError::NoResponse(format!("{}: {why}", asked.node));
         let taken =
-            timeout(SNAPSHOT_WAIT, taken).await.map_err(|_| unavailable("timed out taking a snapshot"))?;
+            timeout(SNAPSHOT_TIMEOUT, taken).await.map_err(|_| unavailable("timed out taking a snapshot"))?;
         let taken = taken.map_err(|status| unavailable(status.message()))?;
         let (id, segments) = taken.map_err(|refusal: Refusal| unavailable(&refusal.message))?;
         Ok(StoreSnapshot { id, replica: replica.to_string(), segments })
     }
 
     /// Streams a segment file from a node's snapshot. A failure in mid-stream aborts the body.
-    pub(super) async fn segment_file(&self, node: &str, id: &str, segment: u64) -> Result<Body, Refused> {
-        let unknown = || Refused::Unknown("unknown snapshot id; take a new snapshot".to_owned());
+    pub(super) async fn segment_file(&self, node: &str, id: &str, segment: u64) -> Result<Body, AdminError> {
+        let unknown = || AdminError::NotFound("unknown snapshot id; take a new snapshot".to_owned());
         let (backup, snapshot) = id.split_once('-').ok_or_else(unknown)?;
         let bytes = |text: &str| hex::decode(text).map(Bytes::from).map_err(|_| unknown());
         let (backup, snapshot) = (bytes(backup)?, bytes(snapshot)?);
         let (mut client, _, envelope) = self.store(node, &BTreeSet::new())?;
         let request = SnapshotFileRequest { envelope: Some(envelope), snapshot, segment, backup, end: false };
-        let unavailable = |status: &Status| Refused::NoAnswer(format!("{node}: {}", status.message()));
+        let unavailable = |status: &Status| AdminError::NoResponse(format!("{node}: {}", status.message()));
         let replies =
             client.snapshot_file(request).await.map_err(|status| unavailable(&status))?.into_inner();
         let mut pieces = Box::pin(replies.map(|reply| match reply {
@@ -102,7 +106,7 @@ impl Gatherer {
         }));
         // Wait for the first chunk, so that an immediate failure gets a proper error response.
         match pieces.next().await {
-            Some(Err(message)) => Err(Refused::NoAnswer(format!("{node}: {message}"))),
+            Some(Err(message)) => Err(AdminError::NoResponse(format!("{node}: {message}"))),
             first => Ok(Body::from_stream(stream::iter(first).chain(pieces))),
         }
     }
@@ -113,23 +117,23 @@ impl Gatherer {
         &self,
         name: &str,
         shards: &BTreeSet<Shard>,
-    ) -> Result<(NodeClient<Channel>, ReplicaId, Envelope), Refused> {
+    ) -> Result<(NodeClient<Channel>, ReplicaId, Envelope), AdminError> {
         let state = self.meta.state();
         let node = state.nodes.values().find(|node| node.name == name);
         let store = node.and_then(|node| Some((node, node.replica?)));
         let (node, replica): (&Node, _) =
-            store.ok_or_else(|| Refused::Unknown(format!("storage node {name} not found")))?;
+            store.ok_or_else(|| AdminError::NotFound(format!("storage node {name} not found")))?;
         let held = state.shards.iter().filter(|shard| shard.entry.has(replica));
         let about: Vec<_> = match shards.is_empty() {
             true => held.take(1).collect(),
             false => held.filter(|shard| shards.contains(&shard.shard)).collect(),
         };
         if about.is_empty() || about.len() < shards.len() {
-            return Err(Refused::Conflict(format!(
+            return Err(AdminError::Conflict(format!(
                 "{name} no longer holds all requested shards; retry when shard moves have finished"
             )));
         }
-        let about = about.into_iter().map(|shard| carry(shard.shard, &shard.entry)).collect();
+        let about = about.into_iter().map(|shard| epoch_with_config(shard.shard, &shard.entry)).collect();
         let envelope = envelope(state.cluster.unwrap_or_default(), None, replica, about);
         Ok((self.peers.replication_client(&node.address), replica, envelope))
     }
@@ -153,7 +157,10 @@ fn file_of(segment: &SnapshotSegment, shards: &BTreeSet<Shard>) -> Option<Segmen
 }
 
 /// Selects reachable stores that cover all shards, by greedy set cover. `prefer` breaks ties.
-fn sources(gathered: &Gathered, prefer: &BTreeSet<String>) -> Result<Vec<(Member, Vec<Shard>)>, Refused> {
+fn sources(
+    gathered: &ClusterReport,
+    prefer: &BTreeSet<String>,
+) -> Result<Vec<(Member, Vec<Shard>)>, AdminError> {
     let state: &ClusterState = &gathered.state;
     let answers = |member: &Member| {
         let own = gathered.own.get(&member.node);
@@ -163,7 +170,7 @@ fn sources(gathered: &Gathered, prefer: &BTreeSet<String>) -> Result<Vec<(Member
     for shard in &state.shards {
         let members: Vec<Member> = shard.entry.old.iter().copied().filter(answers).collect();
         if members.is_empty() {
-            return Err(Refused::NoAnswer(format!(
+            return Err(AdminError::NoResponse(format!(
                 "cannot back up shard {}: no replica is reachable",
                 shard.shard
             )));

@@ -11,17 +11,17 @@ use oteld_store::model::Shard;
 use tokio::time::timeout;
 
 use super::gather::Gatherer;
-use crate::peers::envelope::{carry, envelope};
+use crate::peers::envelope::{envelope, epoch_with_config};
 
 /// Timeout for a replica to scan and hash its shards.
-const ANSWER_WAIT: Duration = Duration::from_secs(600);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Row count and hash, by shard number.
 type Digests = BTreeMap<u32, (u64, String)>;
 
 /// A store to request digests from: its node and the shards to hash.
 #[derive(Default)]
-struct Asked<'a> {
+struct DigestTarget<'a> {
     name: &'a str,
     address: &'a str,
     entries: Vec<(Shard, &'a ShardConfig)>,
@@ -42,7 +42,7 @@ impl Gatherer {
         let chosen: Vec<(Shard, &ShardConfig)> =
             chosen.map(|shard| (Shard(shard.shard.0), &shard.entry)).collect();
         let node = |member: &Member| state.nodes.get(&member.node);
-        let mut stores: BTreeMap<ReplicaId, Asked<'_>> = BTreeMap::new();
+        let mut stores: BTreeMap<ReplicaId, DigestTarget<'_>> = BTreeMap::new();
         for (shard, entry) in &chosen {
             for member in &entry.old {
                 let asked = stores.entry(member.replica).or_default();
@@ -91,13 +91,13 @@ impl Gatherer {
         &self,
         cluster: ClusterId,
         replica: ReplicaId,
-        asked: &Asked<'_>,
+        asked: &DigestTarget<'_>,
         before_unix_nano: u64,
     ) -> Result<Digests, String> {
-        let shards = asked.entries.iter().map(|(shard, entry)| carry(*shard, entry)).collect();
+        let shards = asked.entries.iter().map(|(shard, entry)| epoch_with_config(*shard, entry)).collect();
         let envelope = Some(envelope(cluster, None, replica, shards));
         let mut client = self.peers.client(asked.address);
-        let answer = timeout(ANSWER_WAIT, client.digests(DigestsRequest { envelope, before_unix_nano }));
+        let answer = timeout(DIGEST_TIMEOUT, client.digests(DigestsRequest { envelope, before_unix_nano }));
         let reply = answer.await.map_err(|_| "timed out computing shard digests".to_owned())?;
         let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
         if let Some(refusal) = reply.refusal {

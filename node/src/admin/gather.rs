@@ -13,13 +13,13 @@ use oteld_ids::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::verdict::Gathered;
+use super::verdict::ClusterReport;
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::Unreachable;
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 
 /// Timeout for fetching one node's status.
-const ANSWER_WAIT: Duration = Duration::from_millis(1500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Gathers the status of the cluster. Cheap to clone.
 #[derive(Clone)]
@@ -47,11 +47,11 @@ impl Gatherer {
     }
 
     /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.
-    pub async fn gather(&self) -> Gathered {
+    pub async fn gather(&self) -> ClusterReport {
         let state = self.meta.state();
         let expected = state.nodes.iter().filter(|(_, node)| node.state != NodeState::Removed);
-        let answers = join_all(expected.map(|(id, node)| self.ask(*id, node)));
-        let meta = async { timeout(ANSWER_WAIT, self.meta.status()).await.ok().flatten() };
+        let answers = join_all(expected.map(|(id, node)| self.fetch_status(*id, node)));
+        let meta = async { timeout(STATUS_TIMEOUT, self.meta.status()).await.ok().flatten() };
         let (answers, meta) = tokio::join!(answers, meta);
         let own: BTreeMap<NodeId, OwnStatus> = answers.into_iter().flatten().collect();
         let heartbeats = meta.iter().flat_map(|status| status.heartbeats.iter().cloned()).collect();
@@ -67,15 +67,15 @@ impl Gatherer {
         }
         meta.leader = meta.leader.filter(|leader| !is_gone(leader));
         let unreachable = self.unreachable.borrow().clone();
-        Gathered { meta, state: (*state).clone(), own, heartbeats, retention_waits, unreachable }
+        ClusterReport { meta, state: (*state).clone(), own, heartbeats, retention_waits, unreachable }
     }
 
-    async fn ask(&self, id: NodeId, node: &Node) -> Option<(NodeId, OwnStatus)> {
+    async fn fetch_status(&self, id: NodeId, node: &Node) -> Option<(NodeId, OwnStatus)> {
         if *node.name == *self.own_name {
             let (env, own) = (&self.env, self.own.clone());
             return Some((id, env.tasks.blocking(move || own.read()).await));
         }
-        let own = timeout(ANSWER_WAIT, self.peers.status(&node.address)).await.ok()??;
+        let own = timeout(STATUS_TIMEOUT, self.peers.status(&node.address)).await.ok()??;
         // Ignore the response if a different node has taken over the address.
         (own.name == node.name).then_some((id, own))
     }

@@ -11,7 +11,7 @@ use axum::{Json, Router};
 use oteld_client::admin::backup::{BackupSources, SNAPSHOTS_PATH, SOURCES_PATH, StoreSnapshot, TakeSnapshot};
 use oteld_client::admin::{
     AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, ChangeNode, ChangeRebalance, ChangeReplicas,
-    ChangeRetention, ChangeShardCount, Changed, ClusterStatus, ErrorBody, LAYOUTS_PATH, LOSSES_PATH,
+    ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, ErrorBody, LAYOUTS_PATH, LOSSES_PATH,
     LostShard, MoveShard, NODES_PATH, NodeStatus, ORPHANS_PATH, OrphanedObjects, REBALANCE_PATH,
     RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH, RebalanceStatus, RecoverMeta, RetentionStatus, SHARDS_PATH,
     STORAGE_PATH, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
@@ -20,11 +20,11 @@ use oteld_ids::Shard;
 use serde::Deserialize;
 
 use super::gather::Gatherer;
-use super::topology::{self, Refused};
+use super::topology::{self, AdminError};
 use super::verdict;
 
 /// Default minimum age of the rows in a replica comparison. Newer rows may still be replicating.
-const UNDER_WAY: Duration = Duration::from_secs(60);
+const COMPARE_AGE_MIN: Duration = Duration::from_secs(60);
 
 /// Returns the admin API routes: status, replica comparison, topology changes, settings and backups.
 pub fn router(gatherer: Gatherer) -> Router {
@@ -61,15 +61,15 @@ async fn shards(State(gatherer): State<Gatherer>) -> Json<Vec<ShardStatus>> {
     Json(verdict::shard_statuses(&gatherer.gather().await))
 }
 
-type Answered<T> = Result<Json<T>, (StatusCode, Json<ErrorBody>)>;
+type ApiResult<T> = Result<Json<T>, (StatusCode, Json<ErrorBody>)>;
 
-fn answer<T>(result: Result<T, Refused>) -> Answered<T> {
+fn respond<T>(result: Result<T, AdminError>) -> ApiResult<T> {
     result.map(Json).map_err(|refused| {
         let status = match refused {
-            Refused::Invalid(_) => StatusCode::BAD_REQUEST,
-            Refused::Unknown(_) => StatusCode::NOT_FOUND,
-            Refused::Conflict(_) => StatusCode::CONFLICT,
-            Refused::Unavailable(_) | Refused::NoAnswer(_) => StatusCode::SERVICE_UNAVAILABLE,
+            AdminError::Invalid(_) => StatusCode::BAD_REQUEST,
+            AdminError::NotFound(_) => StatusCode::NOT_FOUND,
+            AdminError::Conflict(_) => StatusCode::CONFLICT,
+            AdminError::Unavailable(_) | AdminError::NoResponse(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
         (status, Json(ErrorBody { error: refused.to_string() }))
     })
@@ -79,28 +79,28 @@ async fn change_node(
     State(gatherer): State<Gatherer>,
     Path(name): Path<String>,
     Json(ChangeNode { change }): Json<ChangeNode>,
-) -> Answered<Changed> {
-    answer(gatherer.change_node(&name, change).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.change_node(&name, change).await)
 }
 
 async fn move_shard(
     State(gatherer): State<Gatherer>,
     Path(shard): Path<u32>,
     Json(MoveShard { from, to }): Json<MoveShard>,
-) -> Answered<Changed> {
-    answer(gatherer.move_shard(Shard(shard), &from, &to).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.move_shard(Shard(shard), &from, &to).await)
 }
 
 async fn storage(State(gatherer): State<Gatherer>) -> Json<Vec<StorageStatus>> {
     Json(verdict::storage(&gatherer.gather().await))
 }
 
-async fn orphans(State(gatherer): State<Gatherer>) -> Answered<Vec<OrphanedObjects>> {
-    answer(gatherer.orphans().await)
+async fn orphans(State(gatherer): State<Gatherer>) -> ApiResult<Vec<OrphanedObjects>> {
+    respond(gatherer.orphans().await)
 }
 
-async fn remove_orphans(State(gatherer): State<Gatherer>) -> Answered<Vec<OrphanedObjects>> {
-    answer(gatherer.remove_orphans().await)
+async fn remove_orphans(State(gatherer): State<Gatherer>) -> ApiResult<Vec<OrphanedObjects>> {
+    respond(gatherer.remove_orphans().await)
 }
 
 async fn layouts(State(gatherer): State<Gatherer>) -> Json<Vec<ShardLayout>> {
@@ -110,15 +110,15 @@ async fn layouts(State(gatherer): State<Gatherer>) -> Json<Vec<ShardLayout>> {
 async fn change_shard_count(
     State(gatherer): State<Gatherer>,
     Json(change): Json<ChangeShardCount>,
-) -> Answered<Changed> {
-    answer(gatherer.change_shard_count(change).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.change_shard_count(change).await)
 }
 
 async fn change_replicas(
     State(gatherer): State<Gatherer>,
     Json(change): Json<ChangeReplicas>,
-) -> Answered<Changed> {
-    answer(gatherer.change_replicas(change).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.change_replicas(change).await)
 }
 
 async fn retention(State(gatherer): State<Gatherer>) -> Json<Vec<RetentionStatus>> {
@@ -128,8 +128,8 @@ async fn retention(State(gatherer): State<Gatherer>) -> Json<Vec<RetentionStatus
 async fn change_retention(
     State(gatherer): State<Gatherer>,
     Json(change): Json<ChangeRetention>,
-) -> Answered<Changed> {
-    answer(gatherer.change_retention(change).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.change_retention(change).await)
 }
 
 async fn rebalance(State(gatherer): State<Gatherer>) -> Json<RebalanceStatus> {
@@ -139,8 +139,8 @@ async fn rebalance(State(gatherer): State<Gatherer>) -> Json<RebalanceStatus> {
 async fn change_rebalance(
     State(gatherer): State<Gatherer>,
     Json(ChangeRebalance { change }): Json<ChangeRebalance>,
-) -> Answered<Changed> {
-    answer(gatherer.change_rebalance(change).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.change_rebalance(change).await)
 }
 
 async fn losses(State(gatherer): State<Gatherer>) -> Json<Vec<LostShard>> {
@@ -150,59 +150,62 @@ async fn losses(State(gatherer): State<Gatherer>) -> Json<Vec<LostShard>> {
 async fn accept_loss(
     State(gatherer): State<Gatherer>,
     Json(AcceptLoss { shards }): Json<AcceptLoss>,
-) -> Answered<Changed> {
-    answer(gatherer.accept_loss(&shards).await)
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.accept_loss(&shards).await)
 }
 
-async fn recover_meta(State(gatherer): State<Gatherer>, Json(asked): Json<RecoverMeta>) -> Answered<Changed> {
-    answer(gatherer.recover_meta(asked).await)
+async fn recover_meta(
+    State(gatherer): State<Gatherer>,
+    Json(asked): Json<RecoverMeta>,
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.recover_meta(asked).await)
 }
 
 #[derive(Deserialize)]
-struct Preferred {
+struct SourcesParams {
     #[serde(default)]
     prefer: String,
 }
 
 async fn backup_sources(
     State(gatherer): State<Gatherer>,
-    Query(Preferred { prefer }): Query<Preferred>,
-) -> Answered<BackupSources> {
-    answer(gatherer.backup_sources(&prefer.split(',').map(str::to_owned).collect()).await)
+    Query(SourcesParams { prefer }): Query<SourcesParams>,
+) -> ApiResult<BackupSources> {
+    respond(gatherer.backup_sources(&prefer.split(',').map(str::to_owned).collect()).await)
 }
 
 async fn take_snapshot(
     State(gatherer): State<Gatherer>,
     Json(asked): Json<TakeSnapshot>,
-) -> Answered<StoreSnapshot> {
-    answer(gatherer.take_snapshot(asked).await)
+) -> ApiResult<StoreSnapshot> {
+    respond(gatherer.take_snapshot(asked).await)
 }
 
 async fn segment_file(
     State(gatherer): State<Gatherer>,
     Path((node, id, segment)): Path<(String, String, u64)>,
 ) -> Result<Body, (StatusCode, Json<ErrorBody>)> {
-    let Json(file) = answer(gatherer.segment_file(&node, &id, segment).await)?;
+    let Json(file) = respond(gatherer.segment_file(&node, &id, segment).await)?;
     Ok(file)
 }
 
 #[derive(Deserialize)]
-struct Compared {
+struct CompareParams {
     shards: Option<String>,
     before_unix_nano: Option<u64>,
 }
 
 async fn compare(
     State(gatherer): State<Gatherer>,
-    Query(compared): Query<Compared>,
-) -> Answered<Vec<ShardComparison>> {
+    Query(compared): Query<CompareParams>,
+) -> ApiResult<Vec<ShardComparison>> {
     let shards = compared.shards.map(|shards| shards.split(',').map(str::parse).collect());
     let shards: Option<BTreeSet<u32>> = shards.transpose().map_err(|error| {
         let error = format!("`shards` must be a comma-separated list of numbers: {error}");
         (StatusCode::BAD_REQUEST, Json(ErrorBody { error }))
     })?;
-    let before = compared
-        .before_unix_nano
-        .unwrap_or_else(|| gatherer.env.clock.now_unix_nanos().saturating_sub(UNDER_WAY.as_nanos() as u64));
+    let before = compared.before_unix_nano.unwrap_or_else(|| {
+        gatherer.env.clock.now_unix_nanos().saturating_sub(COMPARE_AGE_MIN.as_nanos() as u64)
+    });
     Ok(Json(gatherer.compare(shards.as_ref(), before).await))
 }

@@ -12,26 +12,26 @@ use oteld_proto::node::{ObjectsRequest, ReplicaObjects};
 use tokio::time::timeout;
 
 use super::gather::Gatherer;
-use super::topology::Refused;
+use super::topology::AdminError;
 use super::verdict;
 use crate::peers::envelope::{envelope, replica_bytes, replica_of};
 
 /// Timeout for a node to list the object store or delete a batch of objects.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const OBJECTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Orphaned objects by replica, with the node that found them, since nodes may use different object stores.
-type Found = BTreeMap<ReplicaId, (NodeId, ReplicaObjects)>;
+type OrphansByReplica = BTreeMap<ReplicaId, (NodeId, ReplicaObjects)>;
 
 impl Gatherer {
-    pub(super) async fn orphans(&self) -> Result<Vec<OrphanedObjects>, Refused> {
+    pub(super) async fn orphans(&self) -> Result<Vec<OrphanedObjects>, AdminError> {
         Ok(self.find_orphans().await?.values().map(|(_, objects)| status(objects)).collect())
     }
 
     /// Deletes one batch of orphaned objects and returns the remaining orphans. Fails unless the cluster is
     /// healthy.
-    pub(super) async fn remove_orphans(&self) -> Result<Vec<OrphanedObjects>, Refused> {
+    pub(super) async fn remove_orphans(&self) -> Result<Vec<OrphanedObjects>, AdminError> {
         if verdict::cluster_status(&self.gather().await).verdict != Verdict::Healthy {
-            return Err(Refused::Conflict(
+            return Err(AdminError::Conflict(
                 "cannot delete orphaned objects while the cluster is not healthy: they may still be needed; see `otelctl cluster status`"
                     .to_owned(),
             ));
@@ -44,7 +44,7 @@ impl Gatherer {
             if remove.is_empty() {
                 continue;
             }
-            let removed = self.objects_at(&state, node, &remove).await.map_err(Refused::NoAnswer)?;
+            let removed = self.objects_at(&state, node, &remove).await.map_err(AdminError::NoResponse)?;
             for of in removed {
                 let left = replica_of(&of.replica).and_then(|replica| found.get_mut(&replica));
                 let Some((_, left)) = left else { continue };
@@ -56,11 +56,11 @@ impl Gatherer {
         Ok(found.values().map(|(_, objects)| status(objects)).collect())
     }
 
-    async fn find_orphans(&self) -> Result<Found, Refused> {
+    async fn find_orphans(&self) -> Result<OrphansByReplica, AdminError> {
         let state = self.meta.state();
         let asked =
             storage_nodes(&state).map(|(id, node)| async { (*id, self.objects_at(&state, node, &[]).await) });
-        let (mut found, mut silent) = (Found::new(), None);
+        let (mut found, mut silent) = (OrphansByReplica::new(), None);
         let answers = join_all(asked).await;
         let all_failed = answers.iter().all(|(_, answer)| answer.is_err());
         for (id, answer) in answers {
@@ -75,11 +75,11 @@ impl Gatherer {
             }
         }
         if let Some(error) = silent.filter(|_| all_failed) {
-            return Err(Refused::NoAnswer(error));
+            return Err(AdminError::NoResponse(error));
         }
         // Read the metadata after listing: a replica registers before it writes objects, so every live owner
         // is in this read. Also check the earlier local copy, in case a recovery rolled the metadata back.
-        let newest = self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
+        let newest = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
         let (known, knew) = (newest.replicas(), state.replicas());
         found.retain(|replica, _| !known.contains(replica) && !knew.contains(replica));
         Ok(found)
@@ -95,7 +95,7 @@ impl Gatherer {
         let envelope = Some(envelope(state.cluster.unwrap_or_default(), None, to, Vec::new()));
         let remove: Vec<Bytes> = remove.iter().map(|replica| replica_bytes(*replica)).collect();
         let mut client = self.peers.client(&node.address);
-        let reply = timeout(ANSWER_WAIT, client.objects(ObjectsRequest { envelope, remove })).await;
+        let reply = timeout(OBJECTS_TIMEOUT, client.objects(ObjectsRequest { envelope, remove })).await;
         let reply = reply.map_err(|_| format!("{}: timed out listing or deleting objects", node.name))?;
         let reply = reply.map_err(|status| format!("{}: {}", node.name, status.message()))?.into_inner();
         match reply.refusal {

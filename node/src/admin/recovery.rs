@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_client::admin::{Changed, RecoverMeta};
+use oteld_client::admin::{ChangeResponse, RecoverMeta};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState};
 use oteld_ids::{NodeId, ReplicaId};
@@ -13,32 +13,32 @@ use oteld_proto::node::MetadataRequest;
 use tokio::time::timeout;
 
 use super::gather::Gatherer;
-use super::topology::{Refused, find, name_of};
+use super::topology::{AdminError, find, name_of};
 use crate::peers::envelope::replica_of;
 
 /// Timeout for fetching a node's copy of the metadata.
-const COPY_WAIT: Duration = Duration::from_secs(10);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One node's copy of the cluster metadata.
-struct Copy {
+struct MetadataCopy {
     state: ClusterState,
     /// Id of the node's store, whose shard configurations are included in `state`.
     replica: Option<ReplicaId>,
 }
 
-type Copies = BTreeMap<NodeId, Copy>;
+type Copies = BTreeMap<NodeId, MetadataCopy>;
 
 impl Gatherer {
     /// Forces a new single-member meta group. An unconfirmed request only returns the plan.
-    pub(super) async fn recover_meta(&self, asked: RecoverMeta) -> Result<Changed, Refused> {
+    pub(super) async fn recover_meta(&self, asked: RecoverMeta) -> Result<ChangeResponse, AdminError> {
         if self.meta.state().cluster.is_none() {
-            return Err(Refused::Conflict(
+            return Err(AdminError::Conflict(
                 "this node has no cluster metadata; send the request to an existing node of the cluster"
                     .to_owned(),
             ));
         }
         if self.meta.read().await.is_ok() {
-            return Err(Refused::Conflict(
+            return Err(AdminError::Conflict(
                 "the meta group has a leader and a majority: there is nothing to recover from".to_owned(),
             ));
         }
@@ -46,29 +46,30 @@ impl Gatherer {
         let known: Vec<ClusterState> = copies.values().map(|copy| copy.state.clone()).collect();
         let unix_seconds = self.env.clock.now_unix_nanos() / 1_000_000_000;
         let mut begun = ClusterState::recovered(&known, unix_seconds).ok_or_else(|| {
-            Refused::NoAnswer("cannot recover: no node returned its cluster metadata".to_owned())
+            AdminError::NoResponse("cannot recover: no node returned its cluster metadata".to_owned())
         })?;
-        let (name, address) = begins(&begun, asked.node.as_deref(), &copies)?;
+        let (name, address) = recovery_node(&begun, asked.node.as_deref(), &copies)?;
         let lost = asked.lost.iter().map(|name| Ok(find(&begun, name)?.0));
-        let lost = lost.collect::<Result<BTreeSet<NodeId>, Refused>>()?;
+        let lost = lost.collect::<Result<BTreeSet<NodeId>, AdminError>>()?;
         if let Some(id) = lost.iter().find(|id| copies.contains_key(id)) {
-            return Err(Refused::Conflict(format!(
+            return Err(AdminError::Conflict(format!(
                 "cannot declare {} lost: it is reachable",
                 name_of(&begun, *id)
             )));
         }
         let names =
             |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name_of(&begun, *id)).collect::<Vec<_>>().join(", ");
-        let needed: BTreeSet<NodeId> = may_know_more(&begun, &copies).difference(&lost).copied().collect();
+        let needed: BTreeSet<NodeId> =
+            possibly_newer_nodes(&begun, &copies).difference(&lost).copied().collect();
         if !needed.is_empty() {
             let names = names(&needed);
-            return Err(Refused::Conflict(format!(
+            return Err(AdminError::Conflict(format!(
                 "cannot recover the meta group: {names} may have newer shard configurations but supplied none (stopped, \
                  unreachable, or running with an empty data directory). Start each node with its original data, or pass \
                  `--lost NODE` for each node whose data is permanently lost"
             )));
         }
-        let is_silent = |(id, node): &(&NodeId, &Node)| is_there(node) && !copies.contains_key(id);
+        let is_silent = |(id, node): &(&NodeId, &Node)| is_registered(node) && !copies.contains_key(id);
         let silent: BTreeSet<NodeId> = begun.nodes.iter().filter(is_silent).map(|(id, _)| *id).collect();
         let silent = if silent.is_empty() {
             "all nodes returned their metadata".to_owned()
@@ -81,13 +82,13 @@ impl Gatherer {
                  instead. With --yes, {name} starts a new single-member group from the metadata of {} nodes",
                 copies.len()
             );
-            return Ok(Changed { message });
+            return Ok(ChangeResponse { message });
         }
         for id in &lost {
             begun.nodes.get_mut(id).expect("it was found by its name").state = NodeState::Down;
         }
-        self.meta.recover_at(&address, &begun).await.map_err(Refused::Conflict)?;
-        Ok(Changed {
+        self.meta.recover_at(&address, &begun).await.map_err(AdminError::Conflict)?;
+        Ok(ChangeResponse {
             message: format!(
                 "{name} leads a new meta group as its only member ({silent}). Returning members and new meta nodes \
                  join automatically; remove lost members with `otelctl node remove`"
@@ -101,7 +102,7 @@ impl Gatherer {
         let (mut copies, mut asked) = (Copies::new(), BTreeSet::new());
         loop {
             let next: Vec<(NodeId, Node)> = (state.nodes.iter())
-                .filter(|(id, node)| is_there(node) && !asked.contains(*id))
+                .filter(|(id, node)| is_registered(node) && !asked.contains(*id))
                 .map(|(id, node)| (*id, node.clone()))
                 .collect();
             if next.is_empty() {
@@ -116,17 +117,20 @@ impl Gatherer {
         }
     }
 
-    async fn copy_of(&self, id: NodeId, node: &Node) -> Option<(NodeId, Copy)> {
+    async fn copy_of(&self, id: NodeId, node: &Node) -> Option<(NodeId, MetadataCopy)> {
         let mut client = self.peers.client(&node.address);
-        let reply = timeout(COPY_WAIT, client.metadata(MetadataRequest {})).await.ok()?.ok()?.into_inner();
-        let copy =
-            Copy { state: ClusterState::decode(&reply.state).ok()?, replica: replica_of(&reply.replica) };
+        let reply =
+            timeout(METADATA_TIMEOUT, client.metadata(MetadataRequest {})).await.ok()?.ok()?.into_inner();
+        let copy = MetadataCopy {
+            state: ClusterState::decode(&reply.state).ok()?,
+            replica: replica_of(&reply.replica),
+        };
         // Ignore the response if a different node has taken over the address.
         (reply.name == node.name).then_some((id, copy))
     }
 }
 
-fn is_there(node: &Node) -> bool {
+fn is_registered(node: &Node) -> bool {
     node.state != NodeState::Removed
 }
 
@@ -135,15 +139,17 @@ fn is_there(node: &Node) -> bool {
 /// If a shard has no responding majority, that is every unresponsive storage node. Unresponsive old replicas
 /// of moving shards are always included: such a store may have deleted the shard, yet would count as a
 /// replica on its return.
-fn may_know_more(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeId> {
+fn possibly_newer_nodes(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeId> {
     let has_answered =
         |member: &Member| copies.get(&member.node).is_some_and(|copy| copy.replica == Some(member.replica));
     let moving = state.shards.iter().filter(|shard| shard.entry.is_joint());
     let leaving = moving.flat_map(|shard| &shard.entry.old).filter(|member| !has_answered(member));
     let mut more: BTreeSet<NodeId> = leaving.map(|member| member.node).collect();
-    if state.not_surely_newest(has_answered).is_some() {
+    if state.first_unconfirmed_shard(has_answered).is_some() {
         let silent = |(id, node): &(&NodeId, &Node)| {
-            is_there(node) && node.roles.storage && copies.get(id).is_none_or(|copy| copy.replica.is_none())
+            is_registered(node)
+                && node.roles.storage
+                && copies.get(id).is_none_or(|copy| copy.replica.is_none())
         };
         more.extend(state.nodes.iter().filter(silent).map(|(id, _)| *id));
     }
@@ -151,7 +157,11 @@ fn may_know_more(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeId> {
 }
 
 /// Returns the name and address of the node that will start the new meta group.
-fn begins(state: &ClusterState, asked: Option<&str>, copies: &Copies) -> Result<(String, String), Refused> {
+fn recovery_node(
+    state: &ClusterState,
+    asked: Option<&str>,
+    copies: &Copies,
+) -> Result<(String, String), AdminError> {
     let named = match asked {
         // A node that never joined can only be identified by its address.
         Some(address) if address.contains(':') => return Ok((address.to_owned(), address.to_owned())),
@@ -163,7 +173,7 @@ fn begins(state: &ClusterState, asked: Option<&str>, copies: &Copies) -> Result<
             .map(|(_, node)| node),
     };
     let node = named.ok_or_else(|| {
-        Refused::Conflict(
+        AdminError::Conflict(
             "no meta node is reachable; start a new one and pass its inter-node address \
              (`otelctl cluster recover HOST:7070`)"
                 .to_owned(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oteld_client::admin::{ChangeReplicas, ChangeRetention, ChangeShardCount, Changed};
+use oteld_client::admin::{ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount};
 use oteld_cluster::command::Command;
 use oteld_cluster::plan::place_new;
 use oteld_cluster::retention::{parse_retention, retention_text};
@@ -10,40 +10,43 @@ use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retenti
 use oteld_ids::{Signal, Window};
 
 use super::gather::Gatherer;
-use super::topology::Refused;
+use super::topology::AdminError;
 
 /// Maximum replication factor.
 const REPLICAS_MAX: u32 = 7;
 
 /// Minimum cluster feature level that supports changing the shard count.
-const LAYOUTS: u32 = 6;
+const LAYOUTS_LEVEL: u32 = 6;
 
 /// Safety margin before a new shard layout starts, covering clock skew between fronts and metadata
 /// propagation.
-const NOTICE: Duration = Duration::from_secs(600);
+const LAYOUT_MARGIN: Duration = Duration::from_secs(600);
 
 /// How far the local clock may be ahead of the agreed cluster time, which normally lags by at most a day.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3 * 86_400);
 
 /// Minimum cluster feature level that supports per-tenant retention.
-const RETENTION_OF_TENANTS: u32 = 5;
+const TENANT_RETENTION_LEVEL: u32 = 5;
 
 impl Gatherer {
-    pub(super) async fn change_replicas(&self, change: ChangeReplicas) -> Result<Changed, Refused> {
+    pub(super) async fn change_replicas(&self, change: ChangeReplicas) -> Result<ChangeResponse, AdminError> {
         let command = replicas_command(&self.meta.state(), change.replicas)?;
         self.commit(command).await?;
         let message = match change.replicas {
             1 => "replication factor set to 1: losing a disk will lose its data".to_owned(),
             replicas => format!("replication factor set to {replicas}"),
         };
-        Ok(Changed { message })
+        Ok(ChangeResponse { message })
     }
 
-    pub(super) async fn change_shard_count(&self, change: ChangeShardCount) -> Result<Changed, Refused> {
+    pub(super) async fn change_shard_count(
+        &self,
+        change: ChangeShardCount,
+    ) -> Result<ChangeResponse, AdminError> {
         let gathered = self.gather().await;
         if let Some(shard) = gathered.without_quorum().first() {
             // The new shards could not open, which would block writes.
-            return Err(Refused::Conflict(format!(
+            return Err(AdminError::Conflict(format!(
                 "cannot change the shard count: shard {shard} has no majority of reachable replicas"
             )));
         }
@@ -53,25 +56,28 @@ impl Gatherer {
         let future_max = future_max.unwrap_or_default();
         let (command, message) = shard_count_command(&gathered.state, change.shards, now, future_max)?;
         self.commit(command).await?;
-        Ok(Changed { message })
+        Ok(ChangeResponse { message })
     }
 
-    pub(super) async fn change_retention(&self, change: ChangeRetention) -> Result<Changed, Refused> {
+    pub(super) async fn change_retention(
+        &self,
+        change: ChangeRetention,
+    ) -> Result<ChangeResponse, AdminError> {
         let (command, message) = retention_command(&self.meta.state(), &change)?;
         self.commit(command).await?;
-        Ok(Changed { message })
+        Ok(ChangeResponse { message })
     }
 }
 
-fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, Refused> {
+fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, AdminError> {
     if !(1..=REPLICAS_MAX).contains(&replicas) {
-        return Err(Refused::Invalid(format!(
+        return Err(AdminError::Invalid(format!(
             "the replication factor must be 1 to {REPLICAS_MAX}, not {replicas}"
         )));
     }
     let nodes = state.placeable().len();
     if nodes < replicas as usize {
-        return Err(Refused::Conflict(format!(
+        return Err(AdminError::Conflict(format!(
             "replication factor {replicas} requires {replicas} storage nodes, but only {nodes} can hold shards; add nodes first"
         )));
     }
@@ -86,26 +92,26 @@ fn shard_count_command(
     shards: u32,
     now_unix_nano: u64,
     future_max: Duration,
-) -> Result<(Command, String), Refused> {
+) -> Result<(Command, String), AdminError> {
     let last = state.layouts().pop();
-    let last = last.ok_or_else(|| Refused::Conflict("the cluster has no shards yet".to_owned()))?;
-    if state.feature_level < LAYOUTS {
-        return Err(Refused::Conflict(
+    let last = last.ok_or_else(|| AdminError::Conflict("the cluster has no shards yet".to_owned()))?;
+    if state.feature_level < LAYOUTS_LEVEL {
+        return Err(AdminError::Conflict(
             "cannot change the shard count: some nodes run a version that does not support it; upgrade them first".to_owned(),
         ));
     }
     if shards == last.shards {
-        return Err(Refused::Invalid(format!("the shard count is already {shards}")));
+        return Err(AdminError::Invalid(format!("the shard count is already {shards}")));
     }
     let more_max = SHARDS_MAX - state.shards.len();
     if shards == 0 || shards as usize > more_max {
-        return Err(Refused::Invalid(format!(
+        return Err(AdminError::Invalid(format!(
             "the shard count must be 1 to {more_max}: existing shards count towards the limit of {SHARDS_MAX}"
         )));
     }
     let moving = state.shards.iter().filter(|shard| shard.moving.is_some()).count();
     if moving > 0 {
-        return Err(Refused::Conflict(format!(
+        return Err(AdminError::Conflict(format!(
             "cannot change the shard count while {moving} shards are moving; wait for the moves to finish \
              (`otelctl shards rebalance --pause` prevents further rebalancing)"
         )));
@@ -113,7 +119,7 @@ fn shard_count_command(
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     if state.time_unix_nano > 0 && now_unix_nano.saturating_sub(state.time_unix_nano) > nanos(CLOCK_AHEAD_MAX)
     {
-        return Err(Refused::Conflict(
+        return Err(AdminError::Conflict(
             "cannot change the shard count: this node's clock is days ahead of the cluster time, which would delay \
              the change; correct the clock or use another node"
                 .to_owned(),
@@ -121,7 +127,7 @@ fn shard_count_command(
     }
     // Use the cluster time if the local clock is behind.
     let now = now_unix_nano.max(state.time_unix_nano);
-    let written = Window::of(now.saturating_add(nanos(future_max)).saturating_add(nanos(NOTICE)));
+    let written = Window::of(now.saturating_add(nanos(future_max)).saturating_add(nanos(LAYOUT_MARGIN)));
     let from = Window(written.max(last.from).0 + 1);
     let expect = state.shards.len() as u32;
     let sets = place_new(state, expect..expect + shards, state.replication_factor());
@@ -133,14 +139,17 @@ fn shard_count_command(
 }
 
 /// Validates a retention change and returns its metadata command and a message for the operator.
-fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(Command, String), Refused> {
+fn retention_command(
+    state: &ClusterState,
+    change: &ChangeRetention,
+) -> Result<(Command, String), AdminError> {
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == change.signal);
     let signal = signal.ok_or_else(|| {
         let names = Signal::ALL.map(Signal::name).join(", ");
-        Refused::Invalid(format!("unknown signal `{}`; expected one of {names}", change.signal))
+        AdminError::Invalid(format!("unknown signal `{}`; expected one of {names}", change.signal))
     })?;
     let own = change.keep.as_deref().map(parse_retention).transpose();
-    let own = own.map_err(|error| Refused::Invalid(error.to_string()))?;
+    let own = own.map_err(|error| AdminError::Invalid(error.to_string()))?;
     let kept = change.keep.as_deref().unwrap_or("the cluster default");
     let of_everyone = state.retention_seconds(signal);
     let of_tenant =
@@ -148,7 +157,7 @@ fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(
     let now = change.tenant.as_ref().map_or(of_everyone, of_tenant);
     let then = own.unwrap_or(of_everyone);
     if then != 0 && (now == 0 || then < now) && !change.may_delete {
-        return Err(Refused::Conflict(format!(
+        return Err(AdminError::Conflict(format!(
             "shortening the retention of {} from {} to {} permanently deletes older data; pass --yes to confirm",
             signal.name(),
             retention_text(now),
@@ -159,7 +168,7 @@ fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(
         let name = retention_setting(signal).to_owned();
         let to = change.keep.clone();
         if to.is_none() {
-            return Err(Refused::Invalid(
+            return Err(AdminError::Invalid(
                 "`everyone` removes a tenant's retention override and requires --tenant".to_owned(),
             ));
         }
@@ -169,8 +178,8 @@ fn retention_command(state: &ClusterState, change: &ChangeRetention) -> Result<(
             format!("retention of {} set to {kept}", signal.name()),
         ));
     };
-    if state.feature_level < RETENTION_OF_TENANTS {
-        return Err(Refused::Conflict(
+    if state.feature_level < TENANT_RETENTION_LEVEL {
+        return Err(AdminError::Conflict(
             "cannot set per-tenant retention: some nodes run a version that does not support it; upgrade them first"
                 .to_owned(),
         ));
@@ -209,9 +218,9 @@ mod tests {
             state.nodes.insert(NodeId(id), node);
         }
         assert!(replicas_command(&state, 1).is_ok() && replicas_command(&state, 3).is_ok());
-        assert!(matches!(replicas_command(&state, 4), Err(Refused::Conflict(_))));
-        assert!(matches!(replicas_command(&state, 0), Err(Refused::Invalid(_))));
-        assert!(matches!(replicas_command(&state, 8), Err(Refused::Invalid(_))));
+        assert!(matches!(replicas_command(&state, 4), Err(AdminError::Conflict(_))));
+        assert!(matches!(replicas_command(&state, 0), Err(AdminError::Invalid(_))));
+        assert!(matches!(replicas_command(&state, 8), Err(AdminError::Invalid(_))));
     }
 
     #[test]
@@ -219,7 +228,7 @@ mod tests {
         let (day, now) = (Duration::from_secs(86_400), 1000 * Window::NANOS);
         let mut state = ClusterState::default();
         let change = |state: &ClusterState, shards| shard_count_command(state, shards, now, day);
-        assert!(matches!(change(&state, 8), Err(Refused::Conflict(_))), "it has none yet");
+        assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))), "it has none yet");
         let entry = |shard| ShardEntry {
             shard: Shard(shard),
             entry: ShardConfig { epoch: Epoch(1), old: Vec::new(), new: None, until: None },
@@ -227,10 +236,10 @@ mod tests {
             last_move: None,
         };
         state.shards = (0..4).map(entry).collect();
-        assert!(matches!(change(&state, 8), Err(Refused::Conflict(_))), "an older cluster");
+        assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))), "an older cluster");
         state.feature_level = FEATURE_LEVEL;
-        assert!(matches!(change(&state, 4), Err(Refused::Invalid(_))), "as it is");
-        assert!(matches!(change(&state, 0), Err(Refused::Invalid(_))));
+        assert!(matches!(change(&state, 4), Err(AdminError::Invalid(_))), "as it is");
+        assert!(matches!(change(&state, 0), Err(AdminError::Invalid(_))));
         let from = |state: &ClusterState| match change(state, 8) {
             Ok((Command::ChangeShardCount { from, expect: 4, .. }, _)) => from.0,
             other => panic!("{other:?}"),
@@ -239,7 +248,7 @@ mod tests {
         state.time_unix_nano = now + Window::NANOS;
         assert_eq!(from(&state), 1014, "this node's clock is behind");
         state.shards[2].moving = Some(Move { id: MoveId(1), step: MoveStep::Joint });
-        assert!(matches!(change(&state, 8), Err(Refused::Conflict(_))));
+        assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))));
     }
 
     #[test]
@@ -254,16 +263,16 @@ mod tests {
         for wrong in
             [change("log", Some("7d"), None), change("logs", Some("7"), None), change("logs", None, None)]
         {
-            assert!(matches!(retention_command(&state, &wrong), Err(Refused::Invalid(_))), "{wrong:?}");
+            assert!(matches!(retention_command(&state, &wrong), Err(AdminError::Invalid(_))), "{wrong:?}");
         }
         let of_tenant = change("logs", Some("7d"), Some("shop"));
         assert!(
-            matches!(retention_command(&state, &of_tenant), Err(Refused::Conflict(_))),
+            matches!(retention_command(&state, &of_tenant), Err(AdminError::Conflict(_))),
             "an older cluster"
         );
         state.feature_level = FEATURE_LEVEL;
         let unsure = ChangeRetention { may_delete: false, ..of_tenant.clone() };
-        assert!(matches!(retention_command(&state, &unsure), Err(Refused::Conflict(_))), "it deletes");
+        assert!(matches!(retention_command(&state, &unsure), Err(AdminError::Conflict(_))), "it deletes");
         let longer = ChangeRetention { keep: Some("forever".into()), ..unsure };
         assert!(retention_command(&state, &longer).is_ok());
         let (command, _) = retention_command(&state, &of_tenant).expect("valid");

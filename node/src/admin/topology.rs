@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use oteld_client::admin::{
-    Changed, LostShard, NodeChange, PlannedMove, RebalanceChange, RebalanceState, RebalanceStatus,
+    ChangeResponse, LostShard, NodeChange, PlannedMove, RebalanceChange, RebalanceState, RebalanceStatus,
 };
-use oteld_cluster::absence::{cannot_drain, cannot_go};
 use oteld_cluster::balance::Weights;
 use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::dead_nodes::{cannot_drain, cannot_lose};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::loss::{self, lost_shards};
 use oteld_cluster::rebalance::{Rebalance, planned, voluntary_moves};
@@ -18,36 +18,36 @@ use oteld_ids::{MoveId, NodeId, Shard};
 use thiserror::Error;
 
 use super::gather::Gatherer;
-use super::verdict::Gathered;
+use super::verdict::ClusterReport;
 
 /// Maximum attempts to accept a shard's loss when its configuration changes concurrently.
 const ACCEPT_TRIES: u32 = 5;
 
 /// Error of an admin request; the variant determines the HTTP status.
 #[derive(Debug, Error, PartialEq, Eq)]
-pub enum Refused {
+pub enum AdminError {
     #[error("{0}")]
     Invalid(String),
     #[error("{0}")]
-    Unknown(String),
+    NotFound(String),
     #[error("{0}")]
     Conflict(String),
     #[error("the meta group is unavailable: {0}")]
     Unavailable(String),
     #[error("{0}")]
-    NoAnswer(String),
+    NoResponse(String),
 }
 
-impl From<ProposeError> for Refused {
+impl From<ProposeError> for AdminError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Rejected(rejected @ (Rejected::NoSuchNode(_) | Rejected::NoSuchShard(_))) => {
-                Refused::Unknown(rejected.to_string())
+                AdminError::NotFound(rejected.to_string())
             }
-            ProposeError::Rejected(rejected) => {
-                Refused::Conflict(format!("{rejected}; the metadata changed concurrently, retry the request"))
-            }
-            error => Refused::Unavailable(error.to_string()),
+            ProposeError::Rejected(rejected) => AdminError::Conflict(format!(
+                "{rejected}; the metadata changed concurrently, retry the request"
+            )),
+            error => AdminError::Unavailable(error.to_string()),
         }
     }
 }
@@ -55,32 +55,41 @@ impl From<ProposeError> for Refused {
 impl Gatherer {
     /// Commits a metadata command and waits until this node sees it, so that the client can poll progress
     /// here.
-    pub(super) async fn commit(&self, command: Command) -> Result<(), Refused> {
+    pub(super) async fn commit(&self, command: Command) -> Result<(), AdminError> {
         self.meta.propose(command).await?;
-        self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
+        self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
         Ok(())
     }
 
-    pub(super) async fn change_node(&self, name: &str, change: NodeChange) -> Result<Changed, Refused> {
+    pub(super) async fn change_node(
+        &self,
+        name: &str,
+        change: NodeChange,
+    ) -> Result<ChangeResponse, AdminError> {
         let gathered = self.gather().await;
         let (command, message) = node_change(&gathered, name, change)?;
         if let Some(command) = command {
             self.commit(command).await?;
         }
-        Ok(Changed { message })
+        Ok(ChangeResponse { message })
     }
 
-    pub(super) async fn move_shard(&self, shard: Shard, from: &str, to: &str) -> Result<Changed, Refused> {
+    pub(super) async fn move_shard(
+        &self,
+        shard: Shard,
+        from: &str,
+        to: &str,
+    ) -> Result<ChangeResponse, AdminError> {
         let id = MoveId(self.env.random.next_u128());
         let command = shard_move(&self.meta.state(), shard, from, to, id)?;
         self.commit(command).await?;
-        Ok(Changed { message: format!("moving shard {shard} from {from} to {to}") })
+        Ok(ChangeResponse { message: format!("moving shard {shard} from {from} to {to}") })
     }
 
     /// Accepts data loss on `shards`. Fails if any of them is no longer lost.
-    pub(super) async fn accept_loss(&self, shards: &[u32]) -> Result<Changed, Refused> {
+    pub(super) async fn accept_loss(&self, shards: &[u32]) -> Result<ChangeResponse, AdminError> {
         let gathered = self.gather().await;
-        let state = self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
+        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
         let lost = lost_shards(&state);
         // A store that was declared dead may have returned before the leader noticed.
         let is_there = |member: &&Member| {
@@ -91,12 +100,12 @@ impl Gatherer {
         };
         if let Some(member) = lost.iter().flat_map(|lost| &lost.lost).find(is_there) {
             let name = name_of(&state, member.node);
-            return Err(Refused::Conflict(format!(
+            return Err(AdminError::Conflict(format!(
                 "cannot accept the loss: {name} is reachable and its store is not lost"
             )));
         }
         if let Some(shard) = shards.iter().find(|shard| !lost.iter().any(|lost| lost.shard.0 == **shard)) {
-            return Err(Refused::Conflict(format!(
+            return Err(AdminError::Conflict(format!(
                 "shard {shard} has not lost a majority of its replicas; list the losses again"
             )));
         }
@@ -105,7 +114,7 @@ impl Gatherer {
             self.accept_loss_of(lost.clone()).await?;
         }
         let count = shards.len();
-        Ok(Changed {
+        Ok(ChangeResponse {
             message: format!(
                 "accepted the loss on {count} shards; their surviving data will be re-replicated"
             ),
@@ -114,13 +123,13 @@ impl Gatherer {
 
     /// Accepts the loss of one shard. Retries on a conflict as long as the lost and surviving replicas are
     /// unchanged. The conflict may come from this very command, if its response was lost.
-    async fn accept_loss_of(&self, mut lost: loss::LostShard) -> Result<(), Refused> {
+    async fn accept_loss_of(&self, mut lost: loss::LostShard) -> Result<(), AdminError> {
         let mut tries = 0;
         loop {
             let id = MoveId(self.env.random.next_u128());
-            let committed = self.commit(lost.accept(id, in_words(&self.meta.state(), &lost))).await;
-            let Err(Refused::Conflict(_)) = &committed else { return committed };
-            let state = self.meta.read().await.map_err(|error| Refused::Unavailable(error.to_string()))?;
+            let committed = self.commit(lost.accept(id, describe_loss(&self.meta.state(), &lost))).await;
+            let Err(AdminError::Conflict(_)) = &committed else { return committed };
+            let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
             let now = lost_shards(&state).into_iter().find(|now| now.shard == lost.shard);
             let Some(now) = now else { return Ok(()) };
             tries += 1;
@@ -131,7 +140,10 @@ impl Gatherer {
         }
     }
 
-    pub(super) async fn change_rebalance(&self, change: RebalanceChange) -> Result<Changed, Refused> {
+    pub(super) async fn change_rebalance(
+        &self,
+        change: RebalanceChange,
+    ) -> Result<ChangeResponse, AdminError> {
         let state = self.meta.state();
         let to = match change {
             RebalanceChange::Start => Rebalance::Running,
@@ -155,50 +167,50 @@ impl Gatherer {
                 format!("rebalancing cancelled; rolling back {count} running moves")
             }
         };
-        Ok(Changed { message })
+        Ok(ChangeResponse { message })
     }
 }
 
 /// Returns the shards that permanently lost a majority of their replicas.
-pub(super) fn losses(gathered: &Gathered) -> Vec<LostShard> {
+pub(super) fn losses(gathered: &ClusterReport) -> Vec<LostShard> {
     let state = &gathered.state;
     let show = |lost: loss::LostShard| LostShard {
         shard: lost.shard.0,
         lost: names(state, &lost.lost),
         left: names(state, &lost.left),
         left_bytes: state.shard(lost.shard).and_then(|shard| gathered.bytes_of(shard)),
-        loss: in_words(state, &lost),
+        loss: describe_loss(state, &lost),
     };
     lost_shards(state).into_iter().map(show).collect()
 }
 
-fn in_words(state: &ClusterState, lost: &loss::LostShard) -> String {
+fn describe_loss(state: &ClusterState, lost: &loss::LostShard) -> String {
     match (names(state, &lost.left).join(" and "), names(state, &lost.lost).join(" and ")) {
         (left, _) if left.is_empty() => "all rows".to_owned(),
         (left, lost) => format!("rows of {lost} that {left} had not copied"),
     }
 }
 
-pub(super) fn find<'a>(state: &'a ClusterState, name: &str) -> Result<(NodeId, &'a Node), Refused> {
+pub(super) fn find<'a>(state: &'a ClusterState, name: &str) -> Result<(NodeId, &'a Node), AdminError> {
     state.node_by_name(name).ok_or_else(|| {
         let names = state.nodes.values().filter(|node| node.state != NodeState::Removed);
         let names: Vec<&str> = names.map(|node| node.name.as_str()).collect();
-        Refused::Unknown(format!("node {name} not found; known nodes: {}", names.join(", ")))
+        AdminError::NotFound(format!("node {name} not found; known nodes: {}", names.join(", ")))
     })
 }
 
 /// Validates a node change. Returns its metadata command (`None` for a no-op) and a message for the operator.
 fn node_change(
-    gathered: &Gathered,
+    gathered: &ClusterReport,
     name: &str,
     change: NodeChange,
-) -> Result<(Option<Command>, String), Refused> {
+) -> Result<(Option<Command>, String), AdminError> {
     let state = &gathered.state;
     let (id, node) = find(state, name)?;
     let shards = state.shards_of(id).count();
     let answers = gathered.own.contains_key(&id);
     let refuse =
-        |reason: String| Err(Refused::Conflict(format!("cannot take {name} out of service: {reason}")));
+        |reason: String| Err(AdminError::Conflict(format!("cannot take {name} out of service: {reason}")));
     let (to, message) = match change {
         NodeChange::Activate => (NodeState::Active, format!("{name} is active and can hold shards")),
         NodeChange::Drain if node.state == NodeState::Down => {
@@ -232,7 +244,7 @@ fn node_change(
         NodeChange::Remove => {
             let reason = match node.state {
                 NodeState::Down => cannot_drain(state, id),
-                _ => cannot_go(state, id),
+                _ => cannot_lose(state, id),
             };
             if let Some(reason) = reason {
                 return refuse(reason);
@@ -253,16 +265,16 @@ fn shard_move(
     from: &str,
     to: &str,
     id: MoveId,
-) -> Result<Command, Refused> {
+) -> Result<Command, AdminError> {
     let ((from_id, _), (to_id, to_node)) = (find(state, from)?, find(state, to)?);
     let entry = state.shard(shard).ok_or_else(|| {
-        Refused::Unknown(format!(
+        AdminError::NotFound(format!(
             "shard {shard} not found; shards are numbered 0 to {}",
             state.shards.len().saturating_sub(1)
         ))
     })?;
     let holds = |node: NodeId| entry.entry.old.iter().any(|member| member.node == node);
-    let refuse = |reason: String| Err(Refused::Conflict(reason));
+    let refuse = |reason: String| Err(AdminError::Conflict(reason));
     if entry.moving.is_some() {
         return refuse(format!("shard {shard} is already moving; wait for that move to finish"));
     }
@@ -292,7 +304,7 @@ pub(super) fn name_of(state: &ClusterState, node: NodeId) -> String {
 }
 
 /// Returns the rebalancing state with the running and planned moves.
-pub(super) fn rebalance_status(gathered: &Gathered) -> RebalanceStatus {
+pub(super) fn rebalance_status(gathered: &ClusterReport) -> RebalanceStatus {
     let state = &gathered.state;
     let bytes = |shard: &ShardEntry, to: &[NodeId]| {
         let is_new = |node: &&NodeId| !shard.entry.old.iter().any(|member| member.node == **node);
@@ -329,7 +341,7 @@ pub(super) fn rebalance_status(gathered: &Gathered) -> RebalanceStatus {
 
 /// Estimates the duration of `moves` from the last measured copy rates, assuming that target nodes copy in
 /// parallel.
-fn copy_seconds(gathered: &Gathered, moves: &[PlannedMove]) -> Option<u64> {
+fn copy_seconds(gathered: &ClusterReport, moves: &[PlannedMove]) -> Option<u64> {
     let speeds: Vec<u64> = gathered.own.values().filter_map(|own| own.copy_bytes_per_second).collect();
     let usual = speeds.iter().sum::<u64>().checked_div(speeds.len() as u64)?;
     let mut bytes: BTreeMap<&str, u64> = BTreeMap::new();

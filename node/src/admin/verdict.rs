@@ -17,7 +17,7 @@ use crate::peers::own_status::OwnStatus;
 
 /// Cluster metadata and node status reports collected for one admin request.
 #[derive(Clone, Debug, Default)]
-pub struct Gathered {
+pub struct ClusterReport {
     pub state: ClusterState,
     /// Status reported by each node. Nodes without an entry are unreachable.
     pub own: BTreeMap<NodeId, OwnStatus>,
@@ -30,7 +30,7 @@ pub struct Gathered {
     pub unreachable: Unreachable,
 }
 
-impl Gathered {
+impl ClusterReport {
     /// Returns the shard's size in bytes on its largest replica; `None` if no replica responded.
     pub(super) fn bytes_of(&self, shard: &ShardEntry) -> Option<u64> {
         let replicas = shard.entry.old.iter().filter_map(|member| self.own.get(&member.node));
@@ -65,13 +65,14 @@ impl Gathered {
 }
 
 /// Computes the status and overall health of the cluster.
-pub fn cluster_status(gathered: &Gathered) -> ClusterStatus {
+pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
     let shards = shard_statuses(gathered);
     let shards_total = shards.len() as u32;
     let replicas_wanted = gathered.state.replication_factor() as usize;
-    let under_replicated = shards.iter().filter(|shard| !is_whole(shard, replicas_wanted)).count() as u32;
+    let under_replicated =
+        shards.iter().filter(|shard| !is_fully_replicated(shard, replicas_wanted)).count() as u32;
     let moving = shards.iter().filter(|shard| shard.new.is_some()).count() as u32;
-    let (verdict, reasons) = judge(gathered, under_replicated);
+    let (verdict, reasons) = assess_health(gathered, under_replicated);
     ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
         verdict,
@@ -111,7 +112,7 @@ pub(super) fn layouts(state: &ClusterState) -> Vec<ShardLayout> {
 }
 
 /// Sums the storage usage of all responding nodes by signal and tenant.
-pub fn storage(gathered: &Gathered) -> Vec<StorageStatus> {
+pub fn storage(gathered: &ClusterReport) -> Vec<StorageStatus> {
     let mut storage: BTreeMap<(Signal, Option<&str>), StorageStatus> = BTreeMap::new();
     for stored in gathered.own.values().flat_map(|own| &own.stored) {
         let tenant = stored.tenant.as_ref().map(|tenant| &*tenant.0);
@@ -140,7 +141,7 @@ fn replicas_of_a_shard(state: &ClusterState) -> u64 {
 }
 
 /// The status of all nodes that were not removed, by name.
-pub fn node_statuses(gathered: &Gathered) -> Vec<NodeStatus> {
+pub fn node_statuses(gathered: &ClusterReport) -> Vec<NodeStatus> {
     let mut nodes: Vec<NodeStatus> = (gathered.state.nodes.iter())
         .filter(|(_, node)| node.state != state::NodeState::Removed)
         .map(|(id, node)| node_status(gathered, *id, node))
@@ -150,7 +151,7 @@ pub fn node_statuses(gathered: &Gathered) -> Vec<NodeStatus> {
 }
 
 /// The status of all shards, in order.
-pub fn shard_statuses(gathered: &Gathered) -> Vec<ShardStatus> {
+pub fn shard_statuses(gathered: &ClusterReport) -> Vec<ShardStatus> {
     let replicas = |members: &[Member]| members.iter().map(|member| replica(gathered, *member)).collect();
     let shards = gathered.state.shards.iter();
     shards
@@ -167,7 +168,7 @@ pub fn shard_statuses(gathered: &Gathered) -> Vec<ShardStatus> {
         .collect()
 }
 
-fn node_status(gathered: &Gathered, id: NodeId, node: &state::Node) -> NodeStatus {
+fn node_status(gathered: &ClusterReport, id: NodeId, node: &state::Node) -> NodeStatus {
     let own = gathered.own.get(&id);
     let holds = |entry: &ShardConfig| entry.members().iter().any(|member| member.node == id);
     let mut roles = Vec::new();
@@ -203,7 +204,7 @@ fn node_status(gathered: &Gathered, id: NodeId, node: &state::Node) -> NodeStatu
     }
 }
 
-fn replica(gathered: &Gathered, member: Member) -> ReplicaStatus {
+fn replica(gathered: &ClusterReport, member: Member) -> ReplicaStatus {
     let node = gathered.state.nodes.get(&member.node);
     let state = match (node, gathered.own.get(&member.node)) {
         // The node restarted with a new store, so this replica no longer exists.
@@ -217,13 +218,13 @@ fn replica(gathered: &Gathered, member: Member) -> ReplicaStatus {
 }
 
 /// Returns true if the shard meets the replication factor and all of its replicas are active.
-fn is_whole(shard: &ShardStatus, replicas_wanted: usize) -> bool {
+fn is_fully_replicated(shard: &ShardStatus, replicas_wanted: usize) -> bool {
     let mut all = shard.replicas.iter().chain(shard.new.iter().flatten());
     shard.replicas.len() >= replicas_wanted && all.all(|replica| replica.state == ReplicaState::Active)
 }
 
 /// Returns a message for each membership problem of the meta group.
-fn meta_problems(gathered: &Gathered) -> Vec<String> {
+fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
     let members = &gathered.meta.members;
     let voters = members.iter().filter(|member| member.role != MetaRole::Learner).count();
     let away: Vec<&str> = members
@@ -260,7 +261,7 @@ fn meta_problems(gathered: &Gathered) -> Vec<String> {
 }
 
 /// Returns the cluster's overall health and the reasons for it, most severe first.
-fn judge(gathered: &Gathered, under_replicated: u32) -> (Verdict, Vec<String>) {
+fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, Vec<String>) {
     let state = &gathered.state;
     let (mut fatal, mut bad) = (Vec::new(), Vec::new());
     if state.cluster.is_none() {
@@ -347,8 +348,8 @@ mod tests {
     use super::*;
 
     /// Builds a cluster of `nodes` reachable storage nodes, with two shards on the first `placed` nodes.
-    fn cluster(nodes: u64, placed: u64, replication_factor: u32) -> Gathered {
-        let mut gathered = Gathered::default();
+    fn cluster(nodes: u64, placed: u64, replication_factor: u32) -> ClusterReport {
+        let mut gathered = ClusterReport::default();
         let expected_storage_nodes = replication_factor;
         let settings = Settings {
             replication_factor,
@@ -389,7 +390,7 @@ mod tests {
 
     /// Builds a leaderless cluster of three storage nodes and two shards, in which `answering` nodes are
     /// reachable.
-    fn gathered(answering: u64) -> Gathered {
+    fn gathered(answering: u64) -> ClusterReport {
         let mut gathered = cluster(3, 3, 3);
         gathered.own.retain(|id, _| id.0 <= answering);
         gathered.meta.leader = None;
@@ -425,7 +426,7 @@ mod tests {
     #[test]
     fn a_cluster_that_has_not_formed_names_who_is_missing() {
         let unreachable = Unreachable::from([("storage-3".into(), "host:7070".into())]);
-        let status = cluster_status(&Gathered { unreachable, ..Gathered::default() });
+        let status = cluster_status(&ClusterReport { unreachable, ..ClusterReport::default() });
         assert_eq!(status.verdict, Verdict::Unavailable);
         let reason = "no cluster yet: the meta group has not formed, or is unreachable; no response from storage-3 at \
                       host:7070";
@@ -436,7 +437,7 @@ mod tests {
     fn a_store_that_was_replaced_serves_no_shard_though_the_metadata_here_is_older() {
         let mut gathered = cluster(3, 3, 3);
         let fresh = |store| OwnStatus { replica: Some(ReplicaId(store)), ..OwnStatus::default() };
-        let verdict = |gathered: &Gathered| {
+        let verdict = |gathered: &ClusterReport| {
             let status = cluster_status(gathered);
             (status.verdict, status.shards.under_replicated)
         };

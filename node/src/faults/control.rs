@@ -28,7 +28,7 @@ pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), String> {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let faults = faults.clone();
-                    Tasks::threads().spawn(async move { converse(&faults, stream).await });
+                    Tasks::threads().spawn(async move { serve_client(&faults, stream).await });
                 }
                 Err(error) => {
                     tracing::error!(%error, "accept failed on the fault control socket; closing it");
@@ -41,7 +41,7 @@ pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), String> {
 }
 
 /// Serves one client's fault commands until it disconnects.
-async fn converse(faults: &Faults, stream: UnixStream) {
+async fn serve_client(faults: &Faults, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     loop {
@@ -51,7 +51,7 @@ async fn converse(faults: &Faults, stream: UnixStream) {
             Ok(_) => {}
         }
         let reply = match serde_json::from_slice(&line) {
-            Ok(command) => faults.obey(command),
+            Ok(command) => faults.execute(command),
             Err(error) => FaultReply::error(format!("invalid fault command: {error}")),
         };
         let mut reply = serde_json::to_vec(&reply).expect("a reply is serializable");
@@ -64,7 +64,7 @@ async fn converse(faults: &Faults, stream: UnixStream) {
 
 impl Faults {
     /// Executes a fault injection command.
-    pub fn obey(&self, command: FaultCommand) -> FaultReply {
+    pub fn execute(&self, command: FaultCommand) -> FaultReply {
         match command {
             FaultCommand::Stats => return FaultReply::stats(self.stats()),
             FaultCommand::Clock { offset_ms, drift_ppm } => {
@@ -97,9 +97,9 @@ impl Faults {
             unsynced_bytes: unsynced.bytes,
             unsynced_files: unsynced.files,
             unsynced_names: unsynced.names,
-            struck: self.disk.struck(),
+            struck: self.disk.triggered(),
             clock_offset_ms: self.clock.error_nanos() / 1_000_000,
-            detours: self.detours.taken(),
+            detours: self.detours.count(),
             points: self.disk.points().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
         }
     }

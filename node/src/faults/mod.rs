@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use oteld_env::disk::Disk;
 use oteld_env::faults::FaultsFile;
-use oteld_env::net::Detours;
+use oteld_env::net::Redirects;
 use oteld_env::{Clock, Env, FaultyDisk, Net, RealDisk};
 
 /// Fault-injecting clock, disk and network of this process. Cheap to clone.
@@ -17,7 +17,7 @@ pub struct Faults {
     file: Arc<FaultsFile>,
     clock: Clock,
     disk: FaultyDisk,
-    detours: &'static Detours,
+    detours: &'static Redirects,
 }
 
 impl Faults {
@@ -38,7 +38,7 @@ impl Faults {
         Faults {
             clock: Clock::real(),
             disk: FaultyDisk::new(file.seed, file.power_loss),
-            detours: Detours::leak(file.dial.clone()),
+            detours: Redirects::leak(file.dial.clone()),
             file: Arc::new(file),
         }
     }
@@ -48,7 +48,7 @@ impl Faults {
         Env {
             clock: self.clock.clone(),
             disk: Arc::new(self.disk.clone()),
-            net: Net::Detoured(self.detours),
+            net: Net::Redirected(self.detours),
             ..Env::real()
         }
     }
@@ -146,7 +146,7 @@ mod tests {
         opened.write_all_at(0, b"four").unwrap();
         assert!(opened.sync_data().is_err(), "the fault is armed");
         opened.write_all_at(4, b"more").unwrap();
-        env.disk.reach("wal.group_synced");
+        env.disk.crash_point("wal.group_synced");
         let stats = say(r#"{"do":"stats"}"#).await.stats.unwrap();
         assert_eq!((stats.unsynced_bytes, stats.unsynced_files), (4, 1));
         assert_eq!((stats.struck.eio, stats.clock_offset_ms), (1, -3_600_000));

@@ -13,14 +13,14 @@ use tracing::debug;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
-use crate::peers::envelope::{envelope, needed, shard_epochs};
+use crate::peers::envelope::{envelope, needed_configs, shard_epochs};
 use crate::peers::positions::{Positions, fenced_to_wire, from_wire};
 
 /// Timeout for an RPC to a storage node.
-const ANSWER_WAIT: Duration = Duration::from_secs(3);
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Configurations of the shards being moved.
-pub type Entries = BTreeMap<Shard, ShardConfig>;
+pub type ShardConfigs = BTreeMap<Shard, ShardConfig>;
 
 /// Clears a member's per-shard join epoch, so that requests for different shards can be grouped by store.
 pub fn store(member: &Member) -> Member {
@@ -37,14 +37,14 @@ pub struct MoveClient {
 impl MoveClient {
     /// Installs shard configurations on `member` (PROTOCOL, M2). Returns the shards for which it is in the
     /// old replica set and the end of its WAL, or `None` on failure.
-    pub async fn fence(&self, member: Member, entries: Entries) -> Option<(BTreeSet<Shard>, LogPrefix)> {
+    pub async fn fence(&self, member: Member, entries: ShardConfigs) -> Option<(BTreeSet<Shard>, LogPrefix)> {
         let mut carried = BTreeSet::new();
         loop {
             let request = FenceRequest { envelope: Some(self.envelope(member, &entries, &carried)) };
             let mut client = self.connections.client(&self.view.address(member.node)?);
-            let reply = timeout(ANSWER_WAIT, client.fence(request)).await.ok()?.ok()?.into_inner();
+            let reply = timeout(RPC_TIMEOUT, client.fence(request)).await.ok()?.ok()?.into_inner();
             if let Some(refusal) = reply.refusal {
-                carried = self.carry_next(member, &refusal, &carried)?;
+                carried = self.configs_for_retry(member, &refusal, &carried)?;
                 continue;
             }
             return Some((reply.complete.into_iter().map(Shard).collect(), from_wire(reply.position?)));
@@ -56,7 +56,7 @@ impl MoveClient {
     pub async fn caught_up(
         &self,
         member: Member,
-        entries: Entries,
+        entries: ShardConfigs,
         fenced: BTreeMap<Shard, Positions>,
     ) -> BTreeSet<Shard> {
         self.try_caught_up(member, entries, fenced).await.unwrap_or_default()
@@ -65,7 +65,7 @@ impl MoveClient {
     async fn try_caught_up(
         &self,
         member: Member,
-        entries: Entries,
+        entries: ShardConfigs,
         fenced: BTreeMap<Shard, Positions>,
     ) -> Option<BTreeSet<Shard>> {
         let shards: Vec<FencedShard> = fenced.iter().map(|(shard, at)| fenced_to_wire(*shard, at)).collect();
@@ -80,27 +80,27 @@ impl MoveClient {
                     _ => client.check_caught_up(request).await,
                 }
             };
-            let reply = timeout(ANSWER_WAIT, asked).await.ok()?.ok()?.into_inner();
+            let reply = timeout(RPC_TIMEOUT, asked).await.ok()?.ok()?.into_inner();
             match reply.refusal {
-                Some(refusal) => carried = self.carry_next(member, &refusal, &carried)?,
+                Some(refusal) => carried = self.configs_for_retry(member, &refusal, &carried)?,
                 None => return Some(reply.caught_up.into_iter().map(Shard).collect()),
             }
         }
     }
 
-    fn envelope(&self, member: Member, entries: &Entries, carried: &BTreeSet<Shard>) -> Envelope {
+    fn envelope(&self, member: Member, entries: &ShardConfigs, carried: &BTreeSet<Shard>) -> Envelope {
         let cluster = self.view.cluster_id().unwrap_or_default();
         envelope(cluster, None, member.replica, shard_epochs(entries, carried))
     }
 
     /// Returns the shards whose configuration to include in the retry; `None` if a retry would not help.
-    fn carry_next(
+    fn configs_for_retry(
         &self,
         member: Member,
         refusal: &Refusal,
         carried: &BTreeSet<Shard>,
     ) -> Option<BTreeSet<Shard>> {
-        let needed = needed(refusal);
+        let needed = needed_configs(refusal);
         if needed.is_subset(carried) {
             debug!(replica = %member.replica, reason = refusal.message, "replica rejected a move request");
             return None;

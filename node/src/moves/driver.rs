@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use oteld_cluster::balance::Weights;
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::{MetaHandle, ProposeError};
-use oteld_cluster::plan::{PlannedMove, hopeless_moves, next_moves, without_majority};
+use oteld_cluster::plan::{PlannedMove, moves_to_lost_stores, next_moves, without_majority};
 use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
@@ -21,9 +21,9 @@ use oteld_ids::{MoveId, Shard};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info};
 
-use crate::moves::client::{Entries, MoveClient, store};
+use crate::moves::client::{MoveClient, ShardConfigs, store};
 use crate::moves::layouts::open_next;
-use crate::moves::steps::{Answers, PendingSteps, asks, next_command};
+use crate::moves::steps::{MoveResponses, PendingSteps, next_command, pending_steps};
 use crate::peers::positions::Positions;
 
 /// Maximum concurrent shard moves in the cluster. Copying many shards from one store costs about as much as
@@ -31,11 +31,11 @@ use crate::peers::positions::Positions;
 pub const MOVES_MAX: usize = 64;
 
 /// Polling intervals of the driver, while moves are in progress and while idle.
-const STEP_PAUSE: Duration = Duration::from_millis(200);
-const IDLE_PAUSE: Duration = Duration::from_secs(1);
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for fetching a node's shard sizes.
-const WEIGH_WAIT: Duration = Duration::from_secs(2);
+const SHARD_SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum cluster feature level that allows several commands in one Raft log entry.
 const SINCE_LEVEL: u32 = 6;
@@ -49,9 +49,9 @@ pub struct Driver {
 
 /// The fence and catch-up requests to send to one store, by shard.
 #[derive(Default)]
-struct Questions {
-    fence: Entries,
-    holds: Entries,
+struct StoreRequests {
+    fence: ShardConfigs,
+    holds: ShardConfigs,
     fenced: BTreeMap<Shard, Positions>,
 }
 
@@ -61,12 +61,12 @@ impl Driver {
         let mut stuck = 0;
         let mut weights = None;
         loop {
-            let leads = self.meta.leads();
+            let leads = self.meta.is_leader();
             if !leads {
                 weights = None;
             }
             let is_moving = leads && self.round(&mut stuck, &mut weights).await;
-            sleep(if is_moving { STEP_PAUSE } else { IDLE_PAUSE }).await;
+            sleep(if is_moving { STEP_INTERVAL } else { IDLE_INTERVAL }).await;
         }
     }
 
@@ -84,9 +84,9 @@ impl Driver {
         let lost = without_majority(&state);
         if lost.len() != *stuck {
             *stuck = lost.len();
-            say_stuck(&lost);
+            log_stuck(&lost);
         }
-        let hopeless = hopeless_moves(&state).into_iter().map(|(shard, expect, id)| {
+        let hopeless = moves_to_lost_stores(&state).into_iter().map(|(shard, expect, id)| {
             info!(%shard, "cancelling a shard move: a target replica is gone");
             Command::CancelMove { shard, expect, id }
         });
@@ -116,7 +116,7 @@ impl Driver {
             self.propose_all(&state, moves.into_iter().map(start).collect()).await;
         }
         let state = self.meta.state();
-        let answers = self.ask_all(&state).await;
+        let answers = self.poll_stores(&state).await;
         let moving: Vec<_> = state.shards.iter().filter(|shard| shard.moving.is_some()).collect();
         let step = |shard: &&ShardEntry| {
             next_command(shard, &answers.get(&shard.shard).cloned().unwrap_or_default())
@@ -131,7 +131,7 @@ impl Driver {
             state.nodes.values().filter(|node| node.roles.storage && node.state == NodeState::Active);
         let ask = |node: &Node| {
             let (connections, address) = (self.client.connections.clone(), node.address.clone());
-            async move { timeout(WEIGH_WAIT, connections.status(&address)).await.ok().flatten() }
+            async move { timeout(SHARD_SIZES_TIMEOUT, connections.status(&address)).await.ok().flatten() }
         };
         let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
         for status in join_all(stores.map(ask)).await.into_iter().flatten() {
@@ -144,21 +144,22 @@ impl Driver {
     }
 
     /// Sends each store its batched move requests, and groups the responses by shard.
-    async fn ask_all(&self, state: &ClusterState) -> BTreeMap<Shard, Answers> {
-        let questions = questions(state);
-        let asked = questions.into_iter().map(|(member, Questions { fence, holds, fenced })| async move {
-            let is_fenced =
-                async { if fence.is_empty() { None } else { self.client.fence(member, fence).await } };
-            let is_held = async {
-                if holds.is_empty() {
-                    BTreeSet::new()
-                } else {
-                    self.client.caught_up(member, holds, fenced).await
-                }
-            };
-            (member, tokio::join!(is_fenced, is_held))
-        });
-        let mut answers: BTreeMap<Shard, Answers> = BTreeMap::new();
+    async fn poll_stores(&self, state: &ClusterState) -> BTreeMap<Shard, MoveResponses> {
+        let questions = requests_by_store(state);
+        let asked =
+            questions.into_iter().map(|(member, StoreRequests { fence, holds, fenced })| async move {
+                let is_fenced =
+                    async { if fence.is_empty() { None } else { self.client.fence(member, fence).await } };
+                let is_held = async {
+                    if holds.is_empty() {
+                        BTreeSet::new()
+                    } else {
+                        self.client.caught_up(member, holds, fenced).await
+                    }
+                };
+                (member, tokio::join!(is_fenced, is_held))
+            });
+        let mut answers: BTreeMap<Shard, MoveResponses> = BTreeMap::new();
         for (member, (fenced, holds)) in join_all(asked).await {
             if let Some((shards, position)) = fenced {
                 for shard in shards {
@@ -186,7 +187,7 @@ impl Driver {
     async fn propose(&self, command: Command) {
         match self.meta.propose(command.clone()).await {
             Ok(applied) => {
-                say_finished(&command, &applied);
+                log_finished(&command, &applied);
                 debug!(?command, ?applied, "applied a shard move step");
             }
             // The step was already applied or the state changed; the next round re-evaluates it.
@@ -199,13 +200,13 @@ impl Driver {
 }
 
 /// Groups the pending requests of all moving shards by store, skipping stores that no longer exist.
-fn questions(state: &ClusterState) -> BTreeMap<Member, Questions> {
+fn requests_by_store(state: &ClusterState) -> BTreeMap<Member, StoreRequests> {
     let exists = |member: &Member| {
         state.nodes.get(&member.node).is_some_and(|node| node.replica == Some(member.replica))
     };
-    let mut questions: BTreeMap<Member, Questions> = BTreeMap::new();
+    let mut questions: BTreeMap<Member, StoreRequests> = BTreeMap::new();
     for shard in &state.shards {
-        let (id, PendingSteps { fence, holds, positions }) = (Shard(shard.shard.0), asks(shard));
+        let (id, PendingSteps { fence, holds, positions }) = (Shard(shard.shard.0), pending_steps(shard));
         for member in fence.iter().filter(|member| exists(member)) {
             questions.entry(store(member)).or_default().fence.insert(id, shard.entry.clone());
         }
@@ -218,7 +219,7 @@ fn questions(state: &ClusterState) -> BTreeMap<Member, Questions> {
     questions
 }
 
-fn say_finished(command: &Command, applied: &Applied) {
+fn log_finished(command: &Command, applied: &Applied) {
     match (command, applied) {
         (Command::FinishMove { shard, .. }, Applied::Epoch(epoch)) => {
             info!(%shard, %epoch, "shard move finished");
@@ -226,14 +227,14 @@ fn say_finished(command: &Command, applied: &Applied) {
         (Command::Each { commands }, Applied::Each(effects)) => {
             let each = commands.iter().zip(effects);
             each.for_each(|(command, effect)| {
-                effect.iter().for_each(|applied| say_finished(command, applied))
+                effect.iter().for_each(|applied| log_finished(command, applied))
             });
         }
         _ => {}
     }
 }
 
-fn say_stuck(lost: &[Shard]) {
+fn log_stuck(lost: &[Shard]) {
     if lost.is_empty() {
         info!("every shard has a majority of its replicas again");
         return;

@@ -23,14 +23,14 @@ pub struct PendingSteps {
 
 /// The replicas' responses for one moving shard: fence positions, and which replicas have caught up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answers {
+pub struct MoveResponses {
     pub fenced: Positions,
     pub holds: BTreeSet<ReplicaId>,
 }
 
 /// Returns the replicas to contact next; empty if the shard is not moving. Old replicas are fenced even after
 /// a majority has been, so that one can substitute if a member of that majority is permanently lost.
-pub fn asks(shard: &ShardEntry) -> PendingSteps {
+pub fn pending_steps(shard: &ShardEntry) -> PendingSteps {
     let (Some(moving), Some(new)) = (&shard.moving, &shard.entry.new) else { return PendingSteps::default() };
     let positions = positions(moving);
     let unfenced = shard.entry.old.iter().filter(|member| !positions.contains_key(&member.replica));
@@ -40,11 +40,11 @@ pub fn asks(shard: &ShardEntry) -> PendingSteps {
 }
 
 /// Returns the command that advances the move, if the replicas' responses allow one.
-pub fn next_command(shard: &ShardEntry, answers: &Answers) -> Option<Command> {
+pub fn next_command(shard: &ShardEntry, answers: &MoveResponses) -> Option<Command> {
     let moving = shard.moving.as_ref()?;
     let (shard_id, expect, id) = (shard.shard, shard.entry.epoch, moving.id);
     let known = positions(moving);
-    if matches!(moving.step, MoveStep::Fenced { .. }) && shard.entry.is_held(&answers.holds).is_ok() {
+    if matches!(moving.step, MoveStep::Fenced { .. }) && shard.entry.check_caught_up(&answers.holds).is_ok() {
         return Some(Command::FinishMove { shard: shard_id, expect, id, holds: answers.holds.clone() });
     }
     let mut positions = answers.fenced.clone();
@@ -107,7 +107,7 @@ mod tests {
             (Some(&[1, 2][..]), &[3], &[1, 2, 4]),
             (Some(&[1, 2, 3]), &[], &[1, 2, 4]),
         ] {
-            let asks = asks(&shard(OLD, NEW, fenced));
+            let asks = pending_steps(&shard(OLD, NEW, fenced));
             let replicas = |set: &BTreeSet<Member>| set.iter().map(|m| m.replica).collect::<BTreeSet<_>>();
             assert_eq!(
                 (replicas(&asks.fence), replicas(&asks.holds)),
@@ -116,7 +116,7 @@ mod tests {
             );
         }
         let idle = ShardEntry { moving: None, ..shard(OLD, NEW, None) };
-        assert_eq!(asks(&idle), PendingSteps::default());
+        assert_eq!(pending_steps(&idle), PendingSteps::default());
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
             (&[1], &[1, 5, 6], Some(&[1]), &[], &[1, 5], Step::None),
             (&[1], &[1, 5, 6], Some(&[1]), &[], &[5, 6], Step::Finish),
         ] {
-            let answers = Answers { fenced: at(fenced), holds: ids(holds) };
+            let answers = MoveResponses { fenced: at(fenced), holds: ids(holds) };
             let command = next_command(&shard(old, new, known), &answers);
             let common = (Shard(3), Epoch(7), MoveId(9));
             match (command, &expected) {

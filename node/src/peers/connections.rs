@@ -21,13 +21,13 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 pub const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (16 << 20);
 
 /// Longest wait for a node to accept a connection.
-const CONNECT_WAIT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Idle time before an HTTP/2 keepalive ping. Longer than the probe and long-poll intervals, so an idle
 /// cluster sends few pings. Query connections use a shorter time, because a user is waiting on them.
 const PING_AFTER: Duration = Duration::from_secs(6);
 const QUERIES_PING_AFTER: Duration = Duration::from_secs(2);
-const PING_WAIT: Duration = Duration::from_secs(4);
+const PING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Traffic class of an RPC. Each class has its own connection: a connection limits concurrent calls (about
 /// 200) and unread bytes, so slow or bursty traffic would block latency-sensitive calls.
@@ -94,7 +94,7 @@ impl Peers {
 
 fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
     let ping_after = if purpose == Purpose::Queries { QUERIES_PING_AFTER } else { PING_AFTER };
-    let dialer = Arc::new(Dialer::new(env.net, address, CONNECT_WAIT_MAX));
+    let dialer = Arc::new(Dialer::new(env.net, address, CONNECT_TIMEOUT));
     let connector = tower::service_fn(move |_: Uri| {
         let dialer = dialer.clone();
         async move { dialer.dial().await.map(TokioIo::new) }
@@ -102,7 +102,7 @@ fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
     // The connector dials `address`; the URI is a placeholder that HTTP/2 requires.
     Endpoint::from_static("http://oteld-node")
         .http2_keep_alive_interval(ping_after)
-        .keep_alive_timeout(PING_WAIT)
+        .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
@@ -137,7 +137,7 @@ mod tests {
             async move { client.status(StatusRequest::default()).await.unwrap_err() }
         };
         let errors = join_all((0..5).map(call)).await;
-        assert!(begun.elapsed() < CONNECT_WAIT_MAX * 2, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < CONNECT_TIMEOUT * 2, "{:?}", begun.elapsed());
         let texts = errors.iter().map(|error| format!("{error:?}"));
         texts.for_each(|text| assert!(text.contains("timed out after 2 s"), "{text}"));
     }

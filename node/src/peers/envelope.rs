@@ -30,14 +30,14 @@ pub fn shard_epochs<'a>(
     carried: &BTreeSet<Shard>,
 ) -> Vec<ShardEpoch> {
     let shard_epoch = |(shard, entry): (&Shard, &ShardConfig)| match carried.contains(shard) {
-        true => carry(*shard, entry),
-        false => mention(*shard, entry),
+        true => epoch_with_config(*shard, entry),
+        false => epoch_only(*shard, entry),
     };
     entries.into_iter().map(shard_epoch).collect()
 }
 
 /// Returns the shards whose configuration the refusing replica needs in the next request.
-pub fn needed(refusal: &Refusal) -> BTreeSet<Shard> {
+pub fn needed_configs(refusal: &Refusal) -> BTreeSet<Shard> {
     match refusal.reason() {
         Reason::NeedEntry => refusal.shards.iter().map(|shard| Shard(shard.shard)).collect(),
         _ => BTreeSet::new(),
@@ -45,12 +45,12 @@ pub fn needed(refusal: &Refusal) -> BTreeSet<Shard> {
 }
 
 /// Encodes a shard's epoch and full configuration, for a recipient that may lack the configuration.
-pub fn carry(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
+pub fn epoch_with_config(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
     ShardEpoch { shard: shard.0, epoch: entry.epoch.0, entry: Bytes::from(entry.encode()) }
 }
 
 /// Encodes only a shard's epoch, for a recipient that should already have the configuration.
-pub fn mention(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
+pub fn epoch_only(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
     ShardEpoch { shard: shard.0, epoch: entry.epoch.0, entry: Bytes::new() }
 }
 

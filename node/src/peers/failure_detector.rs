@@ -18,16 +18,16 @@ use crate::peers::connections::Peers;
 
 /// Interval between probes. The longer interval applies while all nodes respond, because probing is
 /// all-to-all.
-const PAUSE: Duration = Duration::from_secs(1);
-const QUIET_PAUSE: Duration = Duration::from_secs(3);
-const ANSWER_WAIT: Duration = Duration::from_secs(3);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Consecutive failed probes after which a previously reachable node is unreachable. Tolerates one broken
 /// connection.
 const UNREACHABLE_AFTER: u32 = 2;
 /// Failed probes before warning about a node that has never responded. Allows time for nodes that start
 /// together.
-const SAY_AFTER: u32 = 15;
+const WARN_AFTER: u32 = 15;
 
 /// Maps the name of each unreachable node to its address.
 pub type Unreachable = BTreeMap<String, String>;
@@ -43,11 +43,11 @@ pub struct FailureDetector {
 
 /// Recent probe results for one node.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Known {
+struct ProbeState {
     has_answered: bool,
     failures: u32,
     /// When the node was logged as unreachable; `None` if it has not been, or has recovered.
-    said: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 /// A change in a node's reachability that should be logged.
@@ -55,22 +55,23 @@ struct Known {
 enum Notice {
     Nothing,
     Unreachable,
-    Again { after: Duration },
+    Recovered { after: Duration },
 }
 
-impl Known {
-    fn take(&mut self, answers: bool, now: Instant) -> Notice {
+impl ProbeState {
+    fn record(&mut self, answers: bool, now: Instant) -> Notice {
         if answers {
-            *self = Known { has_answered: true, failures: 0, said: self.said };
-            let since = self.said.take();
-            return since.map_or(Notice::Nothing, |since| Notice::Again { after: now.duration_since(since) });
+            *self = ProbeState { has_answered: true, failures: 0, warned_at: self.warned_at };
+            let since = self.warned_at.take();
+            return since
+                .map_or(Notice::Nothing, |since| Notice::Recovered { after: now.duration_since(since) });
         }
         self.failures += 1;
-        let is_due = self.failures >= if self.has_answered { UNREACHABLE_AFTER } else { SAY_AFTER };
-        if !is_due || self.said.is_some() {
+        let is_due = self.failures >= if self.has_answered { UNREACHABLE_AFTER } else { WARN_AFTER };
+        if !is_due || self.warned_at.is_some() {
             return Notice::Nothing;
         }
-        self.said = Some(now);
+        self.warned_at = Some(now);
         Notice::Unreachable
     }
 
@@ -99,27 +100,27 @@ impl FailureDetector {
 
     /// Probes the nodes until cancelled.
     pub async fn run(self) {
-        let mut known: BTreeMap<String, Known> = BTreeMap::new();
+        let mut known: BTreeMap<String, ProbeState> = BTreeMap::new();
         loop {
             let nodes = self.nodes();
             known.retain(|name, _| nodes.contains_key(name));
-            let answers = join_all(nodes.iter().map(|(name, address)| self.answers(name, address))).await;
+            let answers = join_all(nodes.iter().map(|(name, address)| self.probe(name, address))).await;
             for ((name, address), answers) in nodes.iter().zip(answers) {
-                match known.entry(name.clone()).or_default().take(answers, Instant::now()) {
+                match known.entry(name.clone()).or_default().record(answers, Instant::now()) {
                     Notice::Nothing => {}
                     Notice::Unreachable => warn!(peer = name, address, "node is unreachable"),
-                    Notice::Again { after } => {
+                    Notice::Recovered { after } => {
                         info!(peer = name, address, seconds = after.as_secs(), "node is reachable again");
                     }
                 }
             }
-            let is_unreachable = |name: &String| known.get(name).is_some_and(Known::is_unreachable);
+            let is_unreachable = |name: &String| known.get(name).is_some_and(ProbeState::is_unreachable);
             let unreachable: Unreachable =
                 nodes.into_iter().filter(|(name, _)| is_unreachable(name)).collect();
             self.unreachable
                 .send_if_modified(|said| std::mem::replace(said, unreachable.clone()) != unreachable);
             let is_quiet = known.values().all(|node| node.failures == 0);
-            sleep(if is_quiet { QUIET_PAUSE } else { PAUSE }).await;
+            sleep(if is_quiet { HEALTHY_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
         }
     }
 
@@ -137,9 +138,9 @@ impl FailureDetector {
         nodes
     }
 
-    async fn answers(&self, name: &str, address: &str) -> bool {
+    async fn probe(&self, name: &str, address: &str) -> bool {
         let mut client = self.peers.client(address);
-        let reply = timeout(ANSWER_WAIT, client.status(StatusRequest { name_only: true })).await;
+        let reply = timeout(PROBE_TIMEOUT, client.status(StatusRequest { name_only: true })).await;
         // Check the name, because a different node may have taken over the address.
         matches!(reply, Ok(Ok(reply)) if reply.get_ref().name == name)
     }
@@ -170,19 +171,19 @@ mod tests {
     #[test]
     fn each_reachability_change_is_logged_once() {
         let now = Instant::now();
-        let mut known = Known::default();
-        for n in 1..=2 * SAY_AFTER {
-            let expected = if n == SAY_AFTER { Notice::Unreachable } else { Notice::Nothing };
-            assert_eq!(known.take(false, now), expected, "{n}");
+        let mut known = ProbeState::default();
+        for n in 1..=2 * WARN_AFTER {
+            let expected = if n == WARN_AFTER { Notice::Unreachable } else { Notice::Nothing };
+            assert_eq!(known.record(false, now), expected, "{n}");
             assert!(known.is_unreachable(), "a node that never responded is unreachable immediately");
         }
         let later = now + Duration::from_secs(7);
-        assert_eq!(known.take(true, later), Notice::Again { after: Duration::from_secs(7) });
-        assert_eq!(known.take(true, later), Notice::Nothing);
-        assert_eq!(known.take(false, later), Notice::Nothing);
+        assert_eq!(known.record(true, later), Notice::Recovered { after: Duration::from_secs(7) });
+        assert_eq!(known.record(true, later), Notice::Nothing);
+        assert_eq!(known.record(false, later), Notice::Nothing);
         assert!(!known.is_unreachable(), "one failed probe is tolerated");
-        assert_eq!(known.take(false, later), Notice::Unreachable);
+        assert_eq!(known.record(false, later), Notice::Unreachable);
         assert!(known.is_unreachable());
-        assert_eq!(known.take(false, later), Notice::Nothing);
+        assert_eq!(known.record(false, later), Notice::Nothing);
     }
 }

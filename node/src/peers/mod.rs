@@ -11,4 +11,4 @@ use std::time::Duration;
 
 /// Read barrier timeout: how long a replica may spend syncing with its peers before the front queries another
 /// replica.
-pub const COMPLETE_WAIT_MAX: Duration = Duration::from_secs(5);
+pub const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_ids::{ReplicaId, Shard};
-use oteld_store::Stored;
+use oteld_store::SegmentUsage;
 use serde::{Deserialize, Serialize};
 
 /// A node's self-reported status. For compatibility between versions, fields may only be added.
@@ -21,7 +21,7 @@ pub struct OwnStatus {
     /// The portion of `shard_bytes` stored in objects shared between replicas, which a move does not copy.
     pub shared_bytes: BTreeMap<Shard, u64>,
     /// Statistics of the data in the node's segments, by signal and tenant.
-    pub stored: Vec<Stored>,
+    pub stored: Vec<SegmentUsage>,
     /// Items accepted per second by this front, averaged over the last few seconds.
     pub ingest_items_per_second: Option<f64>,
     /// Why the store is read-only; `None` if it accepts writes.

@@ -22,20 +22,20 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster_view::ClusterView;
-use crate::peers::COMPLETE_WAIT_MAX;
+use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
-use crate::peers::envelope::{envelope, needed, shard_epochs};
-use crate::read::leaf_client::{Answer, LeafClient, LeafOptions};
+use crate::peers::envelope::{envelope, needed_configs, shard_epochs};
+use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
 
 /// Read barrier timeout for retries after one replica failed to catch up in time. Short, because an
 /// up-to-date replica needs less, and another lagging replica would double the query's delay.
-const ANOTHER_WAIT: Duration = Duration::from_secs(2);
+const RETRY_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for receiving the metadata of a new shard layout that a query has discovered.
-const NEWS_WAIT: Duration = Duration::from_millis(500);
+const LAYOUT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a node is deprioritized after a failed leaf request.
-const SUSPECT: Duration = Duration::from_secs(5);
+const SUSPECT_DURATION: Duration = Duration::from_secs(5);
 
 /// Sends the leaf requests of a query to storage nodes.
 pub struct FanOut {
@@ -59,7 +59,7 @@ type Leaves = BTreeMap<Member, Vec<(Shard, ShardConfig)>>;
 
 /// Retry state of a query: the outstanding shards and the replicas already tried.
 #[derive(Default)]
-struct Pending {
+struct RetryState {
     shards: BTreeSet<Shard>,
     tried: BTreeMap<Shard, BTreeSet<ReplicaId>>,
     /// Shards whose full configuration must be attached to requests, because a replica lacked it.
@@ -103,14 +103,14 @@ impl FanOut {
 
     /// Assigns each pending shard to an untried replica, preferring nodes without recent failures. Also
     /// returns the shards that have no replica left.
-    fn assign(&self, pending: &Pending) -> (Leaves, Vec<Shard>) {
+    fn assign(&self, pending: &RetryState) -> (Leaves, Vec<Shard>) {
         let now = Instant::now();
         let mut suspects = self.suspects.lock();
         suspects.retain(|_, (_, until)| *until > now);
         let mut leaves = Leaves::new();
         let mut exhausted = Vec::new();
         for shard in &pending.shards {
-            let Some(entry) = self.view.entry(*shard) else {
+            let Some(entry) = self.view.shard_config(*shard) else {
                 exhausted.push(*shard);
                 continue;
             };
@@ -134,7 +134,7 @@ impl FanOut {
         Some(request.trace_ids.iter().flat_map(shards).collect())
     }
 
-    async fn ask_leaf(
+    async fn query_leaf(
         &self,
         member: Member,
         shards: &[(Shard, ShardConfig)],
@@ -158,7 +158,7 @@ impl FanOut {
                 return Err(LeafError::Refused(refusal));
             }
             // Account for both the serialized and the deserialized copy.
-            budget.hold(2 * chunk.reply.len()).map_err(|error| LeafError::Query(error.into()))?;
+            budget.reserve(2 * chunk.reply.len()).map_err(|error| LeafError::Query(error.into()))?;
             // Chunks of different replies are never interleaved.
             if packed.len() <= chunk.part as usize && !chunk.reply.is_empty() {
                 packed.push(BytesMut::new());
@@ -180,22 +180,22 @@ impl FanOut {
         Ok(part)
     }
 
-    fn doubt(&self, member: Member, doubt: Suspicion) {
-        self.suspects.lock().insert(member.node, (doubt, Instant::now() + SUSPECT));
+    fn mark_suspect(&self, member: Member, doubt: Suspicion) {
+        self.suspects.lock().insert(member.node, (doubt, Instant::now() + SUSPECT_DURATION));
     }
 
     /// Sends all leaf requests concurrently and yields the results as they arrive.
-    fn ask_leaves<'a>(
+    fn query_leaves<'a>(
         &'a self,
         leaves: Leaves,
         request: &'a WireRequest,
         carried: &'a BTreeSet<Shard>,
         deadline: Instant,
         budget: &'a ScanBudget,
-    ) -> FuturesUnordered<BoxFuture<'a, Asked>> {
+    ) -> FuturesUnordered<BoxFuture<'a, LeafOutcome>> {
         let ask = |(member, shards): (Member, Vec<(Shard, ShardConfig)>)| {
             let ask = async move {
-                let part = self.ask_leaf(member, &shards, request, carried, deadline, budget).await;
+                let part = self.query_leaf(member, &shards, request, carried, deadline, budget).await;
                 (member, shards, part)
             };
             ask.boxed()
@@ -205,19 +205,19 @@ impl FanOut {
 
     /// Fetches partial results for shards that no replica could serve completely, and adds a warning to the
     /// response (PROTOCOL, R4).
-    async fn ask_for_parts(
+    async fn query_partial(
         &self,
         exhausted: &[Shard],
         total: usize,
         request: &WireRequest,
-        pending: &mut Pending,
-        answer: &mut Answer,
-        time: TimeLimit,
+        pending: &mut RetryState,
+        answer: &mut LeafResponses,
+        time: QueryDeadline,
     ) -> Result<(), QueryError> {
         let mut leaves = Leaves::new();
         let mut missing = Vec::new();
         for shard in exhausted {
-            match (pending.incomplete.get(shard), self.view.entry(*shard)) {
+            match (pending.incomplete.get(shard), self.view.shard_config(*shard)) {
                 (Some(member), Some(entry)) => leaves.entry(*member).or_default().push((*shard, entry)),
                 _ => missing.push(*shard),
             }
@@ -225,7 +225,7 @@ impl FanOut {
         let request = WireRequest { eventual: true, may_lack: true, ..request.clone() };
         let carried = exhausted.iter().copied().collect();
         let budget = answer.budget.clone();
-        let mut asked = self.ask_leaves(leaves, &request, &carried, time.deadline, &budget);
+        let mut asked = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
         let mut partial = 0;
         while let Some((member, shards, part)) = time.wait(asked.next()).await? {
             match part {
@@ -234,7 +234,7 @@ impl FanOut {
                     part.add_to(answer);
                 }
                 Err(error) => {
-                    self.learn(member, &shards, error, pending)?;
+                    self.record_failure(member, &shards, error, pending)?;
                     missing.extend(shards.iter().map(|(shard, _)| *shard));
                 }
             }
@@ -258,12 +258,12 @@ impl FanOut {
     }
 
     /// Updates the retry state after a failed leaf request. Returns an error if the query itself is at fault.
-    fn learn(
+    fn record_failure(
         &self,
         member: Member,
         shards: &[(Shard, ShardConfig)],
         error: LeafError,
-        pending: &mut Pending,
+        pending: &mut RetryState,
     ) -> Result<(), QueryError> {
         let name = self.view.name_of(member.replica);
         match error {
@@ -278,13 +278,13 @@ impl FanOut {
                     pending.failures.add(&name, &refusal.message);
                     return Ok(());
                 }
-                Reason::NeedEntry if !needed(&refusal).is_subset(&pending.carried) => {
-                    pending.carried.extend(needed(&refusal));
+                Reason::NeedEntry if !needed_configs(&refusal).is_subset(&pending.carried) => {
+                    pending.carried.extend(needed_configs(&refusal));
                     return Ok(());
                 }
                 Reason::Incomplete if !refusal.shards.is_empty() => {
-                    self.doubt(member, Suspicion::Refuses);
-                    pending.complete_wait = ANOTHER_WAIT;
+                    self.mark_suspect(member, Suspicion::Refuses);
+                    pending.complete_wait = RETRY_BARRIER_TIMEOUT;
                     pending.failures.add(&name, &refusal.message);
                     for shard in refusal.shards.iter().map(|shard| Shard(shard.shard)) {
                         pending.incomplete.entry(shard).or_insert(member);
@@ -293,7 +293,7 @@ impl FanOut {
                     return Ok(());
                 }
                 reason => {
-                    self.doubt(member, Suspicion::Refuses);
+                    self.mark_suspect(member, Suspicion::Refuses);
                     pending.failures.add(&name, &refusal.message);
                     if reason == Reason::Internal {
                         // The replica may still return a partial result, for example during an object store
@@ -305,7 +305,7 @@ impl FanOut {
                 }
             },
             LeafError::Failed(text) => {
-                self.doubt(member, Suspicion::CannotBeReached);
+                self.mark_suspect(member, Suspicion::CannotBeReached);
                 pending.failures.add(&name, &text);
             }
         }
@@ -318,12 +318,12 @@ impl FanOut {
 
 #[async_trait]
 impl LeafClient for FanOut {
-    async fn ask(
+    async fn query(
         &self,
         tenant: &Tenant,
         request: LeafRequest,
         options: LeafOptions,
-    ) -> Result<Answer, QueryError> {
+    ) -> Result<LeafResponses, QueryError> {
         let _timer = self.stages.time(Stage::FanOut);
         let internal = |error| {
             QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the leaf request: {error}"))
@@ -344,16 +344,19 @@ impl LeafClient for FanOut {
             may_lack: false,
         };
         let timeout_ms = options.timeout_ms.unwrap_or(self.limits.timeout_ms).min(self.limits.timeout_ms);
-        let time = TimeLimit { timeout_ms, deadline: Instant::now() + Duration::from_millis(timeout_ms) };
+        let time = QueryDeadline { timeout_ms, deadline: Instant::now() + Duration::from_millis(timeout_ms) };
         let mut known: BTreeSet<Shard> = shards();
         if known.is_empty() {
             let reason = "the cluster has not placed its shards yet: not enough storage nodes have joined";
             return Err(QueryError::new(QueryErrorKind::Unavailable, reason));
         }
-        let mut pending =
-            Pending { shards: known.clone(), complete_wait: COMPLETE_WAIT_MAX, ..Pending::default() };
-        let budget = Arc::new(ScanBudget::sharing(u64::MAX, u64::MAX, self.memory.clone()));
-        let mut answer = Answer { budget: budget.clone(), ..Answer::default() };
+        let mut pending = RetryState {
+            shards: known.clone(),
+            complete_wait: READ_BARRIER_TIMEOUT,
+            ..RetryState::default()
+        };
+        let budget = Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, self.memory.clone()));
+        let mut answer = LeafResponses { budget: budget.clone(), ..LeafResponses::default() };
         let mut exhausted = Vec::new();
         while !pending.shards.is_empty() {
             let (leaves, without) = self.assign(&pending);
@@ -364,7 +367,7 @@ impl LeafClient for FanOut {
             let carried = pending.carried.clone();
             let complete_ms_max = pending.complete_wait.as_millis() as u64;
             let request = WireRequest { complete_ms_max, ..wire.clone() };
-            let mut asked = self.ask_leaves(leaves, &request, &carried, time.deadline, &budget);
+            let mut asked = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
             while let Some((member, shards, part)) = time.wait(asked.next()).await? {
                 match part {
                     Ok(part) => {
@@ -376,18 +379,18 @@ impl LeafClient for FanOut {
                     Err(LeafError::Failed(_)) if oteld_env::mutant("failed-leaf-counted-as-empty") => {
                         pending.shards.retain(|shard| !shards.iter().any(|(answered, _)| answered == shard));
                     }
-                    Err(error) => self.learn(member, &shards, error, &mut pending)?,
+                    Err(error) => self.record_failure(member, &shards, error, &mut pending)?,
                 }
             }
             if pending.shards.is_empty() {
                 // A response may have revealed a new shard layout (PROTOCOL, LAYOUTS).
-                self.view.until_complete(NEWS_WAIT).await;
+                self.view.until_complete(LAYOUT_TIMEOUT).await;
                 pending.shards = shards().difference(&known).copied().collect();
                 known.extend(&pending.shards);
             }
         }
         if !exhausted.is_empty() {
-            self.ask_for_parts(&exhausted, known.len(), &wire, &mut pending, &mut answer, time).await?;
+            self.query_partial(&exhausted, known.len(), &wire, &mut pending, &mut answer, time).await?;
         }
         if self.view.lacks_shards() {
             answer.incomplete.push(
@@ -401,12 +404,12 @@ impl LeafClient for FanOut {
 
 /// A query's timeout and the resulting deadline.
 #[derive(Clone, Copy)]
-struct TimeLimit {
+struct QueryDeadline {
     timeout_ms: u64,
     deadline: Instant,
 }
 
-impl TimeLimit {
+impl QueryDeadline {
     /// Awaits `next`, failing with a timeout error at the deadline.
     async fn wait<T>(self, next: impl Future<Output = T>) -> Result<T, QueryError> {
         let reason = || format!("query timed out after {} ms", self.timeout_ms);
@@ -416,7 +419,7 @@ impl TimeLimit {
 }
 
 /// Outcome of a leaf request: the replica, its assigned shards and the result.
-type Asked = (Member, Vec<(Shard, ShardConfig)>, Result<LeafPart, LeafError>);
+type LeafOutcome = (Member, Vec<(Shard, ShardConfig)>, Result<LeafPart, LeafError>);
 
 #[derive(Default)]
 struct LeafPart {
@@ -426,7 +429,7 @@ struct LeafPart {
 }
 
 impl LeafPart {
-    fn add_to(self, answer: &mut Answer) {
+    fn add_to(self, answer: &mut LeafResponses) {
         answer.replies.extend(self.replies);
         answer.rows_scanned += self.rows_scanned;
         answer.bytes_scanned += self.bytes_scanned;

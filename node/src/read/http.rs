@@ -18,7 +18,7 @@ use crate::tenancy::with_context;
 
 /// Maximum time a query waits for a concurrency permit. Shorter than typical client timeouts, so that the
 /// client sees the error.
-const TURN_MAX: Duration = Duration::from_secs(20);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Routes of all query APIs.
 pub fn router(state: ReadState) -> Router {
@@ -29,18 +29,18 @@ pub fn router(state: ReadState) -> Router {
         .merge(jaeger::router())
         .merge(tempo::router())
         .with_state(state);
-    with_context(apis).layer(from_fn_with_state(permits, in_turn))
+    with_context(apis).layer(from_fn_with_state(permits, limit_concurrency))
 }
 
 /// Middleware that limits concurrent queries, because each buffers its leaf responses in memory.
-async fn in_turn(State(permits): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
-    match timeout(TURN_MAX, permits.acquire()).await {
+async fn limit_concurrency(State(permits): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
+    match timeout(QUEUE_TIMEOUT, permits.acquire()).await {
         Ok(_permit) => next.run(request).await,
         Err(_) => {
             let message = format!(
                 "query timed out after {} s in the queue: too many concurrent queries; retry later, or \
                            raise `query.concurrency_max`",
-                TURN_MAX.as_secs()
+                QUEUE_TIMEOUT.as_secs()
             );
             // Include the error fields of the Prometheus, Loki and Jaeger APIs.
             let body = json!({
@@ -67,7 +67,7 @@ mod tests {
     async fn a_queued_query_runs_or_times_out() {
         let permits = Arc::new(Semaphore::new(1));
         let slow = get(async || tokio::time::sleep(Duration::from_secs(15)).await);
-        let router = Router::new().route("/", slow).layer(from_fn_with_state(permits, in_turn));
+        let router = Router::new().route("/", slow).layer(from_fn_with_state(permits, limit_concurrency));
         let ask = || async {
             let request = Request::builder().uri("/").body(Body::empty()).unwrap();
             router.clone().oneshot(request).await.unwrap().status().as_u16()

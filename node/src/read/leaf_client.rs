@@ -11,7 +11,7 @@ use oteld_store::scan::ScanBudget;
 
 /// The replies of all storage nodes to one query, with warnings and scan statistics.
 #[derive(Clone, Debug, Default)]
-pub struct Answer {
+pub struct LeafResponses {
     pub replies: Vec<LeafReply>,
     /// Reasons why the result may be partial; empty if it is complete (guarantee P5). Every API must report
     /// them to the client and never cache a partial result.
@@ -36,18 +36,18 @@ pub struct LeafOptions {
 /// in-memory rows. Dropping the future cancels the work on all nodes.
 #[async_trait]
 pub trait LeafClient: Send + Sync {
-    async fn ask(
+    async fn query(
         &self,
         tenant: &Tenant,
         request: LeafRequest,
         options: LeafOptions,
-    ) -> Result<Answer, QueryError>;
+    ) -> Result<LeafResponses, QueryError>;
 }
 
 /// State shared by all query handlers.
 #[derive(Clone)]
 pub struct ReadState {
     pub env: Env,
-    pub ask: Arc<dyn LeafClient>,
+    pub leaf_client: Arc<dyn LeafClient>,
     pub limits: Arc<Limits>,
 }

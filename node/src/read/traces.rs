@@ -17,7 +17,7 @@ use crate::read::leaf_client::{LeafOptions, ReadState};
 use crate::tenancy::TenantError;
 
 /// The unbounded time range, in Unix nanoseconds.
-pub(super) const EVER: Range<u64> = 0..u64::MAX;
+pub(super) const ALL_TIME: Range<u64> = 0..u64::MAX;
 
 /// HTTP status and message of a failed trace request. Jaeger and Tempo render it differently.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ pub(super) const NOT_FOUND: &str = "trace not found";
 
 /// A result merged from all storage nodes, with any partial-result warnings.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Found<T> {
+pub(super) struct MergedResult<T> {
     pub(super) value: T,
     /// Reasons why the result may be partial; empty if it is complete.
     pub(super) incomplete: Vec<String>,
@@ -68,9 +68,9 @@ pub(super) async fn search(
     state: &ReadState,
     tenant: &Tenant,
     request: SearchRequest,
-) -> Result<Found<SearchReply>, QueryError> {
+) -> Result<MergedResult<SearchReply>, QueryError> {
     let limit = request.limit;
-    ask(state, tenant, traceql::LeafRequest::Search(request), move |replies| {
+    query_leaves(state, tenant, traceql::LeafRequest::Search(request), move |replies| {
         let replies = replies.into_iter().map(LeafReply::into_search).collect::<Result<_, _>>()?;
         Ok(search::merge(replies, limit))
     })
@@ -83,12 +83,12 @@ pub(super) async fn by_id(
     tenant: &Tenant,
     trace_ids: BTreeSet<[u8; 16]>,
     time_unix_nano: Range<u64>,
-) -> Result<Found<Traces>, QueryError> {
+) -> Result<MergedResult<Traces>, QueryError> {
     if trace_ids.is_empty() {
-        return Ok(Found::default());
+        return Ok(MergedResult::default());
     }
     let request = traceql::LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano });
-    ask(state, tenant, request, |replies| {
+    query_leaves(state, tenant, request, |replies| {
         by_id::merge(replies.into_iter().map(LeafReply::into_traces).collect::<Result<_, _>>()?)
     })
     .await
@@ -100,8 +100,8 @@ pub(super) async fn names(
     tenant: &Tenant,
     request: NamesRequest,
     limit: usize,
-) -> Result<Found<NamesReply>, QueryError> {
-    let mut found = ask(state, tenant, traceql::LeafRequest::Names(request), move |replies| {
+) -> Result<MergedResult<NamesReply>, QueryError> {
+    let mut found = query_leaves(state, tenant, traceql::LeafRequest::Names(request), move |replies| {
         let replies = replies.into_iter().map(LeafReply::into_names).collect::<Result<_, _>>()?;
         Ok(names::merge(replies, limit))
     })
@@ -115,9 +115,9 @@ pub(super) async fn dependencies(
     state: &ReadState,
     tenant: &Tenant,
     time_unix_nano: Range<u64>,
-) -> Result<Found<DependenciesReply>, QueryError> {
+) -> Result<MergedResult<DependenciesReply>, QueryError> {
     let request = traceql::LeafRequest::Dependencies(DependenciesRequest { time_unix_nano });
-    ask(state, tenant, request, |replies| {
+    query_leaves(state, tenant, request, |replies| {
         let replies = replies.into_iter().map(LeafReply::into_dependencies).collect::<Result<_, _>>()?;
         dependencies::merge(replies)
     })
@@ -129,21 +129,21 @@ pub(super) async fn metrics(
     state: &ReadState,
     tenant: &Tenant,
     request: MetricsRequest,
-) -> Result<Found<MetricsReply>, QueryError> {
-    ask(state, tenant, traceql::LeafRequest::Metrics(request), |replies| {
+) -> Result<MergedResult<MetricsReply>, QueryError> {
+    query_leaves(state, tenant, traceql::LeafRequest::Metrics(request), |replies| {
         let replies = replies.into_iter().map(LeafReply::into_metrics).collect::<Result<_, _>>()?;
         Ok(metrics::merge(replies))
     })
     .await
 }
 
-async fn ask<T: Send + 'static>(
+async fn query_leaves<T: Send + 'static>(
     state: &ReadState,
     tenant: &Tenant,
     request: traceql::LeafRequest,
     merge: impl FnOnce(Vec<LeafReply>) -> Result<T, QueryError> + Send + 'static,
-) -> Result<Found<T>, QueryError> {
-    let answer = state.ask.ask(tenant, LeafRequest::Trace(request), LeafOptions::default()).await?;
+) -> Result<MergedResult<T>, QueryError> {
+    let answer = state.leaf_client.query(tenant, LeafRequest::Trace(request), LeafOptions::default()).await?;
     let replies = answer
         .replies
         .into_iter()
@@ -162,7 +162,11 @@ async fn ask<T: Send + 'static>(
         drop(held);
         merged
     });
-    Ok(Found { value: merged.await?, incomplete: answer.incomplete, bytes_scanned: answer.bytes_scanned })
+    Ok(MergedResult {
+        value: merged.await?,
+        incomplete: answer.incomplete,
+        bytes_scanned: answer.bytes_scanned,
+    })
 }
 
 /// The HTTP status of a query's failure. 499 is nginx's "client closed request", which Tempo uses too.

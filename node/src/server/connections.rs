@@ -24,17 +24,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::write::repeats::ClientConnection;
+use crate::write::retry_detection::ClientConnection;
 
 /// Idle timeout for connections without a request in flight. Longer than typical client timeouts, so that the
 /// client closes first.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// Connections active within this period are evicted last, because a request may be about to arrive.
-const FRESH: Duration = Duration::from_secs(1);
+const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
 /// Minimum interval between warnings about the connection limit.
-const REMIND: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Default connection limit per socket, unless the file descriptor limit requires a lower one.
 const DEFAULT_MAX: u64 = 8192;
@@ -55,7 +55,7 @@ pub struct Connections {
     open: Mutex<BTreeMap<u64, Arc<State>>>,
     /// Number of connections evicted or rejected because of the connection limit.
     closed: AtomicU64,
-    said: Mutex<Option<Instant>>,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -65,7 +65,7 @@ struct State {
     /// True once the connection has received a request.
     is_used: AtomicBool,
     in_flight: AtomicUsize,
-    needed: CancellationToken,
+    eviction: CancellationToken,
 }
 
 /// Returns the default connection limit per socket, derived from the file descriptor limit.
@@ -83,7 +83,7 @@ impl Connections {
             next: AtomicU64::new(0),
             open: Mutex::default(),
             closed: AtomicU64::new(0),
-            said: Mutex::default(),
+            last_warning: Mutex::default(),
         })
     }
 
@@ -99,12 +99,12 @@ impl Connections {
 
     /// Returns true if the connection limit was reached recently.
     pub(super) fn is_full(&self) -> bool {
-        self.said.lock().is_some_and(|said| said.elapsed() < REMIND * 2)
+        self.last_warning.lock().is_some_and(|said| said.elapsed() < WARN_INTERVAL * 2)
     }
 
     /// Returns a permit for a new connection, evicting an idle one at the limit; `None` if all have requests
     /// in flight.
-    pub(super) fn admit(self: &Arc<Self>) -> Option<Place> {
+    pub(super) fn admit(self: &Arc<Self>) -> Option<ConnectionPermit> {
         let state = Arc::new(State::default());
         state.last_byte_ms.store(self.now_ms(), Ordering::Relaxed);
         let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -115,20 +115,20 @@ impl Connections {
             let now_ms = self.now_ms();
             let least_used = idle.min_by_key(|(_, state)| {
                 let last_byte_ms = state.last_byte_ms.load(Ordering::Relaxed);
-                let is_fresh = u128::from(now_ms.saturating_sub(last_byte_ms)) < FRESH.as_millis();
+                let is_fresh = u128::from(now_ms.saturating_sub(last_byte_ms)) < EVICTION_GRACE.as_millis();
                 (is_fresh, state.is_used.load(Ordering::Relaxed), last_byte_ms)
             });
             let freed = least_used.map(|(number, _)| *number).and_then(|number| open.remove(&number));
-            self.say(freed.is_some());
-            freed?.needed.cancel();
+            self.warn_at_limit(freed.is_some());
+            freed?.eviction.cancel();
         }
         open.insert(number, state.clone());
-        Some(Place { connections: self.clone(), number, state })
+        Some(ConnectionPermit { connections: self.clone(), number, state })
     }
 
-    fn say(&self, has_room: bool) {
-        let mut said = self.said.lock();
-        if said.is_some_and(|said| said.elapsed() < REMIND) {
+    fn warn_at_limit(&self, has_room: bool) {
+        let mut said = self.last_warning.lock();
+        if said.is_some_and(|said| said.elapsed() < WARN_INTERVAL) {
             return;
         }
         *said = Some(Instant::now());
@@ -147,29 +147,29 @@ impl Connections {
 }
 
 /// Counts one connection against the socket's limit until dropped.
-pub(super) struct Place {
+pub(super) struct ConnectionPermit {
     connections: Arc<Connections>,
     number: u64,
     state: Arc<State>,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.connections.open.lock().remove(&self.number);
     }
 }
 
-impl Place {
+impl ConnectionPermit {
     /// Marks a request as in flight until the returned guard is dropped.
-    pub(super) fn request(&self) -> UnderWay {
+    pub(super) fn request(&self) -> RequestGuard {
         self.state.is_used.store(true, Ordering::Relaxed);
         self.state.in_flight.fetch_add(1, Ordering::Relaxed);
-        UnderWay(self.state.clone())
+        RequestGuard(self.state.clone())
     }
 
     /// Waits until this connection is evicted in favour of a new one.
-    pub(super) async fn needed(&self) {
-        self.state.needed.cancelled().await;
+    pub(super) async fn evicted(&self) {
+        self.state.eviction.cancelled().await;
     }
 
     /// Returns true if no request is in flight and the idle timeout has passed.
@@ -180,34 +180,34 @@ impl Place {
     }
 
     /// Wraps `conn` to record its activity and report I/O errors to `client`.
-    pub(super) fn watch(self: &Arc<Self>, conn: Conn, client: Arc<ClientConnection>) -> Watched {
-        Watched { conn, place: self.clone(), client }
+    pub(super) fn watch(self: &Arc<Self>, conn: Conn, client: Arc<ClientConnection>) -> TrackedConnection {
+        TrackedConnection { conn, permit: self.clone(), client }
     }
 }
 
 /// Guard that counts a request as in flight on its connection.
-pub(super) struct UnderWay(Arc<State>);
+pub(super) struct RequestGuard(Arc<State>);
 
-impl Drop for UnderWay {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl UnderWay {
+impl RequestGuard {
     /// Attaches this guard to the response body, so that the request stays in flight until the body is
     /// dropped.
     pub(super) fn until_sent(self, body: Body) -> Body {
-        Body::new(Answer { body, _in_flight: self })
+        Body::new(GuardedBody { body, _in_flight: self })
     }
 }
 
-struct Answer {
+struct GuardedBody {
     body: Body,
-    _in_flight: UnderWay,
+    _in_flight: RequestGuard,
 }
 
-impl HttpBody for Answer {
+impl HttpBody for GuardedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -229,17 +229,17 @@ impl HttpBody for Answer {
 
 /// Connection wrapper that records activity and I/O errors. Needed because hyper treats an error between two
 /// requests as a clean close.
-pub(super) struct Watched {
+pub(super) struct TrackedConnection {
     conn: Conn,
-    place: Arc<Place>,
+    permit: Arc<ConnectionPermit>,
     client: Arc<ClientConnection>,
 }
 
-impl Watched {
-    fn noted<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+impl TrackedConnection {
+    fn record_activity<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         match &done {
             Poll::Ready(Ok(_)) => {
-                self.place.state.last_byte_ms.store(self.place.connections.now_ms(), Ordering::Relaxed);
+                self.permit.state.last_byte_ms.store(self.permit.connections.now_ms(), Ordering::Relaxed);
             }
             Poll::Ready(Err(_)) => self.client.broke(),
             Poll::Pending => {}
@@ -248,21 +248,21 @@ impl Watched {
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for TrackedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.conn).poll_read(cx, buf);
-        self.noted(read)
+        self.record_activity(read)
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for TrackedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.conn).poll_write(cx, bytes);
-        self.noted(written)
+        self.record_activity(written)
     }
 
     fn poll_write_vectored(
@@ -271,7 +271,7 @@ impl AsyncWrite for Watched {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.conn).poll_write_vectored(cx, slices);
-        self.noted(written)
+        self.record_activity(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -299,7 +299,7 @@ mod tests {
         drop(used.request());
         tokio::time::advance(Duration::from_secs(1)).await;
         let next = connections.admit().unwrap();
-        let is_needed = |place: &Place| place.state.needed.is_cancelled();
+        let is_needed = |place: &ConnectionPermit| place.state.eviction.is_cancelled();
         assert!(is_needed(&silent) && !is_needed(&used), "it never sent anything");
         drop((silent, next.request()));
         let last = connections.admit().unwrap();

@@ -12,13 +12,13 @@ use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
-use crate::storage::service::{AnswerClaim, StorageParts};
+use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
 use crate::write::admit::{Admission, AdmitOptions};
 use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
-use crate::write::repeats::{KnownFronts, Repeats};
 use crate::write::replicate::Replicator;
 use crate::write::restore::{self, Restore};
+use crate::write::retry_detection::{KnownFronts, RetryDetector};
 
 /// The ingest, query and restore components of a node with the front role.
 pub(super) struct Front {
@@ -44,7 +44,7 @@ impl Front {
             message_bytes_max: config.ingest.request_bytes_max,
             memory_bytes_max: config.ingest.memory_bytes_max,
             // Leave the other half of the timeout for replication.
-            room_wait_max: timeout / 2,
+            memory_wait_max: timeout / 2,
         });
         let ingest = Arc::new(replicator);
         let dir = config.node.data_dir.join("restore");
@@ -53,7 +53,8 @@ impl Front {
         receive.stages = env.stages.clone();
         receive.clock = env.clock.clone();
         let others = KnownFronts::new(config.node.name.clone(), view.clone(), peers.clone());
-        receive.repeats = Repeats::new(env.tasks.clone(), env.random.clone(), Some(Box::new(others)));
+        receive.retry_detector =
+            RetryDetector::new(env.tasks.clone(), env.random.clone(), Some(Box::new(others)));
         receive.times = Some(EventTimes {
             clock: env.clock.clone(),
             past_max: config.ingest.age_max,
@@ -62,15 +63,18 @@ impl Front {
         receive.origins = config.ingest.cors_origins.clone().into();
         let ask = FanOut::new(env.stages.clone(), view.clone(), peers.clone(), config.query.limits());
         let query_memory = ask.memory().clone();
-        let read =
-            ReadState { env: env.clone(), ask: Arc::new(ask), limits: Arc::new(config.query.limits()) };
+        let read = ReadState {
+            env: env.clone(),
+            leaf_client: Arc::new(ask),
+            limits: Arc::new(config.query.limits()),
+        };
         Front { receive, read, query_memory, restore }
     }
 
     /// Returns the handler for other fronts' retry detection requests about identical log exports.
-    pub(super) fn answer_claims(&self) -> AnswerClaim {
-        let repeats = self.receive.repeats.clone();
-        Arc::new(move |request| repeats.answer(request))
+    pub(super) fn claim_handler(&self) -> ClaimHandler {
+        let repeats = self.receive.retry_detector.clone();
+        Arc::new(move |request| repeats.handle_claim(request))
     }
 
     /// Returns the OTLP/gRPC routes.

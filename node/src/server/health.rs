@@ -53,7 +53,7 @@ pub fn grpc(env: &Env, mut readiness: watch::Receiver<Readiness>) -> Routes {
 ///
 /// # Errors
 /// Returns the reason if the node is not ready or cannot be reached.
-pub async fn ask(env: &Env, endpoint: &str) -> Result<(), String> {
+pub async fn check_ready(env: &Env, endpoint: &str) -> Result<(), String> {
     let exchange = async {
         let mut connection = env.net.connect(endpoint).await?;
         let request = format!("GET /readyz HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");

@@ -20,21 +20,21 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 use tracing::{debug, warn};
 
-use super::connections::{Connections, Place};
-use crate::write::repeats::ClientConnection;
+use super::connections::{ConnectionPermit, Connections};
+use crate::write::retry_detection::ClientConnection;
 
 /// Backoff after a failed `accept`, usually from file descriptor exhaustion. Prevents a busy loop.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Interval between checks of a connection's idle timeout.
 const IDLE_CHECK: Duration = Duration::from_secs(30);
 
 /// Idle time after which an HTTP/2 keep-alive ping is sent.
 const PING_AFTER: Duration = Duration::from_secs(60);
-const PING_WAIT: Duration = Duration::from_secs(20);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time allowed for an evicted connection to shut down gracefully.
-const LEAVE_WAIT: Duration = Duration::from_secs(2);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves `router` on `address` until `stop` is cancelled. Returns the bound address and a task that ends
 /// once all connections have closed.
@@ -61,7 +61,7 @@ pub async fn serve(
                 }
                 Err(error) => {
                     warn!(%error, %local, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -73,7 +73,7 @@ pub async fn serve(
 }
 
 /// Serves a connection until it closes, times out or is evicted, or the node stops.
-async fn serve_connection(conn: Conn, router: Router, place: Place, stop: CancellationToken) {
+async fn serve_connection(conn: Conn, router: Router, place: ConnectionPermit, stop: CancellationToken) {
     let place = Arc::new(place);
     let (begun, client) = (place.clone(), Arc::new(ClientConnection::default()));
     let answered = client.clone();
@@ -89,7 +89,7 @@ async fn serve_connection(conn: Conn, router: Router, place: Place, stop: Cancel
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(None);
-    builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_WAIT);
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_TIMEOUT);
     let mut serving = pin!(
         builder.serve_connection_with_upgrades(TokioIo::new(place.watch(conn, answered.clone())), service)
     );
@@ -107,11 +107,11 @@ async fn serve_connection(conn: Conn, router: Router, place: Place, stop: Cancel
                 return;
             }
             // An evicted connection closes as soon as any buffered response is written.
-            () = place.needed(), if !is_needed => {
+            () = place.evicted(), if !is_needed => {
                 is_needed = true;
                 serving.as_mut().graceful_shutdown();
             }
-            () = tokio::time::sleep(LEAVE_WAIT), if is_needed => return,
+            () = tokio::time::sleep(EVICTION_TIMEOUT), if is_needed => return,
             () = stop.cancelled(), if !is_stopping => {
                 is_stopping = true;
                 serving.as_mut().graceful_shutdown();

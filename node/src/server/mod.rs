@@ -40,7 +40,7 @@ use crate::storage::service::{NodeService, StorageParts};
 use crate::telemetry::metrics::MetricSource;
 
 /// Time allowed for in-flight requests to finish at shutdown.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff between write probes of a failed disk; doubles after each probe.
 const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -119,7 +119,7 @@ impl Node {
             stop: stop.clone(),
             servers: Vec::new(),
         };
-        let claims = front.as_ref().map(|front| front.answer_claims());
+        let claims = front.as_ref().map(|front| front.claim_handler());
         let service = NodeService::new(
             env.clone(),
             parts.clone(),
@@ -249,8 +249,8 @@ impl Node {
         self.stop.cancel();
         self.meta.leave();
         let served = futures_util::future::join_all(self.servers);
-        if tokio::time::timeout(STOP_WAIT, served).await.is_err() {
-            warn!("shutting down with connections still open after {} s", STOP_WAIT.as_secs());
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, served).await.is_err() {
+            warn!("shutting down with connections still open after {} s", SHUTDOWN_TIMEOUT.as_secs());
         }
         self.meta.close().await;
         if let Some(store) = self.store {

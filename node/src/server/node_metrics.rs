@@ -8,7 +8,7 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use oteld_env::Env;
-use oteld_store::Stored;
+use oteld_store::SegmentUsage;
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::{Store, StoreStatus};
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ struct Inner {
 struct SegmentStats {
     shard_bytes: BTreeMap<Shard, u64>,
     shared_bytes: BTreeMap<Shard, u64>,
-    stored: Vec<Stored>,
+    stored: Vec<SegmentUsage>,
 }
 
 /// Lifetime of the cached segment statistics, as a multiple of the time taken to compute them.
@@ -217,7 +217,7 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
             metrics.push(metric.with("signal", count.signal.name()).with("protocol", count.protocol.name()));
         }
     }
-    let repeats = front.receive.repeats.counts();
+    let repeats = front.receive.retry_detector.counts();
     let help = "Log requests identical to an earlier one, by retry classification.";
     for (classified_as, count) in
         [("retry", repeats.retries), ("request", repeats.requests), ("unknown", repeats.unknown)]

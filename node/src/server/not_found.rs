@@ -53,9 +53,9 @@ const PROMETHEUS: [&str; 12] = [
 const LOKI: [&str; 3] = ["status/buildinfo", "delete", "cache/generation_numbers"];
 
 /// Handles unknown paths on the query port.
-pub(super) async fn of_queries(method: Method, uri: Uri) -> Response {
+pub(super) async fn query_fallback(method: Method, uri: Uri) -> Response {
     let path = uri.path();
-    match not_built(path) {
+    match unsupported_endpoint(path) {
         Some(Api::Prometheus(message)) => {
             let body = json!({ "status": "error", "errorType": "not_implemented", "error": message });
             (StatusCode::NOT_IMPLEMENTED, Json(body)).into_response()
@@ -74,13 +74,13 @@ pub(super) async fn of_queries(method: Method, uri: Uri) -> Response {
 }
 
 /// Handles unknown paths on the OTLP/HTTP port.
-pub(super) async fn of_otlp(uri: Uri) -> Response {
+pub(super) async fn otlp_fallback(uri: Uri) -> Response {
     (StatusCode::NOT_FOUND, format!("no endpoint at {}\n\n{OTLP_PATHS}", uri.path())).into_response()
 }
 
 /// Rejects non-gRPC POST requests. gRPC responds to unknown methods with HTTP 200, which other clients would
 /// mistake for success.
-pub(super) async fn unless_grpc(request: Request, next: Next) -> Response {
+pub(super) async fn require_grpc(request: Request, next: Next) -> Response {
     let content = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if request.method() != Method::POST
         || content.is_some_and(|content| content.starts_with("application/grpc"))
@@ -98,7 +98,7 @@ enum Api {
 }
 
 /// Returns the error for a known but unsupported Prometheus or Loki endpoint; `None` for any other path.
-fn not_built(path: &str) -> Option<Api> {
+fn unsupported_endpoint(path: &str) -> Option<Api> {
     if let Some(call) = path.strip_prefix("/loki/api/v1/") {
         return match call {
             "push" => Some(Api::Loki(format!("the Loki push API is not supported: {SEND_OTLP}"))),
@@ -140,7 +140,7 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_and_unsupported_paths_get_helpful_errors() {
-        let queries = || Router::new().fallback(of_queries);
+        let queries = || Router::new().fallback(query_fallback);
         for (path, status, part) in [
             ("/", 404, "/prometheus/api/v1/"),
             ("/loki/api/v1/push", 501, "OTLP to port 4317"),
@@ -155,10 +155,10 @@ mod tests {
             assert_eq!(found, status, "{path}: {body}");
             assert!(body.contains(part), "{path}: {body}");
         }
-        let (status, body) = ask(Router::new().fallback(of_otlp), "/v1/logs/").await;
+        let (status, body) = ask(Router::new().fallback(otlp_fallback), "/v1/logs/").await;
         assert_eq!(status, 404);
         assert!(body.contains("without a slash"), "{body}");
-        let grpc = Router::new().fallback(|| async { "taken" }).layer(from_fn(unless_grpc));
+        let grpc = Router::new().fallback(|| async { "taken" }).layer(from_fn(require_grpc));
         assert_eq!(ask(grpc.clone(), "/").await.0, 200, "as load balancers ask");
         let request = Request::post("/v1/logs").body(Body::from("{}")).unwrap();
         assert_eq!(grpc.oneshot(request).await.unwrap().status(), 415);

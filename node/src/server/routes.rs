@@ -26,7 +26,7 @@ impl Node {
             .add_service(self.meta.service())
             .add_service(service.into_server())
             .into_axum_router()
-            .layer(from_fn(not_found::unless_grpc));
+            .layer(from_fn(not_found::require_grpc));
         let listen = &config.listen;
         self.addresses.node =
             self.serve(env, "other nodes", "listen.node", &listen.node, between_nodes).await?;
@@ -36,15 +36,15 @@ impl Node {
         if let Some(front) = front {
             // The health routes include the fallback that returns a gRPC status for unknown methods.
             let grpc = health::grpc(env, self.readiness.clone()).into_axum_router().merge(front.grpc());
-            let grpc = grpc.layer(from_fn(not_found::unless_grpc));
+            let grpc = grpc.layer(from_fn(not_found::require_grpc));
             self.addresses.otlp_grpc =
                 self.serve(env, "OTLP/gRPC", "listen.otlp_grpc", &listen.otlp_grpc, grpc).await?;
-            let http = front.http().fallback(not_found::of_otlp);
+            let http = front.http().fallback(not_found::otlp_fallback);
             self.addresses.otlp_http =
                 self.serve(env, "OTLP/HTTP", "listen.otlp_http", &listen.otlp_http, http).await?;
             queries = queries.merge(front.queries());
         }
-        let queries = queries.fallback(not_found::of_queries);
+        let queries = queries.fallback(not_found::query_fallback);
         self.addresses.query = self.serve(env, "queries", "listen.query", &listen.query, queries).await?;
         Ok(())
     }

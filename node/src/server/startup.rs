@@ -50,30 +50,37 @@ impl Startup {
 
     async fn join(self) {
         let mut changes = self.view.changes();
-        let Some(cluster) = self.formed().await else { return };
+        let Some(cluster) = self.wait_for_cluster().await else { return };
         if let Some(store) = &self.store {
             let dir = &self.config.node.data_dir;
             let joined =
                 join::join(&self.env, store, dir, cluster, &self.view, &self.peers, self.stop.clone());
             match joined.await {
                 Ok(parts) => {
-                    join::make_room(&self.env, store, dir, &self.view, &self.peers, self.stop.clone());
+                    join::spawn_quarantine_cleanup(
+                        &self.env,
+                        store,
+                        dir,
+                        &self.view,
+                        &self.peers,
+                        self.stop.clone(),
+                    );
                     let _ = self.parts.set(parts);
                 }
                 Err(reason) => {
                     error!(%reason, "this node cannot serve storage");
-                    self.say(Err(reason.to_string()));
+                    self.set_readiness(Err(reason.to_string()));
                     return;
                 }
             }
         }
-        if self.placed().await.is_none() {
+        if self.wait_for_placement().await.is_none() {
             return;
         }
         let my = my_node(&self.config, self.store.as_ref());
         // If the address changed, peers cannot reach this node until the metadata is updated.
-        self.say(Err(format!("waiting for the cluster to register this node at {}", my.address)));
-        if changes.wait_for(|state| knows(state, &my)).await.is_err() {
+        self.set_readiness(Err(format!("waiting for the cluster to register this node at {}", my.address)));
+        if changes.wait_for(|state| is_registered(state, &my)).await.is_err() {
             return;
         }
         if self.store.as_ref().is_none_or(|store| store.lost().is_none()) {
@@ -90,18 +97,20 @@ impl Startup {
         tokio::select! {
             biased;
             // Not logged here: the store has done so.
-            reason = lost => self.say(Err(reason)),
+            reason = lost => self.set_readiness(Err(reason)),
             () = self.follow_reachability() => {}
         }
     }
 
     /// Waits until the cluster is bootstrapped, reporting unreachable nodes in the readiness meanwhile.
-    async fn formed(&self) -> Option<ClusterId> {
+    async fn wait_for_cluster(&self) -> Option<ClusterId> {
         let (mut changes, mut unreachable) = (self.view.changes(), self.unreachable.clone());
         loop {
             let missing = failure_detector::names(&unreachable.borrow_and_update());
             let missing = if missing.is_empty() { missing } else { format!("; no response from {missing}") };
-            self.say(Err(format!("waiting for the meta group to form or become reachable{missing}")));
+            self.set_readiness(Err(format!(
+                "waiting for the meta group to form or become reachable{missing}"
+            )));
             tokio::select! {
                 biased;
                 formed = changes.wait_for(|state| state.cluster.is_some()) => return formed.ok()?.cluster,
@@ -130,7 +139,7 @@ impl Startup {
                     Err(reason) => warn!(reason, "this node is not ready"),
                 }
                 said = Some(can_serve.clone());
-                self.say(can_serve);
+                self.set_readiness(can_serve);
             }
             let changed = tokio::select! {
                 biased;
@@ -156,23 +165,23 @@ impl Startup {
 
     /// Waits for the initial shard placement, reporting progress in the readiness. Returns `None` if the node
     /// stops first.
-    async fn placed(&self) -> Option<()> {
+    async fn wait_for_placement(&self) -> Option<()> {
         let mut changes = self.view.changes();
         let is_alone = self.config.meta.members.len() <= 1;
         let mut said = None;
         loop {
-            let waits_for = awaited(&changes.borrow_and_update(), is_alone);
+            let waits_for = placement_blocker(&changes.borrow_and_update(), is_alone);
             let Some(reason) = waits_for else { return Some(()) };
             if said.as_ref() != Some(&reason) {
                 info!(reason, "not ready yet");
-                self.say(Err(reason.clone()));
+                self.set_readiness(Err(reason.clone()));
                 said = Some(reason);
             }
             changes.changed().await.ok()?;
         }
     }
 
-    fn say(&self, readiness: Readiness) {
+    fn set_readiness(&self, readiness: Readiness) {
         // The previous value is not needed.
         let _ = self.ready.send_replace(readiness);
     }
@@ -180,7 +189,7 @@ impl Startup {
 
 /// Explains why the shards are not placed yet, with advice for single-node setups; `None` once they are
 /// placed.
-fn awaited(state: &ClusterState, is_alone: bool) -> Option<String> {
+fn placement_blocker(state: &ClusterState, is_alone: bool) -> Option<String> {
     let Settings { expected_storage_nodes: expected, replication_factor, .. } = state.settings;
     let joined = state.placeable().len();
     let advice = match is_alone && replication_factor > 1 {
@@ -195,7 +204,7 @@ fn awaited(state: &ClusterState, is_alone: bool) -> Option<String> {
 }
 
 /// Returns true if the metadata lists this node with its current address and store.
-fn knows(state: &ClusterState, my: &MyNode) -> bool {
+fn is_registered(state: &ClusterState, my: &MyNode) -> bool {
     let same = |node: &state::Node| node.address == my.address && node.replica == my.replica;
     state.nodes.values().any(|node| node.name == my.name && same(node))
 }

@@ -10,7 +10,7 @@ use oteld_proto::node::part_reply::Outcome;
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{AppendReply, AppendRequest, PartReply, Refusal};
 use oteld_store::batch::Batch;
-use oteld_store::{AppendError, Appended, Store};
+use oteld_store::{AppendError, AppendOutcome, Store};
 
 use crate::peers::envelope::refuse;
 use crate::storage::fence::{Fence, Verdict};
@@ -68,12 +68,16 @@ impl Appender {
         let outcomes = self.store.append(&batch, &admitted).await.map_err(refusal_of)?;
         drop(epochs);
         for (index, outcome) in admitted.into_iter().zip(outcomes) {
-            replies[index].was_there = outcome == Appended::Duplicate;
+            replies[index].was_there = outcome == AppendOutcome::Duplicate;
             let outcome = match outcome {
                 // Rows below the retention floor are discarded everywhere, so they can be acknowledged.
-                Appended::Applied | Appended::Duplicate | Appended::BelowFloor => Outcome::Acknowledged,
-                Appended::Conflict if oteld_env::mutant("conflict-acknowledged") => Outcome::Acknowledged,
-                Appended::Conflict => Outcome::Conflict,
+                AppendOutcome::Applied | AppendOutcome::Duplicate | AppendOutcome::BelowFloor => {
+                    Outcome::Acknowledged
+                }
+                AppendOutcome::Conflict if oteld_env::mutant("conflict-acknowledged") => {
+                    Outcome::Acknowledged
+                }
+                AppendOutcome::Conflict => Outcome::Conflict,
             };
             replies[index].outcome = outcome.into();
         }
@@ -85,7 +89,7 @@ fn reply_of(verdict: Verdict, epoch: u64) -> PartReply {
     let (outcome, entry) = match verdict {
         Verdict::Ok => (Outcome::Unspecified, Bytes::new()),
         Verdict::Stale(entry) => (Outcome::Stale, Bytes::from(entry.encode())),
-        Verdict::NeedEntry => (Outcome::NeedEntry, Bytes::new()),
+        Verdict::NeedConfig => (Outcome::NeedEntry, Bytes::new()),
         Verdict::NotMember => (Outcome::NotMember, Bytes::new()),
     };
     PartReply { outcome: outcome.into(), epoch, entry, was_there: false }

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use crate::storage::fence::Fence;
 
 /// Backoff before retrying a failed deletion.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Debounce interval for shard deletion, and the maximum total delay. Shards move away one after another, and
 /// each deletion flushes the store and rewrites its segments.
@@ -31,7 +31,7 @@ pub(super) async fn run(store: Store, fence: Arc<Fence>) {
         }
         if let Err(error) = drop_shards(&store, &fence).await {
             warn!(%error, "cannot delete the local data of shards that moved away; retrying");
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         } else if changes.changed().await.is_err() {
             return;
         }
@@ -67,7 +67,8 @@ fn dropped(store: &Store, fence: &Fence) -> BTreeSet<Shard> {
         let stays = |new: &Vec<Member>| new.iter().any(|member| member.replica == fence.me());
         entry.new.as_ref().is_some_and(|new| !stays(new)) && oteld_env::mutant("leaver-deletes-early")
     };
-    let without_me =
-        |shard: &Shard| fence.entry(*shard).is_some_and(|entry| !entry.has(fence.me()) || is_leaving(&entry));
+    let without_me = |shard: &Shard| {
+        fence.shard_config(*shard).is_some_and(|entry| !entry.has(fence.me()) || is_leaving(&entry))
+    };
     store.held_shards().into_iter().filter(without_me).collect()
 }

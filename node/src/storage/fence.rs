@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_cluster::shard_map::{Check, ShardConfig, check_entry, check_epoch};
+use oteld_cluster::shard_map::{Check, ShardConfig, check_config, check_epoch};
 use oteld_env::Tasks;
 use oteld_ids::{ClusterId, Epoch, ReplicaId};
 use oteld_proto::node::refusal::Reason;
@@ -16,7 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 use tokio::sync::{RwLockReadGuard, watch};
 
-use crate::peers::envelope::{carry, refuse, replica_of};
+use crate::peers::envelope::{epoch_with_config, refuse, replica_of};
 
 /// Result of checking a message's epoch against the local shard configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,7 +25,7 @@ pub enum Verdict {
     /// The message's epoch is stale. Holds the current shard configuration (PROTOCOL, E2).
     Stale(ShardConfig),
     /// The message has a newer epoch but does not include its shard configuration (PROTOCOL, E3).
-    NeedEntry,
+    NeedConfig,
     /// This store is not a replica of the shard (PROTOCOL, E4).
     NotMember,
 }
@@ -52,7 +52,7 @@ pub struct Fence {
 
 struct Inner {
     store: Store,
-    entries: RwLock<BTreeMap<Shard, ShardConfig>>,
+    configs: RwLock<BTreeMap<Shard, ShardConfig>>,
     /// Incremented whenever a shard configuration changes, to wake subscribers.
     version: watch::Sender<u64>,
     /// Shard configurations waiting to be persisted. The next writer commits them together, because each
@@ -75,7 +75,7 @@ impl Fence {
         tasks: Tasks,
         store: Store,
         cluster: ClusterId,
-    ) -> Result<Self, oteld_cluster::shard_map::EntryError> {
+    ) -> Result<Self, oteld_cluster::shard_map::DecodeConfigError> {
         let mut entries = BTreeMap::new();
         for (shard, entry) in store.entries() {
             entries.insert(shard, ShardConfig::decode(&entry.encoded)?);
@@ -83,7 +83,7 @@ impl Fence {
         let me = store.replica();
         let inner = Inner {
             store,
-            entries: RwLock::new(entries),
+            configs: RwLock::new(entries),
             version: watch::Sender::new(0),
             waiting: Mutex::default(),
             raising: tokio::sync::Mutex::default(),
@@ -100,18 +100,18 @@ impl Fence {
         self.cluster
     }
 
-    pub fn entry(&self, shard: Shard) -> Option<ShardConfig> {
-        self.inner.entries.read().get(&shard).cloned()
+    pub fn shard_config(&self, shard: Shard) -> Option<ShardConfig> {
+        self.inner.configs.read().get(&shard).cloned()
     }
 
     /// Returns all shard configurations persisted on this node.
-    pub fn entries(&self) -> BTreeMap<Shard, ShardConfig> {
-        self.inner.entries.read().clone()
+    pub fn shard_configs(&self) -> BTreeMap<Shard, ShardConfig> {
+        self.inner.configs.read().clone()
     }
 
     /// Returns the subset of `shards` that `replica` belongs to, each with the epoch at which it joined.
     pub fn memberships(&self, replica: ReplicaId, shards: &BTreeSet<Shard>) -> BTreeMap<Shard, u64> {
-        let entries = self.inner.entries.read();
+        let entries = self.inner.configs.read();
         let own = |shard: &Shard| {
             let members = entries.get(shard)?.members();
             let own = members.iter().find(|member| member.replica == replica)?;
@@ -184,18 +184,18 @@ impl Fence {
     /// Like [`Fence::check`], but also rejects rows newer than the shard's end time. Such rows come from a
     /// front that has not yet seen a change of the shard count (PROTOCOL, LAYOUTS).
     pub fn check_rows(&self, shard: Shard, epoch: Epoch, max_time_unix_nano: u64) -> Verdict {
-        let entries = self.inner.entries.read();
+        let entries = self.inner.configs.read();
         let own = entries.get(&shard);
         match (check_epoch(epoch, own, self.me), own) {
             (Check::Stale, Some(own)) => Verdict::Stale(own.clone()),
             (Check::NotMember, _) => Verdict::NotMember,
             (Check::Ok, Some(own))
-                if !own.takes(max_time_unix_nano) && !oteld_env::mutant("closed-shard-takes-rows") =>
+                if !own.accepts_time(max_time_unix_nano) && !oteld_env::mutant("closed-shard-takes-rows") =>
             {
                 Verdict::Stale(own.clone())
             }
             (Check::Ok, _) => Verdict::Ok,
-            _ => Verdict::NeedEntry,
+            _ => Verdict::NeedConfig,
         }
     }
 
@@ -211,12 +211,14 @@ impl Fence {
         for message in &envelope.shards {
             let shard = Shard(message.shard);
             match self.check(shard, Epoch(message.epoch)) {
-                Verdict::Ok if sender.is_some_and(|s| !self.entry(shard).is_some_and(|e| e.has(s))) => {
+                Verdict::Ok
+                    if sender.is_some_and(|s| !self.shard_config(shard).is_some_and(|e| e.has(s))) =>
+                {
                     strangers.push(message.shard);
                 }
                 Verdict::Ok => shards.push(shard),
-                Verdict::Stale(entry) => stale.push(carry(shard, &entry)),
-                Verdict::NeedEntry => need.push(ShardEpoch { shard: shard.0, ..ShardEpoch::default() }),
+                Verdict::Stale(entry) => stale.push(epoch_with_config(shard, &entry)),
+                Verdict::NeedConfig => need.push(ShardEpoch { shard: shard.0, ..ShardEpoch::default() }),
                 Verdict::NotMember => strangers.push(message.shard),
             }
         }
@@ -237,15 +239,15 @@ impl Fence {
 
 impl Inner {
     async fn raise(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), LearnError> {
-        self.wait_with(entries);
+        self.enqueue(entries);
         let _raising = self.raising.lock().await;
         // Enqueue again, in case another writer dequeued these configurations and then failed.
-        self.wait_with(entries);
+        self.enqueue(entries);
         let waiting = std::mem::take(&mut *self.waiting.lock());
         let newer: BTreeMap<Shard, ShardConfig> = {
-            let own = self.entries.read();
+            let own = self.configs.read();
             let is_newer = |(shard, entry): &(Shard, ShardConfig)| {
-                check_entry(entry, own.get(shard), self.store.replica()) == Check::Adopt
+                check_config(entry, own.get(shard), self.store.replica()) == Check::Adopt
             };
             waiting.into_iter().filter(is_newer).collect()
         };
@@ -258,14 +260,14 @@ impl Inner {
                 self.store.raise_entries(raised).await?;
             }
             let _nothing_in_flight = self.gate.write().await;
-            self.entries.write().extend(newer);
+            self.configs.write().extend(newer);
             self.version.send_modify(|version| *version += 1);
         }
         self.newer(entries).map(drop)
     }
 
     /// Queues shard configurations to be persisted, keeping the newest per shard.
-    fn wait_with(&self, entries: &BTreeMap<Shard, ShardConfig>) {
+    fn enqueue(&self, entries: &BTreeMap<Shard, ShardConfig>) {
         let mut waiting = self.waiting.lock();
         for (shard, entry) in entries {
             if waiting.get(shard).is_none_or(|other| other.epoch < entry.epoch) {
@@ -282,10 +284,10 @@ impl Inner {
         &self,
         entries: &BTreeMap<Shard, ShardConfig>,
     ) -> Result<BTreeMap<Shard, ShardConfig>, LearnError> {
-        let own = self.entries.read();
+        let own = self.configs.read();
         let mut newer = BTreeMap::new();
         for (shard, entry) in entries {
-            match check_entry(entry, own.get(shard), self.store.replica()) {
+            match check_config(entry, own.get(shard), self.store.replica()) {
                 Check::Adopt => drop(newer.insert(*shard, entry.clone())),
                 Check::Conflict => {
                     let conflict = LearnError::Conflict { shard: *shard, epoch: entry.epoch };

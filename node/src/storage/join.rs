@@ -19,12 +19,12 @@ use crate::storage::append::Appender;
 use crate::storage::drop_shards;
 use crate::storage::fence::Fence;
 use crate::storage::leaf::Leaf;
+use crate::storage::quarantine::{LOST_MAX, QuarantineCleaner, StoreDirs};
 use crate::storage::read_barrier::ReadBarrier;
 use crate::storage::replication::fetchers::Fetchers;
 use crate::storage::replication::snapshots::Snapshots;
 use crate::storage::service::StorageParts;
-use crate::storage::set_aside::{LOST_MAX, Predecessors, StoreDirs};
-use crate::storage::{retention, set_aside};
+use crate::storage::{quarantine, retention};
 
 /// Reasons why a store cannot serve a cluster.
 #[derive(Debug, Error)]
@@ -35,7 +35,7 @@ pub enum JoinError {
     )]
     OtherCluster { dir: String, own: ClusterId, joined: ClusterId },
     #[error("a stored shard configuration is corrupt: {0}")]
-    Entry(#[from] oteld_cluster::shard_map::EntryError),
+    Entry(#[from] oteld_cluster::shard_map::DecodeConfigError),
     #[error(transparent)]
     Store(#[from] oteld_store::StoreError),
 }
@@ -49,7 +49,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
         let (disk, data_dir) = (env.disk.clone(), data_dir.to_owned());
         let find = move || {
             disk.create_dir_all(&data_dir)?;
-            set_aside::find(&*disk, &data_dir)
+            quarantine::find(&*disk, &data_dir)
         };
         let dirs = env.tasks.blocking(find).await;
         let io = |what: &str| {
@@ -67,7 +67,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             settled_after: config.full_compaction_after,
             tiering: tiering.clone(),
             // Use the oldest format until the metadata shows that all peers support a newer one.
-            table_format: TableFormat::ByPlace,
+            table_format: TableFormat::Positional,
             may_share: false,
             ..StoreOptions::default()
         };
@@ -75,7 +75,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             Ok(store) => return Ok(store),
             Err(failed) => failed,
         };
-        let Some(what) = set_aside::loss(&failed) else { return Err(failed) };
+        let Some(what) = quarantine::loss(&failed) else { return Err(failed) };
         if lost.len() >= LOST_MAX {
             error!(
                 store = %current.display(),
@@ -93,7 +93,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
              store as a new replica, which will copy its shards from its peers"
         );
         let disk = env.disk.clone();
-        let set_aside = move || set_aside::set_aside(&*disk, &current, &what);
+        let set_aside = move || quarantine::quarantine(&*disk, &current, &what);
         env.tasks.blocking(set_aside).await.map_err(io("cannot quarantine the store directory"))?;
     }
 }
@@ -169,7 +169,7 @@ pub async fn join(
 
 /// Spawns a task that deletes the data of quarantined stores in `data_dir` if the current store needs the
 /// space.
-pub fn make_room(
+pub fn spawn_quarantine_cleanup(
     env: &Env,
     store: &Store,
     data_dir: &Path,
@@ -178,7 +178,7 @@ pub fn make_room(
     stop: CancellationToken,
 ) {
     let (data_dir, store, view, peers) = (data_dir.to_owned(), store.clone(), view.clone(), peers.clone());
-    let predecessors = Predecessors { env: env.clone(), data_dir, store, view, peers };
+    let predecessors = QuarantineCleaner { env: env.clone(), data_dir, store, view, peers };
     env.tasks.spawn(stop.run_until_cancelled_owned(predecessors.run()));
 }
 
@@ -194,7 +194,7 @@ async fn follow_metadata(store: Store, view: ClusterView) {
         }
         let replicas = view.state().replicas();
         if replicas.contains(&store.replica()) {
-            store.keep_cursors_of(&replicas);
+            store.retain_cursors(&replicas);
         }
         if changes.changed().await.is_err() {
             return;

@@ -35,14 +35,14 @@ pub struct Leaf {
 const SCANS_PER_CORE: usize = 8;
 
 /// Minimum number of shards per task when a scan is parallelized.
-const DIVIDED_SHARDS_MIN: usize = 4;
+const PARTITION_SHARDS_MIN: usize = 4;
 
 /// Maximum retries of a scan that keeps discovering missing objects. Objects already known to be missing cost
 /// no retry.
 const LOST_TRIES: usize = 8;
 
 /// The serialized results of a leaf query, with scan statistics.
-pub struct LeafAnswer {
+pub struct LeafResult {
     /// MessagePack-encoded `oteld_query::LeafReply` values, one per subset of the shards.
     pub replies: Vec<Bytes>,
     pub rows_scanned: u64,
@@ -70,7 +70,7 @@ impl Leaf {
     ///
     /// # Errors
     /// Returns the refusal to send to the caller, which may wrap a query error.
-    pub async fn answer(&self, request: LeafRequest) -> Result<LeafAnswer, Refusal> {
+    pub async fn execute(&self, request: LeafRequest) -> Result<LeafResult, Refusal> {
         let begun = Instant::now();
         let deadline = begun + Duration::from_millis(request.timeout_ms);
         let complete_by = match request.complete_ms_max {
@@ -79,8 +79,8 @@ impl Leaf {
         };
         let envelope = request.envelope.unwrap_or_default();
         let shards = self.barrier.fence.admit_all(&envelope).await?;
-        let query: oteld_query::LeafRequest = unpack(&request.request, "the leaf request")?;
-        let limits: Limits = unpack(&request.limits, "the limits")?;
+        let query: oteld_query::LeafRequest = deserialize(&request.request, "the leaf request")?;
+        let limits: Limits = deserialize(&request.limits, "the limits")?;
         let pin = match request.eventual || oteld_env::mutant("completeness-unchecked") {
             true => self.barrier.store.pin(),
             false => {
@@ -93,7 +93,7 @@ impl Leaf {
         let tenant = if is_mixed_up { Tenant::default() } else { tenant };
         let memory = self.barrier.store.query_memory().clone();
         let (rows_max, bytes_max) = (limits.rows_scanned_max, limits.bytes_scanned_max);
-        let budget = Arc::new(ScanBudget::sharing(rows_max, bytes_max, memory));
+        let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
         let _cancel = CancelOnDrop(budget.clone());
         let timed_out = |_| {
             refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
@@ -103,7 +103,7 @@ impl Leaf {
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
-        let (parts, _cores) = self.divided(shards, request.may_divide && !may_lack && query.is_divisible());
+        let (parts, _cores) = self.partition(shards, request.may_divide && !may_lack && query.is_divisible());
         let shared = Arc::new((pin, tenant, query, limits, place));
         let works = parts.into_iter().map(|shards| {
             let (shared, budget) = (shared.clone(), budget.clone());
@@ -115,13 +115,13 @@ impl Leaf {
                     oteld_query::leaf(&LeafContext { scan, tenant, shards, budget, limits }, query)
                 };
                 let answered = match may_lack {
-                    true => answer_of_what_is_there(pin, &budget, answer),
+                    true => execute_on_readable_data(pin, &budget, answer),
                     false => answer(pin, &budget),
                 };
                 answered.map(|reply| rmp_serde::to_vec_named(&reply))
             });
             async {
-                let reply = work.await.map_err(|error| self.refuse_unanswered(&error))?;
+                let reply = work.await.map_err(|error| self.refuse_failed_scan(&error))?;
                 let reply = reply.map_err(|error| {
                     refuse(Reason::Internal, format!("cannot serialize the query result: {error}"))
                 })?;
@@ -131,17 +131,17 @@ impl Leaf {
         // The first failure cancels the other scans.
         let replies = timeout_at(deadline, try_join_all(works)).await.map_err(timed_out)??;
         drop(scanning);
-        Ok(LeafAnswer { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes() })
+        Ok(LeafResult { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes() })
     }
 
     /// Partitions `shards` for a parallel scan on the idle cores. Returns the partitions and the extra cores'
     /// permits.
-    fn divided(
+    fn partition(
         &self,
         shards: Vec<Shard>,
         may_divide: bool,
     ) -> (Vec<BTreeSet<Shard>>, Vec<OwnedSemaphorePermit>) {
-        let more = if may_divide { (shards.len() / DIVIDED_SHARDS_MIN).saturating_sub(1) } else { 0 };
+        let more = if may_divide { (shards.len() / PARTITION_SHARDS_MIN).saturating_sub(1) } else { 0 };
         let cores: Vec<_> =
             (0..more).map_while(|_| self.idle_cores.clone().try_acquire_owned().ok()).collect();
         let mut parts = vec![BTreeSet::new(); cores.len() + 1];
@@ -154,7 +154,7 @@ impl Leaf {
 
     /// Converts a scan error to a refusal. Only errors in the query itself are final; for others the front
     /// can try another replica.
-    fn refuse_unanswered(&self, error: &QueryError) -> Refusal {
+    fn refuse_failed_scan(&self, error: &QueryError) -> Refusal {
         match self.barrier.store.lost() {
             Some(lost) => refuse(Reason::Lost, lost),
             None if error.kind == QueryErrorKind::Internal => refuse(Reason::Internal, error.message.clone()),
@@ -168,7 +168,7 @@ impl Leaf {
 
 /// Runs the query while skipping unreadable tiered data: first only missing objects, then the entire object
 /// store. Recent rows are local and unaffected.
-fn answer_of_what_is_there<T>(
+fn execute_on_readable_data<T>(
     pin: &Pin,
     budget: &ScanBudget,
     answer: impl Fn(&Pin, &ScanBudget) -> Result<T, QueryError>,
@@ -189,7 +189,7 @@ fn answer_of_what_is_there<T>(
     if is_unread(&answered) { answer(&pin.without_objects(), &budget.unspent()) } else { answered }
 }
 
-fn unpack<'a, T: Deserialize<'a>>(bytes: &'a Bytes, what: &str) -> Result<T, Refusal> {
+fn deserialize<'a, T: Deserialize<'a>>(bytes: &'a Bytes, what: &str) -> Result<T, Refusal> {
     rmp_serde::from_slice(bytes)
         .map_err(|error| refuse(Reason::Malformed, format!("cannot deserialize {what}: {error}")))
 }

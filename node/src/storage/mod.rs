@@ -2,13 +2,13 @@
 //! membership.
 
 pub mod join;
-mod set_aside;
+mod quarantine;
 mod retention;
 pub mod service;
 pub mod fence;
 pub mod append;
 pub mod leaf;
 pub mod read_barrier;
-mod move_answers;
+mod move_handlers;
 mod drop_shards;
 pub mod replication;

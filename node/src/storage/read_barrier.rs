@@ -18,9 +18,9 @@ use oteld_store::{Pin, Store};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster_view::ClusterView;
-use crate::peers::COMPLETE_WAIT_MAX;
+use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
-use crate::peers::envelope::{carry, envelope, mention, needed, shard_epochs};
+use crate::peers::envelope::{envelope, epoch_only, epoch_with_config, needed_configs, shard_epochs};
 use crate::peers::positions::{from_wire, to_wire};
 use crate::storage::fence::Fence;
 use crate::storage::replication::fetchers::Fetchers;
@@ -71,9 +71,9 @@ impl ReadBarrier {
     /// A refusal with newer shard configurations, on which the front must restart; or `INCOMPLETE` with the
     /// shards that lack a quorum, on which the front tries other replicas (PROTOCOL, R4).
     pub async fn complete(&self, shards: &[Shard], deadline: Instant) -> Result<Pin, Refusal> {
-        let deadline = deadline.min(Instant::now() + COMPLETE_WAIT_MAX);
+        let deadline = deadline.min(Instant::now() + READ_BARRIER_TIMEOUT);
         let entries: BTreeMap<Shard, ShardConfig> =
-            shards.iter().filter_map(|shard| Some((*shard, self.fence.entry(*shard)?))).collect();
+            shards.iter().filter_map(|shard| Some((*shard, self.fence.shard_config(*shard)?))).collect();
         let members: BTreeSet<Member> = (entries.values())
             .flat_map(ShardConfig::members)
             .filter(|member| member.replica != self.fence.me())
@@ -107,7 +107,7 @@ impl ReadBarrier {
             let has_more = rounds.last().map_or(!checked.is_empty(), |round| round.asked != checked);
             let wake = if has_more { patience.min(deadline) } else { deadline };
             match timeout_at(wake, steps.next()).await {
-                Ok(Some(step)) => self.take(step, &mut checked, &mut rounds, &mut failures)?,
+                Ok(Some(step)) => self.record_step(step, &mut checked, &mut rounds, &mut failures)?,
                 Ok(None) if has_more => {}
                 Ok(None) => break,
                 Err(_) if Instant::now() < deadline => {}
@@ -135,7 +135,7 @@ impl ReadBarrier {
         deadline: Instant,
     ) -> Result<(), Refusal> {
         let pin = self.store.pin();
-        self.still_at(entries)?;
+        self.check_epochs_unchanged(entries)?;
         let position = self.store.published_up_to(pin.position());
         for member in checked {
             let (member, number) = (*member, rounds.len());
@@ -152,10 +152,10 @@ impl ReadBarrier {
 
     /// Fails if an epoch changed since the query began. Rows that arrived after a move's fence are not
     /// covered by the move and must not be returned.
-    fn still_at(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), Refusal> {
+    fn check_epochs_unchanged(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), Refusal> {
         let raised = entries.iter().filter_map(|(shard, entry)| {
-            let own = self.fence.entry(*shard).filter(|own| own.epoch != entry.epoch)?;
-            Some(carry(*shard, &own))
+            let own = self.fence.shard_config(*shard).filter(|own| own.epoch != entry.epoch)?;
+            Some(epoch_with_config(*shard, &own))
         });
         let shards: Vec<ShardEpoch> = raised.collect();
         if shards.is_empty() {
@@ -168,7 +168,7 @@ impl ReadBarrier {
         })
     }
 
-    fn take(
+    fn record_step(
         &self,
         step: Step,
         checked: &mut BTreeSet<Member>,
@@ -217,7 +217,7 @@ impl ReadBarrier {
             entries.len(),
             failures.join("; ")
         );
-        let shards = shards.iter().map(|shard| mention(*shard, &entries[shard])).collect();
+        let shards = shards.iter().map(|shard| epoch_only(*shard, &entries[shard])).collect();
         Refusal { reason: Reason::Incomplete.into(), message, shards }
     }
 
@@ -235,7 +235,9 @@ impl ReadBarrier {
                 let reply = self.connections.client(&address).check(request).await?.into_inner();
                 match reply.refusal {
                     // The peer lacks shard configurations: include them in the next request.
-                    Some(refusal) if !needed(&refusal).is_subset(&carried) => carried = needed(&refusal),
+                    Some(refusal) if !needed_configs(&refusal).is_subset(&carried) => {
+                        carried = needed_configs(&refusal)
+                    }
                     Some(refusal) => return Err(StepError::Refused(refusal)),
                     None => break reply,
                 }

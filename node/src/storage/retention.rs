@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 /// Backoff after a failure to persist the retention floors.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Extracts the default and per-tenant retention floors from the cluster state.
 fn floors_of(state: &ClusterState) -> Floors {
@@ -45,7 +45,7 @@ pub(super) async fn follow(store: Store, mut states: watch::Receiver<Arc<Cluster
         let state = states.borrow_and_update().clone();
         if let Err(error) = raise(&store, &state).await {
             warn!(%error, "cannot apply retention; expired data is still visible on this node");
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
             states.mark_changed();
         }
         if states.changed().await.is_err() {

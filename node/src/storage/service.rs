@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster_view::ClusterView;
-use crate::peers::COMPLETE_WAIT_MAX;
+use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::MESSAGE_BYTES_MAX;
 use crate::peers::envelope::{refuse, replica_bytes, replica_of};
 use crate::peers::own_status::OwnStatusSource;
@@ -37,7 +37,7 @@ use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::append::Appender;
 use crate::storage::fence::Fence;
 use crate::storage::leaf::Leaf;
-use crate::storage::move_answers::{answer_caught_up, answer_fence};
+use crate::storage::move_handlers::{handle_caught_up, handle_fence};
 use crate::storage::read_barrier::ReadBarrier;
 use crate::storage::replication::fetcher::page_to_wire;
 use crate::storage::replication::fetchers::Fetchers;
@@ -69,13 +69,13 @@ pub struct NodeService {
     env: Env,
     parts: Arc<OnceLock<StorageParts>>,
     own_status: OwnStatusSource,
-    answer_claim: Option<AnswerClaim>,
+    claim_handler: Option<ClaimHandler>,
     view: ClusterView,
     stop: CancellationToken,
 }
 
 /// Handler for the `Claim` RPC, which fronts use to detect retried log requests (PROTOCOL, F4).
-pub type AnswerClaim = Arc<dyn Fn(&ClaimRequest) -> ClaimReply + Send + Sync>;
+pub type ClaimHandler = Arc<dyn Fn(&ClaimRequest) -> ClaimReply + Send + Sync>;
 
 impl NodeService {
     /// Creates the service. The claim handler is set only on fronts. `stop` ends append streams and long
@@ -84,11 +84,11 @@ impl NodeService {
         env: Env,
         parts: Arc<OnceLock<StorageParts>>,
         own_status: OwnStatusSource,
-        answer_claim: Option<AnswerClaim>,
+        answer_claim: Option<ClaimHandler>,
         view: ClusterView,
         stop: CancellationToken,
     ) -> Self {
-        NodeService { env, parts, own_status, answer_claim, view, stop }
+        NodeService { env, parts, own_status, claim_handler: answer_claim, view, stop }
     }
 
     fn parts(&self) -> Result<&StorageParts, Refusal> {
@@ -179,12 +179,12 @@ impl NodeService {
         Ok((replica_of(&envelope.from_replica), shards.into_iter().collect()))
     }
 
-    async fn written_back(&self, request: WriteBackRequest) -> Result<(), Refusal> {
+    async fn handle_write_back(&self, request: WriteBackRequest) -> Result<(), Refusal> {
         let (sender, shards) = self.admitted(request.envelope.clone()).await?;
         let position = request.position.map(from_wire).unwrap_or_default();
         let sender = sender
             .ok_or_else(|| refuse(Reason::Malformed, "the write-back request has no sender id".into()))?;
-        let deadline = Instant::now() + COMPLETE_WAIT_MAX;
+        let deadline = Instant::now() + READ_BARRIER_TIMEOUT;
         let StorageParts { fetchers, store, .. } = self.parts()?;
         let held = tokio::select! {
             biased;
@@ -275,7 +275,7 @@ impl Node for NodeService {
             let StorageParts { fence, snapshots, barrier, store, .. } = self.parts()?;
             if !backup.is_empty() {
                 let all: Vec<Shard> = shards.iter().copied().collect();
-                barrier.complete(&all, Instant::now() + COMPLETE_WAIT_MAX).await?;
+                barrier.complete(&all, Instant::now() + READ_BARRIER_TIMEOUT).await?;
                 store.flush().await.map_err(|error| refuse(Reason::Internal, error.to_string()))?;
             }
             snapshots.take(holder, &fence.memberships(fence.me(), &shards)).await
@@ -307,7 +307,7 @@ impl Node for NodeService {
         let SnapshotCutRequest { envelope, snapshot, segments, exact } = request.into_inner();
         let opened = async {
             let (sender, shards) = self.admitted_replica(envelope).await?;
-            self.parts()?.snapshots.cut(&snapshot, sender, segments.into_iter().collect(), shards, exact)
+            self.parts()?.snapshots.export(&snapshot, sender, segments.into_iter().collect(), shards, exact)
         };
         match opened.await {
             Ok(pieces) => Ok(Response::new(Box::pin(pieces))),
@@ -338,7 +338,7 @@ impl Node for NodeService {
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {
         let answer =
-            self.answer_claim.as_ref().ok_or_else(|| Status::unavailable("this node is not a front"))?;
+            self.claim_handler.as_ref().ok_or_else(|| Status::unavailable("this node is not a front"))?;
         Ok(Response::new(answer(&request.into_inner())))
     }
 
@@ -356,7 +356,7 @@ impl Node for NodeService {
 
     async fn metadata(&self, _: Request<MetadataRequest>) -> Result<Response<MetadataReply>, Status> {
         let fence = self.parts.get().map(|parts| &parts.fence);
-        let entries = fence.map(|fence| fence.entries()).unwrap_or_default();
+        let entries = fence.map(|fence| fence.shard_configs()).unwrap_or_default();
         entries.iter().for_each(|(shard, entry)| self.view.adopt(*shard, entry));
         Ok(Response::new(MetadataReply {
             name: self.own_status.read().name,
@@ -381,14 +381,14 @@ impl Node for NodeService {
         &self,
         request: Request<WriteBackRequest>,
     ) -> Result<Response<WriteBackReply>, Status> {
-        let refusal = self.written_back(request.into_inner()).await.err();
+        let refusal = self.handle_write_back(request.into_inner()).await.err();
         Ok(Response::new(WriteBackReply { refusal }))
     }
 
     async fn fence(&self, request: Request<FenceRequest>) -> Result<Response<FenceReply>, Status> {
         let answered = async {
             let StorageParts { store, fence, .. } = self.parts()?;
-            answer_fence(store, fence, request.into_inner()).await
+            handle_fence(store, fence, request.into_inner()).await
         };
         let refused = |refusal| FenceReply { refusal: Some(refusal), ..FenceReply::default() };
         Ok(Response::new(answered.await.unwrap_or_else(refused)))
@@ -400,7 +400,7 @@ impl Node for NodeService {
     ) -> Result<Response<CaughtUpReply>, Status> {
         let answered = async {
             let StorageParts { store, fence, fetchers, .. } = self.parts()?;
-            answer_caught_up(store, fence, fetchers, request.into_inner()).await
+            handle_caught_up(store, fence, fetchers, request.into_inner()).await
         };
         let refused = |refusal| CaughtUpReply { refusal: Some(refusal), ..CaughtUpReply::default() };
         Ok(Response::new(answered.await.unwrap_or_else(refused)))
@@ -474,7 +474,7 @@ impl Node for NodeService {
     }
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {
-        let answered = async { self.parts()?.leaf.answer(request.into_inner()).await };
+        let answered = async { self.parts()?.leaf.execute(request.into_inner()).await };
         let answer = match answered.await {
             Ok(answer) => answer,
             Err(refusal) => {

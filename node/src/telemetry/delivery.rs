@@ -14,19 +14,19 @@ use parking_lot::Mutex;
 const FAILURES_MIN: u32 = 2;
 
 /// Metric exporter wrapper that logs the start and end of export outages.
-pub(super) struct Watched<E> {
+pub(super) struct MonitoredExporter<E> {
     exporter: E,
     endpoint: String,
     failures: Mutex<Failures>,
 }
 
-impl<E> Watched<E> {
+impl<E> MonitoredExporter<E> {
     pub(super) fn new(exporter: E, endpoint: &str) -> Self {
-        Watched { exporter, endpoint: endpoint.to_owned(), failures: Mutex::default() }
+        MonitoredExporter { exporter, endpoint: endpoint.to_owned(), failures: Mutex::default() }
     }
 }
 
-impl<E: PushMetricExporter> PushMetricExporter for Watched<E> {
+impl<E: PushMetricExporter> PushMetricExporter for MonitoredExporter<E> {
     async fn export(&self, metrics: &ResourceMetrics) -> OTelSdkResult {
         let outcome = self.exporter.export(metrics).await;
         let news = self.failures.lock().add(outcome.is_ok());

@@ -25,7 +25,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
-use self::delivery::Watched;
+use self::delivery::MonitoredExporter;
 use self::metrics::{Kind, Metric};
 use crate::config::TelemetryConfig;
 use crate::telemetry::metrics::MetricSource;
@@ -156,8 +156,9 @@ impl Exporters {
         let logs = LogExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
         let spans = SpanExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
         let interval = config.interval.max(Duration::from_millis(100));
-        let reader =
-            PeriodicReader::builder(Watched::new(metrics, &endpoint)).with_interval(interval).build();
+        let reader = PeriodicReader::builder(MonitoredExporter::new(metrics, &endpoint))
+            .with_interval(interval)
+            .build();
         Ok(Exporters {
             meters: SdkMeterProvider::builder().with_reader(reader).with_resource(resource.clone()).build(),
             loggers: SdkLoggerProvider::builder()

@@ -33,7 +33,7 @@ const HELD_WAITING_MAX: usize = 64 << 10;
 
 /// Incoming bodies leave `1 / DECODE_RESERVE_DIVISOR` of the budget free, so that a complete body can be
 /// decoded.
-const KEPT_FOR_DECODING: usize = 4;
+const DECODE_RESERVE_DIVISOR: usize = 4;
 
 /// Admission control limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct AdmitOptions {
     /// rows.
     pub memory_bytes_max: usize,
     /// Maximum total time that a request waits for memory.
-    pub room_wait_max: Duration,
+    pub memory_wait_max: Duration,
 }
 
 impl Default for AdmitOptions {
@@ -52,7 +52,7 @@ impl Default for AdmitOptions {
         AdmitOptions {
             message_bytes_max: 64 << 20,
             memory_bytes_max: 512 << 20,
-            room_wait_max: Duration::from_secs(2),
+            memory_wait_max: Duration::from_secs(2),
         }
     }
 }
@@ -147,7 +147,7 @@ impl Admission {
     }
 
     /// Reserves `bytes` if total usage then stays within `most`. Returns whether it succeeded.
-    fn take(&self, bytes: usize, most: usize) -> bool {
+    fn try_reserve(&self, bytes: usize, most: usize) -> bool {
         let taken = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             let fits = |used: &usize| *used <= most || oteld_env::mutant("admission-skipped");
             used.checked_add(bytes).filter(fits)
@@ -155,7 +155,7 @@ impl Admission {
         taken.is_ok()
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         if bytes > 0 {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
             self.freed.notify_waiters();
@@ -163,13 +163,13 @@ impl Admission {
     }
 
     /// Waits behind earlier requests in `queue`, then until [`Admission::try_reserve`] succeeds.
-    async fn take_in_turn(&self, queue: &Mutex<()>, bytes: usize, most: usize) {
+    async fn reserve_queued(&self, queue: &Mutex<()>, bytes: usize, most: usize) {
         let _first = queue.lock().await;
         loop {
             let mut freed = std::pin::pin!(self.freed.notified());
             // Register before checking, so that no release is missed.
             freed.as_mut().enable();
-            if self.take(bytes, most) {
+            if self.try_reserve(bytes, most) {
                 return;
             }
             freed.await;
@@ -204,11 +204,11 @@ impl Ticket {
             let most = self.admission.options.memory_bytes_max;
             let step = self.step(bytes - self.unspent)?;
             // A single body may exceed this limit if it is the only one in flight.
-            let most = (most - most / KEPT_FOR_DECODING).max(self.held + step);
+            let most = (most - most / DECODE_RESERVE_DIVISOR).max(self.held + step);
             let admission = self.admission.clone();
             let taken = match self.held < HELD_WAITING_MAX {
-                true => self.take_waiting(&admission.first_body, step, most).await,
-                false => self.take_now(step, most),
+                true => self.reserve_or_wait(&admission.first_body, step, most).await,
+                false => self.reserve_now(step, most),
             };
             if !taken {
                 return Err(self.admission.overloaded());
@@ -226,20 +226,20 @@ impl Ticket {
         let needed = message
             .min(options.message_bytes_max)
             .saturating_mul(EXPANSION_USUAL)
-            .min(options.memory_bytes_max / KEPT_FOR_DECODING)
+            .min(options.memory_bytes_max / DECODE_RESERVE_DIVISOR)
             .min(self.admission.request_bytes_max().saturating_sub(self.held))
             .saturating_sub(self.unspent);
         if needed > 0 {
             let admission = self.admission.clone();
-            self.take_waiting(&admission.first_decoding, needed, options.memory_bytes_max).await;
+            self.reserve_or_wait(&admission.first_decoding, needed, options.memory_bytes_max).await;
         }
     }
 
     /// Releases memory that was reserved but not used. Call after the last charge.
-    pub fn settle(&mut self) {
+    pub fn release_unused(&mut self) {
         let unspent = std::mem::take(&mut self.unspent);
         self.held -= unspent;
-        self.admission.give_back(unspent);
+        self.admission.release(unspent);
     }
 
     /// Bytes that this request has charged to the budget so far.
@@ -249,7 +249,7 @@ impl Ticket {
 
     /// Resets the charged total to `charged` bytes but keeps the reservation, so that the body can be decoded
     /// again.
-    pub fn back_to(&mut self, charged: usize) {
+    pub fn rewind_to(&mut self, charged: usize) {
         self.unspent = self.held - charged;
     }
 
@@ -260,8 +260,8 @@ impl Ticket {
 
     /// Adds `bytes` to this reservation if total usage then stays within `most`. Returns whether it
     /// succeeded.
-    fn take_now(&mut self, bytes: usize, most: usize) -> bool {
-        let taken = self.admission.take(bytes, most);
+    fn reserve_now(&mut self, bytes: usize, most: usize) -> bool {
+        let taken = self.admission.try_reserve(bytes, most);
         if taken {
             self.held += bytes;
             self.unspent += bytes;
@@ -271,13 +271,13 @@ impl Ticket {
 
     /// Like [`Ticket::reserve_now`], but waits for memory, up to [`AdmitOptions::memory_wait_max`] per
     /// request.
-    async fn take_waiting(&mut self, queue: &Mutex<()>, bytes: usize, most: usize) -> bool {
-        if self.take_now(bytes, most) {
+    async fn reserve_or_wait(&mut self, queue: &Mutex<()>, bytes: usize, most: usize) -> bool {
+        if self.reserve_now(bytes, most) {
             return true;
         }
         let began = Instant::now();
-        let deadline = began + self.admission.options.room_wait_max.saturating_sub(self.waited);
-        let taken = timeout_at(deadline, self.admission.take_in_turn(queue, bytes, most)).await.is_ok();
+        let deadline = began + self.admission.options.memory_wait_max.saturating_sub(self.waited);
+        let taken = timeout_at(deadline, self.admission.reserve_queued(queue, bytes, most)).await.is_ok();
         self.waited += began.elapsed();
         if taken {
             self.held += bytes;
@@ -303,7 +303,7 @@ impl Ticket {
     #[cold]
     fn charge_step(&mut self, bytes: usize) -> Result<(), AdmitError> {
         let step = self.step(bytes - self.unspent)?;
-        if !self.take_now(step, self.admission.options.memory_bytes_max) {
+        if !self.reserve_now(step, self.admission.options.memory_bytes_max) {
             return Err(self.admission.overloaded());
         }
         self.unspent -= bytes;
@@ -339,7 +339,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.admission.give_back(self.held);
+        self.admission.release(self.held);
     }
 }
 
@@ -352,7 +352,7 @@ mod tests {
         Admission::new(AdmitOptions {
             message_bytes_max: 100_000,
             memory_bytes_max: 1_000_000,
-            room_wait_max,
+            memory_wait_max: room_wait_max,
         })
     }
 
@@ -400,7 +400,7 @@ mod tests {
         ticket.wait_for_decoding(20_000, false).await;
         assert_eq!(admission.snapshot().used_bytes, 20_000 + 120_000);
         ticket.charge(30_000).unwrap();
-        ticket.settle();
+        ticket.release_unused();
         assert_eq!(admission.snapshot().used_bytes, 50_000);
         ticket.wait_for_decoding(10_000, true).await;
         assert_eq!(admission.snapshot().used_bytes, 50_000 + 250_000, "a quarter at most");
@@ -413,7 +413,7 @@ mod tests {
         let options = AdmitOptions {
             message_bytes_max: 1_000_000,
             memory_bytes_max: 1_000_000,
-            room_wait_max: Duration::ZERO,
+            memory_wait_max: Duration::ZERO,
         };
         let admission = Admission::new(options);
         let mut ticket = admission.ticket();

@@ -4,10 +4,10 @@
 pub mod receive;
 pub mod admit;
 pub mod decode;
-pub mod repeats;
+pub mod retry_detection;
 pub mod request;
 pub mod route;
 pub mod replicate;
 pub mod restore;
 
-pub use request::{Ingest, Ingested, Rejection, WriteError, WriteRequest, Written};
+pub use request::{Ingest, IngestOutcome, Rejection, WriteError, WriteOutcome, WriteRequest};

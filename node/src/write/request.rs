@@ -29,7 +29,7 @@ pub struct WriteRequest {
 pub trait Ingest: Send + Sync {
     /// Returns once every row is durable on a majority of its replicas (P1). An error says nothing about what
     /// was stored: the caller sends the same request again, with the same id.
-    async fn write(&self, request: WriteRequest) -> Result<Written, WriteError>;
+    async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError>;
 
     /// Returns the tenant's retention floor in Unix nanoseconds: older rows are acknowledged but discarded.
     /// Used only to inform the client, never for routing.
@@ -44,10 +44,10 @@ pub trait Ingest: Send + Sync {
 
 /// Result of a write that reached a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteOutcome {
     /// Whether a replica in the quorum already had part of the request. The earlier copy may have come from
     /// this front, another front or a peer replica.
-    pub was_there: bool,
+    pub was_duplicate: bool,
 }
 
 /// Reasons why a request was not acknowledged.
@@ -66,7 +66,7 @@ pub enum WriteError {
 
 /// The outcome of an acknowledged request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ingested {
+pub struct IngestOutcome {
     /// Number of accepted points, log records or spans.
     pub accepted: u64,
     pub rejection: Option<Rejection>,
@@ -81,7 +81,7 @@ pub struct Rejection {
     pub message: String,
 }
 
-impl Ingested {
+impl IngestOutcome {
     /// Moves `items` from the accepted count to the rejected count, with `message` as the reason.
     pub fn reject(&mut self, items: u64, message: String) {
         self.accepted -= items;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, StatusCode, header};
 use oteld_client::admin::ErrorBody;
-use oteld_client::admin::backup::{RESTORE_PATH, Restored, SEGMENT_TYPE};
+use oteld_client::admin::backup::{RESTORE_PATH, RestoreProgress, SEGMENT_TYPE};
 use oteld_env::Env;
 use oteld_store::model::{RequestId, Rows, Shard, Split};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
@@ -32,8 +32,8 @@ use crate::write::request::{Ingest, WriteError, WriteRequest};
 const PAGES_MAX: usize = 8;
 
 /// How long the write of a page is retried, and the backoff between attempts.
-const PATIENCE: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// State of the restore endpoint. Cheap to clone.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ async fn receive(
         let shards =
             shards.map_err(|_| (StatusCode::BAD_REQUEST, "`shards` must be a list of numbers".to_owned()))?;
         let split = Split { version: split_version, first: Shard(first_shard), shards: shard_count };
-        let file = restore.keep(body).await?;
+        let file = restore.spool(body).await?;
         let (lines, outbound) = mpsc::channel(1);
         restore.env.tasks.spawn(restore.clone().run(file, split, shards, lines));
         Ok(Body::from_stream(ReceiverStream::new(outbound).map(Ok::<Bytes, io::Error>)))
@@ -89,13 +89,13 @@ async fn receive(
 }
 
 /// An uploaded segment in a temporary file, which is deleted on drop.
-struct Received {
+struct UploadedSegment {
     segment: Segment,
     env: Env,
     path: PathBuf,
 }
 
-impl Drop for Received {
+impl Drop for UploadedSegment {
     fn drop(&mut self) {
         // If this fails, the directory is cleaned at the next startup.
         let _ = self.env.disk.remove_file(&self.path);
@@ -116,14 +116,14 @@ impl Restore {
     }
 
     /// Writes the body to a temporary file and verifies that it is a valid segment.
-    async fn keep(&self, body: Body) -> Result<Arc<Received>, Refusal> {
+    async fn spool(&self, body: Body) -> Result<Arc<UploadedSegment>, Refusal> {
         let path = self.dir.join(format!("{:032x}", self.env.random.next_u128()));
         let kept = self.write_file(&path, body).await;
         let (env, opened) = (self.env.clone(), path.clone());
         let open = move || {
             let segment = Segment::open(env.disk.clone(), &opened)?;
             segment.verify()?;
-            Ok::<_, SegmentError>(Arc::new(Received { segment, env, path: opened }))
+            Ok::<_, SegmentError>(Arc::new(UploadedSegment { segment, env, path: opened }))
         };
         let received = match kept {
             Ok(()) => self
@@ -165,7 +165,7 @@ impl Restore {
     /// Restores the rows of `shards`, streaming progress to `lines` as JSON. Stops if the client disconnects.
     async fn run(
         self,
-        file: Arc<Received>,
+        file: Arc<UploadedSegment>,
         split: Split,
         shards: BTreeSet<Shard>,
         lines: mpsc::Sender<Bytes>,
@@ -174,7 +174,7 @@ impl Restore {
         let pages: Vec<usize> = groups.flat_map(|group| group.pages.clone()).collect();
         let writes = pages.into_iter().map(|page| self.write_page(file.clone(), page, split));
         let mut writes = stream::iter(writes).buffer_unordered(PAGES_MAX);
-        let mut so_far = Restored::default();
+        let mut so_far = RestoreProgress::default();
         loop {
             match writes.try_next().await {
                 Ok(Some((rows, expired))) => {
@@ -193,7 +193,12 @@ impl Restore {
     }
 
     /// Writes one page as one request. Returns the numbers of stored rows and of rows past retention.
-    async fn write_page(&self, file: Arc<Received>, page: usize, split: Split) -> Result<(u64, u64), String> {
+    async fn write_page(
+        &self,
+        file: Arc<UploadedSegment>,
+        page: usize,
+        split: Split,
+    ) -> Result<(u64, u64), String> {
         let PageInfo { group, bytes, .. } = file.segment.pages()[page];
         let Group { shard, tenant, .. } = file.segment.groups()[group].clone();
         let digest = file.segment.info().checksum;
@@ -210,11 +215,13 @@ impl Restore {
         let restored = Some((split, shard));
         let request =
             WriteRequest { tenant, id, digest, bytes: bytes as usize, age: Duration::ZERO, restored, rows };
-        let patient_until = Instant::now() + PATIENCE;
+        let patient_until = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.ingest.write(request.clone()).await {
                 Ok(_) => return Ok((all - expired, expired)),
-                Err(WriteError::Unavailable { .. }) if Instant::now() < patient_until => sleep(PAUSE).await,
+                Err(WriteError::Unavailable { .. }) if Instant::now() < patient_until => {
+                    sleep(RETRY_BACKOFF).await
+                }
                 Err(error) => return Err(error.to_string()),
             }
         }

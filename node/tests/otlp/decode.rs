@@ -1,7 +1,7 @@
 //! Differential tests of the protobuf decoder against prost, on valid and invalid input.
 
 use oteld::write::admit::{Admission, AdmitError, AdmitOptions};
-use oteld::write::decode::{DecodeError, Decoded, decode_protobuf};
+use oteld::write::decode::{DecodeError, DecodedRequest, decode_protobuf};
 use oteld_store::model::{Rows, Signal, Tenant};
 use proptest::prelude::*;
 use prost::Message;
@@ -10,7 +10,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use crate::generate::Choices;
 use crate::oracle::{self, REQUEST};
 
-fn decode(signal: Signal, message: &[u8]) -> Result<Decoded, DecodeError> {
+fn decode(signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {
     let admission = Admission::new(AdmitOptions::default());
     decode_protobuf(signal, &Tenant::default(), REQUEST, message, &mut admission.ticket())
 }
@@ -141,8 +141,8 @@ fn log_records_without_any_time_are_observed_when_they_arrive() {
     let Rows::Logs(rows) = &decoded.rows else { panic!("not logs") };
     let times = rows.iter().map(|row| (row.ordinal, row.record.effective_time_unix_nano()));
     assert_eq!(times.collect::<Vec<_>>(), [(0, REQUEST.arrived_unix_nano), (1, 1)]);
-    assert!(decoded.is_dated && decoded.rejection.is_none());
-    assert!(!decode(Signal::Logs, &request(&[&timed])).unwrap().is_dated);
+    assert!(decoded.uses_arrival_time && decoded.rejection.is_none());
+    assert!(!decode(Signal::Logs, &request(&[&timed])).unwrap().uses_arrival_time);
 }
 
 #[test]

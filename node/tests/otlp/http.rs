@@ -222,7 +222,7 @@ async fn a_retry_in_another_compression_is_the_same_request() {
 #[tokio::test]
 async fn pages_of_allowed_origins_may_send_and_read_every_answer() {
     let ours = "https://shop.example";
-    let server = Server::for_pages(AdmitOptions::default(), &[ours]).await;
+    let server = Server::with_cors(AdmitOptions::default(), &[ours]).await;
     let client = reqwest::Client::new();
     let preflight = async |origin: &str| {
         let request = client.request(reqwest::Method::OPTIONS, format!("{}/v1/traces", server.url()));

@@ -4,7 +4,7 @@ use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use oteld::write::admit::{Admission, AdmitOptions};
-use oteld::write::decode::{DecodeError, Decoded, decode_json, decode_protobuf};
+use oteld::write::decode::{DecodeError, DecodedRequest, decode_json, decode_protobuf};
 use oteld::write::receive::Protocol;
 use oteld_store::model::{AnyValue, PointValue, Rows, Signal, Tenant};
 use proptest::prelude::*;
@@ -15,12 +15,12 @@ use crate::generate::Choices;
 use crate::oracle::REQUEST;
 use crate::server::{Server, gzip};
 
-fn decode(signal: Signal, text: &str) -> Result<Decoded, DecodeError> {
+fn decode(signal: Signal, text: &str) -> Result<DecodedRequest, DecodeError> {
     let admission = Admission::new(AdmitOptions::default());
     decode_json(signal, &Tenant::default(), REQUEST, text.as_bytes(), &mut admission.ticket())
 }
 
-fn decode_wire(signal: Signal, message: &[u8]) -> Decoded {
+fn decode_wire(signal: Signal, message: &[u8]) -> DecodedRequest {
     let admission = Admission::new(AdmitOptions::default());
     decode_protobuf(signal, &Tenant::default(), REQUEST, message, &mut admission.ticket()).unwrap()
 }

@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::logs::v1::LogRecord as ProtoLog;
 use opentelemetry_proto::tonic::metrics::v1::{self as metrics, metric::Data};
 use opentelemetry_proto::tonic::resource::v1::Resource as ProtoResource;
 use opentelemetry_proto::tonic::trace::v1::Span as ProtoSpan;
-use oteld::write::repeats::Occurrence;
+use oteld::write::retry_detection::Occurrence;
 use oteld_store::model::identity::{series_id, stream_id};
 use oteld_store::model::*;
 use prost::Message;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld::write::admit::{Admission, AdmitOptions};
 use oteld::write::receive::{ReceiveOptions, ReceiveState, grpc_routes, http_router, remote_write_router};
-use oteld::write::{Ingest, WriteError, WriteRequest, Written};
+use oteld::write::{Ingest, WriteError, WriteOutcome, WriteRequest};
 use oteld_env::Tasks;
 use oteld_store::model::{Signal, Tenant};
 use parking_lot::Mutex;
@@ -26,13 +26,13 @@ impl Ingest for MemoryIngest {
         0
     }
 
-    async fn write(&self, request: WriteRequest) -> Result<Written, WriteError> {
+    async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError> {
         if let Some(error) = self.error.lock().clone() {
             return Err(error);
         }
         // Reset the age, which differs between runs.
         self.requests.lock().push(WriteRequest { age: Duration::ZERO, ..request });
-        Ok(Written::default())
+        Ok(WriteOutcome::default())
     }
 }
 
@@ -49,12 +49,12 @@ impl Server {
 
     /// Serves HTTP and gRPC on one port, until the test's runtime ends.
     pub(crate) async fn with(options: AdmitOptions) -> Server {
-        Server::for_pages(options, &[]).await
+        Server::with_cors(options, &[]).await
     }
 
     /// Like [`Server::with`], with CORS enabled for `origins`.
     #[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
-    pub(crate) async fn for_pages(options: AdmitOptions, origins: &[&str]) -> Server {
+    pub(crate) async fn with_cors(options: AdmitOptions, origins: &[&str]) -> Server {
         let ingest = Arc::new(MemoryIngest::default());
         let mut state = ReceiveState::new(Tasks::threads(), ingest.clone(), Admission::new(options));
         state.options = ReceiveOptions { body_timeout: Duration::from_secs(2) };

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use oteld::read::leaf_client::{Answer, LeafClient, LeafOptions, ReadState};
+use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
 use oteld::read::prometheus;
 use oteld_env::Env;
 use oteld_query::{LeafContext, LeafRequest, Limits, QueryError, leaf};
@@ -46,7 +46,12 @@ struct Cluster(World);
 
 #[async_trait]
 impl LeafClient for Cluster {
-    async fn ask(&self, tenant: &Tenant, request: LeafRequest, _: LeafOptions) -> Result<Answer, QueryError> {
+    async fn query(
+        &self,
+        tenant: &Tenant,
+        request: LeafRequest,
+        _: LeafOptions,
+    ) -> Result<LeafResponses, QueryError> {
         let budget = ScanBudget::unlimited();
         let context = LeafContext {
             scan: &self.0.rows,
@@ -64,8 +69,8 @@ impl LeafClient for Cluster {
         // As between nodes: over the wire and back.
         let reply = carried(&leaf(&context, &carried(&request))?);
         let memory = QueryMemory::new("query.memory_bytes_max", self.0.limits.memory_bytes_max);
-        let budget = Arc::new(ScanBudget::sharing(u64::MAX, u64::MAX, Arc::new(memory)));
-        Ok(Answer { replies: vec![reply], incomplete, budget, ..Answer::default() })
+        let budget = Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(memory)));
+        Ok(LeafResponses { replies: vec![reply], incomplete, budget, ..LeafResponses::default() })
     }
 }
 
@@ -106,7 +111,7 @@ impl World {
     fn router(&self) -> Router {
         let state = ReadState {
             env: Env::real(),
-            ask: Arc::new(Cluster(self.clone())),
+            leaf_client: Arc::new(Cluster(self.clone())),
             limits: Arc::new(self.limits.clone()),
         };
         oteld::tenancy::with_context(prometheus::router().with_state(state))

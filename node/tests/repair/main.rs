@@ -10,7 +10,7 @@ mod world;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use oteld::peers::COMPLETE_WAIT_MAX;
+use oteld::peers::READ_BARRIER_TIMEOUT;
 use oteld_client::admin::Verdict;
 use oteld_cluster::command::{Applied, Command};
 use oteld_ids::{Epoch, MoveId, Shard};
@@ -23,7 +23,7 @@ async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_b
     cluster.write(5).await;
     let store = cluster.stop_storage(2).await;
     // Write until the rows that the stopped node missed have left its peers' WALs.
-    while cluster.reading(0, "oteld.store.flushes") < 2 || cluster.reading(1, "oteld.store.flushes") < 2 {
+    while cluster.metric(0, "oteld.store.flushes") < 2 || cluster.metric(1, "oteld.store.flushes") < 2 {
         cluster.write(20).await;
         assert!(cluster.written < 20_000, "nothing is flushed");
     }
@@ -31,8 +31,8 @@ async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_b
     cluster.write(5).await;
     // With another node stopped, every quorum needs the restarted node.
     cluster.stop_storage(0).await;
-    wait_until("the counts are exact", async || cluster.counted().await == Some(cluster.written)).await;
-    assert!(cluster.reading(2, "oteld.store.segments_installed") > 0, "it was filled by a snapshot");
+    wait_until("the counts are exact", async || cluster.count_rows().await == Some(cluster.written)).await;
+    assert!(cluster.metric(2, "oteld.store.segments_installed") > 0, "it was filled by a snapshot");
     let others = cluster.stop_storage(1).await;
     cluster.stop_storage(2).await;
     cluster.stop_front().await;
@@ -52,7 +52,8 @@ async fn a_rolled_back_store_is_detected_and_replaced() {
     cluster.write(5).await;
     // Force a quorum without the first node, so that the second replicates the third's WAL up to here.
     cluster.stop_storage(0).await;
-    wait_until("two replicas are in sync", async || cluster.counted().await == Some(cluster.written)).await;
+    wait_until("two replicas are in sync", async || cluster.count_rows().await == Some(cluster.written))
+        .await;
     cluster.start_storage(0).await;
     cluster.stop_storage(2).await;
     std::fs::remove_dir_all(&store).unwrap();
@@ -62,7 +63,7 @@ async fn a_rolled_back_store_is_detected_and_replaced() {
     let says = |text: &str| text.contains("data that was synced is missing");
     wait_until("it says that it lost data", async || says(&cluster.readiness(2).await)).await;
     cluster.write(5).await;
-    wait_until("the others answer", async || cluster.counted().await == Some(cluster.written)).await;
+    wait_until("the others answer", async || cluster.count_rows().await == Some(cluster.written)).await;
     // In production the process restarts automatically.
     cluster.stop_storage(2).await;
     cluster.start_storage(2).await;
@@ -91,7 +92,7 @@ async fn a_store_with_a_corrupt_wal_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_store_is_filled_by_snapshots() {
     let mut cluster = Cluster::start().await;
-    while cluster.reading(0, "oteld.store.flushes") < 2 || cluster.reading(1, "oteld.store.flushes") < 2 {
+    while cluster.metric(0, "oteld.store.flushes") < 2 || cluster.metric(1, "oteld.store.flushes") < 2 {
         cluster.write(20).await;
     }
     let store = cluster.stop_storage(2).await;
@@ -108,7 +109,7 @@ async fn heals(mut cluster: Cluster, store: PathBuf) {
     // With another node stopped, every quorum needs the new store.
     cluster.stop_storage(0).await;
     cluster.write(5).await;
-    wait_until("the counts are exact", async || cluster.counted().await == Some(cluster.written)).await;
+    wait_until("the counts are exact", async || cluster.count_rows().await == Some(cluster.written)).await;
     cluster.stop_storage(2).await;
     assert_eq!(world::stored_rows(&store).await, cluster.written);
     cluster.stop().await;
@@ -138,18 +139,19 @@ async fn a_cancelled_move_leaves_nothing_and_a_finished_one_moves_the_rows() {
         }
         cluster.write(5).await;
         wait_until("the move is over", async || cluster.shards().await[0].epoch == at + 2).await;
-        wait_until("the counts are exact", async || cluster.counted().await == Some(cluster.written)).await;
+        wait_until("the counts are exact", async || cluster.count_rows().await == Some(cluster.written))
+            .await;
     }
     let holders: Vec<String> =
         cluster.shards().await[0].replicas.iter().map(|replica| replica.node.clone()).collect();
     assert_eq!(holders, [old[0].clone(), newcomer.clone()]);
     let leaver = old[1].clone();
     wait_until("the leaver deleted its rows", async || {
-        cluster.reading(index(&leaver), "oteld.store.shards_dropped") > 0
+        cluster.metric(index(&leaver), "oteld.store.shards_dropped") > 0
     })
     .await;
     cluster.write(5).await;
-    wait_until("the counts are exact", async || cluster.counted().await == Some(cluster.written)).await;
+    wait_until("the counts are exact", async || cluster.count_rows().await == Some(cluster.written)).await;
     let mut rows = BTreeMap::new();
     for name in stores.keys() {
         let dir = cluster.stop_storage(index(name)).await;
@@ -163,23 +165,23 @@ async fn a_cancelled_move_leaves_nothing_and_a_finished_one_moves_the_rows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_page_fails_no_query_and_takes_its_replica_out() {
     let mut cluster = Cluster::start().await;
-    while (0..3).any(|index| cluster.reading(index, "oteld.store.flushes") < 1) {
+    while (0..3).any(|index| cluster.metric(index, "oteld.store.flushes") < 1) {
         cluster.write(20).await;
         assert!(cluster.written < 20_000, "nothing is flushed");
     }
-    let index = cluster.first_asked().await;
+    let index = cluster.first_queried().await;
     let store = cluster.stop_storage(index).await;
-    world::damage_a_page(&store);
+    world::corrupt_page(&store);
     cluster.start_storage(index).await;
     // The first query or compaction to read the page detects the corruption. No query may fail.
     wait_until("the damage is found", async || {
-        assert_eq!(cluster.counted().await, Some(cluster.written));
-        cluster.reading(index, "oteld.store.lost") == 1
+        assert_eq!(cluster.count_rows().await, Some(cluster.written));
+        cluster.metric(index, "oteld.store.lost") == 1
     })
     .await;
     assert!(cluster.readiness(index).await.contains("is corrupt"));
     cluster.write(5).await;
-    assert_eq!(cluster.counted().await, Some(cluster.written));
+    assert_eq!(cluster.count_rows().await, Some(cluster.written));
     let status = cluster.status().await;
     assert_eq!(status.verdict, Verdict::Degraded, "{:?}", status.reasons);
     let said = status.reasons.iter().filter(|reason| reason.contains("data that was synced is missing"));
@@ -199,9 +201,9 @@ async fn a_full_disk_makes_no_query_wait_and_no_answer_partial() {
         for _ in 0..5 {
             cluster.write(1).await;
             let asked = Instant::now();
-            assert_eq!(cluster.counted().await, Some(cluster.written));
+            assert_eq!(cluster.count_rows().await, Some(cluster.written));
             // The query must not wait for the read-only replica.
-            assert!(asked.elapsed() < COMPLETE_WAIT_MAX, "{:?}", asked.elapsed());
+            assert!(asked.elapsed() < READ_BARRIER_TIMEOUT, "{:?}", asked.elapsed());
         }
         cluster.stop_storage(index).await;
         cluster.min_free_bytes[index] = 0;
@@ -222,7 +224,7 @@ async fn a_cluster_is_not_healthy_while_a_node_that_came_back_lacks_rows() {
         // Poll the restarted node, where a premature healthy status would appear first.
         let is_healthy = async || cluster.status_at(2).await.verdict == Verdict::Healthy;
         wait_until_at_once("the cluster is healthy", is_healthy).await;
-        let rows = cluster.reading(2, "oteld.store.rows");
+        let rows = cluster.metric(2, "oteld.store.rows");
         assert!(rows >= cluster.written, "healthy with {rows} of {} rows", cluster.written);
     }
     cluster.stop().await;
@@ -241,14 +243,14 @@ async fn another_body_that_a_replica_took_while_it_lacked_the_first_is_stored_be
     cluster.start_storage_unready(2).await;
     wait_until("the one that missed the first has the second", async || {
         assert_eq!(cluster.write_once_under("key", "second").await, 503, "one replica is not a majority");
-        cluster.reading(2, "oteld.store.wal_groups") > 0
+        cluster.metric(2, "oteld.store.wal_groups") > 0
     })
     .await;
     cluster.start_storage(0).await;
-    wait_until("both are read", async || cluster.counted().await == Some(2)).await;
+    wait_until("both are read", async || cluster.count_rows().await == Some(2)).await;
     assert_eq!(cluster.write_under("key", "second").await, 200, "a retry of what is stored");
     assert_eq!(cluster.write_under("key", "first").await, 200);
     assert_eq!(cluster.write_under("key", "third").await, 409);
-    assert_eq!(cluster.counted().await, Some(2));
+    assert_eq!(cluster.count_rows().await, Some(2));
     cluster.stop().await;
 }

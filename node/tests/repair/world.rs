@@ -18,7 +18,7 @@ use oteld_proto::meta::ProposeRequest;
 use oteld_proto::meta::meta_client::MetaClient;
 use oteld_proto::meta::propose_reply::Outcome;
 use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{LogChoice, Order, Scan, ScanBudget, ScanScope};
+use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanScope};
 use oteld_store::{Store, StoreOptions};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -29,7 +29,7 @@ const SHARDS: u32 = 4;
 const ROWS_PER_REQUEST: u64 = 10;
 /// Event time of the first row: 2026-01-01T00:00:00Z.
 const T0: u64 = 1_767_225_600_000_000_000;
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
@@ -68,7 +68,7 @@ impl Cluster {
         }
         let front = Node::start(Env::real(), cluster.config(3)).await.unwrap();
         for node in cluster.storage.iter().flatten().chain([&front]) {
-            timeout(PATIENCE, node.ready()).await.unwrap();
+            timeout(TIMEOUT, node.ready()).await.unwrap();
         }
         cluster.front = Some(front);
         cluster
@@ -119,7 +119,7 @@ impl Cluster {
 
     pub(crate) async fn start_storage(&mut self, index: usize) {
         self.start_storage_unready(index).await;
-        timeout(PATIENCE, self.storage[index].as_ref().unwrap().ready()).await.unwrap();
+        timeout(TIMEOUT, self.storage[index].as_ref().unwrap().ready()).await.unwrap();
     }
 
     pub(crate) async fn start_storage_unready(&mut self, index: usize) {
@@ -154,7 +154,7 @@ impl Cluster {
                 "resource": { "attributes": [attribute("service.name", "shop"), attribute("host.name", &host)] },
                 "scopeLogs": [{ "logRecords": records }],
             }] });
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             loop {
                 let sent = self.client.post(format!("http://{address}/v1/logs")).json(&request).send().await;
                 let said = match sent {
@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Sends one log record with an idempotency key, retrying on 503. Returns the HTTP status.
     pub(crate) async fn write_under(&self, key: &str, body: &str) -> u16 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = self.write_once_under(key, body).await;
             if status != 503 || Instant::now() > deadline {
@@ -197,7 +197,7 @@ impl Cluster {
 
     /// Counts the rows with a LogQL query; `None` if it fails or is partial. A line filter forces pages to be
     /// read, since a plain count needs only segment metadata.
-    pub(crate) async fn counted(&self) -> Option<u64> {
+    pub(crate) async fn count_rows(&self) -> Option<u64> {
         let address = self.front.as_ref().unwrap().addresses().query.unwrap();
         let time = (T0 / 1_000_000_000 + 3600).to_string();
         let query = r#"sum(count_over_time({service_name="shop"} != "not there" [2h]))"#;
@@ -213,7 +213,7 @@ impl Cluster {
 
     /// Every shard, as the admin API shows it.
     pub(crate) async fn shards(&self) -> Vec<ShardStatus> {
-        self.ask(self.front.as_ref().unwrap(), SHARDS_PATH).await
+        self.get_json(self.front.as_ref().unwrap(), SHARDS_PATH).await
     }
 
     /// Whether the admin API calls the cluster healthy.
@@ -223,7 +223,7 @@ impl Cluster {
 
     /// Returns each storage node's id and current replica id, by node name.
     pub(crate) async fn stores(&self) -> BTreeMap<String, (NodeId, ReplicaId)> {
-        let nodes: Vec<NodeStatus> = self.ask(self.front.as_ref().unwrap(), NODES_PATH).await;
+        let nodes: Vec<NodeStatus> = self.get_json(self.front.as_ref().unwrap(), NODES_PATH).await;
         let store = |node: NodeStatus| {
             let replica = u128::from_str_radix(&node.replica?, 16).unwrap();
             Some((node.name, (NodeId(node.id), ReplicaId(replica))))
@@ -234,7 +234,7 @@ impl Cluster {
     /// Commits a command, through whichever storage node leads the meta group.
     pub(crate) async fn propose(&self, command: Command) -> Result<Applied, Rejected> {
         let packed = rmp_serde::to_vec_named(&command).unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for port in &self.ports[..3] {
                 let endpoint = tonic::transport::Endpoint::from_shared(format!("http://127.0.0.1:{port}"));
@@ -253,24 +253,24 @@ impl Cluster {
         }
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(&self, node: &Node, path: &str) -> T {
+    async fn get_json<T: serde::de::DeserializeOwned>(&self, node: &Node, path: &str) -> T {
         let address = node.addresses().query.unwrap();
         self.client.get(format!("http://{address}{path}")).send().await.unwrap().json().await.unwrap()
     }
 
     /// Fetches the cluster status from the front.
     pub(crate) async fn status(&self) -> ClusterStatus {
-        self.ask(self.front.as_ref().unwrap(), CLUSTER_STATUS_PATH).await
+        self.get_json(self.front.as_ref().unwrap(), CLUSTER_STATUS_PATH).await
     }
 
     /// Fetches the cluster status from storage node `index`.
     pub(crate) async fn status_at(&self, index: usize) -> ClusterStatus {
-        self.ask(self.storage[index].as_ref().unwrap(), CLUSTER_STATUS_PATH).await
+        self.get_json(self.storage[index].as_ref().unwrap(), CLUSTER_STATUS_PATH).await
     }
 
     /// Returns the index of the node that a front queries first for shard 0.
-    pub(crate) async fn first_asked(&self) -> usize {
-        let shards: Vec<ShardStatus> = self.ask(self.front.as_ref().unwrap(), SHARDS_PATH).await;
+    pub(crate) async fn first_queried(&self) -> usize {
+        let shards: Vec<ShardStatus> = self.get_json(self.front.as_ref().unwrap(), SHARDS_PATH).await;
         let name = &shards[0].replicas[0].node;
         (0..3).find(|index| self.config(*index).node.name == *name).unwrap()
     }
@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     /// Returns a storage node's metric `name`, summed over all labels.
-    pub(crate) fn reading(&self, index: usize, name: &str) -> u64 {
+    pub(crate) fn metric(&self, index: usize, name: &str) -> u64 {
         let readings = self.storage[index].as_ref().unwrap().metrics().read();
         readings.iter().filter(|reading| reading.name == name).map(|reading| reading.value as u64).sum()
     }
@@ -318,7 +318,7 @@ pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> 
             &scope,
             &ScanBudget::unlimited(),
             Order::OldestFirst,
-            &mut LogChoice::streams(&mut |_| true),
+            &mut LogFilter::streams(&mut |_| true),
             &mut count,
         )
         .unwrap();
@@ -327,7 +327,7 @@ pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> 
 }
 
 /// Corrupts four bytes in the first page of the largest segment in a stopped node's store.
-pub(crate) fn damage_a_page(store: &Path) {
+pub(crate) fn corrupt_page(store: &Path) {
     let segments = std::fs::read_dir(store.join("segments")).unwrap().map(|entry| entry.unwrap().path());
     let size = |path: &PathBuf| std::fs::metadata(path).unwrap().len();
     let largest = segments.max_by_key(size).unwrap();
@@ -361,7 +361,7 @@ pub(crate) async fn wait_until_at_once(what: &str, is_so: impl AsyncFn() -> bool
 }
 
 async fn wait(what: &str, pause: Duration, is_so: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_so().await {
         assert!(Instant::now() < deadline, "waited too long until {what}");
         sleep(pause).await;

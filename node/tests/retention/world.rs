@@ -9,7 +9,7 @@ use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfi
 use oteld::server::Node;
 use oteld_env::{Clock, Env};
 use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{LogChoice, Order, Scan, ScanBudget, ScanScope};
+use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanScope};
 use oteld_store::{Store, StoreOptions};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 const SHARDS: u32 = 4;
 const STORAGE_NODES: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
@@ -62,7 +62,7 @@ impl Cluster {
         }
         self.front = Some(Node::start(Env::real(), self.config(STORAGE_NODES)).await.unwrap());
         for node in self.storage.iter().chain(&self.front) {
-            timeout(PATIENCE, node.ready()).await.unwrap();
+            timeout(TIMEOUT, node.ready()).await.unwrap();
         }
     }
 
@@ -199,7 +199,7 @@ async fn stored_lines(config: &Config) -> Vec<String> {
         &scope,
         &ScanBudget::unlimited(),
         Order::OldestFirst,
-        &mut LogChoice::streams(&mut |_| true),
+        &mut LogFilter::streams(&mut |_| true),
         &mut take,
     )
     .unwrap();
@@ -209,7 +209,7 @@ async fn stored_lines(config: &Config) -> Vec<String> {
 
 /// Polls the closure until it returns `Some`. Panics on timeout, mentioning `what`.
 pub(crate) async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(answer) = ask().await {
             return answer;

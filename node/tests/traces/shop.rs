@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
-use oteld::read::leaf_client::{Answer, LeafClient, LeafOptions, ReadState};
+use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
 use oteld_env::Env;
 use oteld_query::{LeafContext, LeafRequest, Limits, QueryError};
 use oteld_store::model::{
@@ -34,7 +34,12 @@ struct Leaves {
 
 #[async_trait]
 impl LeafClient for Leaves {
-    async fn ask(&self, tenant: &Tenant, request: LeafRequest, _: LeafOptions) -> Result<Answer, QueryError> {
+    async fn query(
+        &self,
+        tenant: &Tenant,
+        request: LeafRequest,
+        _: LeafOptions,
+    ) -> Result<LeafResponses, QueryError> {
         // Requests and replies travel as the cluster sends them.
         let request: LeafRequest = rmp_serde::from_slice(&rmp_serde::to_vec(&request).unwrap()).unwrap();
         let budget = ScanBudget::unlimited();
@@ -51,7 +56,13 @@ impl LeafClient for Leaves {
         };
         let replies = vec![reply(0)?, reply(1)?];
         let incomplete = self.incomplete.clone();
-        Ok(Answer { replies, incomplete, rows_scanned: 4, bytes_scanned: 1234, ..Answer::default() })
+        Ok(LeafResponses {
+            replies,
+            incomplete,
+            rows_scanned: 4,
+            bytes_scanned: 1234,
+            ..LeafResponses::default()
+        })
     }
 }
 
@@ -86,7 +97,7 @@ impl Api {
     pub(crate) async fn get_with(&self, uri: &str, headers: &[(&str, &str)]) -> Reply {
         let state = ReadState {
             env: Env::real(),
-            ask: Arc::new(Leaves { rows: shop(), incomplete: self.incomplete.clone() }),
+            leaf_client: Arc::new(Leaves { rows: shop(), incomplete: self.incomplete.clone() }),
             limits: Arc::new(Limits::default()),
         };
         let mut request = Request::get(uri);

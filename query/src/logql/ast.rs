@@ -230,7 +230,7 @@ impl RangeOp {
 
     /// Returns whether the operation is additive: its value over two sets of rows is the sum of its values
     /// over each.
-    pub fn adds(self) -> bool {
+    pub fn is_additive(self) -> bool {
         matches!(self, RangeOp::Count | RangeOp::Rate | RangeOp::Bytes | RangeOp::BytesRate | RangeOp::Sum)
     }
 }

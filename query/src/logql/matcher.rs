@@ -28,12 +28,12 @@ impl CompiledMatcher {
     }
 
     /// Returns the required value if this is an equality matcher.
-    pub(super) fn only(&self) -> Option<&str> {
+    pub(super) fn exact_value(&self) -> Option<&str> {
         (self.op == MatchOp::Equal).then_some(&self.value)
     }
 
     /// Returns whether a label value satisfies the matcher.
-    pub(super) fn takes(&self, value: &str) -> bool {
+    pub(super) fn matches(&self, value: &str) -> bool {
         let fits = self.regex.as_ref().map_or_else(|| self.value == value, |regex| regex.is_match(value));
         fits == matches!(self.op, MatchOp::Equal | MatchOp::Regex)
     }
@@ -49,7 +49,7 @@ impl CompiledSelector {
     }
 
     /// Returns whether the stream labels satisfy all matchers.
-    pub(super) fn takes(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|matcher| matcher.takes(labels.get(&matcher.name).map_or("", String::as_str)))
+    pub(super) fn matches(&self, labels: &Labels) -> bool {
+        self.0.iter().all(|matcher| matcher.matches(labels.get(&matcher.name).map_or("", String::as_str)))
     }
 }

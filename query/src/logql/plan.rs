@@ -157,7 +157,7 @@ fn lower(expression: MetricExpr, sum: Option<&Grouping>, ranges: &mut Vec<RangeA
             Node::LabelReplace { rule, of: Box::new(lower(*of, None, ranges)) }
         }
         MetricExpr::Range(mut range) => {
-            if let (true, Some(grouping), None) = (range.op.adds(), sum, &range.grouping) {
+            if let (true, Some(grouping), None) = (range.op.is_additive(), sum, &range.grouping) {
                 range.grouping = Some(grouping.clone());
             }
             ranges.push(range);

@@ -83,7 +83,7 @@ impl Steps {
 
     /// Like [`Steps::containing`], but also returns the time range around `time_unix_nano` that maps to the
     /// same steps.
-    pub fn holding_around(
+    pub fn containing_with_bounds(
         self,
         time_unix_nano: u64,
         range_nanos: u64,
@@ -104,13 +104,13 @@ impl Steps {
                 last = last.min((before + 1).max(0) * step - shift);
             }
         }
-        let holding = self.holding(time_unix_nano, range_nanos, offset_nanos);
+        let holding = self.containing(time_unix_nano, range_nanos, offset_nanos);
         // Both bounds fit in a `u64`: they start at its limits and only move towards the timestamp.
         (holding, first as u64..=last as u64)
     }
 
     /// Returns the indexes of the steps whose window contains the timestamp. The range may be empty.
-    pub fn holding(self, time_unix_nano: u64, range_nanos: u64, offset_nanos: i64) -> Range<u32> {
+    pub fn containing(self, time_unix_nano: u64, range_nanos: u64, offset_nanos: i64) -> Range<u32> {
         let step = i128::from(self.step_nanos.max(1));
         // The window at t contains the timestamp if first <= t < first + range.
         let first = i128::from(time_unix_nano) + i128::from(offset_nanos) - i128::from(self.start_unix_nano);

@@ -107,9 +107,9 @@ impl StreamView {
     }
 
     /// Drops structured metadata that cannot contribute to a label in `wanted`. `None` keeps everything.
-    pub(super) fn only(mut self, wanted: Option<&BTreeSet<String>>) -> Self {
+    pub(super) fn project(mut self, wanted: Option<&BTreeSet<String>>) -> Self {
         if let Some(wanted) = wanted {
-            self.metadata.retain(|(name, _)| may_name(name, wanted));
+            self.metadata.retain(|(name, _)| may_affect(name, wanted));
         }
         self
     }
@@ -133,7 +133,7 @@ impl StreamView {
 }
 
 /// Returns whether attribute `key` can affect a label in `wanted`, directly or through `detected_level`.
-pub(super) fn may_name(key: &str, wanted: &BTreeSet<String>) -> bool {
+pub(super) fn may_affect(key: &str, wanted: &BTreeSet<String>) -> bool {
     may_become(key, wanted)
         || wanted.contains(LEVEL) && level::FIELDS.into_iter().any(|name| name.starts_with(&*label_name(key)))
 }
@@ -153,7 +153,7 @@ pub(super) fn follow_from_severity(names: &BTreeSet<String>) -> bool {
 
 /// Returns whether all `names` are labels that every stream has, which therefore never come from structured
 /// metadata.
-pub(super) fn are_of_stream(names: &BTreeSet<String>) -> bool {
+pub(super) fn are_stream_labels(names: &BTreeSet<String>) -> bool {
     names.iter().all(|name| name == SERVICE_NAME)
 }
 

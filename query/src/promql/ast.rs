@@ -86,11 +86,11 @@ pub(crate) struct InfoLabels {
     /// Names of the labels to add; empty means all.
     pub(crate) names: Vec<String>,
     /// Whether series without a matching info series are dropped.
-    pub(crate) demanded: bool,
+    pub(crate) required: bool,
 }
 
 impl InfoLabels {
-    pub(crate) fn take(&self, name: &str) -> bool {
+    pub(crate) fn includes(&self, name: &str) -> bool {
         name != super::labels::METRIC_NAME && (self.names.is_empty() || self.names.iter().any(|n| n == name))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use oteld_store::model::{Exemplar, Metric, Point, PointValue};
-use oteld_store::scan::{Exemplars, OfMetrics};
+use oteld_store::scan::{Exemplars, MetricSelector};
 use serde::{Deserialize, Serialize};
 
 use super::LeafReply;
@@ -50,9 +50,9 @@ pub(crate) fn leaf(
         &scope(context, start_ms, end_ms),
         context.budget,
         Exemplars::Read,
-        &mut OfMetrics(|metric: &Metric| {
+        &mut MetricSelector(|metric: &Metric| {
             let Some(names) = Names::of(metric) else { return false };
-            selectors.iter().any(|matchers| names.all().iter().any(|name| matchers.take_name(name)))
+            selectors.iter().any(|matchers| names.all().iter().any(|name| matchers.matches_name(name)))
         }),
         &mut |found| {
             let names = Names::of(&found.series.metric).expect("a selected series has a name");
@@ -67,7 +67,7 @@ pub(crate) fn leaf(
                         continue;
                     }
                     let mut views = bases.iter().map(|base| names.labels(base, part)).zip(&selectors);
-                    if let Some((labels, _)) = views.find(|(labels, matchers)| matchers.take(labels)) {
+                    if let Some((labels, _)) = views.find(|(labels, matchers)| matchers.matches(labels)) {
                         let exemplar = PromExemplar { labels: exemplar_labels(exemplar), value, time_ms };
                         all.entry(labels).or_default().push(exemplar);
                         count += 1;

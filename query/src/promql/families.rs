@@ -7,7 +7,7 @@ use oteld_store::model::{Metric, MetricKind};
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
-use super::translate::is_of_prometheus;
+use super::translate::is_untyped_prometheus;
 
 /// Caches the result of name matching per metric, because many series share a few metrics.
 pub(crate) struct Families<'a> {
@@ -38,7 +38,7 @@ impl<'a> Families<'a> {
         let address = Arc::as_ptr(metric) as usize;
         if !self.by_address.contains_key(&address) {
             let matchers = self.matchers;
-            let key = (metric.name.clone(), metric.unit.clone(), metric.kind, is_of_prometheus(metric));
+            let key = (metric.name.clone(), metric.unit.clone(), metric.kind, is_untyped_prometheus(metric));
             let family = self.known.entry(key).or_insert_with(|| Family::new(metric, matchers)).clone();
             self.by_address.insert(address, (metric.clone(), family));
         }
@@ -49,11 +49,11 @@ impl<'a> Families<'a> {
 impl Family {
     fn new(metric: &Metric, matchers: &Matchers) -> Self {
         let names = Names::of(metric);
-        let asks_for_buckets = names.as_ref().is_some_and(|names| names.asks_for_buckets(matchers));
+        let asks_for_buckets = names.as_ref().is_some_and(|names| names.selects_classic_buckets(matchers));
         let without_buckets =
             names.as_ref().filter(|_| asks_for_buckets).map(|names| names.family.as_str().into());
         let is_taken =
-            |names: &Names| asks_for_buckets || names.all().iter().any(|name| matchers.take_name(name));
+            |names: &Names| asks_for_buckets || names.all().iter().any(|name| matchers.matches_name(name));
         let names = names.filter(is_taken).map(Arc::new);
         let name = names.iter().map(|names| (METRIC_NAME, names.family.as_str())).collect();
         Family { names, name: Arc::new(name), without_buckets }

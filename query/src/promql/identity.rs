@@ -42,14 +42,14 @@ const RESTART_LABEL_PREFIXES: [&str; 8] = [
 
 /// Adds distinguishing labels to colliding series. All selectors of a query are handled together so that
 /// vector matching between them still works. `sources` holds the series' resource and scope labels.
-pub(crate) fn keep_apart(
+pub(crate) fn disambiguate(
     selectors: &[Selector],
     selected: &mut [Vec<LeafSeries>],
     sources: &[Labels],
 ) -> Result<(), QueryError> {
-    let mut telling = Telling::default();
+    let mut telling = Disambiguator::default();
     for series in selected.iter() {
-        for rivals in rivals(series, sources) {
+        for rivals in collisions(series, sources) {
             telling.learn(&rivals, sources);
         }
     }
@@ -61,12 +61,12 @@ pub(crate) fn keep_apart(
             telling.label(one, sources);
         }
         let alike: BTreeSet<Labels> =
-            rivals(series, sources).iter().map(|rivals| rivals[0].labels.clone()).collect();
+            collisions(series, sources).iter().map(|rivals| rivals[0].labels.clone()).collect();
         for one in series.iter_mut().filter(|one| alike.contains(&one.labels)) {
             one.labels.set(STREAM_ID, &stream_id(one.stream));
         }
         let matchers = Matchers::new(&selector.matchers)?;
-        series.retain(|one| one.labels.get(METRIC_NAME) == TARGET_INFO || matchers.take(&one.labels));
+        series.retain(|one| one.labels.get(METRIC_NAME) == TARGET_INFO || matchers.matches(&one.labels));
     }
     Ok(())
 }
@@ -77,16 +77,16 @@ pub(crate) fn stream_id(stream: u64) -> String {
 }
 
 /// Returns the groups of streams that have equal labels but cannot be merged into one series.
-fn rivals<'a>(series: &'a [LeafSeries], sources: &[Labels]) -> Vec<Vec<&'a LeafSeries>> {
+fn collisions<'a>(series: &'a [LeafSeries], sources: &[Labels]) -> Vec<Vec<&'a LeafSeries>> {
     let mut by_labels: HashMap<&Labels, Vec<&LeafSeries>> = HashMap::with_capacity(series.len());
     for one in series {
         by_labels.entry(&one.labels).or_default().push(one);
     }
-    by_labels.into_values().filter(|alike| !are_one(alike, sources)).collect()
+    by_labels.into_values().filter(|alike| !form_one_series(alike, sources)).collect()
 }
 
 /// Returns whether streams with equal labels succeed each other in time and can be merged into one series.
-fn are_one(alike: &[&LeafSeries], sources: &[Labels]) -> bool {
+fn form_one_series(alike: &[&LeafSeries], sources: &[Labels]) -> bool {
     if alike.iter().all(|one| one.stream == alike[0].stream) {
         return true;
     }
@@ -103,12 +103,12 @@ fn are_one(alike: &[&LeafSeries], sources: &[Labels]) -> bool {
     spans.windows(2).all(|pair| {
         let (_, last, before) = pair[0];
         let (first, _, after) = pair[1];
-        last < first && before != after && goes_on(labels, &sources[before], &sources[after])
+        last < first && before != after && is_successor(labels, &sources[before], &sources[after])
     })
 }
 
 /// Returns whether the resource `after` could be a restart or redeployment of the resource `before`.
-fn goes_on(labels: &Labels, before: &Labels, after: &Labels) -> bool {
+fn is_successor(labels: &Labels, before: &Labels, after: &Labels) -> bool {
     if before.get(SCOPE_NAME) != after.get(SCOPE_NAME) {
         return false;
     }
@@ -127,7 +127,7 @@ fn goes_on(labels: &Labels, before: &Labels, after: &Labels) -> bool {
 
 /// The names of the labels to add to distinguish colliding streams, per target and per metric.
 #[derive(Default)]
-struct Telling {
+struct Disambiguator {
     any: bool,
     /// Resource labels to add, per `job` and `instance`. They go on all metrics of the target so that vector
     /// matching still works.
@@ -136,19 +136,19 @@ struct Telling {
     of_metrics: HashMap<Labels, BTreeSet<String>>,
     /// Caches the labels chosen for each set of colliding sources, since the same sources collide in every
     /// metric.
-    known: HashMap<BTreeSet<u32>, Vec<String>>,
+    cache: HashMap<BTreeSet<u32>, Vec<String>>,
 }
 
-impl Telling {
+impl Disambiguator {
     fn learn(&mut self, rivals: &[&LeafSeries], sources: &[Labels]) {
         self.any = true;
         let labels = &rivals[0].labels;
         let met: BTreeSet<u32> = rivals.iter().map(|one| one.source).collect();
         let choose = || {
             let met: Vec<&Labels> = met.iter().map(|source| &sources[*source as usize]).collect();
-            telling_names(&met)
+            distinguishing_labels(&met)
         };
-        for name in self.known.entry(met.clone()).or_insert_with(choose) {
+        for name in self.cache.entry(met.clone()).or_insert_with(choose) {
             let (of, key) = if name.starts_with("otel_scope_") {
                 (&mut self.of_metrics, metric_of(labels))
             } else {
@@ -182,7 +182,7 @@ fn metric_of(labels: &Labels) -> Labels {
 
 /// Finds a small set of labels that distinguishes all `sources`. Greedily picks the label that separates the
 /// most sources, breaking ties by `PREFERRED_LABELS`.
-fn telling_names(sources: &[&Labels]) -> Vec<String> {
+fn distinguishing_labels(sources: &[&Labels]) -> Vec<String> {
     let rank = |name: &str| {
         PREFERRED_LABELS.iter().position(|known| *known == name).unwrap_or(PREFERRED_LABELS.len())
     };
@@ -229,15 +229,15 @@ mod tests {
             source(&[("k8s_pod_name", "b"), ("k8s_pod_uid", "2"), ("zone", "x")]),
             source(&[("k8s_pod_name", "c"), ("k8s_pod_uid", "3"), ("zone", "y")]),
         ];
-        assert_eq!(telling_names(&pods.iter().collect::<Vec<_>>()), ["k8s_pod_name"]);
+        assert_eq!(distinguishing_labels(&pods.iter().collect::<Vec<_>>()), ["k8s_pod_name"]);
         let square = [
             source(&[("a", "1"), ("b", "1")]),
             source(&[("a", "1"), ("b", "2")]),
             source(&[("a", "2"), ("b", "1")]),
             source(&[("a", "2"), ("b", "2")]),
         ];
-        assert_eq!(telling_names(&square.iter().collect::<Vec<_>>()), ["a", "b"]);
-        assert!(telling_names(&[&pods[0]]).is_empty());
+        assert_eq!(distinguishing_labels(&square.iter().collect::<Vec<_>>()), ["a", "b"]);
+        assert!(distinguishing_labels(&[&pods[0]]).is_empty());
     }
 
     #[test]
@@ -252,9 +252,13 @@ mod tests {
             (&labels, [(SCOPE_NAME, "a"), (SCOPE_NAME, "b")], false),
         ];
         for (labels, [before, after], same) in cases {
-            assert_eq!(goes_on(labels, &source(&[before]), &source(&[after])), same, "{before:?} {after:?}");
+            assert_eq!(
+                is_successor(labels, &source(&[before]), &source(&[after])),
+                same,
+                "{before:?} {after:?}"
+            );
         }
         let named = |room| source(&[("service_instance_id", "i"), ("room", room)]);
-        assert!(goes_on(&labels, &named("1"), &named("2")));
+        assert!(is_successor(&labels, &named("1"), &named("2")));
     }
 }

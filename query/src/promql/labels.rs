@@ -17,7 +17,7 @@ pub struct Labels(Vec<(Arc<str>, Arc<str>)>);
 
 impl Labels {
     /// Builds labels from pairs that are already sorted by name and have unique names.
-    pub(crate) fn of_sorted(pairs: impl Iterator<Item = (Arc<str>, Arc<str>)>) -> Self {
+    pub(crate) fn from_sorted(pairs: impl Iterator<Item = (Arc<str>, Arc<str>)>) -> Self {
         let labels = Labels(pairs.filter(|(_, value)| !value.is_empty()).collect());
         debug_assert!(labels.0.is_sorted_by(|a, b| a.0 < b.0), "labels are in order");
         labels
@@ -114,23 +114,23 @@ pub struct Matcher {
 
 /// The compiled matchers of a selector. A series must satisfy all of them.
 #[derive(Debug)]
-pub struct Matchers(Vec<(String, Condition)>);
+pub struct Matchers(Vec<(String, LabelPredicate)>);
 
 #[derive(Debug)]
-pub(crate) enum Condition {
+pub(crate) enum LabelPredicate {
     Equal(String),
     NotEqual(String),
     Regex(Regex),
     NotRegex(Regex),
 }
 
-impl Condition {
-    pub(crate) fn holds(&self, value: &str) -> bool {
+impl LabelPredicate {
+    pub(crate) fn matches(&self, value: &str) -> bool {
         match self {
-            Condition::Equal(text) => text == value,
-            Condition::NotEqual(text) => text != value,
-            Condition::Regex(regex) => regex.is_match(value),
-            Condition::NotRegex(regex) => !regex.is_match(value),
+            LabelPredicate::Equal(text) => text == value,
+            LabelPredicate::NotEqual(text) => text != value,
+            LabelPredicate::Regex(regex) => regex.is_match(value),
+            LabelPredicate::NotRegex(regex) => !regex.is_match(value),
         }
     }
 }
@@ -145,10 +145,10 @@ impl Matchers {
     pub fn new(matchers: &[Matcher]) -> Result<Self, QueryError> {
         let compiled = matchers.iter().map(|matcher| {
             let condition = match matcher.op {
-                MatchOp::Equal => Condition::Equal(matcher.value.clone()),
-                MatchOp::NotEqual => Condition::NotEqual(matcher.value.clone()),
-                MatchOp::Regex => Condition::Regex(compile(&matcher.value)?),
-                MatchOp::NotRegex => Condition::NotRegex(compile(&matcher.value)?),
+                MatchOp::Equal => LabelPredicate::Equal(matcher.value.clone()),
+                MatchOp::NotEqual => LabelPredicate::NotEqual(matcher.value.clone()),
+                MatchOp::Regex => LabelPredicate::Regex(compile(&matcher.value)?),
+                MatchOp::NotRegex => LabelPredicate::NotRegex(compile(&matcher.value)?),
             };
             Ok((matcher.name.clone(), condition))
         });
@@ -156,44 +156,44 @@ impl Matchers {
     }
 
     /// Returns whether `metric_name` satisfies all `__name__` matchers.
-    pub fn take_name(&self, metric_name: &str) -> bool {
-        self.0.iter().filter(|(name, _)| name == METRIC_NAME).all(|(_, c)| c.holds(metric_name))
+    pub fn matches_name(&self, metric_name: &str) -> bool {
+        self.0.iter().filter(|(name, _)| name == METRIC_NAME).all(|(_, c)| c.matches(metric_name))
     }
 
     /// Returns whether `labels` match, ignoring matchers on the labels in `open`, whose values are not yet
     /// known.
-    pub fn take_open(&self, labels: &Labels, open: &[&str]) -> bool {
+    pub fn matches_ignoring(&self, labels: &Labels, open: &[&str]) -> bool {
         self.0
             .iter()
             .filter(|(name, _)| !open.contains(&name.as_str()))
-            .all(|(name, condition)| condition.holds(labels.get(name)))
+            .all(|(name, condition)| condition.matches(labels.get(name)))
     }
 
-    pub fn take(&self, labels: &Labels) -> bool {
-        self.take_open(labels, &[])
+    pub fn matches(&self, labels: &Labels) -> bool {
+        self.matches_ignoring(labels, &[])
     }
 
     /// Returns whether `labels` match, considering only matchers on the labels in `names`.
-    pub fn take_only(&self, labels: &Labels, names: &[&str]) -> bool {
+    pub fn matches_on(&self, labels: &Labels, names: &[&str]) -> bool {
         let asked = self.0.iter().filter(|(name, _)| names.contains(&name.as_str()));
-        asked.into_iter().all(|(name, condition)| condition.holds(labels.get(name)))
+        asked.into_iter().all(|(name, condition)| condition.matches(labels.get(name)))
     }
 
     /// Returns the labels that a series must have in order to match, excluding `__name__`, `le` and
     /// `quantile`.
-    pub fn demanded(&self) -> impl Iterator<Item = &str> {
+    pub fn required_labels(&self) -> impl Iterator<Item = &str> {
         let own = |name: &str| name != METRIC_NAME && !super::samples::PART_LABELS.contains(&name);
-        let refuse_none = self.0.iter().filter(move |(name, condition)| own(name) && !condition.holds(""));
+        let refuse_none = self.0.iter().filter(move |(name, condition)| own(name) && !condition.matches(""));
         refuse_none.map(|(name, _)| name.as_str())
     }
 
     /// Returns the matchers as (label name, predicate) pairs.
-    pub(crate) fn conditions(&self) -> &[(String, Condition)] {
+    pub(crate) fn predicates(&self) -> &[(String, LabelPredicate)] {
         &self.0
     }
 
     /// Returns whether any matcher applies to `label`.
-    pub fn look_at(&self, label: &str) -> bool {
+    pub fn references(&self, label: &str) -> bool {
         self.0.iter().any(|(name, _)| name == label)
     }
 }
@@ -209,11 +209,11 @@ mod tests {
     #[test]
     fn a_missing_label_is_empty_to_every_matcher() {
         let none = Labels::default();
-        assert!(matcher(MatchOp::Equal, "").take(&none));
-        assert!(matcher(MatchOp::NotEqual, "x").take(&none));
-        assert!(matcher(MatchOp::Regex, "^(?:.*)$").take(&none));
-        assert!(!matcher(MatchOp::Regex, "^(?:.+)$").take(&none));
-        assert!(matcher(MatchOp::NotRegex, "^(?:.+)$").take(&none));
+        assert!(matcher(MatchOp::Equal, "").matches(&none));
+        assert!(matcher(MatchOp::NotEqual, "x").matches(&none));
+        assert!(matcher(MatchOp::Regex, "^(?:.*)$").matches(&none));
+        assert!(!matcher(MatchOp::Regex, "^(?:.+)$").matches(&none));
+        assert!(matcher(MatchOp::NotRegex, "^(?:.+)$").matches(&none));
     }
 
     #[test]

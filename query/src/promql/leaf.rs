@@ -14,7 +14,7 @@ use super::families::{Families, Family};
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::merge::{Samples, accumulate};
 use super::native::NativeHistogram;
-use super::push_down::{StepValues, Stepper};
+use super::push_down::{StepEvaluator, StepValues};
 use super::series_labels::{LabelReader, SeriesLabels, stream_of};
 use super::translate::{TARGET_INFO, source_labels};
 use super::{LeafReply, LeafRequest, LeafSeries, Selector, exemplars, metadata, samples, target_info};
@@ -27,7 +27,7 @@ use crate::{LeafContext, QueryError, QueryErrorKind};
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
     match request {
         LeafRequest::Samples(selectors) => {
-            let mut used = Used::default();
+            let mut used = Usage::default();
             let mut warnings = BTreeSet::new();
             let mut sources = Sources::default();
             let (mut selected, mut stepped) = (Vec::new(), Vec::new());
@@ -49,18 +49,18 @@ pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafRepl
 
 /// Running totals of series and samples across all selectors of a request, for enforcing limits.
 #[derive(Default)]
-struct Used {
+struct Usage {
     series: usize,
     samples: usize,
 }
 
-impl Used {
+impl Usage {
     fn add(&mut self, context: &LeafContext<'_>, series: &LeafSeries) -> Result<(), QueryError> {
         self.series += 1;
         let buckets = |histogram: &Arc<NativeHistogram>| histogram.positive.len() + histogram.negative.len();
         let buckets: usize = series.histograms.iter().flatten().map(buckets).sum();
         self.samples += series.times.len() + buckets;
-        context.budget.hold(size_of::<LeafSeries>() + 16 * (series.times.len() + buckets))?;
+        context.budget.reserve(size_of::<LeafSeries>() + 16 * (series.times.len() + buckets))?;
         check_limit("series", self.series, context.limits.series_max)?;
         check_limit("samples", self.samples, context.limits.samples_max)
     }
@@ -91,21 +91,21 @@ type Source = (Arc<Resource>, Arc<Scope>, u32);
 #[derive(Default)]
 struct Sources {
     labels: Vec<Labels>,
-    places: HashMap<Labels, u32>,
+    indexes: HashMap<Labels, u32>,
     /// Cache keyed by the addresses of the resource and scope, which many series share. Holding the `Arc`s
     /// prevents address reuse.
     by_address: HashMap<(usize, usize), Source>,
 }
 
 impl Sources {
-    fn place(&mut self, series: &Series) -> u32 {
+    fn intern(&mut self, series: &Series) -> u32 {
         let address = (Arc::as_ptr(&series.resource) as usize, Arc::as_ptr(&series.scope) as usize);
         if let Some((_, _, place)) = self.by_address.get(&address) {
             return *place;
         }
         let labels = source_labels(&series.resource, &series.scope);
         let next = self.labels.len() as u32;
-        let place = *self.places.entry(labels.clone()).or_insert(next);
+        let place = *self.indexes.entry(labels.clone()).or_insert(next);
         if place == next {
             self.labels.push(labels);
         }
@@ -115,54 +115,54 @@ impl Sources {
 }
 
 /// State for matching series against a selector, first by metric name and then by labels.
-struct Choosing<'m> {
+struct SeriesMatcher<'m> {
     families: Families<'m>,
     labels: LabelReader<'m>,
     /// Whether a histogram or summary matched by name, which requires a second scan.
-    takes_others: bool,
+    matched_distributions: bool,
 }
 
 /// Series filter for the scan of gauges and sums. Also records whether metrics of other types match.
-struct SelectNumbers<'a, 'm>(&'a RefCell<Choosing<'m>>);
+struct SelectScalars<'a, 'm>(&'a RefCell<SeriesMatcher<'m>>);
 
-impl SelectSeries for SelectNumbers<'_, '_> {
-    fn takes_metric(&mut self, metric: &Arc<Metric>) -> bool {
+impl SelectSeries for SelectScalars<'_, '_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
         let choosing = &mut *self.0.borrow_mut();
         let is_taken = choosing.families.of(metric).names.is_some();
-        choosing.takes_others |= is_taken && !metric.kind.has_numbers();
+        choosing.matched_distributions |= is_taken && !metric.kind.is_scalar();
         is_taken
     }
 
-    fn takes(&mut self, series: &Series) -> bool {
-        self.0.borrow_mut().labels.takes(series, false)
+    fn matches(&mut self, series: &Series) -> bool {
+        self.0.borrow_mut().labels.matches(series, false)
     }
 }
 
 /// Series filter for the scan of histograms and summaries.
-struct SelectOthers<'a, 'm>(&'a RefCell<Choosing<'m>>);
+struct SelectDistributions<'a, 'm>(&'a RefCell<SeriesMatcher<'m>>);
 
-impl SelectSeries for SelectOthers<'_, '_> {
-    fn takes_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        !metric.kind.has_numbers() && self.0.borrow_mut().families.of(metric).names.is_some()
+impl SelectSeries for SelectDistributions<'_, '_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
+        !metric.kind.is_scalar() && self.0.borrow_mut().families.of(metric).names.is_some()
     }
 
-    fn takes(&mut self, series: &Series) -> bool {
-        self.0.borrow_mut().labels.takes(series, true)
+    fn matches(&mut self, series: &Series) -> bool {
+        self.0.borrow_mut().labels.matches(series, true)
     }
 }
 
 /// Accumulates the series that match one selector.
-struct Selected<'a> {
+struct SeriesCollector<'a> {
     context: &'a LeafContext<'a>,
     selector: &'a Selector,
-    used: &'a mut Used,
+    used: &'a mut Usage,
     sources: &'a mut Sources,
     series: Vec<LeafSeries>,
     /// Computes per-step values instead of returning raw samples, if evaluation was pushed down.
-    stepper: Option<Stepper<'a>>,
+    stepper: Option<StepEvaluator<'a>>,
 }
 
-impl Selected<'_> {
+impl SeriesCollector<'_> {
     /// Adds a series' samples, or its per-step values if evaluation was pushed down. `name` holds the metric
     /// name. `samples` is a scratch buffer that the caller must refill before reuse.
     fn add(
@@ -181,12 +181,12 @@ impl Selected<'_> {
             let LeafSeries { times, values, histograms, births, .. } = &*samples;
             let bytes =
                 stepper.add(labels, Samples { labels: name, delta, times, values, histograms, births });
-            return Ok(self.context.budget.hold(bytes)?);
+            return Ok(self.context.budget.reserve(bytes)?);
         }
-        let mut labels = labels.make();
+        let mut labels = labels.materialize();
         labels.set(METRIC_NAME, name.get(METRIC_NAME));
-        let (stream, source) = (stream_of(found), self.sources.place(found));
-        self.series.push(LeafSeries { labels, stream, source, ..samples.sent(self.selector.packed) });
+        let (stream, source) = (stream_of(found), self.sources.intern(found));
+        self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire(self.selector.packed) });
         Ok(())
     }
 }
@@ -194,7 +194,7 @@ impl Selected<'_> {
 fn select(
     context: &LeafContext<'_>,
     selector: &Selector,
-    used: &mut Used,
+    used: &mut Usage,
     sources: &mut Sources,
     warnings: &mut BTreeSet<String>,
 ) -> Result<(Vec<LeafSeries>, Option<StepValues>), QueryError> {
@@ -204,14 +204,14 @@ fn select(
     let scope = scope(context, windows.start_ms(), windows.last_ms);
     let budget = context.budget.with_series_max(context.limits.series_max);
     let (families, labels) = (Families::new(&matchers), LabelReader::new(&matchers));
-    let choosing = RefCell::new(Choosing { families, labels, takes_others: false });
-    let stepper = selector.pushed_down.as_ref().map(Stepper::new);
-    let mut selected = Selected { context, selector, used, sources, series: Vec::new(), stepper };
+    let choosing = RefCell::new(SeriesMatcher { families, labels, matched_distributions: false });
+    let stepper = selector.pushed_down.as_ref().map(StepEvaluator::new);
+    let mut selected = SeriesCollector { context, selector, used, sources, series: Vec::new(), stepper };
     let mut result = Ok(());
     let mut samples = LeafSeries::default();
-    context.scan.numbers(&scope, &budget, &mut SelectNumbers(&choosing), &mut |found| {
-        let Choosing { families, labels, .. } = &mut *choosing.borrow_mut();
-        samples::extract_numbers(&found, windows, &mut samples);
+    context.scan.scalar_samples(&scope, &budget, &mut SelectScalars(&choosing), &mut |found| {
+        let SeriesMatcher { families, labels, .. } = &mut *choosing.borrow_mut();
+        samples::extract_scalars(&found, windows, &mut samples);
         if !samples.times.is_empty() {
             let name = &families.of(&found.series.metric).name;
             result = selected.add(found.series, &labels.of(found.series), name, &mut samples);
@@ -219,26 +219,26 @@ fn select(
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     result?;
-    if choosing.borrow().takes_others {
-        select_others(&scope, &budget, &choosing, &matchers, &mut selected, warnings)?;
+    if choosing.borrow().matched_distributions {
+        select_distributions(&scope, &budget, &choosing, &matchers, &mut selected, warnings)?;
     }
-    let Selected { used, mut series, stepper, .. } = selected;
-    if matchers.take_name(TARGET_INFO) {
+    let SeriesCollector { used, mut series, stepper, .. } = selected;
+    if matchers.matches_name(TARGET_INFO) {
         for one in target_info::leaf(context, &matchers, selector, &scope)? {
             used.add(context, &one)?;
             series.push(one);
         }
     }
-    Ok((series, stepper.map(Stepper::finish)))
+    Ok((series, stepper.map(StepEvaluator::finish)))
 }
 
 /// Scans the histogram and summary series that match the selector.
-fn select_others(
+fn select_distributions(
     scope: &ScanScope,
     budget: &ScanBudget,
-    choosing: &RefCell<Choosing<'_>>,
+    choosing: &RefCell<SeriesMatcher<'_>>,
     matchers: &Matchers,
-    selected: &mut Selected<'_>,
+    selected: &mut SeriesCollector<'_>,
     warnings: &mut BTreeSet<String>,
 ) -> Result<(), QueryError> {
     let windows = &selected.selector.windows;
@@ -246,21 +246,21 @@ fn select_others(
     selected.context.scan.metrics(
         scope,
         budget,
-        Exemplars::LeftOut,
-        &mut SelectOthers(choosing),
+        Exemplars::Skip,
+        &mut SelectDistributions(choosing),
         &mut |SeriesPoints { series, points }| {
-            let Choosing { families, labels, .. } = &mut *choosing.borrow_mut();
+            let SeriesMatcher { families, labels, .. } = &mut *choosing.borrow_mut();
             let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
                 return ControlFlow::Continue(());
             };
             // Warn only for series with data: the scan may also test metrics that have none.
             warnings.extend(without_buckets.as_deref().map(bucket_warning));
-            let base = labels.of(&series).make();
+            let base = labels.of(&series).materialize();
             result = samples::extract(names, &base, &points, matchers, windows).into_iter().try_for_each(
                 |mut part| {
                     let labels = std::mem::take(&mut part.labels);
                     let name = labels.only(&[METRIC_NAME]);
-                    selected.add(&series, &SeriesLabels::Made(labels), &name, &mut part)
+                    selected.add(&series, &SeriesLabels::Materialized(labels), &name, &mut part)
                 },
             );
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

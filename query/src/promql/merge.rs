@@ -54,7 +54,7 @@ impl Series {
 
 /// The merged replies of all leaves: the series of each selector, sorted by labels.
 #[derive(Default)]
-pub(crate) struct Merged {
+pub(crate) struct MergedReplies {
     pub(crate) selected: Vec<Vec<Series>>,
     pub(crate) warnings: BTreeSet<String>,
 }
@@ -64,7 +64,7 @@ pub(crate) fn merge(
     replies: Vec<LeafReply>,
     selectors: &[Selector],
     limits: &Limits,
-) -> Result<Merged, QueryError> {
+) -> Result<MergedReplies, QueryError> {
     let mut all: Vec<Vec<LeafSeries>> = vec![Vec::new(); selectors.len()];
     let mut warnings = BTreeSet::new();
     let mut places: BTreeMap<Labels, u32> = BTreeMap::new();
@@ -110,7 +110,7 @@ pub(crate) fn merge(
     }
     let mut sources = vec![Labels::default(); places.len()];
     places.into_iter().for_each(|(labels, place)| sources[place as usize] = labels);
-    identity::keep_apart(selectors, &mut all, &sources)?;
+    identity::disambiguate(selectors, &mut all, &sources)?;
     let mut merged = Vec::with_capacity(all.len());
     for (selector, series) in selectors.iter().zip(all) {
         let mut by_labels: BTreeMap<Labels, Vec<LeafSeries>> = BTreeMap::new();
@@ -122,11 +122,11 @@ pub(crate) fn merge(
         if selector.whole_targets {
             target_info::keep_newest(&mut series);
             let matchers = Matchers::new(&selector.matchers)?;
-            series.retain(|one| matchers.take(&one.labels));
+            series.retain(|one| matchers.matches(&one.labels));
         }
         merged.push(series);
     }
-    Ok(Merged { selected: merged, warnings })
+    Ok(MergedReplies { selected: merged, warnings })
 }
 
 fn merge_series(labels: Labels, parts: Vec<LeafSeries>) -> Series {
@@ -139,7 +139,7 @@ fn merge_series(labels: Labels, parts: Vec<LeafSeries>) -> Series {
     }
     let LeafSeries { mut times, mut values, histograms, .. } = by_time(cumulative);
     if labels.get(METRIC_NAME) == TARGET_INFO && values.iter().all(|value| *value == 1.0) {
-        target_info::keep_last_of_stretch(&mut times, &mut values);
+        target_info::keep_last_per_interval(&mut times, &mut values);
     }
     Series { labels, delta, times, values, histograms, births }
 }
@@ -152,7 +152,7 @@ fn by_time(mut parts: Vec<LeafSeries>) -> LeafSeries {
     let mut merged =
         LeafSeries { labels: parts[0].labels.clone(), delta: parts[0].delta, ..LeafSeries::default() };
     let native = parts.iter().any(|part| !part.histograms.is_empty());
-    let mut samples: Vec<(i64, One)> = Vec::new();
+    let mut samples: Vec<(i64, SampleValue)> = Vec::new();
     for part in parts {
         let histograms = part.histograms.into_iter().chain(std::iter::repeat(None));
         samples.extend(part.times.into_iter().zip(part.values.into_iter().zip(histograms)));
@@ -184,11 +184,11 @@ fn by_time(mut parts: Vec<LeafSeries>) -> LeafSeries {
 }
 
 /// A sample value, with its native histogram if it has one.
-type One = (f64, Option<Arc<NativeHistogram>>);
+type SampleValue = (f64, Option<Arc<NativeHistogram>>);
 
 /// Orders two samples with the same timestamp, winner first: values before stale markers, histograms before
 /// floats, larger before smaller.
-fn preference(a: &One, b: &One) -> Ordering {
+fn preference(a: &SampleValue, b: &SampleValue) -> Ordering {
     is_stale(a.0).cmp(&is_stale(b.0)).then_with(|| match (&a.1, &b.1) {
         (Some(a), Some(b)) => b.total_cmp(a),
         (Some(_), None) => Ordering::Less,

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use oteld_store::model::{Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{Exemplars, OfMetrics, ScanScope};
+use oteld_store::scan::{Exemplars, MetricSelector, ScanScope};
 use serde::{Deserialize, Serialize};
 
 use super::labels::{Labels, METRIC_NAME, Matcher, Matchers};
 use super::leaf::{check_limit, scope};
 use super::samples::{Names, PART_LABELS, Part, parts_of};
 use super::series_labels::labels_for;
-use super::translate::{TARGET_INFO, is_of_prometheus, series_labels, target_info_labels};
+use super::translate::{TARGET_INFO, is_untyped_prometheus, series_labels, target_info_labels};
 use super::{CatalogWhat, LeafReply};
 use crate::text::value_text;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
@@ -81,7 +81,7 @@ pub(crate) fn leaf(
     what: &CatalogWhat,
 ) -> Result<Catalog, QueryError> {
     let selectors: Vec<Matchers> = selectors.iter().map(|m| Matchers::new(m)).collect::<Result<_, _>>()?;
-    let taken = |labels: &Labels| taken(&selectors, labels);
+    let taken = |labels: &Labels| matches_any(&selectors, labels);
     let mut catalog = Catalog::empty(what);
     let scope = scope(context, start_ms, end_ms);
 
@@ -89,7 +89,7 @@ pub(crate) fn leaf(
     let by_points = match what {
         CatalogWhat::Series => true,
         CatalogWhat::LabelValues(label) => PART_LABELS.contains(&label.as_str()),
-        _ => PART_LABELS.iter().any(|label| selectors.iter().any(|matchers| matchers.look_at(label))),
+        _ => PART_LABELS.iter().any(|label| selectors.iter().any(|matchers| matchers.references(label))),
     };
     let mut shapes = Shapes::default();
     let names_only = selectors.is_empty() && *what == CatalogWhat::LabelValues(METRIC_NAME.to_owned());
@@ -170,10 +170,10 @@ fn add_by_points(
     context.scan.metrics(
         scope,
         context.budget,
-        Exemplars::LeftOut,
-        &mut OfMetrics(|metric: &Metric| {
+        Exemplars::Skip,
+        &mut MetricSelector(|metric: &Metric| {
             let Some(names) = Names::of(metric) else { return false };
-            let named = |matchers: &Matchers| names.all().iter().any(|name| matchers.take_name(name));
+            let named = |matchers: &Matchers| names.all().iter().any(|name| matchers.matches_name(name));
             names.part_label().is_some() && (selectors.is_empty() || selectors.iter().any(named))
         }),
         &mut |found| {
@@ -206,15 +206,15 @@ fn labels_of(series: &Series, names: &Names, parts: &[Part], selectors: &[Matche
     for matchers in selectors {
         let base = labels_for(series, matchers);
         all.extend(
-            parts.iter().map(|part| names.labels(&base, *part)).filter(|labels| matchers.take(labels)),
+            parts.iter().map(|part| names.labels(&base, *part)).filter(|labels| matchers.matches(labels)),
         );
     }
     all
 }
 
 /// Returns whether `labels` match any selector. An empty selector list matches everything.
-fn taken(selectors: &[Matchers], labels: &Labels) -> bool {
-    selectors.is_empty() || selectors.iter().any(|matchers| matchers.take(labels))
+fn matches_any(selectors: &[Matchers], labels: &Labels) -> bool {
+    selectors.is_empty() || selectors.iter().any(|matchers| matchers.matches(labels))
 }
 
 /// Returns one representative [`Part`] per series name of this metric kind, with an arbitrary bound or
@@ -258,7 +258,7 @@ fn add_metadata(catalog: &mut Catalog, series: &Series, only: Option<&str>) {
 
 fn metadata_of(metric: &Metric) -> MetadataEntry {
     let kind = match metric.kind {
-        MetricKind::Gauge if is_of_prometheus(metric) => "unknown",
+        MetricKind::Gauge if is_untyped_prometheus(metric) => "unknown",
         MetricKind::Sum { monotonic: true, .. } => "counter",
         MetricKind::Gauge | MetricKind::Sum { .. } => "gauge",
         MetricKind::Histogram { .. } | MetricKind::ExponentialHistogram { .. } => "histogram",

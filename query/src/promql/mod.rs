@@ -37,7 +37,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use evaluate::{Answer, Data, MatrixSeries, Sample, evaluate};
+pub use evaluate::{Data, MatrixSeries, QueryOutput, Sample, evaluate};
 pub use exemplars::{ExemplarSeries, PromExemplar, merge_exemplars};
 pub use labels::{Labels, MatchOp, Matcher};
 pub use leaf::leaf;
@@ -69,7 +69,7 @@ impl Windows {
     }
 
     /// Returns whether any window contains `time_ms`.
-    pub fn take(&self, time_ms: i64) -> bool {
+    pub fn contains(&self, time_ms: i64) -> bool {
         if time_ms <= self.start_ms() || time_ms > self.last_ms {
             return false;
         }
@@ -171,7 +171,7 @@ pub struct LeafSeries {
 
 impl LeafSeries {
     /// Copies the samples into their wire form, leaving the labels, stream and source unset.
-    fn sent(&self, packed: bool) -> LeafSeries {
+    fn to_wire(&self, packed: bool) -> LeafSeries {
         let LeafSeries { delta, histograms, births, .. } = self;
         let mut sent = LeafSeries {
             delta: *delta,

@@ -7,8 +7,8 @@ use promql_parser::label::Matchers;
 use promql_parser::parser::{Expr, parse as parse_promql};
 
 use super::labels::{Labels, METRIC_NAME, MatchOp, Matcher};
-use super::rewrite::{restore, rewrite, unpack};
-use super::translate::known_as;
+use super::rewrite::{restore, rewrite, unescape_pattern};
+use super::translate::normalize_name;
 use crate::regexp::{check_count, whole_syntax};
 use crate::{Limits, QueryError, QueryErrorKind};
 
@@ -58,7 +58,7 @@ pub fn parse_selector(text: &str, limits: &Limits) -> Result<Vec<Matcher>, Query
 /// Returns a selector's matchers, including the metric name. Fails if all of them match the empty string.
 pub(crate) fn matchers(name: Option<&str>, parsed: &Matchers) -> Result<Vec<Matcher>, QueryError> {
     let matchers = all_matchers(name, parsed)?;
-    if super::labels::Matchers::new(&matchers)?.take(&Labels::default()) {
+    if super::labels::Matchers::new(&matchers)?.matches(&Labels::default()) {
         let reason = "parse error: vector selector must contain at least one non-empty matcher";
         return Err(QueryError::bad(reason));
     }
@@ -74,19 +74,19 @@ pub(crate) fn all_matchers(name: Option<&str>, parsed: &Matchers) -> Result<Vec<
     let name =
         name.map(|name| Matcher { name: METRIC_NAME.to_owned(), op: MatchOp::Equal, value: name.to_owned() });
     let regex = |packed: &str| {
-        let syntax = whole_syntax(&unpack(packed));
+        let syntax = whole_syntax(&unescape_pattern(packed));
         syntax.map_err(|error| QueryError::bad(format!("parse error: {}", error.message)))
     };
     let rest = parsed.matchers.iter().map(|matcher| {
         let value = &matcher.value;
         let (op, value) = match &matcher.op {
-            Parsed::Equal if matcher.name == METRIC_NAME => (MatchOp::Equal, known_as(value)),
+            Parsed::Equal if matcher.name == METRIC_NAME => (MatchOp::Equal, normalize_name(value)),
             Parsed::Equal => (MatchOp::Equal, value.clone()),
             Parsed::NotEqual => (MatchOp::NotEqual, value.clone()),
             Parsed::Re(_) => (MatchOp::Regex, regex(value)?),
             Parsed::NotRe(_) => (MatchOp::NotRegex, regex(value)?),
         };
-        Ok(Matcher { name: known_as(&matcher.name), op, value })
+        Ok(Matcher { name: normalize_name(&matcher.name), op, value })
     });
     name.into_iter().map(Ok).chain(rest).collect()
 }

@@ -16,7 +16,7 @@ use super::ast::{
 };
 use super::labels::{Labels, METRIC_NAME, MatchOp, Matcher, Matchers};
 use super::push_down::{self, PushedDown};
-use super::translate::{TARGET_INFO, known_as};
+use super::translate::{TARGET_INFO, normalize_name};
 use super::{LeafRequest, Selector, Windows, parse};
 use crate::{Limits, QueryError, QueryErrorKind};
 
@@ -213,8 +213,8 @@ fn range_millis(range: Duration) -> Result<i64, QueryError> {
 }
 
 /// Normalizes label names from the query to their Prometheus form, such as `http.method` to `http_method`.
-fn known_names(labels: &ParsedLabels) -> Vec<String> {
-    labels.labels.iter().map(|name| known_as(name)).collect()
+fn normalized_names(labels: &ParsedLabels) -> Vec<String> {
+    labels.labels.iter().map(|name| normalize_name(name)).collect()
 }
 
 struct Planner {
@@ -318,7 +318,7 @@ impl Planner {
         check_time(first_ms)?;
         check_time(last_ms)?;
         let windows = Windows { first_ms, last_ms, step_ms: when.step_ms, range_ms };
-        let whole_targets = Matchers::new(&matchers)?.take_name(TARGET_INFO);
+        let whole_targets = Matchers::new(&matchers)?.matches_name(TARGET_INFO);
         let selector = Selector { matchers, windows, whole_targets, packed: true, pushed_down: None };
         Ok(self.selectors.iter().position(|known| *known == selector).unwrap_or_else(|| {
             self.selectors.push(selector);
@@ -371,7 +371,7 @@ impl Planner {
         };
         let labels = InfoLabels {
             names: matchers.iter().map(|m| m.name.clone()).filter(|name| name != METRIC_NAME).collect(),
-            demanded: Matchers::new(&matchers)?.demanded().next().is_some(),
+            required: Matchers::new(&matchers)?.required_labels().next().is_some(),
         };
         if !matchers.iter().any(|matcher| matcher.name == METRIC_NAME) {
             matchers.push(Matcher {
@@ -407,8 +407,8 @@ impl Planner {
             .ok_or_else(|| QueryError::not_supported(format!("the aggregation {name}")))?;
         let grouping = match &aggregate.modifier {
             None => Grouping::By(Vec::new()),
-            Some(LabelModifier::Include(labels)) => Grouping::By(known_names(labels)),
-            Some(LabelModifier::Exclude(labels)) => Grouping::Without(known_names(labels)),
+            Some(LabelModifier::Include(labels)) => Grouping::By(normalized_names(labels)),
+            Some(LabelModifier::Exclude(labels)) => Grouping::Without(normalized_names(labels)),
         };
         let expr = Box::new(self.node(&aggregate.expr, when)?);
         let param = aggregate.param.as_ref().map(|param| self.node(param, when)).transpose()?.map(Box::new);
@@ -433,14 +433,14 @@ impl Planner {
             matching.return_bool = modifier.return_bool;
             if let Some(labels) = &modifier.matching {
                 matching.on = labels.is_include();
-                matching.labels = known_names(labels.labels());
+                matching.labels = normalized_names(labels.labels());
             }
             matching.side = match modifier.card {
                 VectorMatchCardinality::ManyToOne(_) => Side::Left,
                 VectorMatchCardinality::OneToMany(_) => Side::Right,
                 _ => Side::Neither,
             };
-            matching.include = modifier.card.labels().map(known_names).unwrap_or_default();
+            matching.include = modifier.card.labels().map(normalized_names).unwrap_or_default();
         }
         let lhs = Box::new(self.node(&binary.lhs, when)?);
         let rhs = Box::new(self.node(&binary.rhs, when)?);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ast::{AbsentOf, Aggregation, Grouping, Node, Range, RangeFunction, Shift};
-use super::evaluate::{Column, Notes, Sample, at_steps};
+use super::evaluate::{Annotations, Column, Sample, at_steps};
 use super::labels::{Labels, METRIC_NAME};
 use super::leaf::check_limit;
 use super::merge::Samples;
@@ -45,7 +45,7 @@ pub struct StepValues {
     series: Bytes,
     /// Native histogram values as (series index, step, histogram).
     histograms: Vec<(u32, u32, Arc<NativeHistogram>)>,
-    notes: Notes,
+    notes: Annotations,
 }
 
 /// Size of a series record's header: the label hash and the group index.
@@ -154,21 +154,21 @@ impl PushedDown {
 }
 
 /// Evaluates a pushed-down expression for each series of a selector on a leaf.
-pub(crate) struct Stepper<'a> {
+pub(crate) struct StepEvaluator<'a> {
     pushed: &'a PushedDown,
     groups: Vec<Labels>,
     /// Maps the hash of a group's labels to its index in `groups`.
-    known: HashMap<u64, u32>,
+    group_indexes: HashMap<u64, u32>,
     series: Vec<u8>,
     count: u32,
     histograms: Vec<(u32, u32, Arc<NativeHistogram>)>,
-    notes: Notes,
+    notes: Annotations,
 }
 
-impl<'a> Stepper<'a> {
+impl<'a> StepEvaluator<'a> {
     pub(crate) fn new(pushed: &'a PushedDown) -> Self {
         let (groups, known, series, histograms, notes) = Default::default();
-        Stepper { pushed, groups, known, series, count: 0, histograms, notes }
+        StepEvaluator { pushed, groups, group_indexes: known, series, count: 0, histograms, notes }
     }
 
     /// Evaluates and appends a series, returning the bytes used. A series without values is still added,
@@ -200,7 +200,7 @@ impl<'a> Stepper<'a> {
     /// Returns the index of a series' aggregation group, adding the group if it is new.
     fn group(&mut self, labels: &SeriesLabels<'_>, name: &str) -> u32 {
         let Some(by) = &self.pushed.by else {
-            let mut labels = labels.make();
+            let mut labels = labels.materialize();
             labels.set(METRIC_NAME, name);
             self.groups.push(labels);
             return self.groups.len() as u32 - 1;
@@ -209,14 +209,16 @@ impl<'a> Stepper<'a> {
         let name = if is_included(METRIC_NAME) { name } else { "" };
         let mut hash = labels.hash(name, is_included);
         loop {
-            match self.known.get(&hash) {
-                Some(place) if labels.are(&self.groups[*place as usize], name, is_included) => return *place,
+            match self.group_indexes.get(&hash) {
+                Some(place) if labels.equals(&self.groups[*place as usize], name, is_included) => {
+                    return *place;
+                }
                 Some(_) => hash = hash.wrapping_add(1),
                 None => {
-                    let mut labels = labels.make().only(by);
+                    let mut labels = labels.materialize().only(by);
                     labels.set(METRIC_NAME, name);
                     self.groups.push(labels);
-                    self.known.insert(hash, self.groups.len() as u32 - 1);
+                    self.group_indexes.insert(hash, self.groups.len() as u32 - 1);
                     return self.groups.len() as u32 - 1;
                 }
             }
@@ -224,7 +226,7 @@ impl<'a> Stepper<'a> {
     }
 
     pub(crate) fn finish(self) -> StepValues {
-        let Stepper { groups, series, histograms, notes, .. } = self;
+        let StepEvaluator { groups, series, histograms, notes, .. } = self;
         StepValues { groups, series: series.into(), histograms, notes }
     }
 }
@@ -232,7 +234,7 @@ impl<'a> Stepper<'a> {
 /// The outcome of merging the leaves' replies to a request that may have been pushed down.
 pub(crate) enum Merge {
     /// Pushdown succeeded: the per-step values of each selector, and the leaves' warnings.
-    Stepped(Vec<Stepped>, BTreeSet<String>),
+    Stepped(Vec<MergedStepValues>, BTreeSet<String>),
     /// All leaves returned raw samples.
     Samples,
     /// The replies are unusable (label collision or mixed versions). The front must request raw samples.
@@ -263,7 +265,7 @@ pub(crate) fn merge(replies: &mut [LeafReply], plan: &Plan, limits: &Limits) -> 
     }
     let mut merged = Vec::with_capacity(selected.len());
     for parts in selected {
-        match Stepped::new(parts, plan.timeline.steps(), limits)? {
+        match MergedStepValues::new(parts, plan.timeline.steps(), limits)? {
             Some(stepped) => merged.push(stepped),
             None => return Ok(Merge::Insufficient),
         }
@@ -274,21 +276,21 @@ pub(crate) fn merge(replies: &mut [LeafReply], plan: &Plan, limits: &Limits) -> 
 }
 
 /// The per-step values of one selector from all leaves. No two series have equal labels.
-pub(crate) struct Stepped {
+pub(crate) struct MergedStepValues {
     parts: Vec<StepValues>,
     /// (label hash, index into `parts`, series index) for each series. Sorted so that floating-point sums do
     /// not depend on reply order.
     order: Vec<(u64, u32, u32)>,
     /// Size of one series record in bytes.
     size: usize,
-    pub(crate) notes: Notes,
+    pub(crate) notes: Annotations,
 }
 
-impl Stepped {
+impl MergedStepValues {
     /// Validates and indexes the leaves' results. Returns `None` if two series have the same label hash.
     fn new(mut parts: Vec<StepValues>, steps: usize, limits: &Limits) -> Result<Option<Self>, QueryError> {
         let size = HEAD_BYTES + 8 * steps;
-        let mut notes = Notes::default();
+        let mut notes = Annotations::default();
         let mut order = Vec::new();
         // As in evaluation on the front, series without values do not count towards the sample limit.
         let mut shown: usize = 0;
@@ -313,7 +315,7 @@ impl Stepped {
         }
         order.sort_unstable();
         let are_apart = order.is_sorted_by(|a, b| a.0 < b.0);
-        Ok(are_apart.then_some(Stepped { parts, order, size, notes }))
+        Ok(are_apart.then_some(MergedStepValues { parts, order, size, notes }))
     }
 
     /// Groups the series by `grouping`. The map keys hold the group labels; the series themselves have none.

@@ -48,7 +48,8 @@ pub(super) fn restore(formatted: &str) -> String {
     while let Some(token) = Token::first(rest) {
         match token {
             Token::String(text) if state.after_regex() => {
-                let pattern = unquote_string(text).map(|packed| unpack(&packed)).unwrap_or_default();
+                let pattern =
+                    unquote_string(text).map(|packed| unescape_pattern(&packed)).unwrap_or_default();
                 restored.push_str(&format!("\"{}\"", escape_string(&pattern)));
             }
             _ => restored.push_str(token.text()),
@@ -60,7 +61,7 @@ pub(super) fn restore(formatted: &str) -> String {
 }
 
 /// Recovers a regular expression that [`rewrite`] escaped.
-pub(super) fn unpack(packed: &str) -> String {
+pub(super) fn unescape_pattern(packed: &str) -> String {
     let mut pattern = String::with_capacity(packed.len());
     let mut chars = packed.chars().skip(1);
     while let Some(c) = chars.next() {
@@ -72,7 +73,7 @@ pub(super) fn unpack(packed: &str) -> String {
 /// Escapes a regular expression to a literal so that `promql-parser` does not interpret it. The prefix
 /// character keeps the parser from rejecting the matcher as one that matches the empty string, for both `=~`
 /// and `!~`.
-fn pack(pattern: &str, negated: bool) -> String {
+fn escape_pattern(pattern: &str, negated: bool) -> String {
     format!("{}{}", if negated { '|' } else { 'x' }, regex::escape(pattern))
 }
 
@@ -212,7 +213,7 @@ impl<'a> State<'a> {
         }
         let Ok(plain) = unquote_string(text) else { return text.to_owned() };
         let negated = matches!(self.last, Some(Token::Other("!~")));
-        let plain = if self.after_regex() { pack(&plain, negated) } else { plain };
+        let plain = if self.after_regex() { escape_pattern(&plain, negated) } else { plain };
         format!("\"{}\"", escape_string(&plain))
     }
 }
@@ -245,8 +246,8 @@ mod tests {
     #[test]
     fn escaped_patterns_round_trip() {
         for pattern in ["", r"\d+", "a|b", r"\\", "é{2}", "[^a]"] {
-            assert_eq!(unpack(&pack(pattern, false)), pattern);
-            assert_eq!(unpack(&pack(pattern, true)), pattern);
+            assert_eq!(unescape_pattern(&escape_pattern(pattern, false)), pattern);
+            assert_eq!(unescape_pattern(&escape_pattern(pattern, true)), pattern);
         }
         assert_eq!(restore(&rewrite(r"x{a=~`\d`,b='c'}")), r#"x{a=~"\\d",b='c'}"#);
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::model::{Metric, MetricKind, Point, PointValue, Temporality};
-use oteld_store::scan::{Number, SeriesNumbers};
+use oteld_store::scan::{Number, ScalarSeries};
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::native::NativeHistogram;
@@ -66,10 +66,10 @@ impl Names {
     }
 
     /// Returns whether the matchers select the `_bucket` series of an exponential histogram, which has none.
-    pub(crate) fn asks_for_buckets(&self, matchers: &Matchers) -> bool {
+    pub(crate) fn selects_classic_buckets(&self, matchers: &Matchers) -> bool {
         matches!(self.kind, MetricKind::ExponentialHistogram { .. })
-            && matchers.take_name(&format!("{}_bucket", self.family))
-            && !matchers.take_name(&self.family)
+            && matchers.matches_name(&format!("{}_bucket", self.family))
+            && !matchers.matches_name(&self.family)
     }
 
     /// Returns `le` for histograms, `quantile` for summaries, and `None` otherwise.
@@ -105,7 +105,7 @@ pub(crate) fn is_delta(kind: MetricKind) -> bool {
 }
 
 /// Returns whether a point is a stale marker, which ends its series.
-pub(crate) fn says_stale(point: &Point) -> bool {
+pub(crate) fn is_stale_point(point: &Point) -> bool {
     point.flags & FLAG_NO_RECORDED_VALUE != 0 || point.value == PointValue::None
 }
 
@@ -185,7 +185,7 @@ impl Instants<'_> {
         let (time_ms, start_ms) = (millis(time_unix_nano), millis(start_time_unix_nano));
         let previous_ms = self.previous_ms.replace(time_ms);
         // Deltas accumulate, so the points between windows are needed too.
-        let wanted = if delta { time_ms <= windows.last_ms } else { windows.take(time_ms) };
+        let wanted = if delta { time_ms <= windows.last_ms } else { windows.contains(time_ms) };
         if !wanted || time_ms <= windows.start_ms() {
             return None;
         }
@@ -198,7 +198,7 @@ impl Instants<'_> {
 }
 
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`extract`].
-pub(crate) fn extract_numbers(found: &SeriesNumbers<'_>, windows: &Windows, series: &mut LeafSeries) {
+pub(crate) fn extract_scalars(found: &ScalarSeries<'_>, windows: &Windows, series: &mut LeafSeries) {
     let kind = found.series.metric.kind;
     series.times.clear();
     series.values.clear();
@@ -245,7 +245,7 @@ pub(crate) fn extract(
     for point in points {
         let instant = instants.next(point.time_unix_nano, point.start_time_unix_nano);
         let Some(Instant { time_ms, gap_ms, birth_ms }) = instant else { continue };
-        if says_stale(point) {
+        if is_stale_point(point) {
             for series in parts.series.iter_mut().flatten() {
                 push(series, time_ms, f64::from_bits(STALE), None);
             }
@@ -258,7 +258,7 @@ pub(crate) fn extract(
                 }
                 let series = parts.find(part, &mut nth, || {
                     let labels = names.labels(base, part);
-                    let taken = matchers.take(&labels);
+                    let taken = matchers.matches(&labels);
                     taken.then(|| LeafSeries { labels, delta, ..LeafSeries::default() })
                 });
                 if let Some(series) = series {
@@ -271,7 +271,7 @@ pub(crate) fn extract(
             });
         }
     }
-    let series = parts.places.into_values().filter_map(|place| parts.series[place].take());
+    let series = parts.indexes.into_values().filter_map(|place| parts.series[place].take());
     series.filter(|series| !series.times.is_empty()).collect()
 }
 
@@ -280,7 +280,7 @@ pub(crate) fn extract(
 #[derive(Default)]
 struct Parts {
     series: Vec<Option<LeafSeries>>,
-    places: BTreeMap<Part, usize>,
+    indexes: BTreeMap<Part, usize>,
     /// The previous point's parts with their series indexes. Avoids lookups, since the next point usually has
     /// the same layout.
     last: Vec<(Part, usize)>,
@@ -299,7 +299,7 @@ impl Parts {
             Some((last, place)) if *last == part => *place,
             _ => {
                 let series = &mut self.series;
-                let place = *self.places.entry(part).or_insert_with(|| {
+                let place = *self.indexes.entry(part).or_insert_with(|| {
                     series.push(make());
                     series.len() - 1
                 });

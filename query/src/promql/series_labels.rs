@@ -18,7 +18,7 @@ use crate::text::value_text;
 
 /// The source of a label's value.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum LabelSource {
     /// The series attribute at this index.
     Attribute(usize),
     Job,
@@ -31,14 +31,14 @@ pub(crate) struct Shape {
     keys: Vec<Arc<str>>,
     target: TargetShape,
     /// Each label's name and source, sorted by name. Excludes the metric name.
-    labels: Vec<(Arc<str>, Place)>,
+    labels: Vec<(Arc<str>, LabelSource)>,
     /// The source of each matcher's label; `None` if the series lacks the label.
-    matched: Vec<Option<Place>>,
+    matched: Vec<Option<LabelSource>>,
     /// Sources of the labels that the matchers require. Empty ones are looked up in the resource and scope.
-    demanded: Vec<Place>,
+    required: Vec<LabelSource>,
     /// Whether the labels must be materialized, because several attributes map to one label or a required
     /// label must be looked up in the resource and scope.
-    must_be_made: bool,
+    must_materialize: bool,
 }
 
 /// Whether a resource has a `job`, and whether its `instance` is explicit (`Some(true)`), inferred
@@ -51,34 +51,34 @@ fn shape_of(target: &Target) -> TargetShape {
 
 impl Shape {
     fn new(series: &Series, target: &Target, matchers: &Matchers) -> Self {
-        let mut labels: Vec<(Arc<str>, Place)> = Vec::with_capacity(series.attributes.len() + 2);
+        let mut labels: Vec<(Arc<str>, LabelSource)> = Vec::with_capacity(series.attributes.len() + 2);
         for (index, (key, _)) in series.attributes.iter().enumerate() {
-            labels.extend(label_name(key).map(|name| (name.into(), Place::Attribute(index))));
+            labels.extend(label_name(key).map(|name| (name.into(), LabelSource::Attribute(index))));
         }
         labels.sort_by(|a, b| a.0.cmp(&b.0));
         let is_joined = labels.windows(2).any(|pair| pair[0].0 == pair[1].0);
         let has_instance = labels.iter().any(|(name, _)| &**name == INSTANCE);
-        let mut set = |name: &str, place: Place| {
+        let mut set = |name: &str, place: LabelSource| {
             labels.retain(|(known, _)| &**known != name);
             labels.push((name.into(), place));
         };
         if target.job.is_some() {
-            set(JOB, Place::Job);
+            set(JOB, LabelSource::Job);
         }
         // Must match the rule in `translate`.
         if target.instance.is_some() && (target.has_own_instance || !has_instance) {
-            set(INSTANCE, Place::Instance);
+            set(INSTANCE, LabelSource::Instance);
         }
         labels.retain(|(name, _)| &**name != METRIC_NAME);
         labels.sort_by(|a, b| a.0.cmp(&b.0));
         let place = |name: &str| labels.iter().find(|(known, _)| &**known == name).map(|(_, place)| *place);
-        let demanded: Option<Vec<Place>> = matchers.demanded().map(place).collect();
+        let demanded: Option<Vec<LabelSource>> = matchers.required_labels().map(place).collect();
         Shape {
             keys: series.attributes.0.iter().map(|(key, _)| key.clone()).collect(),
             target: shape_of(target),
-            matched: matchers.conditions().iter().map(|(name, _)| place(name)).collect(),
-            must_be_made: is_joined || demanded.is_none(),
-            demanded: demanded.unwrap_or_default(),
+            matched: matchers.predicates().iter().map(|(name, _)| place(name)).collect(),
+            must_materialize: is_joined || demanded.is_none(),
+            required: demanded.unwrap_or_default(),
             labels,
         }
     }
@@ -93,15 +93,15 @@ impl Shape {
 
 /// The labels of one series, without the metric's name.
 pub(crate) enum SeriesLabels<'a> {
-    Read { shape: &'a Shape, target: &'a Target, series: &'a Series },
-    Made(Labels),
+    Borrowed { shape: &'a Shape, target: &'a Target, series: &'a Series },
+    Materialized(Labels),
 }
 
-fn text<'a>(place: Place, target: &'a Target, series: &'a Series) -> Cow<'a, str> {
+fn text<'a>(place: LabelSource, target: &'a Target, series: &'a Series) -> Cow<'a, str> {
     match place {
-        Place::Attribute(index) => value_text(&series.attributes.0[index].1),
-        Place::Job => Cow::Borrowed(target.job.as_deref().unwrap_or_default()),
-        Place::Instance => Cow::Borrowed(target.instance.as_deref().unwrap_or_default()),
+        LabelSource::Attribute(index) => value_text(&series.attributes.0[index].1),
+        LabelSource::Job => Cow::Borrowed(target.job.as_deref().unwrap_or_default()),
+        LabelSource::Instance => Cow::Borrowed(target.instance.as_deref().unwrap_or_default()),
     }
 }
 
@@ -109,7 +109,7 @@ impl SeriesLabels<'_> {
     /// Visits the non-empty labels in name order.
     pub(crate) fn each(&self, mut visit: impl FnMut(&str, &str)) {
         match self {
-            SeriesLabels::Read { shape, target, series } => {
+            SeriesLabels::Borrowed { shape, target, series } => {
                 for (name, place) in &shape.labels {
                     let value = text(*place, target, series);
                     if !value.is_empty() {
@@ -117,7 +117,7 @@ impl SeriesLabels<'_> {
                     }
                 }
             }
-            SeriesLabels::Made(labels) => {
+            SeriesLabels::Materialized(labels) => {
                 labels
                     .iter()
                     .filter(|(name, _)| *name != METRIC_NAME)
@@ -140,27 +140,32 @@ impl SeriesLabels<'_> {
 
     /// Returns whether `labels` consists of exactly `metric_name` and this series' labels selected by
     /// `is_included`.
-    pub(crate) fn are(&self, labels: &Labels, metric_name: &str, is_included: impl Fn(&str) -> bool) -> bool {
+    pub(crate) fn equals(
+        &self,
+        labels: &Labels,
+        metric_name: &str,
+        is_included: impl Fn(&str) -> bool,
+    ) -> bool {
         let mut others = labels.iter().filter(|(name, _)| *name != METRIC_NAME);
         let mut are = labels.get(METRIC_NAME) == metric_name;
         self.each(|name, value| are &= !is_included(name) || others.next() == Some((name, value)));
         are && others.next().is_none()
     }
 
-    pub(crate) fn make(&self) -> Labels {
+    pub(crate) fn materialize(&self) -> Labels {
         match self {
-            SeriesLabels::Read { shape, target, series } => {
-                let value = |place: &Place| match place {
-                    Place::Attribute(index) => match &series.attributes.0[*index].1 {
+            SeriesLabels::Borrowed { shape, target, series } => {
+                let value = |place: &LabelSource| match place {
+                    LabelSource::Attribute(index) => match &series.attributes.0[*index].1 {
                         AnyValue::String(text) => text.clone(),
                         other => value_text(other).into(),
                     },
-                    Place::Job => target.job.clone().unwrap_or_default(),
-                    Place::Instance => target.instance.clone().unwrap_or_default(),
+                    LabelSource::Job => target.job.clone().unwrap_or_default(),
+                    LabelSource::Instance => target.instance.clone().unwrap_or_default(),
                 };
-                Labels::of_sorted(shape.labels.iter().map(|(name, place)| (name.clone(), value(place))))
+                Labels::from_sorted(shape.labels.iter().map(|(name, place)| (name.clone(), value(place))))
             }
-            SeriesLabels::Made(labels) => labels.clone(),
+            SeriesLabels::Materialized(labels) => labels.clone(),
         }
     }
 }
@@ -207,48 +212,48 @@ impl<'m> LabelReader<'m> {
             });
         }
         let shape = &self.shapes[self.last];
-        if shape.must_be_made || shape.demanded.iter().any(|place| is_blank(*place, target, series)) {
-            return SeriesLabels::Made(labels_for(series, self.matchers));
+        if shape.must_materialize || shape.required.iter().any(|place| is_blank(*place, target, series)) {
+            return SeriesLabels::Materialized(labels_for(series, self.matchers));
         }
-        SeriesLabels::Read { shape, target, series }
+        SeriesLabels::Borrowed { shape, target, series }
     }
 
     /// Returns whether a series' labels match. Ignores matchers on the metric name, and on `le` and
     /// `quantile` if `parts_are_open`.
-    pub(crate) fn takes(&mut self, series: &Series, parts_are_open: bool) -> bool {
+    pub(crate) fn matches(&mut self, series: &Series, parts_are_open: bool) -> bool {
         let matchers = self.matchers;
         let open =
             if parts_are_open { &[METRIC_NAME, PART_LABELS[0], PART_LABELS[1]][..] } else { &[METRIC_NAME] };
         match self.of(series) {
-            SeriesLabels::Read { shape, target, series } => {
-                let value = |place: Option<Place>| {
+            SeriesLabels::Borrowed { shape, target, series } => {
+                let value = |place: Option<LabelSource>| {
                     place.map_or(Cow::Borrowed(""), |place| text(place, target, series))
                 };
-                let mut matched = shape.matched.iter().zip(matchers.conditions());
+                let mut matched = shape.matched.iter().zip(matchers.predicates());
                 matched.all(|(place, (name, condition))| {
-                    open.contains(&name.as_str()) || condition.holds(&value(*place))
+                    open.contains(&name.as_str()) || condition.matches(&value(*place))
                 })
             }
-            SeriesLabels::Made(labels) => matchers.take_open(&labels, open),
+            SeriesLabels::Materialized(labels) => matchers.matches_ignoring(&labels, open),
         }
     }
 }
 
 /// Returns whether a label's value is empty, without formatting numbers or booleans.
-fn is_blank(place: Place, target: &Target, series: &Series) -> bool {
+fn is_blank(place: LabelSource, target: &Target, series: &Series) -> bool {
     match place {
-        Place::Attribute(index) => match &series.attributes.0[index].1 {
+        LabelSource::Attribute(index) => match &series.attributes.0[index].1 {
             AnyValue::Bool(_) | AnyValue::Int(_) | AnyValue::Double(_) => false,
             value => value_text(value).is_empty(),
         },
-        Place::Job | Place::Instance => text(place, target, series).is_empty(),
+        LabelSource::Job | LabelSource::Instance => text(place, target, series).is_empty(),
     }
 }
 
 /// Materializes one series' labels. The uncached equivalent of [`LabelReader::of`].
 pub(crate) fn labels_for(series: &Series, matchers: &Matchers) -> Labels {
     let mut labels = series_labels(series);
-    let missing: Vec<&str> = matchers.demanded().filter(|name| labels.get(name).is_empty()).collect();
+    let missing: Vec<&str> = matchers.required_labels().filter(|name| labels.get(name).is_empty()).collect();
     if !missing.is_empty() {
         let source = source_labels(&series.resource, &series.scope);
         for name in missing {
@@ -326,19 +331,19 @@ mod tests {
                 let expected = labels_for(series, &matchers).without_name();
                 for parts_are_open in [false, true] {
                     let open = if parts_are_open { &PART_LABELS[..] } else { &[] };
-                    let takes = reader.takes(series, parts_are_open);
-                    prop_assert_eq!(takes, matchers.take_open(&expected, open), "{}", &expected);
+                    let takes = reader.matches(series, parts_are_open);
+                    prop_assert_eq!(takes, matchers.matches_ignoring(&expected, open), "{}", &expected);
                 }
                 let labels = reader.of(series);
                 let mut read = Vec::new();
                 labels.each(|name, value| read.push((name.to_owned(), value.to_owned())));
                 prop_assert_eq!(read.into_iter().collect::<Labels>(), expected.clone());
-                prop_assert_eq!(labels.make().without_name(), expected.clone());
-                let made = SeriesLabels::Made(expected.clone());
+                prop_assert_eq!(labels.materialize().without_name(), expected.clone());
+                let made = SeriesLabels::Materialized(expected.clone());
                 prop_assert_eq!(labels.hash("m", |_| true), made.hash("m", |_| true));
                 let named = expected.only(&["a", "job"]);
-                prop_assert!(labels.are(&named, "", |name| ["a", "job"].contains(&name)));
-                prop_assert_eq!(labels.are(&named, "", |_| true), named == expected);
+                prop_assert!(labels.equals(&named, "", |name| ["a", "job"].contains(&name)));
+                prop_assert_eq!(labels.equals(&named, "", |_| true), named == expected);
             }
         }
     }

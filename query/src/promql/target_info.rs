@@ -26,7 +26,7 @@ pub(crate) fn leaf(
     let windows = &selector.windows;
     let taken = |labels: &Labels| {
         let identity = [METRIC_NAME, JOB, INSTANCE];
-        if selector.whole_targets { matchers.take_only(labels, &identity) } else { matchers.take(labels) }
+        if selector.whole_targets { matchers.matches_on(labels, &identity) } else { matchers.matches(labels) }
     };
     let mut seen: BTreeMap<Labels, BTreeMap<i64, i64>> = BTreeMap::new();
     let mut stretches = 0;
@@ -34,7 +34,7 @@ pub(crate) fn leaf(
     context.scan.metrics(
         scope,
         context.budget,
-        Exemplars::LeftOut,
+        Exemplars::Skip,
         &mut |series: &oteld_store::model::Series| {
             target_info_labels(&series.resource).is_some_and(|labels| taken(&labels))
         },
@@ -45,7 +45,7 @@ pub(crate) fn leaf(
             let times = seen.entry(labels).or_default();
             let before = times.len();
             for time_ms in found.points.iter().map(|point| samples::millis(point.time_unix_nano)) {
-                if windows.take(time_ms) {
+                if windows.contains(time_ms) {
                     let latest = times.entry(time_ms.div_euclid(STEP_MS)).or_insert(time_ms);
                     *latest = time_ms.max(*latest);
                 }
@@ -67,7 +67,7 @@ pub(crate) fn leaf(
 
 /// Keeps only the last sample per `STEP_MS` interval, so the merged result does not depend on the number of
 /// leaves.
-pub(crate) fn keep_last_of_stretch(times: &mut Vec<i64>, values: &mut Vec<f64>) {
+pub(crate) fn keep_last_per_interval(times: &mut Vec<i64>, values: &mut Vec<f64>) {
     let last = |at: usize| {
         times.get(at + 1).is_none_or(|next| next.div_euclid(STEP_MS) != times[at].div_euclid(STEP_MS))
     };

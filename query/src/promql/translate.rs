@@ -48,13 +48,13 @@ const INSTANCE_NAMES: [&str; 9] = [
 
 /// Returns whether a name is exempt from escaping, which would make it unreadable or ambiguous: it has
 /// non-Latin letters, or no letters or digits.
-fn stays_as_it_is(name: &str) -> bool {
+fn is_exempt_from_escaping(name: &str) -> bool {
     const LATIN_END: char = '\u{250}';
     name.chars().any(|c| c >= LATIN_END && c.is_alphanumeric()) || !name.chars().any(is_name_char)
 }
 
 /// Normalizes a name used in a query, so that `http.method` finds `http_method`.
-pub fn known_as(name: &str) -> String {
+pub fn normalize_name(name: &str) -> String {
     let legacy = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     if name.chars().all(legacy) { name.to_owned() } else { label_name(name).unwrap_or_default() }
 }
@@ -62,10 +62,10 @@ pub fn known_as(name: &str) -> String {
 /// Returns the Prometheus family name, without `_bucket`, `_sum` or `_count`, or `None` if the metric has no
 /// name.
 pub fn family_name(metric: &Metric) -> Option<String> {
-    if is_of_prometheus(metric) {
-        return Some(known_as(&metric.name)).filter(|name| !name.is_empty());
+    if is_untyped_prometheus(metric) {
+        return Some(normalize_name(&metric.name)).filter(|name| !name.is_empty());
     }
-    let mut tokens: Vec<&str> = if stays_as_it_is(&metric.name) {
+    let mut tokens: Vec<&str> = if is_exempt_from_escaping(&metric.name) {
         vec![&*metric.name]
     } else {
         metric.name.split(|c| !is_name_char(c)).collect()
@@ -99,7 +99,7 @@ pub fn family_name(metric: &Metric) -> Option<String> {
 
 /// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote
 /// write, or an untyped metric scraped by the Collector.
-pub(super) fn is_of_prometheus(metric: &Metric) -> bool {
+pub(super) fn is_untyped_prometheus(metric: &Metric) -> bool {
     let of_type = || metric.metadata.get("prometheus.type").map(value_text);
     metric.kind == MetricKind::Gauge && metric.unit.is_empty() && of_type().as_deref() == Some("unknown")
 }
@@ -187,7 +187,7 @@ fn per_unit_word(unit: &str) -> Option<&'static str> {
 /// The label name for an attribute key; `None` for an empty key.
 pub fn label_name(key: &str) -> Option<String> {
     let name: String = key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
-    if name != key && stays_as_it_is(key) {
+    if name != key && is_exempt_from_escaping(key) {
         return Some(key.to_owned());
     }
     let first = name.chars().next()?;
@@ -363,7 +363,7 @@ mod tests {
     fn original_names_are_normalized_in_queries() {
         for (asked, known) in [("http.method", "http_method"), ("_p", "_p"), ("地域", "地域"), ("a:b", "a:b")]
         {
-            assert_eq!(known_as(asked), known);
+            assert_eq!(normalize_name(asked), known);
         }
     }
 

@@ -13,7 +13,7 @@ pub enum Spanset {
     Or(Vec<Spanset>),
     /// A structural operator, which selects spans of `right` by their tree relation to spans of `left`:
     /// `{ … } >> { … }`.
-    Related { left: Box<Spanset>, relation: Relation, choice: Choice, right: Box<Spanset> },
+    Related { left: Box<Spanset>, relation: Relation, choice: StructuralMode, right: Box<Spanset> },
     /// A spanset followed by pipeline stages: `{ … } | count() > 2`.
     Pipeline { of: Box<Spanset>, stages: Vec<Stage> },
 }
@@ -86,7 +86,7 @@ impl Relation {
 
 /// Which spans a structural operator returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Choice {
+pub enum StructuralMode {
     /// The right-hand spans that have the relation: `>>`.
     Related,
     /// The right-hand spans that do not have the relation: `!>>`.
@@ -319,7 +319,7 @@ pub enum Field {
 
 impl Field {
     /// Returns whether computing the field requires all spans of the trace.
-    pub fn is_of_trace(&self) -> bool {
+    pub fn is_trace_level(&self) -> bool {
         matches!(
             self,
             Field::TraceDuration
@@ -338,13 +338,13 @@ impl Field {
     }
 
     /// Returns whether the field belongs to span events, with one value per event.
-    pub fn is_of_event(&self) -> bool {
+    pub fn is_event_level(&self) -> bool {
         let attribute = matches!(self, Field::Attribute { scope: AttributeScope::Event, .. });
         attribute || matches!(self, Field::EventName | Field::EventTimeSinceStart)
     }
 
     /// Returns whether the field belongs to span links, with one value per link.
-    pub fn is_of_link(&self) -> bool {
+    pub fn is_link_level(&self) -> bool {
         let attribute = matches!(self, Field::Attribute { scope: AttributeScope::Link, .. });
         attribute || matches!(self, Field::LinkSpanId | Field::LinkTraceId)
     }

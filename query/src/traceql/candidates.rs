@@ -6,12 +6,12 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use oteld_store::model::{AnyValue, Attributes, SpanRow, Stream};
-use oteld_store::scan::{Order, RowCondition, Scalar, ScanScope};
+use oteld_store::scan::{Order, Predicate, Scalar, ScanScope};
 
 use super::ast::{AttributeScope, Expr, Field, Op, Spanset, Value};
 use super::fields::value_items;
 use super::item::Item;
-use super::reads::Reads;
+use super::projection::SpanProjection;
 use crate::{LeafContext, QueryError};
 
 /// Sizes of the successive batches in which candidate traces are read. Most searches finish in the first
@@ -24,10 +24,10 @@ pub(super) fn each(
     context: &LeafContext<'_>,
     scope: &ScanScope,
     query: &Spanset,
-    reads: &Reads,
+    reads: &SpanProjection,
     visit: &mut dyn FnMut(&[SpanRow]) -> ControlFlow<()>,
 ) -> Result<(), QueryError> {
-    let found = context.scan.trace_ids(scope, context.budget, &condition(query)?)?;
+    let found = context.scan.trace_ids(scope, context.budget, &predicate(query)?)?;
     let mut left = &found[..];
     for size in BATCH_SIZES {
         let (now, later) = left.split_at(size.min(left.len()));
@@ -37,7 +37,7 @@ pub(super) fn each(
         }
         let ids: BTreeSet<[u8; 16]> = now.iter().copied().collect();
         let mut ended = false;
-        reads.with_parts(|parts| {
+        reads.with_projection(|parts| {
             let order = Order::NewestFirst;
             context.scan.traces(scope, context.budget, order, Some(&ids), parts, &mut |spans| {
                 let goes_on = visit(spans);
@@ -54,23 +54,21 @@ pub(super) fn each(
 
 /// Builds a predicate that at least one scanned span of every matching trace satisfies. Multiple span filters
 /// are combined with OR, because some matching spans may lie outside the scan range.
-fn condition(query: &Spanset) -> Result<RowCondition<'_>, QueryError> {
+fn predicate(query: &Spanset) -> Result<Predicate<'_>, QueryError> {
     Ok(match query {
         Spanset::Filter(expr) => of_expr(expr)?,
         Spanset::And(parts) | Spanset::Or(parts) => {
-            RowCondition::Either(parts.iter().map(condition).collect::<Result<_, _>>()?)
+            Predicate::Or(parts.iter().map(predicate).collect::<Result<_, _>>()?)
         }
-        Spanset::Related { left, right, .. } => {
-            RowCondition::Either(vec![condition(left)?, condition(right)?])
-        }
-        Spanset::Pipeline { of, .. } => condition(of)?,
+        Spanset::Related { left, right, .. } => Predicate::Or(vec![predicate(left)?, predicate(right)?]),
+        Spanset::Pipeline { of, .. } => predicate(of)?,
     })
 }
 
 /// Builds a conservative scan predicate, which rejects only spans that `expr` rejects.
-fn of_expr(expr: &Expr) -> Result<RowCondition<'_>, QueryError> {
+fn of_expr(expr: &Expr) -> Result<Predicate<'_>, QueryError> {
     Ok(match expr {
-        Expr::Const(false) => RowCondition::Either(Vec::new()),
+        Expr::Const(false) => Predicate::Or(Vec::new()),
         Expr::Compare { field, op, value } => {
             let only = match (op, value) {
                 (Op::Eq, Value::Text(text)) => Some(&**text),
@@ -78,13 +76,13 @@ fn of_expr(expr: &Expr) -> Result<RowCondition<'_>, QueryError> {
             };
             of_field(field, only, test(*op, value)?)
         }
-        Expr::And(parts) => RowCondition::All(parts.iter().map(of_expr).collect::<Result<_, _>>()?),
-        Expr::Or(parts) => RowCondition::Either(parts.iter().map(of_expr).collect::<Result<_, _>>()?),
+        Expr::And(parts) => Predicate::And(parts.iter().map(of_expr).collect::<Result<_, _>>()?),
+        Expr::Or(parts) => Predicate::Or(parts.iter().map(of_expr).collect::<Result<_, _>>()?),
         Expr::Const(true)
         | Expr::CompareComputed { .. }
         | Expr::Exists(_)
         | Expr::Text { .. }
-        | Expr::Not(_) => RowCondition::Any,
+        | Expr::Not(_) => Predicate::True,
     })
 }
 
@@ -102,44 +100,44 @@ fn test(op: Op, value: &Value) -> Result<Test<'_>, QueryError> {
 }
 
 /// Builds a scan predicate that applies `test` to `field`. `only` is the required string of an equality test.
-fn of_field<'a>(field: &'a Field, only: Option<&'a str>, test: Test<'a>) -> RowCondition<'a> {
+fn of_field<'a>(field: &'a Field, only: Option<&'a str>, test: Test<'a>) -> Predicate<'a> {
     match field {
-        Field::Name => RowCondition::Name(Box::new(move |name| test(Item::Text(name)))),
-        Field::Kind => RowCondition::Kind(Box::new(move |kind| test(Item::Kind(kind)))),
-        Field::Status => RowCondition::StatusCode(Box::new(move |code| test(Item::Status(code)))),
-        Field::Duration => RowCondition::Duration(Box::new(move |nanos| {
+        Field::Name => Predicate::Name(Box::new(move |name| test(Item::Text(name)))),
+        Field::Kind => Predicate::Kind(Box::new(move |kind| test(Item::Kind(kind)))),
+        Field::Status => Predicate::StatusCode(Box::new(move |code| test(Item::Status(code)))),
+        Field::Duration => Predicate::Duration(Box::new(move |nanos| {
             // A span that ends before it starts has duration 0, but its stored difference wraps to a huge
             // value.
             test(Item::Duration(nanos.into())) || nanos > i64::MAX as u64 && test(Item::Duration(0))
         })),
         Field::Attribute { scope, key } => {
             let of_span = |test: Test<'a>| {
-                let takes = move |_: &str, value: Scalar<'_>| takes(value, &*test);
-                RowCondition::Attribute {
+                let takes = move |_: &str, value: Scalar<'_>| scalar_matches(value, &*test);
+                Predicate::Attribute {
                     keys: Box::new(move |name| name == key),
                     needle: only,
-                    takes: Box::new(takes),
+                    matches: Box::new(takes),
                 }
             };
             let of_stream = |test: Test<'a>, of: fn(&Stream) -> &Attributes| {
                 let takes =
                     move |stream: &Stream| of(stream).get(key).is_some_and(|value| any(value, &*test));
-                RowCondition::Stream(Box::new(takes))
+                Predicate::Stream(Box::new(takes))
             };
             let of_resource = |test| of_stream(test, |stream| &stream.resource.attributes);
             match scope {
-                AttributeScope::Any => RowCondition::Either(vec![of_resource(test.clone()), of_span(test)]),
+                AttributeScope::Any => Predicate::Or(vec![of_resource(test.clone()), of_span(test)]),
                 AttributeScope::Resource => of_resource(test),
                 AttributeScope::Span => of_span(test),
                 AttributeScope::Instrumentation => of_stream(test, |stream| &stream.scope.attributes),
-                AttributeScope::Event | AttributeScope::Link => RowCondition::Any,
+                AttributeScope::Event | AttributeScope::Link => Predicate::True,
             }
         }
-        _ => RowCondition::Any,
+        _ => Predicate::True,
     }
 }
 
-fn takes(value: Scalar<'_>, test: &dyn Fn(Item<'_>) -> bool) -> bool {
+fn scalar_matches(value: Scalar<'_>, test: &dyn Fn(Item<'_>) -> bool) -> bool {
     match value {
         Scalar::Text(text) => test(Item::Text(text)),
         Scalar::Bool(value) => test(Item::Bool(value)),
@@ -158,7 +156,7 @@ fn any(value: &AnyValue, test: &dyn Fn(Item<'_>) -> bool) -> bool {
 
 /// Returns a scan predicate exactly equivalent to `query`, or `None` if columns alone cannot decide the
 /// query.
-pub(super) fn exact(query: &Spanset) -> Option<RowCondition<'_>> {
+pub(super) fn exact(query: &Spanset) -> Option<Predicate<'_>> {
     let Spanset::Filter(expr) = query else { return None };
     if is_exact(expr) { of_expr(expr).ok() } else { None }
 }

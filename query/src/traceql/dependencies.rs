@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use oteld_store::model::SpanRow;
-use oteld_store::scan::{Order, RowParts};
+use oteld_store::scan::{Order, Projection};
 use serde::{Deserialize, Serialize};
 
 use super::trace::service_name;
@@ -37,7 +37,7 @@ pub(super) fn leaf(
     let scope = super::scope_of(context, &request.time_unix_nano);
     let mut reply = DependenciesReply::default();
     let mut failure = None;
-    let parts = RowParts { attributes: Some(&|_| false), events: false, ..RowParts::ALL };
+    let parts = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
     context.scan.traces(&scope, context.budget, Order::NewestFirst, None, &parts, &mut |spans| {
         let result = context.budget.spend(0, 0).map_err(QueryError::from);
         match result.and_then(|()| add_calls(&mut reply, spans, &request.time_unix_nano)) {

@@ -65,7 +65,7 @@ impl<'a> Subject<'a> {
 
     fn number(self, field: &Field) -> Option<Item<'static>> {
         let duration = |nanos: u64| Some(Item::Duration(i128::from(nanos)));
-        let place = || self.facts.map(|facts| facts.tree().place(self.index));
+        let place = || self.facts.map(|facts| facts.tree().position(self.index));
         match field {
             Field::Duration => duration(duration_nanos(self.row)),
             Field::TraceDuration => duration(self.facts?.duration_nanos()),
@@ -132,8 +132,8 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn add(&mut self, field: &Field) {
-        self.events |= field.is_of_event();
-        self.links |= field.is_of_link();
+        self.events |= field.is_event_level();
+        self.links |= field.is_link_level();
     }
 
     pub(super) fn of_value(value: &SpanValue) -> Self {

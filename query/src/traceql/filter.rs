@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use oteld_store::model::{Attributes, SpanRow};
 use regex::Regex;
 
-use super::ast::{Choice, Computed, Expr, Field, Op, Relation, SpanValue, Spanset, Value};
+use super::ast::{Computed, Expr, Field, Op, Relation, SpanValue, Spanset, StructuralMode, Value};
 use super::fields::{Parts, Subject};
 use super::item::Item;
-use super::pipeline::{Selected, Stage, run};
+use super::pipeline::{SpanSelection, Stage, run};
 use super::trace::TraceFacts;
 use crate::QueryError;
 use crate::text::value_text;
@@ -22,15 +22,15 @@ pub(super) struct Filter {
 
 #[derive(Debug)]
 pub(super) enum Set {
-    Filter { condition: Condition, parts: Parts },
+    Filter { condition: SpanPredicate, parts: Parts },
     And(Vec<Set>),
     Or(Vec<Set>),
-    Related { left: Box<Set>, relation: Relation, choice: Choice, right: Box<Set> },
+    Related { left: Box<Set>, relation: Relation, choice: StructuralMode, right: Box<Set> },
     Pipeline { of: Box<Set>, stages: Vec<Stage> },
 }
 
 #[derive(Debug)]
-pub(super) enum Condition {
+pub(super) enum SpanPredicate {
     Const(bool),
     /// A comparison. `of_trace` is set if either side references a trace-level field.
     Compare {
@@ -49,21 +49,21 @@ pub(super) enum Condition {
         key: String,
         value: String,
     },
-    Not(Box<Condition>),
-    And(Vec<Condition>),
-    Or(Vec<Condition>),
+    Not(Box<SpanPredicate>),
+    And(Vec<SpanPredicate>),
+    Or(Vec<SpanPredicate>),
 }
 
 impl Filter {
     /// Compiles a query. Fails if it contains an invalid regular expression.
     pub(super) fn new(query: &Spanset) -> Result<Self, QueryError> {
         let mut needs_whole = !matches!(query, Spanset::Filter(_));
-        query.fields(&mut |field| needs_whole |= field.is_of_trace());
+        query.fields(&mut |field| needs_whole |= field.is_trace_level());
         Ok(Filter { root: Set::new(query)?, needs_whole })
     }
 
     /// Evaluates the query on a complete trace. Returns no spansets if the trace does not match.
-    pub(super) fn sets(&self, facts: &TraceFacts<'_>) -> Vec<Selected> {
+    pub(super) fn sets(&self, facts: &TraceFacts<'_>) -> Vec<SpanSelection> {
         let all: Vec<usize> = (0..facts.spans.len()).collect();
         self.root.sets(facts, &all)
     }
@@ -99,7 +99,7 @@ impl Set {
             Spanset::Filter(expr) => {
                 let mut parts = Parts::default();
                 expr.fields(&mut |field| parts.add(field));
-                Set::Filter { condition: Condition::new(expr)?, parts }
+                Set::Filter { condition: SpanPredicate::new(expr)?, parts }
             }
             Spanset::And(parts) => Set::And(all(parts)?),
             Spanset::Or(parts) => Set::Or(all(parts)?),
@@ -117,10 +117,10 @@ impl Set {
     }
 
     /// Evaluates this expression on the spans at the indexes `among` and returns the resulting spansets.
-    fn sets(&self, facts: &TraceFacts<'_>, among: &[usize]) -> Vec<Selected> {
+    fn sets(&self, facts: &TraceFacts<'_>, among: &[usize]) -> Vec<SpanSelection> {
         match self {
             Set::Pipeline { of, stages } => run(stages, of.sets(facts, among), facts),
-            _ => Selected::from_spans(self.select(facts, among)).into_iter().collect(),
+            _ => SpanSelection::from_spans(self.select(facts, among)).into_iter().collect(),
         }
     }
 
@@ -129,7 +129,7 @@ impl Set {
         match self {
             Set::Filter { condition, parts } => {
                 let holds = |index: &usize| {
-                    condition.holds_for_any(*parts, Subject::of_trace(facts, *index)) == Some(true)
+                    condition.matches_any(*parts, Subject::of_trace(facts, *index)) == Some(true)
                 };
                 among.iter().copied().filter(holds).collect()
             }
@@ -147,7 +147,7 @@ impl Set {
             Set::Or(parts) => union(parts.iter().map(|part| part.select(facts, among))),
             Set::Related { left, relation, choice, right } => {
                 let (left, right) = (left.select(facts, among), right.select(facts, among));
-                facts.tree().choose(&left, *relation, *choice, &right)
+                facts.tree().select(&left, *relation, *choice, &right)
             }
             Set::Pipeline { .. } => union(self.sets(facts, among).into_iter().map(|set| set.spans)),
         }
@@ -156,7 +156,7 @@ impl Set {
     fn may_select(&self, spans: &[SpanRow]) -> bool {
         match self {
             Set::Filter { condition, parts } => {
-                spans.iter().any(|row| condition.holds_for_any(*parts, Subject::alone(row)) != Some(false))
+                spans.iter().any(|row| condition.matches_any(*parts, Subject::alone(row)) != Some(false))
             }
             Set::And(parts) | Set::Or(parts) => parts.iter().any(|part| part.may_select(spans)),
             Set::Related { left, right, .. } => left.may_select(spans) || right.may_select(spans),
@@ -165,41 +165,41 @@ impl Set {
     }
 }
 
-impl Condition {
+impl SpanPredicate {
     fn new(expr: &Expr) -> Result<Self, QueryError> {
-        let all = |parts: &[Expr]| parts.iter().map(Condition::new).collect::<Result<Vec<_>, _>>();
+        let all = |parts: &[Expr]| parts.iter().map(SpanPredicate::new).collect::<Result<Vec<_>, _>>();
         let compare = |left: SpanValue, op, right: SpanValue| {
             let mut of_trace = false;
-            left.each(&mut |field| of_trace |= field.is_of_trace());
-            right.each(&mut |field| of_trace |= field.is_of_trace());
-            Condition::Compare { left, op, right, of_trace }
+            left.each(&mut |field| of_trace |= field.is_trace_level());
+            right.each(&mut |field| of_trace |= field.is_trace_level());
+            SpanPredicate::Compare { left, op, right, of_trace }
         };
         Ok(match expr {
-            Expr::Const(value) => Condition::Const(*value),
+            Expr::Const(value) => SpanPredicate::Const(*value),
             Expr::Compare { field, op: op @ (Op::Regex | Op::NotRegex), value } => {
                 let Value::Text(pattern) = value else {
                     return Err(QueryError::bad("a regular expression must be a string"));
                 };
                 let regex = crate::regexp::whole(pattern)?;
-                Condition::Regex { field: field.clone(), regex, negated: *op == Op::NotRegex }
+                SpanPredicate::Regex { field: field.clone(), regex, negated: *op == Op::NotRegex }
             }
             Expr::Compare { field, op, value } => {
                 compare(Computed::Of(field.clone()), *op, Computed::Value(value.clone()))
             }
             Expr::CompareComputed { left, op, right } => compare(left.clone(), *op, right.clone()),
-            Expr::Exists(field) => Condition::Exists(field.clone()),
-            Expr::Text { key, value } => Condition::Text { key: key.clone(), value: value.clone() },
-            Expr::Not(inner) => Condition::Not(Box::new(Condition::new(inner)?)),
-            Expr::And(parts) => Condition::And(all(parts)?),
-            Expr::Or(parts) => Condition::Or(all(parts)?),
+            Expr::Exists(field) => SpanPredicate::Exists(field.clone()),
+            Expr::Text { key, value } => SpanPredicate::Text { key: key.clone(), value: value.clone() },
+            Expr::Not(inner) => SpanPredicate::Not(Box::new(SpanPredicate::new(inner)?)),
+            Expr::And(parts) => SpanPredicate::And(all(parts)?),
+            Expr::Or(parts) => SpanPredicate::Or(all(parts)?),
         })
     }
 
     /// Returns whether the span matches for any of its events and links, or `None` if that cannot be decided
     /// without the complete trace.
-    fn holds_for_any(&self, parts: Parts, subject: Subject<'_>) -> Option<bool> {
+    fn matches_any(&self, parts: Parts, subject: Subject<'_>) -> Option<bool> {
         let mut result = Some(false);
-        let found = parts.each(subject, &mut |subject| match self.holds(subject) {
+        let found = parts.each(subject, &mut |subject| match self.matches(subject) {
             Some(true) => ControlFlow::Break(()),
             Some(false) => ControlFlow::Continue(()),
             None => {
@@ -210,49 +210,49 @@ impl Condition {
         if found.is_break() { Some(true) } else { result }
     }
 
-    fn holds(&self, subject: Subject<'_>) -> Option<bool> {
-        let unknown = |field: &Field| subject.facts.is_none() && field.is_of_trace();
+    fn matches(&self, subject: Subject<'_>) -> Option<bool> {
+        let unknown = |field: &Field| subject.facts.is_none() && field.is_trace_level();
         match self {
-            Condition::Const(value) => Some(*value),
-            Condition::Compare { of_trace: true, .. } if subject.facts.is_none() => None,
-            Condition::Regex { field, .. } | Condition::Exists(field) if unknown(field) => None,
-            Condition::Compare { left, op, right, .. } => {
-                let mut all = Quantified { for_every: *op == Op::Ne, holds: None };
+            SpanPredicate::Const(value) => Some(*value),
+            SpanPredicate::Compare { of_trace: true, .. } if subject.facts.is_none() => None,
+            SpanPredicate::Regex { field, .. } | SpanPredicate::Exists(field) if unknown(field) => None,
+            SpanPredicate::Compare { left, op, right, .. } => {
+                let mut all = Quantifier { for_every: *op == Op::Ne, holds: None };
                 subject.values(left, &mut |left| {
                     subject.values(right, &mut |right| all.add(left.is(*op, right)));
                 });
                 Some(all.holds == Some(true))
             }
-            Condition::Regex { field, regex, negated } => {
-                let mut all = Quantified { for_every: *negated, holds: None };
+            SpanPredicate::Regex { field, regex, negated } => {
+                let mut all = Quantifier { for_every: *negated, holds: None };
                 subject.items(field, &mut |item| {
                     let Item::Text(text) = item else { return };
                     all.add(Some(regex.is_match(text) != *negated));
                 });
                 Some(all.holds == Some(true))
             }
-            Condition::Exists(Field::Attribute { scope, key }) => {
+            SpanPredicate::Exists(Field::Attribute { scope, key }) => {
                 Some(subject.attribute(*scope, key).is_some())
             }
-            Condition::Exists(field) => {
+            SpanPredicate::Exists(field) => {
                 let mut found = false;
                 subject.items(field, &mut |_| found = true);
                 Some(found)
             }
-            Condition::Text { key, value } => Some(has_text(subject.row, key, value)),
-            Condition::Not(inner) => inner.holds(subject).map(|holds| !holds),
-            Condition::And(parts) => kleene(parts, subject, false),
-            Condition::Or(parts) => kleene(parts, subject, true),
+            SpanPredicate::Text { key, value } => Some(has_text(subject.row, key, value)),
+            SpanPredicate::Not(inner) => inner.matches(subject).map(|holds| !holds),
+            SpanPredicate::And(parts) => kleene(parts, subject, false),
+            SpanPredicate::Or(parts) => kleene(parts, subject, true),
         }
     }
 }
 
 /// Evaluates AND (`absorbing` is false) or OR (`absorbing` is true) in three-valued logic, with `None` as
 /// unknown.
-fn kleene(parts: &[Condition], subject: Subject<'_>, absorbing: bool) -> Option<bool> {
+fn kleene(parts: &[SpanPredicate], subject: Subject<'_>, absorbing: bool) -> Option<bool> {
     let mut result = Some(!absorbing);
     for part in parts {
-        match part.holds(subject) {
+        match part.matches(subject) {
             Some(value) if value == absorbing => return Some(absorbing),
             Some(_) => {}
             None => result = None,
@@ -263,12 +263,12 @@ fn kleene(parts: &[Condition], subject: Subject<'_>, absorbing: bool) -> Option<
 
 /// Combines test results over a field's values: all must pass if `for_every`, otherwise any. The result is
 /// `None` if no value has a comparable type.
-struct Quantified {
+struct Quantifier {
     for_every: bool,
     holds: Option<bool>,
 }
 
-impl Quantified {
+impl Quantifier {
     fn add(&mut self, one: Option<bool>) {
         let Some(one) = one else { return };
         self.holds = Some(match self.holds {

@@ -17,8 +17,8 @@ use super::fields::{Parts, Subject};
 use super::filter::Filter;
 use super::item::Item;
 use super::names::ValueKind;
-use super::reads::Reads;
-use super::trace::{TraceFacts, looks_whole};
+use super::projection::SpanProjection;
+use super::trace::{TraceFacts, appears_complete};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Batch size for re-reading partially scanned traces in full.
@@ -186,10 +186,10 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
         return Ok(reply);
     }
     let filter = Filter::new(&request.query)?;
-    let needs_whole = filter.needs_whole() || request.by.iter().chain(&request.of).any(Field::is_of_trace);
+    let needs_whole = filter.needs_whole() || request.by.iter().chain(&request.of).any(Field::is_trace_level);
     let mut reply = MetricsReply::default();
     let mut samples = 0;
-    let reads = Reads::of(&request.query, request.by.iter().chain(&request.of));
+    let reads = SpanProjection::of(&request.query, request.by.iter().chain(&request.of));
     each_trace(context, &request.intervals.time_unix_nano(), &filter, needs_whole, &reads, &mut |spans| {
         reply.inspected_traces += 1;
         reply.inspected_spans += spans.len() as u64;
@@ -229,14 +229,14 @@ fn each_trace(
     time_unix_nano: &Range<u64>,
     filter: &Filter,
     needs_whole: bool,
-    reads: &Reads,
+    reads: &SpanProjection,
     visit: &mut dyn FnMut(&[SpanRow]) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
     let mut in_part = BTreeSet::new();
     let mut result = Ok(());
     let scope = super::scope_of(context, time_unix_nano);
     let mut visit_part = |spans: &[SpanRow]| {
-        result = if !needs_whole || looks_whole(spans, time_unix_nano) {
+        result = if !needs_whole || appears_complete(spans, time_unix_nano) {
             visit(spans)
         } else {
             if filter.may_select(spans) {
@@ -250,7 +250,7 @@ fn each_trace(
         };
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    reads.with_parts(|parts| {
+    reads.with_projection(|parts| {
         context.scan.traces(&scope, context.budget, Order::NewestFirst, None, parts, &mut visit_part)
     })?;
     result?;

@@ -15,7 +15,7 @@ mod fields;
 mod filter;
 mod item;
 mod pipeline;
-mod reads;
+mod projection;
 pub mod trace;
 mod tree;
 

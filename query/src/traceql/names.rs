@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
 use oteld_store::model::{AnyValue, Attributes, Signal, Span, SpanRow, Stream};
-use oteld_store::scan::{Order, RowParts};
+use oteld_store::scan::{Order, Projection};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{AttributeScope, Field, Spanset, kind_name, status_name};
@@ -181,7 +181,7 @@ impl Names {
             context.budget,
             Order::NewestFirst,
             None,
-            &RowParts::ALL,
+            &Projection::ALL,
             &mut |spans| {
                 if let Err(error) = context.budget.spend(0, 0) {
                     failure = Some(error);

@@ -9,7 +9,7 @@ mod metrics;
 mod stages;
 mod unfinished;
 
-use super::ast::{Choice, Relation, Spanset};
+use super::ast::{Relation, Spanset, StructuralMode};
 use super::lexer::{Token, error_at, tokens};
 use crate::QueryError;
 
@@ -226,11 +226,11 @@ impl Parser {
     }
 }
 
-fn structural(symbol: &str) -> Option<(Relation, Choice)> {
+fn structural(symbol: &str) -> Option<(Relation, StructuralMode)> {
     let (choice, relation) = match symbol.split_at(1) {
-        ("!", relation) if !relation.is_empty() => (Choice::Unrelated, relation),
-        ("&", relation) => (Choice::Both, relation),
-        _ => (Choice::Related, symbol),
+        ("!", relation) if !relation.is_empty() => (StructuralMode::Unrelated, relation),
+        ("&", relation) => (StructuralMode::Both, relation),
+        _ => (StructuralMode::Related, symbol),
     };
     let relation = match relation {
         ">" => Relation::Child,

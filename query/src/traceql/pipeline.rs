@@ -20,16 +20,16 @@ const NIL: &str = "nil";
 
 /// A non-empty spanset: sorted indexes into one trace's spans.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Selected {
+pub(super) struct SpanSelection {
     pub(super) spans: Vec<usize>,
     /// The spanset's group values and aggregates, by names such as `by(resource.service.name)` or `count()`.
     pub(super) attributes: Vec<(String, AnyValue)>,
 }
 
-impl Selected {
+impl SpanSelection {
     /// Creates a spanset, or returns `None` if `spans` is empty.
     pub(super) fn from_spans(spans: Vec<usize>) -> Option<Self> {
-        (!spans.is_empty()).then_some(Selected { spans, attributes: Vec::new() })
+        (!spans.is_empty()).then_some(SpanSelection { spans, attributes: Vec::new() })
     }
 }
 
@@ -67,11 +67,11 @@ impl Stage {
 }
 
 /// Runs `stages` on the spansets in `first` and returns the resulting spansets.
-pub(super) fn run(stages: &[Stage], first: Vec<Selected>, facts: &TraceFacts<'_>) -> Vec<Selected> {
+pub(super) fn run(stages: &[Stage], first: Vec<SpanSelection>, facts: &TraceFacts<'_>) -> Vec<SpanSelection> {
     stages.iter().fold(first, |sets, stage| match stage {
         Stage::Filter(filter) => {
             let filtered =
-                sets.into_iter().map(|set| Selected { spans: filter.select(facts, &set.spans), ..set });
+                sets.into_iter().map(|set| SpanSelection { spans: filter.select(facts, &set.spans), ..set });
             filtered.filter(|set| !set.spans.is_empty()).collect()
         }
         Stage::By { name, value } => sets.into_iter().flat_map(|set| by(name, value, set, facts)).collect(),
@@ -79,7 +79,7 @@ pub(super) fn run(stages: &[Stage], first: Vec<Selected>, facts: &TraceFacts<'_>
             let mut spans: Vec<usize> = sets.into_iter().flat_map(|set| set.spans).collect();
             spans.sort_unstable();
             spans.dedup();
-            Selected::from_spans(spans).into_iter().collect()
+            SpanSelection::from_spans(spans).into_iter().collect()
         }
         Stage::Having { left, op, right } => {
             sets.into_iter().filter_map(|set| having(left, *op, right, set, facts)).collect()
@@ -89,9 +89,9 @@ pub(super) fn run(stages: &[Stage], first: Vec<Selected>, facts: &TraceFacts<'_>
 }
 
 /// Splits a spanset into one group per distinct value, in order of first occurrence.
-fn by(name: &str, value: &SpanValue, set: Selected, facts: &TraceFacts<'_>) -> Vec<Selected> {
+fn by(name: &str, value: &SpanValue, set: SpanSelection, facts: &TraceFacts<'_>) -> Vec<SpanSelection> {
     let parts = Parts::of_value(value);
-    let mut groups: Vec<Selected> = Vec::new();
+    let mut groups: Vec<SpanSelection> = Vec::new();
     // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for index in set.spans {
@@ -108,7 +108,7 @@ fn by(name: &str, value: &SpanValue, set: Selected, facts: &TraceFacts<'_>) -> V
         let place = *places.entry(key).or_insert_with(|| {
             let own = std::iter::once((name.to_owned(), value));
             let attributes = set.attributes.iter().cloned().chain(own).collect();
-            groups.push(Selected { spans: Vec::new(), attributes });
+            groups.push(SpanSelection { spans: Vec::new(), attributes });
             groups.len() - 1
         });
         groups[place].spans.push(index);
@@ -122,9 +122,9 @@ fn having(
     left: &SetValue,
     op: Op,
     right: &SetValue,
-    mut set: Selected,
+    mut set: SpanSelection,
     facts: &TraceFacts<'_>,
-) -> Option<Selected> {
+) -> Option<SpanSelection> {
     let mut numbers = Vec::new();
     let (left, right) = (of_set(left, &set, facts, &mut numbers), of_set(right, &set, facts, &mut numbers));
     if !left?.is(op, right?)? {
@@ -142,7 +142,7 @@ fn having(
 /// Returns `None` if no span has a value to aggregate.
 fn of_set<'v>(
     value: &'v SetValue,
-    set: &Selected,
+    set: &SpanSelection,
     facts: &TraceFacts<'_>,
     numbers: &mut Vec<(String, AnyValue)>,
 ) -> Option<Item<'v>> {
@@ -161,7 +161,7 @@ fn of_set<'v>(
     }
 }
 
-fn aggregate(aggregate: &Aggregate, set: &Selected, facts: &TraceFacts<'_>) -> Option<Item<'static>> {
+fn aggregate(aggregate: &Aggregate, set: &SpanSelection, facts: &TraceFacts<'_>) -> Option<Item<'static>> {
     let Some(of) = &aggregate.of else { return Some(Item::Int(set.spans.len() as i64)) };
     let parts = Parts::of_value(of);
     let (mut count, mut result) = (0, None);

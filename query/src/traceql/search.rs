@@ -12,9 +12,9 @@ use super::ast::{Field, Spanset};
 use super::candidates;
 use super::fields::{Parts, Subject};
 use super::filter::Filter;
-use super::pipeline::{Selected, any_value};
-use super::reads::Reads;
-use super::trace::{TraceFacts, duration_nanos, looks_whole};
+use super::pipeline::{SpanSelection, any_value};
+use super::projection::SpanProjection;
+use super::trace::{TraceFacts, appears_complete, duration_nanos};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Upper bound on the spans listed per spanset in a trace summary, regardless of the request.
@@ -125,7 +125,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
             ControlFlow::Break(())
         })
     };
-    candidates::each(context, &scope, &request.query, &Reads::of(&request.query, []), &mut visit)?;
+    candidates::each(context, &scope, &request.query, &SpanProjection::of(&request.query, []), &mut visit)?;
     match failure {
         Some(error) => Err(error),
         None => {
@@ -211,7 +211,7 @@ impl Search<'_> {
         }
         self.reply.inspected_traces += 1;
         self.reply.inspected_spans += spans.len() as u64;
-        if looks_whole(spans, &self.request.time_unix_nano) {
+        if appears_complete(spans, &self.request.time_unix_nano) {
             let found = self.summary(spans, latest);
             self.add(found);
         } else if self.filter.may_select(spans) {
@@ -270,7 +270,7 @@ impl Search<'_> {
         })
     }
 
-    fn set_summary(&self, facts: &TraceFacts<'_>, set: Selected) -> SpanSetSummary {
+    fn set_summary(&self, facts: &TraceFacts<'_>, set: SpanSelection) -> SpanSetSummary {
         let shown = self.request.spans_per_trace.min(SPANS_PER_TRACE_MAX);
         let spans = set.spans.iter().take(shown).map(|index| self.span_summary(facts, *index));
         SpanSetSummary { matched: set.spans.len() as u64, spans: spans.collect(), attributes: set.attributes }

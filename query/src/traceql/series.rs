@@ -44,7 +44,7 @@ pub fn series(
     let (mut all, mut samples) = (Vec::new(), 0);
     let unit = if query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
     for (group, by_interval) in &reply.series {
-        let numbers = Numbers { labels: labels(&query.by, group), by_interval, intervals, unit };
+        let numbers = GroupAggregates { labels: labels(&query.by, group), by_interval, intervals, unit };
         samples += numbers.series_count(query).saturating_mul(intervals.count as usize);
         check_limit("samples", samples, limits.samples_max.min(SAMPLES_MAX))?;
         all.extend(numbers.series(query));
@@ -81,7 +81,7 @@ fn any_value((kind, text): &(ValueKind, String)) -> AnyValue {
 }
 
 /// The per-interval aggregates of one group, from which its series are built.
-struct Numbers<'a> {
+struct GroupAggregates<'a> {
     labels: Vec<(String, AnyValue)>,
     by_interval: &'a BTreeMap<u32, Summary>,
     intervals: Intervals,
@@ -89,7 +89,7 @@ struct Numbers<'a> {
     unit: f64,
 }
 
-impl Numbers<'_> {
+impl GroupAggregates<'_> {
     fn series_count(&self, query: &MetricsQuery) -> usize {
         match &query.function {
             MetricsFunction::Quantiles(quantiles) => quantiles.len(),

@@ -70,7 +70,7 @@ fn end_of(spans: &[SpanRow]) -> u64 {
 
 /// Returns whether the spans scanned in `time` appear to form a complete trace: a root and every parent are
 /// present, and all spans lie entirely within the range.
-pub(super) fn looks_whole(spans: &[SpanRow], time: &Range<u64>) -> bool {
+pub(super) fn appears_complete(spans: &[SpanRow], time: &Range<u64>) -> bool {
     if time.start == 0 && time.end == u64::MAX {
         return true;
     }

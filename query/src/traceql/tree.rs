@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_store::model::SpanRow;
 
-use super::ast::{Choice, Relation};
+use super::ast::{Relation, StructuralMode};
 use super::trace::service_name;
 
 /// OTLP `SpanKind` values of the callee side: server and consumer.
@@ -20,14 +20,14 @@ pub(super) struct Tree {
     order: Vec<usize>,
     /// The sibling group id of each span; `None` for roots. Spans with the same parent share an id, even if
     /// the parent is not stored.
-    families: Vec<Option<usize>>,
-    places: Vec<Place>,
+    sibling_groups: Vec<Option<usize>>,
+    positions: Vec<TreePosition>,
 }
 
 /// A span's position in the nested set model: its `left` and `right` bounds enclose the bounds of all its
 /// descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct TreePosition {
     pub(super) left: i64,
     pub(super) right: i64,
     /// The parent's `left` bound, or -1 if the span has no parent.
@@ -51,32 +51,32 @@ impl Tree {
             (missing != Some([0; 8])).then(|| *numbers.entry((*parent, missing)).or_insert(next))
         });
         let families = families.collect();
-        let places = places(&parents, &order);
-        Tree { parents, order, families, places }
+        let places = positions(&parents, &order);
+        Tree { parents, order, sibling_groups: families, positions: places }
     }
 
     pub(super) fn parent(&self, index: usize) -> Option<usize> {
         self.parents[index]
     }
 
-    pub(super) fn place(&self, index: usize) -> Place {
-        self.places[index]
+    pub(super) fn position(&self, index: usize) -> TreePosition {
+        self.positions[index]
     }
 
     /// Applies a structural operator to the spans `left` and `right`, and returns the selected span indexes
     /// in order.
-    pub(super) fn choose(
+    pub(super) fn select(
         &self,
         left: &[usize],
         relation: Relation,
-        choice: Choice,
+        choice: StructuralMode,
         right: &[usize],
     ) -> Vec<usize> {
         let is_related = self.related(left, relation);
         match choice {
-            Choice::Related => right.iter().copied().filter(|index| is_related(*index)).collect(),
-            Choice::Unrelated => right.iter().copied().filter(|index| !is_related(*index)).collect(),
-            Choice::Both => {
+            StructuralMode::Related => right.iter().copied().filter(|index| is_related(*index)).collect(),
+            StructuralMode::Unrelated => right.iter().copied().filter(|index| !is_related(*index)).collect(),
+            StructuralMode::Both => {
                 let of_left = self.related(right, relation.inverse());
                 let right = right.iter().copied().filter(|index| is_related(*index));
                 let mut both: Vec<usize> =
@@ -102,8 +102,10 @@ impl Tree {
                 Box::new(move |index| parents.contains(&index))
             }
             Relation::Descendant => {
-                let mut sets: Vec<(i64, i64)> =
-                    to.iter().map(|index| (self.places[*index].left, self.places[*index].right)).collect();
+                let mut sets: Vec<(i64, i64)> = to
+                    .iter()
+                    .map(|index| (self.positions[*index].left, self.positions[*index].right))
+                    .collect();
                 sets.sort_unstable();
                 // Intervals are nested or disjoint, so it suffices to check the largest right bound among
                 // those that start earlier.
@@ -113,28 +115,30 @@ impl Tree {
                     *right = reach;
                 }
                 Box::new(move |index| {
-                    let left = self.places[index].left;
+                    let left = self.positions[index].left;
                     let before = sets.partition_point(|set| set.0 < left);
                     before > 0 && sets[before - 1].1 > left
                 })
             }
             Relation::Ancestor => {
-                let mut lefts: Vec<i64> = to.iter().map(|index| self.places[*index].left).collect();
+                let mut lefts: Vec<i64> = to.iter().map(|index| self.positions[*index].left).collect();
                 lefts.sort_unstable();
                 Box::new(move |index| {
-                    let Place { left, right, .. } = self.places[index];
+                    let TreePosition { left, right, .. } = self.positions[index];
                     let after = lefts.partition_point(|other| *other <= left);
                     lefts.get(after).is_some_and(|other| *other < right)
                 })
             }
             Relation::Sibling => {
                 let mut counts: BTreeMap<usize, usize> = BTreeMap::new();
-                for family in to.iter().filter_map(|index| self.families[*index]) {
+                for family in to.iter().filter_map(|index| self.sibling_groups[*index]) {
                     *counts.entry(family).or_default() += 1;
                 }
                 Box::new(move |index| {
-                    let count =
-                        self.families[index].and_then(|family| counts.get(&family)).copied().unwrap_or(0);
+                    let count = self.sibling_groups[index]
+                        .and_then(|family| counts.get(&family))
+                        .copied()
+                        .unwrap_or(0);
                     // A span is not its own sibling.
                     count > usize::from(these.contains(&index))
                 })
@@ -221,8 +225,8 @@ pub fn distinct_ids(spans: &[SpanRow]) -> Vec<([u8; 8], [u8; 8])> {
     ids
 }
 
-fn places(parents: &[Option<usize>], order: &[usize]) -> Vec<Place> {
-    let mut places = vec![Place { parent: -1, ..Place::default() }; parents.len()];
+fn positions(parents: &[Option<usize>], order: &[usize]) -> Vec<TreePosition> {
+    let mut places = vec![TreePosition { parent: -1, ..TreePosition::default() }; parents.len()];
     let mut sizes = vec![1_i64; parents.len()];
     for index in order.iter().rev() {
         if let Some(parent) = parents[*index] {
@@ -288,9 +292,9 @@ mod tests {
             (7, 99, 1, "a"),
         ]));
         let all: Vec<usize> = (0..7).collect();
-        use Choice::{Both, Related, Unrelated};
         use Relation::{Ancestor, Child, Descendant, Parent, Sibling};
-        let table: [(&[usize], Relation, Choice, &[usize]); 14] = [
+        use StructuralMode::{Both, Related, Unrelated};
+        let table: [(&[usize], Relation, StructuralMode, &[usize]); 14] = [
             (&[0], Child, Related, &[1, 2]),
             (&[0], Descendant, Related, &[1, 2, 3, 4]),
             (&[3, 4], Parent, Related, &[1, 2]),
@@ -308,7 +312,7 @@ mod tests {
         ];
         for (left, relation, choice, expected) in table {
             assert_eq!(
-                tree.choose(left, relation, choice, &all),
+                tree.select(left, relation, choice, &all),
                 expected,
                 "{relation:?} {choice:?} of {left:?}"
             );
@@ -324,8 +328,8 @@ mod tests {
             (4, 2, 1, "a"),
             (5, 0, 1, "a"),
         ]));
-        let places: Vec<_> = (0..5).map(|index| tree.place(index)).collect();
-        let place = |left, right, parent, child_count| Place { left, right, parent, child_count };
+        let places: Vec<_> = (0..5).map(|index| tree.position(index)).collect();
+        let place = |left, right, parent, child_count| TreePosition { left, right, parent, child_count };
         assert_eq!(
             places,
             [

@@ -33,7 +33,7 @@ fn groups_become_one_value() {
         ("sum by (__name__) (m{zone=\"x\"})", "m{} 6"),
     ];
     for (query, expected) in cases {
-        assert_eq!(world.ask(query, 0.0), expected, "{query}");
+        assert_eq!(world.query(query, 0.0), expected, "{query}");
     }
 }
 
@@ -51,7 +51,7 @@ fn the_greatest_and_least_keep_their_labels_in_order() {
         ("sort_desc(m)", "d10 c3 b2 a1 eNaN"),
     ];
     for (query, expected) in cases {
-        let answer = world.ask(query, 0.0);
+        let answer = world.query(query, 0.0);
         let short: Vec<String> = answer
             .lines()
             .map(|line| {
@@ -72,7 +72,7 @@ fn values_are_counted() {
     for (host, value) in [("a", 1.0), ("b", 1.0), ("c", 2.5)] {
         world.samples("version", GAUGE, &[("host", host)], 60.0, [value]);
     }
-    assert_eq!(world.ask("count_values(\"v\", version)", 0.0), "{v=\"1\"} 2\n{v=\"2.5\"} 1");
+    assert_eq!(world.query("count_values(\"v\", version)", 0.0), "{v=\"1\"} 2\n{v=\"2.5\"} 1");
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn large_numbers_do_not_swallow_small_ones() {
     for (host, value) in [("a", 1e100), ("b", 1.0), ("c", -1e100)] {
         world.samples("m", GAUGE, &[("host", host)], 60.0, [value]);
     }
-    assert_eq!(world.ask("sum(m)", 0.0), "{} 1");
-    assert_eq!(world.ask("avg(m) * 3", 0.0), "{} 1");
+    assert_eq!(world.query("sum(m)", 0.0), "{} 1");
+    assert_eq!(world.query("avg(m) * 3", 0.0), "{} 1");
 }
 
 #[test]
@@ -105,5 +105,8 @@ fn count_values_merges_groups_differing_only_in_its_label() {
     for (host, room, value) in [("a", "1", 5.0), ("b", "1", 5.0), ("c", "2", 7.0)] {
         world.samples("m", GAUGE, &[("host", host), ("room", room)], 10.0, [value]);
     }
-    assert_eq!(world.ask("count_values without (room) (\"host\", m)", 0.0), "{host=\"5\"} 2\n{host=\"7\"} 1");
+    assert_eq!(
+        world.query("count_values without (room) (\"host\", m)", 0.0),
+        "{host=\"5\"} 2\n{host=\"7\"} 1"
+    );
 }

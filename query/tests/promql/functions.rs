@@ -15,7 +15,7 @@ fn counters() -> World {
 #[track_caller]
 fn check(world: &World, seconds: f64, cases: &[(&str, &str)]) {
     for (query, expected) in cases {
-        assert_eq!(world.ask(query, seconds), *expected, "{query}");
+        assert_eq!(world.query(query, seconds), *expected, "{query}");
     }
 }
 

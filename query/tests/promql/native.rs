@@ -40,10 +40,13 @@ fn steady(kind: MetricKind) -> World {
 #[test]
 fn a_selector_returns_the_histogram() {
     let world = world(CUMULATIVE, &[(0.0, histogram(0, 0, &[3, 0, 2], 1, 20.0))]);
-    assert_eq!(world.ask("lat_seconds", 10.0), "lat_seconds{a=\"b\"} <6 20 [-0,0]:1 (1,2]:3 (4,8]:2>");
-    assert_eq!(world.ask("lat_seconds[1m]", 10.0), "lat_seconds{a=\"b\"} <6 20 [-0,0]:1 (1,2]:3 (4,8]:2>@0");
-    assert_eq!(world.ask("lat_seconds_sum / lat_seconds_count", 10.0), "{a=\"b\"} 3.333333333");
-    assert_eq!(world.ask("timestamp(lat_seconds) - timestamp(lat_seconds_sum)", 10.0), "{a=\"b\"} 0");
+    assert_eq!(world.query("lat_seconds", 10.0), "lat_seconds{a=\"b\"} <6 20 [-0,0]:1 (1,2]:3 (4,8]:2>");
+    assert_eq!(
+        world.query("lat_seconds[1m]", 10.0),
+        "lat_seconds{a=\"b\"} <6 20 [-0,0]:1 (1,2]:3 (4,8]:2>@0"
+    );
+    assert_eq!(world.query("lat_seconds_sum / lat_seconds_count", 10.0), "{a=\"b\"} 3.333333333");
+    assert_eq!(world.query("timestamp(lat_seconds) - timestamp(lat_seconds_sum)", 10.0), "{a=\"b\"} 0");
 }
 
 #[test]
@@ -51,15 +54,15 @@ fn rates_are_computed_per_bucket() {
     for kind in [CUMULATIVE, DELTA] {
         let world = steady(kind);
         let rate = "{a=\"b\"} <2 4.5 (1,2]:1 (2,4]:1>";
-        assert_eq!(world.ask("rate(lat_seconds[1m])", 200.0), rate, "{kind:?}");
-        assert_eq!(world.ask("irate(lat_seconds[1m])", 200.0), rate, "{kind:?}");
-        assert_eq!(world.ask("increase(lat_seconds[1m]) / 60", 200.0), rate, "{kind:?}");
-        assert_eq!(world.ask("histogram_count(rate(lat_seconds[1m]))", 200.0), "{a=\"b\"} 2", "{kind:?}");
-        assert_eq!(world.ask("histogram_avg(rate(lat_seconds[1m]))", 200.0), "{a=\"b\"} 2.25", "{kind:?}");
+        assert_eq!(world.query("rate(lat_seconds[1m])", 200.0), rate, "{kind:?}");
+        assert_eq!(world.query("irate(lat_seconds[1m])", 200.0), rate, "{kind:?}");
+        assert_eq!(world.query("increase(lat_seconds[1m]) / 60", 200.0), rate, "{kind:?}");
+        assert_eq!(world.query("histogram_count(rate(lat_seconds[1m]))", 200.0), "{a=\"b\"} 2", "{kind:?}");
+        assert_eq!(world.query("histogram_avg(rate(lat_seconds[1m]))", 200.0), "{a=\"b\"} 2.25", "{kind:?}");
         let fraction = "histogram_fraction(0, 2, rate(lat_seconds[1m]))";
-        assert_eq!(world.ask(fraction, 200.0), "{a=\"b\"} 0.5", "{kind:?}");
+        assert_eq!(world.query(fraction, 200.0), "{a=\"b\"} 0.5", "{kind:?}");
         let median = "histogram_quantile(0.75, sum(rate(lat_seconds[1m])))";
-        assert_eq!(world.ask(median, 200.0), "{} 2.828427125", "{kind:?}");
+        assert_eq!(world.query(median, 200.0), "{} 2.828427125", "{kind:?}");
     }
 }
 
@@ -69,10 +72,13 @@ fn a_counter_reset_is_not_a_fall() {
     let points: Vec<_> =
         counts.iter().zip(0..).map(|(c, i)| (f64::from(i) * 10.0, histogram(0, 0, c, 0, 1.0))).collect();
     let world = world(CUMULATIVE, &points);
-    assert_eq!(world.ask("resets(lat_seconds[1m])", 30.0), "{a=\"b\"} 1");
-    assert_eq!(world.ask("changes(lat_seconds[1m])", 30.0), "{a=\"b\"} 3");
+    assert_eq!(world.query("resets(lat_seconds[1m])", 30.0), "{a=\"b\"} 1");
+    assert_eq!(world.query("changes(lat_seconds[1m])", 30.0), "{a=\"b\"} 3");
     // 25 in each bucket within 30 s, extrapolated by half a step as the series begins inside.
-    assert_eq!(world.ask("increase(lat_seconds[1m]) * 30 / 35", 30.0), "{a=\"b\"} <50 1 (1,2]:25 (2,4]:25>");
+    assert_eq!(
+        world.query("increase(lat_seconds[1m]) * 30 / 35", 30.0),
+        "{a=\"b\"} <50 1 (1,2]:25 (2,4]:25>"
+    );
 }
 
 #[test]
@@ -82,16 +88,16 @@ fn other_resolutions_are_merged_to_the_lower_one() {
         let point = World::point(0.0, histogram(scale, 0, counts, 0, 1.0));
         world.add("lat", "", CUMULATIVE, &[("a", a)], vec![point]);
     }
-    assert_eq!(world.ask("sum(lat)", 0.0), "{} <15 2 (1,2]:11 (2,4]:4>");
-    assert_eq!(world.ask("avg(lat) * 2", 0.0), "{} <15 2 (1,2]:11 (2,4]:4>");
-    assert_eq!(world.ask("count(lat)", 0.0), "{} 2");
-    assert_eq!(world.ask("sum(lat) - on () lat{a=\"y\"}", 0.0), "{} <7 1 (1,2]:3 (2,4]:4>");
-    assert_eq!(world.ask("lat == lat", 0.0).lines().count(), 2);
+    assert_eq!(world.query("sum(lat)", 0.0), "{} <15 2 (1,2]:11 (2,4]:4>");
+    assert_eq!(world.query("avg(lat) * 2", 0.0), "{} <15 2 (1,2]:11 (2,4]:4>");
+    assert_eq!(world.query("count(lat)", 0.0), "{} 2");
+    assert_eq!(world.query("sum(lat) - on () lat{a=\"y\"}", 0.0), "{} <7 1 (1,2]:3 (2,4]:4>");
+    assert_eq!(world.query("lat == lat", 0.0).lines().count(), 2);
     // The scale exceeds Prometheus' maximum schema.
     let point = World::point(0.0, histogram(10, 0, &[1; 8], 0, 1.0));
     world.add("fine", "", CUMULATIVE, &[], vec![point]);
-    assert_eq!(world.ask("count(histogram_count(fine) == 8)", 0.0), "{} 1");
-    assert_eq!(world.ask("fine", 0.0).matches(":4").count(), 2);
+    assert_eq!(world.query("count(histogram_count(fine) == 8)", 0.0), "{} 1");
+    assert_eq!(world.query("fine", 0.0).matches(":4").count(), 2);
 }
 
 #[test]
@@ -100,10 +106,10 @@ fn undefined_histogram_operations_return_nothing() {
     for query in
         ["lat_seconds + 1", "2 / lat_seconds", "abs(lat_seconds)", "max(lat_seconds)", "lat_seconds > 1"]
     {
-        assert_eq!(world.ask(query, 100.0), "", "{query}");
+        assert_eq!(world.query(query, 100.0), "", "{query}");
     }
-    assert_eq!(world.ask("absent(lat_seconds)", 100.0), "");
-    assert_eq!(world.ask("count(lat_seconds and lat_seconds)", 100.0), "{} 1");
+    assert_eq!(world.query("absent(lat_seconds)", 100.0), "");
+    assert_eq!(world.query("count(lat_seconds and lat_seconds)", 100.0), "{} 1");
 }
 
 #[test]
@@ -112,7 +118,7 @@ fn floats_and_histograms_are_not_added() {
     world.samples("lat_seconds", GAUGE, &[("a", "c")], 10.0, [1.0]);
     let answer = world.instant("sum(lat_seconds)", 5.0).expect("an answer");
     assert!(answer.warnings.iter().any(|warning| warning.contains("mix of histograms and floats")));
-    assert_eq!(world.ask("count(lat_seconds)", 5.0), "{} 2");
+    assert_eq!(world.query("count(lat_seconds)", 5.0), "{} 2");
 }
 
 #[test]
@@ -133,8 +139,8 @@ fn classic_buckets_have_fractions_too() {
     for (le, count) in [("1", 4.0), ("2", 8.0), ("+Inf", 16.0)] {
         world.samples("b", GAUGE, &[("le", le)], 10.0, [count]);
     }
-    assert_eq!(world.ask("histogram_fraction(0, 1.5, b)", 0.0), "{} 0.375");
-    assert_eq!(world.ask("histogram_fraction(-Inf, +Inf, b)", 0.0), "{} 1");
+    assert_eq!(world.query("histogram_fraction(0, 1.5, b)", 0.0), "{} 0.375");
+    assert_eq!(world.query("histogram_fraction(-Inf, +Inf, b)", 0.0), "{} 1");
 }
 
 /// Test cases from Prometheus (`promql/promqltest/testdata/native_histograms.test`).
@@ -157,11 +163,11 @@ fn quantiles_and_deviations_match_prometheus() {
         ("-1", "-Inf"),
     ] {
         let query = format!("histogram_quantile({q}, lat_seconds)");
-        assert_eq!(quantiles.ask(&query, 0.0), format!("{{a=\"b\"}} {expected}"), "{query}");
+        assert_eq!(quantiles.query(&query, 0.0), format!("{{a=\"b\"}} {expected}"), "{query}");
     }
     let deviations = world(CUMULATIVE, &[(0.0, histogram(2, -1, &[1, 0, 0, 0, 1, 0, 0, 1, 1], 0, 10.0))]);
-    assert_eq!(deviations.ask("histogram_stddev(lat_seconds)", 0.0), "{a=\"b\"} 1.078799318");
-    assert_eq!(deviations.ask("histogram_stdvar(lat_seconds)", 0.0), "{a=\"b\"} 1.163807969");
+    assert_eq!(deviations.query("histogram_stddev(lat_seconds)", 0.0), "{a=\"b\"} 1.078799318");
+    assert_eq!(deviations.query("histogram_stdvar(lat_seconds)", 0.0), "{a=\"b\"} 1.163807969");
 }
 
 #[test]

@@ -25,25 +25,25 @@ fn a_histogram_has_buckets_sum_and_count() {
     world.add("request.duration", "s", CUMULATIVE_HISTOGRAM, &[("http.route", "/")], points.collect());
     let labels = "http_route=\"/\", instance=\"i\", job=\"cart\"";
     assert_eq!(
-        world.ask("request_duration_seconds_count", 60.0),
+        world.query("request_duration_seconds_count", 60.0),
         format!("request_duration_seconds_count{{{labels}}} 180")
     );
     assert_eq!(
-        world.ask("request_duration_seconds_sum", 60.0),
+        world.query("request_duration_seconds_sum", 60.0),
         format!("request_duration_seconds_sum{{{labels}}} 36")
     );
     assert_eq!(
-        world.ask("sum by (le) (request_duration_seconds_bucket{le!=\"0.5\"})", 60.0),
+        world.query("sum by (le) (request_duration_seconds_bucket{le!=\"0.5\"})", 60.0),
         "{le=\"+Inf\"} 180\n{le=\"0.1\"} 60"
     );
     assert_eq!(
-        world.ask(
+        world.query(
             "histogram_quantile(0.5, sum by (le, job) (rate(request_duration_seconds_bucket[1m])))",
             60.0
         ),
         "{job=\"cart\"} 0.3"
     );
-    assert_eq!(world.ask("request_duration_seconds", 60.0), "");
+    assert_eq!(world.query("request_duration_seconds", 60.0), "");
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn a_summary_has_quantiles() {
         &[],
         vec![World::point(0.0, PointValue::Summary(Box::new(summary)))],
     );
-    assert_eq!(world.ask("lag_milliseconds", 0.0), "lag_milliseconds{quantile=\"0.99\"} 0.7");
-    assert_eq!(world.ask("lag_milliseconds_sum / lag_milliseconds_count", 0.0), "{} 0.5");
+    assert_eq!(world.query("lag_milliseconds", 0.0), "lag_milliseconds{quantile=\"0.99\"} 0.7");
+    assert_eq!(world.query("lag_milliseconds_sum / lag_milliseconds_count", 0.0), "{} 0.5");
 }
 
 #[test]
@@ -75,10 +75,10 @@ fn increments_have_the_rate_of_their_counter() {
     world.samples("d", DELTA, &[], 10.0, [5.0; 60]);
     world.samples("c", COUNTER, &[], 10.0, (0..60).map(|i| 1000.0 + f64::from(i) * 5.0));
     for query in ["rate(NAME[1m])", "increase(NAME[1m])", "irate(NAME[1m])", "sum(increase(NAME[5m]))"] {
-        let of = |name: &str| world.ask(&query.replace("NAME", name), 400.0);
+        let of = |name: &str| world.query(&query.replace("NAME", name), 400.0);
         assert_eq!(of("d_total"), of("c_total"), "{query}");
     }
-    let range = |name: &str| world.ask_range(&format!("rate({name}[1m])"), 60, 560, 50);
+    let range = |name: &str| world.query_range(&format!("rate({name}[1m])"), 60, 560, 50);
     assert_eq!(range("d_total"), range("c_total"));
 }
 
@@ -87,8 +87,9 @@ fn the_rate_of_increments_does_not_depend_on_what_else_is_read() {
     let mut world = World::default();
     world.samples("d", DELTA, &[], 10.0, [1.0, 100.0, 0.0, 3.0, 250.0, 1.0, 90.0, 7.0].repeat(9));
     for seconds in (100..700).step_by(35) {
-        let alone = world.ask("increase(d_total[1m])", f64::from(seconds));
-        let among = world.ask_range("increase(d_total[1m])", 30, i64::from(seconds), i64::from(seconds) - 30);
+        let alone = world.query("increase(d_total[1m])", f64::from(seconds));
+        let among =
+            world.query_range("increase(d_total[1m])", 30, i64::from(seconds), i64::from(seconds) - 30);
         let (alone, among) = (alone.rsplit(' ').next(), among.rsplit(' ').next());
         assert_eq!(alone, among.and_then(|last| last.split('@').next()), "at {seconds}");
     }
@@ -100,8 +101,8 @@ fn a_lone_increment_has_a_rate() {
     let start_time_unix_nano = (START as u64 + 90) * 1_000_000_000;
     let point = Point { start_time_unix_nano, ..World::point(100.0, PointValue::Int(7)) };
     world.add("jobs", "", DELTA, &[], vec![point]);
-    assert_eq!(world.ask("increase(jobs_total[1m])", 105.0), "{} 7");
-    assert_eq!(world.ask("max_over_time(jobs_total[1m])", 105.0), "{} 7");
+    assert_eq!(world.query("increase(jobs_total[1m])", 105.0), "{} 7");
+    assert_eq!(world.query("max_over_time(jobs_total[1m])", 105.0), "{} 7");
 }
 
 #[test]
@@ -115,13 +116,13 @@ fn a_single_event_counts_once_wherever_the_window_begins() {
     let then_zeros = (0..10).map(|i| event(330.0 + f64::from(i) * 30.0, if i == 0 { 50.0 } else { 0.0 }));
     world.add("burst", "", DELTA, &[], then_zeros.collect());
     for seconds in [501.0, 510.0, 529.0, 533.0, 560.0, 600.0, 770.0] {
-        assert_eq!(world.ask("increase(one_total[5m])", seconds), "{} 1", "at {seconds}");
+        assert_eq!(world.query("increase(one_total[5m])", seconds), "{} 1", "at {seconds}");
     }
-    assert_eq!(world.ask("increase(one_total[2m])", 600.0), "{} 0.666666667");
-    assert_eq!(world.ask("increase(burst_total[5m])", 600.0), "{} 50");
-    assert_eq!(world.ask("increase(burst_total[5m])", 610.0), "{} 33.333333333");
+    assert_eq!(world.query("increase(one_total[2m])", 600.0), "{} 0.666666667");
+    assert_eq!(world.query("increase(burst_total[5m])", 600.0), "{} 50");
+    assert_eq!(world.query("increase(burst_total[5m])", 610.0), "{} 33.333333333");
     // A range query reads more points but returns the same values.
-    let range = world.ask_range("increase(one_total[5m])", 360, 610, 50);
+    let range = world.query_range("increase(one_total[5m])", 360, 610, 50);
     assert_eq!(range, "{} 1@510 1@560 1@610");
 }
 
@@ -139,12 +140,12 @@ fn a_counter_that_begins_in_the_window_began_from_zero() {
     let restarted = [point(1, 80.0, 5.0), point(1, 90.0, 5.0), point(95, 100.0, 8.0), point(95, 110.0, 8.0)];
     world.add("restarted", "", COUNTER, &[], restarted.to_vec());
     for seconds in [101.0, 145.0, 300.0] {
-        assert_eq!(world.ask("increase(born_total[5m])", seconds), "{} 7", "at {seconds}");
-        assert_eq!(world.ask("increase(once_total[5m])", seconds), "{} 7", "at {seconds}");
+        assert_eq!(world.query("increase(born_total[5m])", seconds), "{} 7", "at {seconds}");
+        assert_eq!(world.query("increase(once_total[5m])", seconds), "{} 7", "at {seconds}");
     }
-    assert_eq!(world.ask("increase(born_total[30s])", 140.0), "{} 0");
-    assert_eq!(world.ask("increase(restarted_total[1m])", 110.0), "{} 9.333333333");
-    assert_eq!(world.ask("count_over_time(born_total[5m])", 140.0), "{} 5");
+    assert_eq!(world.query("increase(born_total[30s])", 140.0), "{} 0");
+    assert_eq!(world.query("increase(restarted_total[1m])", 110.0), "{} 9.333333333");
+    assert_eq!(world.query("count_over_time(born_total[5m])", 140.0), "{} 5");
 }
 
 #[test]
@@ -156,14 +157,17 @@ fn replicas_are_distinguished_by_pod_name() {
         world.samples("d", DELTA, &[], 15.0, [15.0; 40]);
         world.samples("g", GAUGE, &[], 15.0, [first; 40]);
     }
-    assert_eq!(world.ask("sum(rate(c_total[5m]))", 590.0), "{} 2");
-    assert_eq!(world.ask("sum(increase(d_total[5m]))", 590.0), "{} 600");
+    assert_eq!(world.query("sum(rate(c_total[5m]))", 590.0), "{} 2");
+    assert_eq!(world.query("sum(increase(d_total[5m]))", 590.0), "{} 600");
     assert_eq!(
-        world.ask("g", 590.0),
+        world.query("g", 590.0),
         "g{instance=\"p1\", job=\"cart\"} 1000\ng{instance=\"p2\", job=\"cart\"} 5"
     );
     assert_eq!(
-        world.ask("g * on (job, instance) group_left (k8s_pod_name) target_info{k8s_pod_name=\"p2\"}", 590.0),
+        world.query(
+            "g * on (job, instance) group_left (k8s_pod_name) target_info{k8s_pod_name=\"p2\"}",
+            590.0
+        ),
         "{instance=\"p2\", job=\"cart\", k8s_pod_name=\"p2\"} 5"
     );
 }
@@ -177,14 +181,14 @@ fn concurrent_streams_get_a_distinguishing_label() {
         world.samples("n", GAUGE, &[], 10.0, [value * 2.0; 10]);
     }
     world.samples("only_b", GAUGE, &[], 10.0, [3.0; 10]);
-    assert_eq!(world.ask("m", 90.0), "m{job=\"cart\", room=\"a\"} 1\nm{job=\"cart\", room=\"b\"} 2");
-    assert_eq!(world.ask("n / m", 90.0), "{job=\"cart\", room=\"a\"} 2\n{job=\"cart\", room=\"b\"} 2");
-    assert_eq!(world.ask("only_b / m", 90.0), "{job=\"cart\", room=\"b\"} 1.5");
+    assert_eq!(world.query("m", 90.0), "m{job=\"cart\", room=\"a\"} 1\nm{job=\"cart\", room=\"b\"} 2");
+    assert_eq!(world.query("n / m", 90.0), "{job=\"cart\", room=\"a\"} 2\n{job=\"cart\", room=\"b\"} 2");
+    assert_eq!(world.query("only_b / m", 90.0), "{job=\"cart\", room=\"b\"} 1.5");
     // Labels that appear in a result can be used in selectors.
-    assert_eq!(world.ask("m{room=\"a\"}", 90.0), "m{job=\"cart\", room=\"a\"} 1");
-    assert_eq!(world.ask("m{room!=\"a\"}", 90.0), "m{job=\"cart\", room=\"b\"} 2");
+    assert_eq!(world.query("m{room=\"a\"}", 90.0), "m{job=\"cart\", room=\"a\"} 1");
+    assert_eq!(world.query("m{room!=\"a\"}", 90.0), "m{job=\"cart\", room=\"b\"} 2");
     // Without a collision, no label is added.
-    assert_eq!(world.ask("only_b", 90.0), "only_b{job=\"cart\"} 3");
+    assert_eq!(world.query("only_b", 90.0), "only_b{job=\"cart\"} 3");
 }
 
 #[test]
@@ -198,11 +202,11 @@ fn equal_metrics_of_two_libraries_are_two() {
     }
     let series = "instance=\"i\", job=\"cart\", otel_scope_name";
     assert_eq!(
-        world.ask("h_count", 60.0),
+        world.query("h_count", 60.0),
         format!("h_count{{{series}=\"grpc\"}} 540\nh_count{{{series}=\"http\"}} 180")
     );
     assert_eq!(
-        world.ask("histogram_quantile(0.5, rate(h_bucket[1m]))", 60.0),
+        world.query("histogram_quantile(0.5, rate(h_bucket[1m]))", 60.0),
         format!("{{{series}=\"grpc\"}} 0.3\n{{{series}=\"http\"}} 0.3")
     );
 }
@@ -212,10 +216,10 @@ fn streams_with_identical_labels_stay_separate() {
     let mut world = World::default();
     world.samples("m", GAUGE, &[("user.id", "1")], 10.0, [1.0; 3]);
     world.samples("m", GAUGE, &[("user_id", "1")], 10.0, [2.0; 3]);
-    assert_eq!(world.ask("sum by (user_id) (m)", 20.0), "{user_id=\"1\"} 3");
-    let first = world.ask("m", 20.0).lines().next().expect("two series").to_owned();
+    assert_eq!(world.query("sum by (user_id) (m)", 20.0), "{user_id=\"1\"} 3");
+    let first = world.query("m", 20.0).lines().next().expect("two series").to_owned();
     let selector = first.rsplit_once(' ').expect("a value").0;
-    assert_eq!(world.ask(selector, 20.0), first);
+    assert_eq!(world.query(selector, 20.0), first);
 }
 
 #[test]
@@ -231,12 +235,12 @@ fn series_continues_after_a_deployment() {
         world.add("m", "", GAUGE, &[], vec![World::point(seconds, PointValue::Double(seconds))]);
     }
     let labels = "instance=\"i\", job=\"cart\"";
-    assert_eq!(world.ask("m[1m]", 30.0), format!("m{{{labels}}} 0@0 30@30"));
+    assert_eq!(world.query("m[1m]", 30.0), format!("m{{{labels}}} 0@0 30@30"));
     let join = "m * on (job, instance) group_left (service_version) target_info";
-    assert_eq!(world.ask(join, 30.0), format!("{{{labels}, service_version=\"2\"}} 30"));
-    assert_eq!(world.ask("count(target_info{service_version=\"1\"})", 30.0), "");
+    assert_eq!(world.query(join, 30.0), format!("{{{labels}, service_version=\"2\"}} 30"));
+    assert_eq!(world.query("count(target_info{service_version=\"1\"})", 30.0), "");
     assert_eq!(
-        world.ask_range("sum by (service_version) (target_info)", 0, 60, 20),
+        world.query_range("sum by (service_version) (target_info)", 0, 60, 20),
         "{service_version=\"1\"} 1@0 1@20\n{service_version=\"2\"} 1@40 1@60"
     );
 }
@@ -252,15 +256,15 @@ fn resource_attributes_are_target_info() {
     ];
     world.samples("m", GAUGE, &[("a", "b")], 60.0, [1.0, 2.0]);
     assert_eq!(
-        world.ask("target_info", 90.0),
+        world.query("target_info", 90.0),
         "target_info{host_name=\"h\", instance=\"i\", job=\"shop/cart\"} 1"
     );
     assert_eq!(
-        world.ask("m * on (job, instance) group_left (host_name) target_info", 90.0),
+        world.query("m * on (job, instance) group_left (host_name) target_info", 90.0),
         "{a=\"b\", host_name=\"h\", instance=\"i\", job=\"shop/cart\"} 2"
     );
-    assert_eq!(world.ask("target_info", 400.0), "");
-    assert_eq!(world.ask("count({job=\"shop/cart\"})", 60.0), "{} 2");
+    assert_eq!(world.query("target_info", 400.0), "");
+    assert_eq!(world.query("count({job=\"shop/cart\"})", 60.0), "{} 2");
 }
 
 #[test]
@@ -268,6 +272,6 @@ fn staleness_of_a_histogram_ends_its_buckets() {
     let mut world = World::default();
     let points = vec![World::point(0.0, histogram([1, 2, 3], 1.0)), World::stale(10.0)];
     world.add("h", "", CUMULATIVE_HISTOGRAM, &[], points);
-    assert_eq!(world.ask("count({__name__=~\"h_.*\"})", 5.0), "{} 5");
-    assert_eq!(world.ask("{__name__=~\"h_.*\"}", 15.0), "");
+    assert_eq!(world.query("count({__name__=~\"h_.*\"})", 5.0), "{} 5");
+    assert_eq!(world.query("{__name__=~\"h_.*\"}", 15.0), "");
 }

@@ -20,7 +20,7 @@ fn world() -> World {
 fn check(cases: &[(&str, &[&str])]) {
     let world = world();
     for (query, expected) in cases {
-        let answer = world.ask(query, 0.0);
+        let answer = world.query(query, 0.0);
         let mut lines: Vec<&str> = answer.lines().collect();
         lines.sort_unstable();
         assert_eq!(lines, *expected, "{query}");

@@ -36,7 +36,7 @@ fn matchers_select_by_label() {
     ];
     for (query, hosts) in cases {
         let found: String = world
-            .ask(&format!("label_replace({query}, \"__name__\", \"\", \"\", \"\")"), 120.0)
+            .query(&format!("label_replace({query}, \"__name__\", \"\", \"\", \"\")"), 120.0)
             .lines()
             .map(|line| line.split('"').nth(1).expect("a host").to_owned())
             .collect();
@@ -51,7 +51,7 @@ fn the_latest_sample_in_five_minutes_counts() {
     let cases =
         [(-0.001, ""), (0.0, "m{} 1"), (59.999, "m{} 1"), (60.0, "m{} 2"), (359.999, "m{} 2"), (360.0, "")];
     for (seconds, expected) in cases {
-        assert_eq!(world.ask("m", seconds), expected, "at {seconds}");
+        assert_eq!(world.query("m", seconds), expected, "at {seconds}");
     }
 }
 
@@ -60,9 +60,9 @@ fn a_stale_marker_ends_a_series_until_its_next_sample() {
     let mut world = World::default();
     let value = |seconds, value| World::point(seconds, PointValue::Double(value));
     world.add("m", "", GAUGE, &[], vec![value(0.0, 1.0), World::stale(30.0), value(60.0, 3.0)]);
-    assert_eq!(world.ask_range("m", 0, 90, 15), "m{} 1@0 1@15 3@60 3@75 3@90");
-    assert_eq!(world.ask("m[2m]", 90.0), "m{} 1@0 3@60");
-    assert_eq!(world.ask("count_over_time(m[2m])", 90.0), "{} 2");
+    assert_eq!(world.query_range("m", 0, 90, 15), "m{} 1@0 1@15 3@60 3@75 3@90");
+    assert_eq!(world.query("m[2m]", 90.0), "m{} 1@0 3@60");
+    assert_eq!(world.query("count_over_time(m[2m])", 90.0), "{} 2");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn offsets_and_at_move_the_time() {
         ("timestamp(load{host=\"a\"} offset 30s) - 1700000000", "240@300 300@360"),
     ];
     for (query, expected) in cases {
-        let answer = world.ask_range(query, 300, 360, 60);
+        let answer = world.query_range(query, 300, 360, 60);
         assert_eq!(answer.split_once("} ").map(|(_, samples)| samples), Some(expected), "{query}");
     }
 }
@@ -88,32 +88,32 @@ fn offsets_and_at_move_the_time() {
 #[test]
 fn a_range_is_open_on_the_left() {
     let world = hosts();
-    assert_eq!(world.ask("load{host=\"c\"}[2m]", 240.0), "load{host=\"c\"} 3@180 4@240");
-    assert_eq!(world.ask("count_over_time(load{host=\"c\"}[1m])", 240.0), "{host=\"c\"} 1");
-    assert_eq!(world.ask("count_over_time(load{host=\"c\"}[1m])", 239.0), "{host=\"c\"} 1");
-    assert_eq!(world.ask("count_over_time(load{host=\"c\"}[30s])", 239.0), "");
+    assert_eq!(world.query("load{host=\"c\"}[2m]", 240.0), "load{host=\"c\"} 3@180 4@240");
+    assert_eq!(world.query("count_over_time(load{host=\"c\"}[1m])", 240.0), "{host=\"c\"} 1");
+    assert_eq!(world.query("count_over_time(load{host=\"c\"}[1m])", 239.0), "{host=\"c\"} 1");
+    assert_eq!(world.query("count_over_time(load{host=\"c\"}[30s])", 239.0), "");
 }
 
 #[test]
 fn a_subquery_has_steps_at_multiples_of_its_own() {
     let world = hosts();
     // 1700000000 is 20 s after a whole minute.
-    assert_eq!(world.ask("load{host=\"c\"}[3m:1m]", 240.0), "load{host=\"c\"} 1@100 2@160 3@220");
-    assert_eq!(world.ask("load{host=\"c\"}[3m:]", 240.0), "load{host=\"c\"} 1@100 2@160 3@220");
-    assert_eq!(world.ask("max_over_time(load{host=\"c\"}[3m:1m] offset 1m)", 240.0), "{host=\"c\"} 2");
+    assert_eq!(world.query("load{host=\"c\"}[3m:1m]", 240.0), "load{host=\"c\"} 1@100 2@160 3@220");
+    assert_eq!(world.query("load{host=\"c\"}[3m:]", 240.0), "load{host=\"c\"} 1@100 2@160 3@220");
+    assert_eq!(world.query("max_over_time(load{host=\"c\"}[3m:1m] offset 1m)", 240.0), "{host=\"c\"} 2");
     assert_eq!(
-        world.ask_range("max_over_time((load{host=\"c\"} * 2)[2m:20s])", 240, 300, 60),
+        world.query_range("max_over_time((load{host=\"c\"} * 2)[2m:20s])", 240, 300, 60),
         "{host=\"c\"} 8@240 10@300"
     );
     // Left-open: a step on the start of the window is not in it.
-    assert_eq!(world.ask("count_over_time(load{host=\"c\"}[1m:20s])", 240.0), "{host=\"c\"} 3");
+    assert_eq!(world.query("count_over_time(load{host=\"c\"}[1m:20s])", 240.0), "{host=\"c\"} 3");
 }
 
 #[test]
 fn samples_between_windows_are_not_needed_for_the_answer() {
     let mut world = World::default();
     world.samples("c_total", COUNTER, &[], 10.0, (0..1000).map(f64::from));
-    let sparse = world.ask_range("increase(c_total[1m])", 1000, 9000, 4000);
+    let sparse = world.query_range("increase(c_total[1m])", 1000, 9000, 4000);
     assert_eq!(sparse, "{} 6@1000 6@5000 6@9000");
 }
 
@@ -163,12 +163,12 @@ fn unsupported_features_are_named() {
 #[test]
 fn a_range_query_gives_scalars_and_instant_vectors_only() {
     let world = hosts();
-    assert_eq!(world.ask_range("1 + 1", 0, 60, 60), "{} 2@0 2@60");
+    assert_eq!(world.query_range("1 + 1", 0, 60, 60), "{} 2@0 2@60");
     for (query, kind) in [("load[5m]", "range vector"), ("\"text\"", "string")] {
         let error = world.range(query, 0, 60, 60).expect_err(query);
         assert!(error.message.contains(kind), "{error}");
     }
-    assert_eq!(world.ask("\"text\"", 0.0), "text");
+    assert_eq!(world.query("\"text\"", 0.0), "text");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn accepts_the_same_syntax_as_prometheus() {
         ("sum by (\"http.method\") ({\"http.method\"=\"GET\"})", "{http_method=\"GET\"} 3"),
     ];
     for (query, answer) in cases {
-        assert_eq!(world.ask(query, 10.0), answer, "{query}");
+        assert_eq!(world.query(query, 10.0), answer, "{query}");
     }
     for query in ["anchored[0s]", "anchored[5m] anchored", "{a=~\"x|\"}", "anchored{a=~\"(\"}", "1__0"] {
         assert_eq!(world.error(query, 10.0).kind, QueryErrorKind::BadQuery, "{query}");
@@ -211,6 +211,6 @@ fn info_adds_resource_attributes() {
         ("info(vector(1))", "{} 1".to_owned()),
     ];
     for (query, answer) in cases {
-        assert_eq!(world.ask(query, 30.0), answer, "{query}");
+        assert_eq!(world.query(query, 30.0), answer, "{query}");
     }
 }

@@ -122,10 +122,10 @@ proptest! {
 #[test]
 fn a_query_of_the_greatest_depth_fits_the_stack() {
     let world = World::default();
-    assert_eq!(world.ask(&format!("1{}", "+1".repeat(256)), 0.0), "257");
-    assert_eq!(world.ask(&format!("{}1", "-".repeat(256)), 0.0), "1");
-    assert_eq!(world.ask(&format!("vector(1){}", " or vector(1)".repeat(256)), 0.0), "{} 1");
-    assert_eq!(world.ask(&format!("{}vector(2){}", "abs(".repeat(63), ")".repeat(63)), 0.0), "{} 2");
+    assert_eq!(world.query(&format!("1{}", "+1".repeat(256)), 0.0), "257");
+    assert_eq!(world.query(&format!("{}1", "-".repeat(256)), 0.0), "1");
+    assert_eq!(world.query(&format!("vector(1){}", " or vector(1)".repeat(256)), 0.0), "{} 1");
+    assert_eq!(world.query(&format!("{}vector(2){}", "abs(".repeat(63), ")".repeat(63)), 0.0), "{} 2");
     let deep = format!("{}1{}", "(1+".repeat(64), ")".repeat(64));
-    assert_eq!(world.ask(&deep, 0.0), "65");
+    assert_eq!(world.query(&deep, 0.0), "65");
 }

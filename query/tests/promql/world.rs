@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use oteld_query::promql::number::format_sample;
 use oteld_query::promql::{
-    Answer, Data, LOOKBACK_MS, LeafRequest, NativeHistogram, Plan, Sample, Timeline, evaluate, leaf,
+    Data, LOOKBACK_MS, LeafRequest, NativeHistogram, Plan, QueryOutput, Sample, Timeline, evaluate, leaf,
 };
 use oteld_query::{LeafContext, Limits, QueryError};
 use oteld_store::model::identity::series_id;
@@ -87,7 +87,7 @@ impl World {
     }
 
     /// Runs a query both with pushdown and from raw samples, and asserts that the results agree.
-    fn run(&self, plan: Result<Plan, QueryError>) -> Result<Answer, QueryError> {
+    fn run(&self, plan: Result<Plan, QueryError>) -> Result<QueryOutput, QueryError> {
         let plan = plan?;
         let from_samples = self.evaluate(&plan, &plan.sample_request())?.expect("raw samples always suffice");
         let Some(request) = plan.leaf_request() else { return Ok(from_samples) };
@@ -101,7 +101,7 @@ impl World {
         Ok(from_samples)
     }
 
-    fn evaluate(&self, plan: &Plan, request: &LeafRequest) -> Result<Option<Answer>, QueryError> {
+    fn evaluate(&self, plan: &Plan, request: &LeafRequest) -> Result<Option<QueryOutput>, QueryError> {
         let budget = ScanBudget::unlimited();
         let mut replies = Vec::new();
         for (place, rows) in self.leaves.iter().enumerate() {
@@ -117,24 +117,30 @@ impl World {
         evaluate(plan, replies, &self.limits, &budget)
     }
 
-    pub(crate) fn instant(&self, query: &str, seconds: f64) -> Result<Answer, QueryError> {
+    pub(crate) fn instant(&self, query: &str, seconds: f64) -> Result<QueryOutput, QueryError> {
         let time_ms = ((START as f64 + seconds) * 1000.0) as i64;
         self.run(Plan::instant(query, time_ms, LOOKBACK_MS, &self.limits))
     }
 
-    pub(crate) fn range(&self, query: &str, start: i64, end: i64, step: i64) -> Result<Answer, QueryError> {
+    pub(crate) fn range(
+        &self,
+        query: &str,
+        start: i64,
+        end: i64,
+        step: i64,
+    ) -> Result<QueryOutput, QueryError> {
         let timeline =
             Timeline { start_ms: (START + start) * 1000, end_ms: (START + end) * 1000, step_ms: step * 1000 };
         self.run(Plan::range(query, timeline, LOOKBACK_MS, &self.limits))
     }
 
     /// Runs an instant query and formats each series as a line `labels value`.
-    pub(crate) fn ask(&self, query: &str, seconds: f64) -> String {
+    pub(crate) fn query(&self, query: &str, seconds: f64) -> String {
         show(&self.instant(query, seconds).unwrap_or_else(|error| panic!("{query}: {error}")))
     }
 
     /// Runs a range query and formats each series as a line `labels value@seconds …`.
-    pub(crate) fn ask_range(&self, query: &str, start: i64, end: i64, step: i64) -> String {
+    pub(crate) fn query_range(&self, query: &str, start: i64, end: i64, step: i64) -> String {
         show(&self.range(query, start, end, step).unwrap_or_else(|error| panic!("{query}: {error}")))
     }
 
@@ -143,7 +149,7 @@ impl World {
     }
 }
 
-fn show(answer: &Answer) -> String {
+fn show(answer: &QueryOutput) -> String {
     match &answer.data {
         Data::Scalar { value, .. } => format_sample(*value),
         Data::String { value, .. } => value.clone(),

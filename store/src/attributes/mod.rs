@@ -56,11 +56,11 @@ pub fn keys(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, FormatError> {
 
 /// Decodes all attributes of the selected rows.
 pub fn decode(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Attributes>, FormatError> {
-    decode_some(reader, selection, &|_| true)
+    decode_projected(reader, selection, &|_| true)
 }
 
 /// Decodes the attributes of the selected rows, restricted to keys for which `take` returns true.
-pub fn decode_some(
+pub fn decode_projected(
     reader: &mut Reader<'_>,
     selection: &Selection,
     take: &dyn Fn(&str) -> bool,
@@ -76,7 +76,7 @@ pub fn decode_some(
     let codes = integers::decode_indices(reader, &Selection::all(columns), usize::from(values::TYPES))?;
     let tree = Tree::read(reader, columns)?;
     let rows = integers::decode_indices(reader, &Selection::all(selection.count()), tree.parents.len() + 1)?;
-    let wanted = tree.wanted_values(reader, &rows, selection, columns)?;
+    let wanted = tree.selected_values(reader, &rows, selection, columns)?;
     let is_taken: Vec<bool> = keys.iter().map(|key| take(key)).collect();
     let mut decoded = Vec::with_capacity(columns);
     for ((code, wanted), is_taken) in codes.into_iter().zip(wanted).zip(&is_taken) {
@@ -104,7 +104,7 @@ pub fn decode_some(
 
 /// Returns, for each selected row, whether it has an attribute whose key matches `keys` and whose value
 /// matches `test`. String values that do not contain `needle` are rejected without calling `test`.
-pub fn any_of(
+pub fn any_matches(
     reader: &mut Reader<'_>,
     selection: &Selection,
     keys: &dyn Fn(&str) -> bool,
@@ -124,7 +124,7 @@ pub fn any_of(
     let codes = integers::decode_indices(reader, &all, usize::from(values::TYPES))?;
     let tree = Tree::read(reader, columns)?;
     let rows = integers::decode_indices(reader, &Selection::all(selection.count()), tree.parents.len() + 1)?;
-    let wanted = tree.wanted_values(reader, &rows, selection, columns)?;
+    let wanted = tree.selected_values(reader, &rows, selection, columns)?;
     for column in 0..columns {
         let name = &*names[column];
         if !keys(name) {
@@ -172,7 +172,7 @@ impl Tree {
 
     /// Translates a selection of rows into one selection of values per column. The total value count is
     /// checked against the remaining input, so a corrupt tree cannot cause a huge allocation.
-    fn wanted_values(
+    fn selected_values(
         &self,
         reader: &Reader<'_>,
         rows: &[usize],
@@ -239,9 +239,10 @@ mod tests {
             for (selection, key) in [(Selection::all(rows.len()), "a"), (Selection::patchy(rows.len()), "b")]
             {
                 let mut reader = Reader::new(&last, "attributes");
-                let found =
-                    any_of(&mut reader, &selection, &|name| name == key, None, &|_, value| is_match(value))
-                        .unwrap();
+                let found = any_matches(&mut reader, &selection, &|name| name == key, None, &|_, value| {
+                    is_match(value)
+                })
+                .unwrap();
                 reader.finish().unwrap();
                 let holds = |value: &AnyValue| match value {
                     AnyValue::String(text) => is_match(Scalar::Text(text)),

@@ -8,11 +8,11 @@ use super::definition::Contents;
 use crate::column::{FormatError, Reader, Selection};
 use crate::entities;
 use crate::model::{Series, SeriesList, Signal, Stream};
-use crate::page::{Named, OpenPage, PageColumns};
+use crate::page::{OpenPage, PageColumns, PageDictionary};
 
 /// The series or streams that the rows of a batch reference by index, and the offset of the row data.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct BatchDictionary {
     items: Items,
     /// Offset of the page within the body.
     page_start: usize,
@@ -30,44 +30,44 @@ pub(super) fn open(
     batch: &Inner,
     ranges: impl IntoIterator<Item = Range<usize>>,
 ) -> Result<OpenPage<'_>, FormatError> {
-    let names = known_names(batch)?;
+    let names = cached_dictionary(batch)?;
     let named = match &names.items {
-        Items::Series(series, _) => Named::Series(series),
-        Items::Streams(streams) => Named::Streams(streams),
+        Items::Series(series, _) => PageDictionary::Series(series),
+        Items::Streams(streams) => PageDictionary::Streams(streams),
     };
     let bytes = &batch.bytes[batch.body.clone()][names.page_start..];
     let count = Reader::new(bytes, "batch rows").check_count(batch.row_count() as u64)?;
     Ok(OpenPage {
-        columns: PageColumns::Here(bytes.into()),
+        columns: PageColumns::Loaded(bytes.into()),
         format: batch.layout.format,
         signal: batch.layout.signal,
         keys: None,
         runs: None,
         times: None,
-        named,
+        dictionary: named,
         rows: Selection::of(count, ranges),
     })
 }
 
 /// Returns the series lists of a metrics batch. Rows reference series by index into the concatenated lists.
 pub(super) fn series_lists(batch: &Inner) -> Result<&[SeriesList], FormatError> {
-    Ok(match &known_names(batch)?.items {
+    Ok(match &cached_dictionary(batch)?.items {
         Items::Series(_, lists) => lists,
         Items::Streams(_) => &[],
     })
 }
 
-fn known_names(batch: &Inner) -> Result<&Names, FormatError> {
-    match batch.names.get() {
+fn cached_dictionary(batch: &Inner) -> Result<&BatchDictionary, FormatError> {
+    match batch.dictionary.get() {
         Some(names) => Ok(names),
         None => {
-            let names = names(batch)?;
-            Ok(batch.names.get_or_init(|| names))
+            let names = decode_dictionary(batch)?;
+            Ok(batch.dictionary.get_or_init(|| names))
         }
     }
 }
 
-fn names(batch: &Inner) -> Result<Names, FormatError> {
+fn decode_dictionary(batch: &Inner) -> Result<BatchDictionary, FormatError> {
     let references = batch.layout.definitions.iter().zip(&batch.definitions);
     let absent = references.filter_map(|(reference, known)| known.is_none().then_some(reference.hash));
     let absent: Vec<u128> = absent.collect();
@@ -77,7 +77,7 @@ fn names(batch: &Inner) -> Result<Names, FormatError> {
     let mut contents = Contents::default();
     batch.definitions.iter().flatten().try_for_each(|definition| contents.add(definition))?;
     if batch.layout.signal == Signal::Metrics {
-        return Ok(Names { items: Items::Series(contents.series, contents.lists), page_start: 0 });
+        return Ok(BatchDictionary { items: Items::Series(contents.series, contents.lists), page_start: 0 });
     }
     let body = &batch.bytes[batch.body.clone()];
     let mut reader = Reader::new(body, "batch streams");
@@ -85,5 +85,5 @@ fn names(batch: &Inner) -> Result<Names, FormatError> {
     let format = batch.layout.format;
     let streams =
         entities::decode_streams(&mut reader, format, count, &contents.resources, &contents.scopes)?;
-    Ok(Names { items: Items::Streams(streams), page_start: body.len() - reader.remaining() })
+    Ok(BatchDictionary { items: Items::Streams(streams), page_start: body.len() - reader.remaining() })
 }

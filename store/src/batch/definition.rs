@@ -49,7 +49,7 @@ impl Kind {
     /// Computes the hash that identifies a definition: BLAKE3 truncated to 128 bits (XXH3 in older formats).
     /// With BLAKE3, a sender needs about 2^64 hashes to make two of its own definitions collide, and 2^128 to
     /// collide with another sender's.
-    fn name_of(self, bytes: &[u8]) -> u128 {
+    fn hash_of(self, bytes: &[u8]) -> u128 {
         if self.format < TableFormat::NamedByBlake3 {
             return xxh3_128_with_seed(bytes, self.code().into());
         }
@@ -87,13 +87,13 @@ enum Content {
 impl Definition {
     /// Creates a definition from its encoded bytes and computes its hash.
     pub(crate) fn new(kind: Kind, bytes: Bytes) -> Self {
-        let hash = kind.name_of(&bytes);
+        let hash = kind.hash_of(&bytes);
         Definition { kind, hash, bytes, content: OnceLock::new() }
     }
 
     /// Returns a copy with the hash of `other`, to simulate a hash collision caused by a bug.
     #[cfg(test)]
-    pub(crate) fn named_as(&self, other: &Definition) -> Self {
+    pub(crate) fn with_hash_of(&self, other: &Definition) -> Self {
         Definition { kind: other.kind, hash: other.hash, bytes: self.bytes.clone(), content: OnceLock::new() }
     }
 

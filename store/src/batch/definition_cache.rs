@@ -11,7 +11,7 @@ const OVERHEAD_BYTES: usize = 128;
 /// Two-generation LRU cache of definitions, keyed by hash. After an eviction, the sender must resend the
 /// definition. Unflushed batches are unaffected, because they hold their own references.
 #[derive(Debug)]
-pub(crate) struct Definitions {
+pub(crate) struct DefinitionCache {
     bytes_max: usize,
     /// The current generation: definitions used since the last rotation into `older`.
     recent: HashMap<u128, Arc<Definition>>,
@@ -19,10 +19,10 @@ pub(crate) struct Definitions {
     older: HashMap<u128, Arc<Definition>>,
 }
 
-impl Definitions {
+impl DefinitionCache {
     /// Creates an empty cache with a capacity of `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Definitions { bytes_max, recent: HashMap::new(), recent_bytes: 0, older: HashMap::new() }
+        DefinitionCache { bytes_max, recent: HashMap::new(), recent_bytes: 0, older: HashMap::new() }
     }
 
     /// Returns `batch` with its omitted definitions resolved from the cache, and caches the definitions that
@@ -31,7 +31,9 @@ impl Definitions {
     /// # Errors
     /// `MissingDefinitions` with the hashes that are in neither the batch nor the cache.
     pub(crate) fn resolve(&mut self, batch: &Batch) -> Result<Batch, FormatError> {
-        batch.resolve(|hash, carried| self.find(hash).or_else(|| carried.map(|carried| self.learn(carried))))
+        batch.resolve(|hash, carried| {
+            self.find(hash).or_else(|| carried.map(|carried| self.insert_copy(carried)))
+        })
     }
 
     /// Looks up a definition by hash and marks it as recently used.
@@ -45,7 +47,7 @@ impl Definitions {
     }
 
     /// Inserts a deep copy of `definition` into the cache and returns the copy.
-    pub(crate) fn learn(&mut self, definition: &Definition) -> Arc<Definition> {
+    pub(crate) fn insert_copy(&mut self, definition: &Definition) -> Arc<Definition> {
         let own = Arc::new(definition.detached());
         self.insert(own.clone());
         own
@@ -75,11 +77,11 @@ mod tests {
 
     #[test]
     fn recently_used_definitions_survive_eviction() {
-        let mut definitions = Definitions::new(4 * (100 + OVERHEAD_BYTES));
+        let mut definitions = DefinitionCache::new(4 * (100 + OVERHEAD_BYTES));
         let first = definition(0);
-        definitions.learn(&first);
+        definitions.insert_copy(&first);
         for number in 1..50 {
-            definitions.learn(&definition(number));
+            definitions.insert_copy(&definition(number));
             assert!(definitions.find(first.hash).is_some(), "after {number} others");
             assert!(definitions.recent.len() + definitions.older.len() <= 4);
         }

@@ -33,9 +33,9 @@ pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRow
             max_time_unix_nano: times.max().unwrap_or_default(),
         });
         match &part.rows {
-            Rows::Metrics(rows) => encoder.name_series(rows, &mut names),
-            Rows::Logs(rows) => names.extend(rows.iter().map(|row| encoder.name_stream(&row.stream))),
-            Rows::Traces(rows) => names.extend(rows.iter().map(|row| encoder.name_stream(&row.stream))),
+            Rows::Metrics(rows) => encoder.index_series(rows, &mut names),
+            Rows::Logs(rows) => names.extend(rows.iter().map(|row| encoder.index_stream(&row.stream))),
+            Rows::Traces(rows) => names.extend(rows.iter().map(|row| encoder.index_stream(&row.stream))),
         }
         all.append(part.rows);
     }
@@ -113,7 +113,7 @@ impl Encoder {
     /// Appends to `names` each row's series index in the concatenated series lists. There is one list per
     /// metric, sorted by series id, so reporting the same series again in any order produces a list that the
     /// replicas have already cached.
-    fn name_series(&mut self, rows: &[MetricRow], names: &mut Vec<u32>) {
+    fn index_series(&mut self, rows: &[MetricRow], names: &mut Vec<u32>) {
         let mut series = SeriesSet::default();
         let of_rows: Vec<u32> =
             rows.iter().map(|row| series.index(&row.series, &mut self.entities)).collect();
@@ -154,7 +154,7 @@ impl Encoder {
         })
     }
 
-    fn name_stream(&mut self, stream: &Arc<Stream>) -> u32 {
+    fn index_stream(&mut self, stream: &Arc<Stream>) -> u32 {
         self.streams.index(stream, &mut self.entities)
     }
 

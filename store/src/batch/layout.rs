@@ -14,7 +14,7 @@ use crate::model::{RequestId, Shard, Signal, Tenant};
 const MAGIC: [u8; 4] = *b"OTLB";
 /// Maps the version byte of a batch to its table format.
 const VERSIONS: [(u8, TableFormat); 3] =
-    [(2, TableFormat::ByPlace), (3, TableFormat::ById), (4, TableFormat::NamedByBlake3)];
+    [(2, TableFormat::Positional), (3, TableFormat::ById), (4, TableFormat::NamedByBlake3)];
 /// Length in bytes of the header fields that precede the checksum.
 const PREFIX: usize = 16;
 /// Length in bytes of the fixed-size part of the header.
@@ -207,13 +207,13 @@ fn parse_parts(
     let all = Selection::all(reader.count()?);
     let mut table = Table::open(reader, format)?;
     let mut of_request = table
-        .read_needed(part::REQUEST, &all, |reader, all| integers::decode_indices(reader, all, requests))?
+        .read_required(part::REQUEST, &all, |reader, all| integers::decode_indices(reader, all, requests))?
         .into_iter();
-    let mut shards = table.read_needed(part::SHARD, &all, integers::decode_as)?.into_iter();
-    let mut epochs = table.read_needed(part::EPOCH, &all, integers::decode_u64)?.into_iter();
-    let mut rows = table.read_needed(part::ROWS, &all, integers::decode_as)?.into_iter();
-    let mut first_times = table.read_needed(part::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
-    let mut spans = table.read_needed(part::TIME_SPAN, &all, integers::decode_u64)?.into_iter();
+    let mut shards = table.read_required(part::SHARD, &all, integers::decode_as)?.into_iter();
+    let mut epochs = table.read_required(part::EPOCH, &all, integers::decode_u64)?.into_iter();
+    let mut rows = table.read_required(part::ROWS, &all, integers::decode_as)?.into_iter();
+    let mut first_times = table.read_required(part::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
+    let mut spans = table.read_required(part::TIME_SPAN, &all, integers::decode_u64)?.into_iter();
     collect(table.invalid(), all.len(), || {
         let min_time_unix_nano: u64 = first_times.next()?;
         Some(Part {

@@ -18,8 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use crate::column::FormatError;
 use crate::column::{Reader, TableFormat};
 use crate::model::{RequestId, Rows, SeriesList, Shard, Signal, Tenant};
-use crate::page::{OpenPage, RowParts};
-use decode::Names;
+use crate::page::{OpenPage, Projection};
+use decode::BatchDictionary;
 #[cfg(test)]
 pub(crate) use definition::Subject;
 pub(crate) use definition::{Definition, Kind};
@@ -67,7 +67,7 @@ struct Inner {
     body: Range<usize>,
     headers: Vec<PartHeader>,
     /// The series or streams that the rows reference, decoded on first use.
-    names: OnceLock<Names>,
+    dictionary: OnceLock<BatchDictionary>,
 }
 
 impl Inner {
@@ -198,7 +198,7 @@ impl Batch {
     }
 
     /// Returns the resolved definitions that the batch references by hash without including their bytes.
-    pub(crate) fn named(&self) -> impl Iterator<Item = &Arc<Definition>> {
+    pub(crate) fn omitted_definitions(&self) -> impl Iterator<Item = &Arc<Definition>> {
         let references = self.0.layout.definitions.iter().zip(&self.0.definitions);
         references.filter_map(|(reference, known)| known.as_ref().filter(|_| reference.len.is_none()))
     }
@@ -218,7 +218,7 @@ impl Batch {
     /// If an index is out of range or `parts` is not ascending.
     pub fn decode_parts(&self, parts: &[usize]) -> Result<Rows, FormatError> {
         let page = self.open(parts)?;
-        page.read(&page.rows, &RowParts::ALL)
+        page.read(&page.rows, &Projection::ALL)
     }
 
     /// Opens the rows of the given parts as a page, for reading individual columns.
@@ -319,7 +319,7 @@ impl Batch {
             }
         });
         let headers = headers.collect();
-        Batch(Arc::new(Inner { bytes, layout, definitions, body, headers, names: OnceLock::new() }))
+        Batch(Arc::new(Inner { bytes, layout, definitions, body, headers, dictionary: OnceLock::new() }))
     }
 }
 

@@ -203,11 +203,11 @@ fn omitted_definitions_must_be_resolved_before_decoding() {
 
         let leanest = Batch::parse(batch.bytes_for(&|_| true)).unwrap();
         assert_eq!(carried(&leanest).len(), 0);
-        let mut definitions = crate::batch::definition_cache::Definitions::new(1 << 20);
+        let mut definitions = crate::batch::definition_cache::DefinitionCache::new(1 << 20);
         let all = definitions.resolve(&batch).unwrap();
-        assert_eq!(all.named().count(), 0);
+        assert_eq!(all.omitted_definitions().count(), 0);
         let resolved = definitions.resolve(&leanest).unwrap();
-        assert_eq!(resolved.named().map(|named| named.hash).collect::<Vec<_>>(), hashes);
+        assert_eq!(resolved.omitted_definitions().map(|named| named.hash).collect::<Vec<_>>(), hashes);
         assert_holds(&resolved, &parts);
         assert_holds(&Batch::parse(resolved.select(&[0, 1]).unwrap().bytes().clone()).unwrap(), &parts);
         assert_eq!(batch.bytes_for(&|_| false), batch.bytes());

@@ -15,8 +15,8 @@ use memchr::memmem::Finder;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::templates::{self, Templates};
-use super::values::LineChoice;
-use super::{Effort, FormatError, Reader, Selection, integers, packed, put_varint};
+use super::values::TextFilter;
+use super::{Effort, FormatError, Reader, Selection, compression, integers, put_varint};
 
 const DICTIONARY: u8 = 1;
 const LZ4: u8 = 2;
@@ -35,7 +35,8 @@ const COMPRESS_MIN: usize = 64;
 
 /// Encodes `values` as a byte string column and appends it to `out`.
 pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
-    let has_templates = matches!(effort, Effort::Smallest | Effort::Packed) && values.len() >= TEMPLATES_MIN;
+    let has_templates =
+        matches!(effort, Effort::Smallest | Effort::Compressed) && values.len() >= TEMPLATES_MIN;
     let without = if has_templates { put_by_templates } else { put_without_dictionary };
     put_by_dictionary(out, effort, values, without);
 }
@@ -73,7 +74,9 @@ fn put_by_templates(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     if !is_small {
         put_strings(out, effort, 0, values);
     }
-    let len = |bytes: &[u8]| if effort == Effort::Packed { packed::packed_len(bytes) } else { bytes.len() };
+    let len = |bytes: &[u8]| {
+        if effort == Effort::Compressed { compression::compressed_len(bytes) } else { bytes.len() }
+    };
     if let Some(found) = templates.filter(|found| is_small || len(found) < len(&out[start..])) {
         out.truncate(start);
         out.push(TEMPLATES);
@@ -172,7 +175,7 @@ impl Dictionary {
 }
 
 /// A decoded column: the concatenated strings, and the mapping from selected rows to strings.
-struct Decoded<'a, 's> {
+struct StringColumn<'a, 's> {
     bytes: std::borrow::Cow<'a, [u8]>,
     /// Length in bytes of each string in `bytes`.
     lengths: Vec<usize>,
@@ -186,22 +189,24 @@ enum Rows<'s> {
     Plain(&'s Selection),
 }
 
-impl<'a, 's> Decoded<'a, 's> {
+impl<'a, 's> StringColumn<'a, 's> {
     /// Decodes a column, or skips it and returns `None` if no row is selected.
-    fn read_wanted(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Option<Self>, FormatError> {
+    fn read_selected(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Option<Self>, FormatError> {
         match selection.count() {
             0 => Ok(None),
             count if selection.is_empty() => skip(reader, count).map(|()| None),
-            _ => Decoded::read(reader, selection).map(Some),
+            _ => StringColumn::read(reader, selection).map(Some),
         }
     }
 
     fn read(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Self, FormatError> {
-        let Some(stored) = by_templates(reader)? else { return Decoded::read_strings(reader, selection) };
+        let Some(stored) = by_templates(reader)? else {
+            return StringColumn::read_strings(reader, selection);
+        };
         let bytes_max = expanded_max(&stored);
         let texts = Templates::read(stored)?.with_texts(selection.count())?;
         let (bytes, lengths) = texts.write(selection, bytes_max)?;
-        Ok(Decoded { bytes: bytes.into(), rows: Rows::Entries((0..lengths.len()).collect()), lengths })
+        Ok(StringColumn { bytes: bytes.into(), rows: Rows::Entries((0..lengths.len()).collect()), lengths })
     }
 
     /// Decodes a plain or dictionary-encoded column.
@@ -227,7 +232,7 @@ impl<'a, 's> Decoded<'a, 's> {
             0 => Rows::Plain(selection),
             _ => Rows::Entries(integers::decode_indices(reader, selection, strings)?),
         };
-        Ok(Decoded { bytes, lengths, rows })
+        Ok(StringColumn { bytes, lengths, rows })
     }
 
     /// Converts the string of each selected row with `make`, which is called at most once per dictionary
@@ -291,17 +296,17 @@ fn expanded_max(stored: &Reader<'_>) -> usize {
 /// Random access to the strings of a plain or dictionary-encoded column.
 pub(super) struct Texts<'a> {
     bytes: std::borrow::Cow<'a, [u8]>,
-    places: Vec<Range<usize>>,
+    ranges: Vec<Range<usize>>,
 }
 
 impl<'a> Texts<'a> {
     /// Reads a column of `count` strings.
     pub(super) fn read(reader: &mut Reader<'a>, count: usize) -> Result<Self, FormatError> {
         if count == 0 {
-            return Ok(Texts { bytes: (&[]).into(), places: Vec::new() });
+            return Ok(Texts { bytes: (&[]).into(), ranges: Vec::new() });
         }
         let all = Selection::all(count);
-        let Decoded { bytes, lengths, rows } = Decoded::read_strings(reader, &all)?;
+        let StringColumn { bytes, lengths, rows } = StringColumn::read_strings(reader, &all)?;
         let mut end = 0;
         let places = lengths.into_iter().map(|len| {
             let start = end;
@@ -313,7 +318,7 @@ impl<'a> Texts<'a> {
             Rows::Plain(_) => places,
             Rows::Entries(entries) => entries.into_iter().map(|entry| places[entry].clone()).collect(),
         };
-        Ok(Texts { bytes, places })
+        Ok(Texts { bytes, ranges: places })
     }
 
     /// Returns the string in row `index`.
@@ -321,7 +326,7 @@ impl<'a> Texts<'a> {
     /// # Panics
     /// If `index` is out of range.
     pub(super) fn get(&self, index: usize) -> &[u8] {
-        &self.bytes[self.places[index].clone()]
+        &self.bytes[self.ranges[index].clone()]
     }
 }
 
@@ -342,7 +347,7 @@ pub fn decode_with<T: Clone>(
     selection: &Selection,
     make: impl FnMut(&[u8]) -> Result<T, FormatError>,
 ) -> Result<Vec<T>, FormatError> {
-    match Decoded::read_wanted(reader, selection)? {
+    match StringColumn::read_selected(reader, selection)? {
         Some(decoded) => decoded.values(make),
         None => Ok(Vec::new()),
     }
@@ -352,7 +357,7 @@ pub fn decode_with<T: Clone>(
 pub fn find(
     reader: &mut Reader<'_>,
     selection: &Selection,
-    choice: LineChoice<'_>,
+    choice: TextFilter<'_>,
 ) -> Result<Vec<bool>, FormatError> {
     if selection.count() == 0 {
         return Ok(Vec::new());
@@ -360,11 +365,11 @@ pub fn find(
     if let Some(stored) = by_templates(reader)? {
         return find_by_templates(&stored, selection, choice);
     }
-    let Some(decoded) = Decoded::read_wanted(reader, selection)? else { return Ok(Vec::new()) };
+    let Some(decoded) = StringColumn::read_selected(reader, selection)? else { return Ok(Vec::new()) };
     let text = std::str::from_utf8(&decoded.bytes).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;
     let takes = |start: usize, end: usize| {
         let text = text.get(start..end).ok_or(FormatError::Invalid { what: "UTF-8" })?;
-        Ok((choice.takes)(text))
+        Ok((choice.matches)(text))
     };
     let mut found = vec![false; decoded.lengths.len()];
     let mut at = (0, 0);
@@ -411,7 +416,7 @@ pub fn find(
 fn find_by_templates(
     stored: &Reader<'_>,
     selection: &Selection,
-    choice: LineChoice<'_>,
+    choice: TextFilter<'_>,
 ) -> Result<Vec<bool>, FormatError> {
     let read = || Templates::read(stored.clone());
     let needle = choice.needle.map(Finder::needle).filter(|needle| !needle.is_empty());
@@ -427,7 +432,7 @@ fn find_by_templates(
     let mut start = 0;
     for (found, len) in found.iter_mut().filter(|found| **found).zip(lengths) {
         let text = std::str::from_utf8(&bytes[start..start + len]);
-        *found = (choice.takes)(text.map_err(|_| FormatError::Invalid { what: "UTF-8" })?);
+        *found = (choice.matches)(text.map_err(|_| FormatError::Invalid { what: "UTF-8" })?);
         start += len;
     }
     Ok(found)
@@ -469,7 +474,7 @@ pub fn decode_plain<T: Clone>(
     if selection.count() == 0 {
         return Ok(Vec::new());
     }
-    let decoded = Decoded::read_strings(reader, selection)?;
+    let decoded = StringColumn::read_strings(reader, selection)?;
     if matches!(decoded.rows, Rows::Entries(_)) {
         return Err(reader.invalid());
     }
@@ -511,7 +516,7 @@ mod tests {
             ],
         ) {
             let slices: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
-            for effort in [Effort::Fast, Effort::Small, Effort::Smallest, Effort::Packed] {
+            for effort in [Effort::Fast, Effort::Small, Effort::Smallest, Effort::Compressed] {
                 let mut bytes = Vec::new();
                 encode(&mut bytes, effort, &slices);
                 let mut reader = Reader::new(&bytes, "strings");
@@ -542,10 +547,10 @@ mod tests {
             let slices: Vec<&[u8]> = texts.iter().map(String::as_bytes).collect();
             let (finder, takes) = (Finder::new(&needle), |text: &str| !text.ends_with('b'));
             let expected: Vec<bool> = texts.iter().map(|text| text.contains(&needle) && takes(text)).collect();
-            for effort in [Effort::Fast, Effort::Small, Effort::Smallest, Effort::Packed] {
+            for effort in [Effort::Fast, Effort::Small, Effort::Smallest, Effort::Compressed] {
                 let mut bytes = Vec::new();
                 encode(&mut bytes, effort, &slices);
-                let choice = LineChoice { needle: Some(&finder), needle_decides: false, takes: &takes };
+                let choice = TextFilter { needle: Some(&finder), needle_decides: false, matches: &takes };
                 for selection in [Selection::all(texts.len()), Selection::patchy(texts.len())] {
                     let found = find(&mut Reader::new(&bytes, "texts"), &selection, choice)?;
                     prop_assert_eq!(found, selection.take(expected.clone()));

@@ -17,7 +17,7 @@ pub enum FormatError {
     Invalid { what: &'static str },
     /// Reading the bytes from storage failed. Contains the underlying error message.
     #[error("{0}")]
-    Unread(String),
+    ReadFailed(String),
     /// Hashes of definitions that the batch references but does not include, and that are not cached locally.
     #[error("cannot decode batch: {} referenced resource, scope or series definitions are missing", .0.len())]
     MissingDefinitions(Vec<u128>),

@@ -36,13 +36,13 @@ pub fn decode(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<f64>
     let mut integers = Vec::with_capacity(integers::BLOCK);
     for block in selection.blocks(integers::BLOCK) {
         let exponent = reader.byte()?;
-        if block.is_unwanted() {
+        if block.is_unselected() {
             integers::skip_block(reader, block.len)?;
             continue;
         }
         integers.clear();
         integers::decode_block(reader, block.len, &mut integers)?;
-        let wanted = block.wanted().flat_map(|range| &integers[range]);
+        let wanted = block.selected().flat_map(|range| &integers[range]);
         if exponent == BITS {
             values.extend(wanted.map(|bits| f64::from_bits(*bits as u64)));
         } else {
@@ -99,7 +99,7 @@ mod tests {
                     proptest::sample::select(vec![0, 1 << 63, f64::NAN.to_bits(), 0x7ff0_0000_dead_beef]), 0..300),
             ],
         ) {
-            for effort in [Effort::Fast, Effort::Small, Effort::Packed] {
+            for effort in [Effort::Fast, Effort::Small, Effort::Compressed] {
                 let mut bytes = Vec::new();
                 encode(&mut bytes, effort, values.iter().map(|bits| f64::from_bits(*bits)));
                 let mut reader = Reader::new(&bytes, "floats");

@@ -75,7 +75,7 @@ fn decode_runs<T: Copy>(
     let mut decoded = Vec::with_capacity(BLOCK);
     let mut is_valid = true;
     for block in selection.blocks(BLOCK) {
-        if block.is_unwanted() {
+        if block.is_unselected() {
             skip_block(reader, block.len)?;
             continue;
         }
@@ -83,14 +83,14 @@ fn decode_runs<T: Copy>(
             reader.byte()?;
             is_valid &= take(&mut values, &[reader.signed()?]);
             if let Some(value) = values.last().copied() {
-                let wanted: usize = block.wanted().map(|run| run.len()).sum();
+                let wanted: usize = block.selected().map(|run| run.len()).sum();
                 values.resize(values.len() + wanted - 1, value);
             }
             continue;
         }
         decoded.clear();
         decode_block(reader, block.len, &mut decoded)?;
-        block.wanted().for_each(|run| is_valid &= take(&mut values, &decoded[run]));
+        block.selected().for_each(|run| is_valid &= take(&mut values, &decoded[run]));
     }
     if is_valid { Ok(values) } else { Err(reader.invalid()) }
 }
@@ -182,7 +182,7 @@ pub(super) fn encode_block(out: &mut Vec<u8>, effort: Effort, values: &[i64]) {
         put_signed(out, min);
         return;
     }
-    if effort == Effort::Packed
+    if effort == Effort::Compressed
         && let Some(exponent) = exponent_of(values)
     {
         let power = 10_i64.pow(u32::from(exponent));
@@ -340,7 +340,7 @@ impl Plan {
     fn of(effort: Effort, values: impl ExactSizeIterator<Item = i64>, base: i64, widest: u32) -> Self {
         let len = values.len();
         // zstd only finds repetitions in byte-aligned values.
-        let step = if effort == Effort::Packed { 8 } else { 1 };
+        let step = if effort == Effort::Compressed { 8 } else { 1 };
         let widest = widest.next_multiple_of(step);
         let mut of_width = [0_usize; 65];
         for value in values {
@@ -498,7 +498,7 @@ mod tests {
         let values: Vec<i64> = (0..BLOCK as i64)
             .map(|n| 1_800_000_000_000_000_000 + (n * 15_000 + n * n % 7) * 1_000_000)
             .collect();
-        let bytes = encoded(Effort::Packed, &values);
+        let bytes = encoded(Effort::Compressed, &values);
         assert!(bytes.len() < values.len() + 16, "{} bytes", bytes.len());
     }
 
@@ -518,7 +518,7 @@ mod tests {
             if sorted {
                 values.sort_unstable();
             }
-            for effort in [Effort::Fast, Effort::Small, Effort::Packed] {
+            for effort in [Effort::Fast, Effort::Small, Effort::Compressed] {
                 let bytes = encoded(effort, &values);
                 let mut reader = Reader::new(&bytes, "integers");
                 prop_assert_eq!(&decode(&mut reader, &Selection::all(values.len()))?, &values);

@@ -5,7 +5,7 @@
 //! decoder's allocations (see [`Reader::check_count`]).
 
 mod error;
-pub(crate) mod packed;
+pub(crate) mod compression;
 mod reader;
 mod selection;
 mod templates;
@@ -20,7 +20,7 @@ pub mod values;
 pub use error::FormatError;
 pub use reader::Reader;
 pub use selection::Selection;
-pub(crate) use selection::keep;
+pub(crate) use selection::retain_by_mask;
 pub(crate) use table::ColumnSource;
 pub use table::{Column, Table, TableFormat, TableWriter};
 
@@ -34,7 +34,7 @@ pub enum Effort {
     /// Same as `Small`, plus template encoding of strings, which the oldest releases cannot read.
     Smallest,
     /// For columns that will be compressed with zstd: like `Smallest`, but byte-aligned and without lz4.
-    Packed,
+    Compressed,
 }
 
 /// Appends a number as LEB128.

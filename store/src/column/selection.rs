@@ -14,7 +14,7 @@ pub struct Selection {
 }
 
 /// Retains the elements of `values` whose entry in the mask `is_kept` is true.
-pub(crate) fn keep<T>(values: &mut Vec<T>, is_kept: &[bool]) {
+pub(crate) fn retain_by_mask<T>(values: &mut Vec<T>, is_kept: &[bool]) {
     let mut is_kept = is_kept.iter();
     values.retain(|_| is_kept.next() == Some(&true));
 }
@@ -28,12 +28,12 @@ pub(super) struct Block<'a> {
 }
 
 impl<'a> Block<'a> {
-    pub(super) fn is_unwanted(&self) -> bool {
+    pub(super) fn is_unselected(&self) -> bool {
         self.ranges.is_empty()
     }
 
     /// Returns the selected ranges, clipped to this block and relative to its start.
-    pub(super) fn wanted(&self) -> impl Iterator<Item = Range<usize>> + use<'a> {
+    pub(super) fn selected(&self) -> impl Iterator<Item = Range<usize>> + use<'a> {
         let (start, end) = (self.start, self.start + self.len);
         self.ranges.iter().map(move |range| range.start.max(start) - start..range.end.min(end) - start)
     }
@@ -211,8 +211,8 @@ mod tests {
             prop_assert_eq!(&selection.take(numbers.clone()), &expected);
             let (mut by_block, mut at) = (Vec::new(), 0);
             for block in selection.blocks(size) {
-                prop_assert_eq!(block.is_unwanted(), block.wanted().count() == 0);
-                by_block.extend(block.wanted().flatten().map(|value| numbers[at + value]));
+                prop_assert_eq!(block.is_unselected(), block.selected().count() == 0);
+                by_block.extend(block.selected().flatten().map(|value| numbers[at + value]));
                 at += block.len;
             }
             prop_assert_eq!(at, wanted.len());

@@ -17,7 +17,7 @@ use super::{Effort, FormatError, Reader, Selection, integers, put_varint};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableFormat {
     /// Legacy format: columns have no ids and are identified by their position.
-    ByPlace,
+    Positional,
     ById,
     /// Same as `ById`, but batches hash definitions with BLAKE3, because XXH3 is not collision-resistant.
     NamedByBlake3,
@@ -27,7 +27,7 @@ pub enum TableFormat {
     ByMetric,
     /// Same as `ByMetric`, plus optional zstd compression of segment columns.
     #[default]
-    Packed,
+    Compressed,
 }
 
 impl TableFormat {
@@ -35,12 +35,12 @@ impl TableFormat {
     pub const LAST_OF_BATCHES: TableFormat = TableFormat::NamedByBlake3;
     /// All formats, the oldest first.
     pub const ALL: [TableFormat; 6] = [
-        TableFormat::ByPlace,
+        TableFormat::Positional,
         TableFormat::ById,
         TableFormat::NamedByBlake3,
         TableFormat::Templates,
         TableFormat::ByMetric,
-        TableFormat::Packed,
+        TableFormat::Compressed,
     ];
 }
 
@@ -55,7 +55,7 @@ impl Column {
     /// Declares a column that exists in every format. Such columns must be written and read in the order of
     /// the positional format.
     pub const fn first(id: u32) -> Self {
-        Column { id, since: TableFormat::ByPlace }
+        Column { id, since: TableFormat::Positional }
     }
 
     pub(crate) fn id(self) -> u32 {
@@ -83,7 +83,7 @@ pub fn write(
     let mut table = TableWriter { out, effort, format, columns: [(0, 0); COLUMNS_MAX], count: 0 };
     write(&mut table);
     let (columns, count) = (table.columns, table.count);
-    if format != TableFormat::ByPlace {
+    if format != TableFormat::Positional {
         // Append the directory and rotate it to the front. A batch has thousands of small tables, and this
         // avoids an allocation for each.
         let end = out.len();
@@ -113,8 +113,8 @@ pub struct TableWriter<'o> {
 
 impl TableWriter<'_> {
     /// Returns whether the columns will be compressed with zstd after encoding.
-    pub(crate) fn is_packed(&self) -> bool {
-        self.effort == Effort::Packed
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.effort == Effort::Compressed
     }
 
     /// Adds a column whose data `write` appends. Does nothing if the table format predates the column.
@@ -161,7 +161,7 @@ pub(crate) fn write_encoded(out: &mut Vec<u8>, columns: &[(u32, Cow<'_, [u8]>)])
 }
 
 /// Returns the id and byte range of each column of an encoded table. Not valid for the positional format.
-pub(crate) fn places(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, FormatError> {
+pub(crate) fn column_ranges(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, FormatError> {
     let mut reader = Reader::new(bytes, "table");
     let count = reader.varint()?;
     let mut columns = Vec::new();
@@ -198,27 +198,27 @@ pub struct Table<'r, 'a> {
 
 #[derive(Debug)]
 enum Columns<'r, 'a> {
-    ByPlace(&'r mut Reader<'a>),
+    Positional(&'r mut Reader<'a>),
     ById(Vec<(u32, ColumnBytes<'a>)>),
 }
 
 /// The data of a column, either in memory or not loaded yet.
 #[derive(Debug)]
 enum ColumnBytes<'a> {
-    Here(Reader<'a>),
+    Loaded(Reader<'a>),
     /// Not loaded yet: the source to load from, and the column's index in that source.
-    Apart(&'a dyn ColumnSource, usize),
+    Lazy(&'a dyn ColumnSource, usize),
 }
 
 impl<'a> ColumnBytes<'a> {
     /// Returns a reader over the column's unread bytes, loading the column if needed.
     fn reader(&mut self) -> Result<&mut Reader<'a>, FormatError> {
-        if let ColumnBytes::Apart(source, place) = self {
-            *self = ColumnBytes::Here(Reader::new(source.bytes(*place)?, "column"));
+        if let ColumnBytes::Lazy(source, place) = self {
+            *self = ColumnBytes::Loaded(Reader::new(source.bytes(*place)?, "column"));
         }
         match self {
-            ColumnBytes::Here(reader) => Ok(reader),
-            ColumnBytes::Apart(..) => unreachable!("replaced above"),
+            ColumnBytes::Loaded(reader) => Ok(reader),
+            ColumnBytes::Lazy(..) => unreachable!("replaced above"),
         }
     }
 }
@@ -228,8 +228,8 @@ impl<'r, 'a> Table<'r, 'a> {
     /// the table.
     pub fn open(reader: &'r mut Reader<'a>, format: TableFormat) -> Result<Self, FormatError> {
         let what = reader.invalid();
-        if format == TableFormat::ByPlace {
-            return Ok(Table { columns: Columns::ByPlace(reader), rest: 0, what });
+        if format == TableFormat::Positional {
+            return Ok(Table { columns: Columns::Positional(reader), rest: 0, what });
         }
         let count = reader.varint()?;
         if count > reader.remaining() as u64 {
@@ -243,29 +243,29 @@ impl<'r, 'a> Table<'r, 'a> {
         for _ in 0..count {
             let id = u32::try_from(directory.varint()?).map_err(|_| reader.invalid())?;
             let len = usize::try_from(directory.varint()?).map_err(|_| reader.invalid())?;
-            columns.push((id, ColumnBytes::Here(reader.part(len)?)));
+            columns.push((id, ColumnBytes::Loaded(reader.part(len)?)));
         }
         Ok(Table { columns: Columns::ById(columns), rest: reader.remaining(), what })
     }
 
     /// Creates a table that loads columns from `source` on demand. `what` describes it in error messages.
-    pub(crate) fn apart(source: &'a dyn ColumnSource, what: &'static str) -> Self {
+    pub(crate) fn lazy(source: &'a dyn ColumnSource, what: &'static str) -> Self {
         let columns = source.ids().iter().enumerate();
-        let columns = columns.map(|(place, id)| (*id, ColumnBytes::Apart(source, place))).collect();
+        let columns = columns.map(|(place, id)| (*id, ColumnBytes::Lazy(source, place))).collect();
         Table { columns: Columns::ById(columns), rest: 0, what: FormatError::Invalid { what } }
     }
 
     /// Fails if there are trailing bytes after the table. Call after reading all columns.
     pub(crate) fn finish(&self) -> Result<(), FormatError> {
         let rest = match &self.columns {
-            Columns::ByPlace(reader) => reader.remaining(),
+            Columns::Positional(reader) => reader.remaining(),
             Columns::ById(_) => self.rest,
         };
         if rest == 0 { Ok(()) } else { Err(self.invalid()) }
     }
 
     /// Excludes columns, so that reading them yields default values. Has no effect in the positional format.
-    pub fn leave_out(&mut self, unwanted: &[Column]) {
+    pub fn exclude(&mut self, unwanted: &[Column]) {
         if let Columns::ById(columns) = &mut self.columns {
             columns.retain(|(id, _)| unwanted.iter().all(|column| column.id != *id));
         }
@@ -274,7 +274,7 @@ impl<'r, 'a> Table<'r, 'a> {
     /// Returns whether the table's directory lists `column`. Always false in the positional format.
     pub fn has(&self, column: Column) -> bool {
         match &self.columns {
-            Columns::ByPlace(_) => false,
+            Columns::Positional(_) => false,
             Columns::ById(columns) => columns.iter().any(|(id, _)| *id == column.id),
         }
     }
@@ -296,7 +296,7 @@ impl<'r, 'a> Table<'r, 'a> {
     }
 
     /// Decodes the selected values of a required column. Fails if a non-empty table lacks the column.
-    pub fn read_needed<T>(
+    pub fn read_required<T>(
         &mut self,
         column: Column,
         selection: &Selection,
@@ -316,10 +316,10 @@ impl<'r, 'a> Table<'r, 'a> {
         decode: impl FnOnce(&mut Reader<'a>, &Selection) -> Result<Vec<T>, FormatError>,
     ) -> Result<Option<Vec<T>>, FormatError> {
         match &mut self.columns {
-            Columns::ByPlace(reader) if column.since == TableFormat::ByPlace => {
+            Columns::Positional(reader) if column.since == TableFormat::Positional => {
                 decode(reader, selection).map(Some)
             }
-            Columns::ByPlace(_) => Ok(None),
+            Columns::Positional(_) => Ok(None),
             Columns::ById(columns) => {
                 let Some((_, bytes)) = columns.iter_mut().find(|(id, _)| *id == column.id) else {
                     return Ok(None);
@@ -341,7 +341,7 @@ impl<'r, 'a> Table<'r, 'a> {
         selection: &Selection,
     ) -> Result<(Vec<usize>, Selection), FormatError> {
         let room = match &mut self.columns {
-            Columns::ByPlace(_) => None,
+            Columns::Positional(_) => None,
             Columns::ById(columns) => {
                 let items = columns.iter_mut().find(|(id, _)| *id == items.id);
                 Some(match items {
@@ -354,7 +354,7 @@ impl<'r, 'a> Table<'r, 'a> {
         let counts: Vec<u32> = match room {
             // The items follow the lengths, and `decode_counts` does the size check.
             None => {
-                let Columns::ByPlace(reader) = &mut self.columns else { unreachable!("matched above") };
+                let Columns::Positional(reader) = &mut self.columns else { unreachable!("matched above") };
                 return integers::decode_counts(reader, selection);
             }
             Some(room) => {
@@ -376,8 +376,8 @@ impl<'r, 'a> Table<'r, 'a> {
     ) -> Result<Vec<T>, FormatError> {
         match &mut self.columns {
             _ if rows == 0 => Ok(Vec::new()),
-            Columns::ByPlace(reader) => {
-                read(Table { columns: Columns::ByPlace(reader), rest: 0, what: self.what.clone() })
+            Columns::Positional(reader) => {
+                read(Table { columns: Columns::Positional(reader), rest: 0, what: self.what.clone() })
             }
             Columns::ById(columns) => {
                 let found = columns.iter_mut().find(|(id, _)| *id == column.id);

@@ -160,7 +160,7 @@ pub(super) struct Templates<'a> {
 }
 
 /// A template-encoded column, decoded except for its variable values.
-pub(super) struct Templated<'a> {
+pub(super) struct TemplateColumn<'a> {
     templates: Vec<Template>,
     /// For each string: its template index, and its index among the strings that use that template.
     texts: Vec<(u32, u32)>,
@@ -185,7 +185,7 @@ struct Variable {
 
 impl Variable {
     /// Returns the index range of this variable's values, given that `count` strings use its template.
-    fn places(self, count: usize) -> Range<usize> {
+    fn value_range(self, count: usize) -> Range<usize> {
         self.start..self.start + count
     }
 }
@@ -204,7 +204,7 @@ impl<'a> Templates<'a> {
     }
 
     /// Decodes the template index of each of the `count` strings, and the variable kinds.
-    pub(super) fn with_texts(self, count: usize) -> Result<Templated<'a>, FormatError> {
+    pub(super) fn with_texts(self, count: usize) -> Result<TemplateColumn<'a>, FormatError> {
         let Templates { texts, rest: mut reader } = self;
         let of_texts: Vec<u32> = integers::decode_as(&mut reader, &Selection::all(count))?;
         let mut counts = vec![0_u32; texts.len()];
@@ -233,11 +233,11 @@ impl<'a> Templates<'a> {
         let templates = templates.collect();
         reader.check_count(numbers as u64)?;
         reader.check_count(others as u64)?;
-        Ok(Templated { templates, texts: placed, counts: (numbers, others), values: reader })
+        Ok(TemplateColumn { templates, texts: placed, counts: (numbers, others), values: reader })
     }
 }
 
-impl<'a> Templated<'a> {
+impl<'a> TemplateColumn<'a> {
     /// Decodes the variable values. Numeric values outside `ranges` are skipped and set to 0.
     fn values(&self, ranges: impl IntoIterator<Item = Range<usize>>) -> Result<Values<'a>, FormatError> {
         let (mut reader, (numbers, others)) = (self.values.clone(), self.counts);
@@ -339,7 +339,7 @@ mod tests {
     proptest! {
         #[test]
         fn texts_round_trip_and_words_are_found_in_them(texts in texts(), at: usize, len in 1_usize..12, word in "[ a-f0-9-]{1,4}", is_packed: bool) {
-            let effort = if is_packed { Effort::Packed } else { Effort::Small };
+            let effort = if is_packed { Effort::Compressed } else { Effort::Small };
             let slices: Vec<&[u8]> = texts.iter().map(String::as_bytes).collect();
             let Some(bytes) = encode(&slices, effort) else { return Ok(()) };
             let read = || Templates::read(Reader::new(&bytes, "test"));

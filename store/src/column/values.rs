@@ -137,7 +137,11 @@ pub fn test(
     Ok(match code {
         TEXT => {
             let takes = |text: &str| test(Scalar::Text(text));
-            byte_column::find(reader, selection, LineChoice { needle, needle_decides: false, takes: &takes })?
+            byte_column::find(
+                reader,
+                selection,
+                TextFilter { needle, needle_decides: false, matches: &takes },
+            )?
         }
         3 => {
             let values = integers::decode(reader, selection)?;
@@ -156,13 +160,13 @@ pub fn test(
 
 /// A filter on string values, such as log lines.
 #[derive(Clone, Copy)]
-pub struct LineChoice<'a> {
+pub struct TextFilter<'a> {
     /// A substring that every match must contain. The `matches` callback runs only on strings that contain
     /// it.
     pub needle: Option<&'a Finder<'a>>,
     /// True if containing `needle` is sufficient for a match, so the `matches` callback can be skipped.
     pub needle_decides: bool,
-    pub takes: &'a dyn Fn(&str) -> bool,
+    pub matches: &'a dyn Fn(&str) -> bool,
 }
 
 /// Evaluates a text filter on the selected values of a mixed-type column without materializing them.
@@ -170,7 +174,7 @@ pub struct LineChoice<'a> {
 pub fn decode_texts(
     reader: &mut Reader<'_>,
     selection: &Selection,
-    choice: LineChoice<'_>,
+    choice: TextFilter<'_>,
 ) -> Result<Vec<bool>, FormatError> {
     let codes: Vec<u8> = integers::decode_as(reader, &Selection::all(selection.count()))?;
     if codes.iter().all(|code| *code == TEXT) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::merge::{Taken, each_row, read_all, row_ref};
+use super::merge::{ShardSelection, each_row, read_all, row_ref};
 use crate::column::canonical::value_bytes;
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -29,7 +29,7 @@ pub struct ShardDigest {
 pub(crate) fn add_window(
     engine: &Engine,
     inputs: &[Arc<OpenSegment>],
-    taken: Taken<'_>,
+    taken: ShardSelection<'_>,
     floors: &Floors,
     mut take: impl FnMut(u64) -> Result<bool, StoreError>,
     digests: &mut BTreeMap<Shard, ShardDigest>,

@@ -10,15 +10,15 @@ use oteld_env::bound;
 use crate::batch::Batch;
 use crate::column::TableFormat;
 use crate::compaction::merge::SortedRows;
-use crate::engine::set_aside::{SetAside, Undecodable, decode};
-use crate::engine::state::{Frozen, State};
+use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode};
+use crate::engine::state::{FrozenMemtable, State};
 use crate::engine::{Engine, segments_dir, wal_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::Manifest;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::{MemPart, Memtable};
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
-use crate::segment::open::{OpenSegment, Uncommitted, Unfinished, empty_trash, segment_path};
+use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, empty_trash, segment_path};
 use crate::segment::{AppliedId, SegmentMeta, SegmentWriter};
 use crate::wal::file;
 
@@ -37,7 +37,7 @@ impl Engine {
             .memtable
             .since_unix_nano()
             .is_some_and(|since| u128::from(now.saturating_sub(since)) >= age_max);
-        let makes_room = state.is_lacking() && state.log.file_count() > 1;
+        let makes_room = state.is_exhausted() && state.log.file_count() > 1;
         // Small memtables are fast enough to query without a flush.
         let is_small = state.memtable.bytes() < self.options.memtable_bytes_max / 16;
         let is_read_often = !is_small && state.memtable.is_read_often();
@@ -47,9 +47,9 @@ impl Engine {
     /// Flushes all memtables to segments, then deletes obsolete WAL files.
     pub(crate) async fn flush(self: &Arc<Self>) -> Result<(), StoreError> {
         let _flushing = self.flushing.lock().await;
-        self.is_not_closed()?;
-        if self.state.lock().is_lacking() {
-            self.give_up_kept_files().await?;
+        self.check_open()?;
+        if self.state.lock().is_exhausted() {
+            self.release_retained_wal().await?;
         }
         // Retry earlier failed flushes first, so that repeated failures do not each start a new WAL file.
         self.flush_all_frozen().await?;
@@ -79,7 +79,7 @@ impl Engine {
         self.env.tasks.blocking(move || engine.check_space("flush memtables", needed)).await
     }
 
-    async fn flush_frozen(self: &Arc<Self>, frozen: Arc<Frozen>) -> Result<(), StoreError> {
+    async fn flush_frozen(self: &Arc<Self>, frozen: Arc<FrozenMemtable>) -> Result<(), StoreError> {
         let earlier = frozen.written.lock().clone();
         let written = match earlier {
             Some(written) => written,
@@ -91,7 +91,7 @@ impl Engine {
     /// Writes the segments of a frozen memtable and stores them in `frozen.written` until they are committed.
     async fn write_frozen(
         self: &Arc<Self>,
-        frozen: &Arc<Frozen>,
+        frozen: &Arc<FrozenMemtable>,
     ) -> Result<Vec<Arc<OpenSegment>>, StoreError> {
         self.check_flush_space(frozen.memtable.bytes()).await?;
         // The blocking task owns the lock and outlives a cancelled caller. The next flush waits for it and
@@ -105,12 +105,12 @@ impl Engine {
             if let Some(written) = input.written.lock().clone() {
                 return Ok(written);
             }
-            let mut aside = SetAside::default();
+            let mut aside = Quarantine::default();
             loop {
-                let mut written = Uncommitted::default();
+                let mut written = PendingSegments::default();
                 let failed = match write_segments(&engine, &input.memtable, &aside, &floors, &mut written) {
                     Ok(()) => {
-                        let written = written.into_kept();
+                        let written = written.into_segments();
                         *input.written.lock() = Some(written.clone());
                         return Ok(written);
                     }
@@ -130,13 +130,13 @@ impl Engine {
 
     async fn commit_frozen(
         self: &Arc<Self>,
-        frozen: Arc<Frozen>,
+        frozen: Arc<FrozenMemtable>,
         written: Vec<Arc<OpenSegment>>,
     ) -> Result<(), StoreError> {
         let metas: Vec<SegmentMeta> = written.iter().map(|segment| segment.meta.clone()).collect();
         let wal_floor = frozen.wal_floor + u64::from(oteld_env::mutant("wal-released-before-flush"));
         let id_filter_bytes_max = self.options.id_filter_bytes_max;
-        self.env.disk.reach("flush.before_commit");
+        self.env.disk.crash_point("flush.before_commit");
         let (engine, committed) = (self.clone(), frozen.clone());
         self.commit(
             move |manifest| {
@@ -152,7 +152,7 @@ impl Engine {
                 manifest.segments.extend(metas);
                 manifest.wal_floor = wal_floor.max(manifest.wal_floor);
                 // WAL files may be deleted only after the resulting log gaps are durable.
-                engine.keep_files(&state, manifest);
+                engine.apply_wal_retention(&state, manifest);
                 true
             },
             move |state| {
@@ -170,14 +170,14 @@ impl Engine {
         )
         .await
         .map(drop)?;
-        self.env.disk.reach("flush.after_commit");
+        self.env.disk.crash_point("flush.after_commit");
         Ok(())
     }
 
     /// Records in `manifest` which flushed WAL files are retained for peers. If the disk is full none are,
     /// since peers can catch up from a snapshot. Returns true if more files became deletable.
-    fn keep_files(&self, state: &State, manifest: &mut Manifest) -> bool {
-        let (bytes, files) = match state.is_lacking() {
+    fn apply_wal_retention(&self, state: &State, manifest: &mut Manifest) -> bool {
+        let (bytes, files) = match state.is_exhausted() {
             true => (0, 0),
             false => (self.options.wal_keep_bytes, self.options.wal_keep_files),
         };
@@ -190,9 +190,10 @@ impl Engine {
     }
 
     /// Deletes the WAL files retained for peers, to free the disk space that a flush needs.
-    async fn give_up_kept_files(self: &Arc<Self>) -> Result<(), StoreError> {
+    async fn release_retained_wal(self: &Arc<Self>) -> Result<(), StoreError> {
         let engine = self.clone();
-        let change = move |manifest: &mut Manifest| engine.keep_files(&engine.state.lock(), manifest);
+        let change =
+            move |manifest: &mut Manifest| engine.apply_wal_retention(&engine.state.lock(), manifest);
         if self.commit(change, |_| ()).await?.is_some() {
             tracing::info!("the disk is full; deleting the WAL files retained for peers");
         }
@@ -248,12 +249,12 @@ impl Engine {
 
 /// An error writing a memtable to segments.
 enum FlushError {
-    Undecodable(Undecodable),
+    Undecodable(UndecodableBatch),
     Store(StoreError),
 }
 
-impl From<Undecodable> for FlushError {
-    fn from(batch: Undecodable) -> Self {
+impl From<UndecodableBatch> for FlushError {
+    fn from(batch: UndecodableBatch) -> Self {
         FlushError::Undecodable(batch)
     }
 }
@@ -269,16 +270,16 @@ impl From<StoreError> for FlushError {
 fn write_segments(
     engine: &Engine,
     memtable: &Memtable,
-    aside: &SetAside,
+    aside: &Quarantine,
     floors: &Floors,
-    written: &mut Uncommitted,
+    written: &mut PendingSegments,
 ) -> Result<(), FlushError> {
     for ((signal, window), parts) in parts_by_window(memtable, aside)? {
         // Stop early if the store is closing: the remaining rows are in the WAL.
-        engine.is_not_closed()?;
+        engine.check_open()?;
         let ids = ids_of(&parts);
         if let Some(segment) = write_segment(engine, signal, window, &parts, floors, &ids)? {
-            engine.env.disk.reach("flush.segment_written");
+            engine.env.disk.crash_point("flush.segment_written");
             written.push(segment);
         }
     }
@@ -294,8 +295,8 @@ type Groups = BTreeMap<(Shard, Tenant), Vec<MemPart>>;
 /// Groups a memtable's parts by signal and window. A part appears under every window in which it has rows.
 fn parts_by_window(
     memtable: &Memtable,
-    aside: &SetAside,
-) -> Result<BTreeMap<(Signal, Window), Groups>, Undecodable> {
+    aside: &Quarantine,
+) -> Result<BTreeMap<(Signal, Window), Groups>, UndecodableBatch> {
     let mut windows: BTreeMap<(Signal, Window), Groups> = BTreeMap::new();
     for part in memtable.parts().filter(|part| !aside.has(part)) {
         let header = part.header();
@@ -336,7 +337,7 @@ fn sorted_rows(
     run: &[(&Shard, &Tenant, &Vec<MemPart>)],
     format: TableFormat,
     take: impl Fn(&Tenant, u64) -> bool,
-) -> Result<Vec<SortedRows>, Undecodable> {
+) -> Result<Vec<SortedRows>, UndecodableBatch> {
     // Group the parts by batch, so that each batch is decoded once.
     let mut batches: HashMap<*const u8, Vec<(usize, &Batch, usize)>> = HashMap::new();
     for (group, (_, _, parts)) in run.iter().enumerate() {
@@ -410,7 +411,7 @@ fn write_segment(
         let info = output.finish(ids).map_err(|error| write_error(&error))?;
         Ok(Some(engine.adopt(SegmentMeta::new(id, 0, info, engine.env.clock.now_unix_nanos()), &path)?))
     };
-    let unfinished = Unfinished::new(&engine.home.trash, &path);
+    let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
     let written = write();
     if written.is_ok() {
         unfinished.finish();

@@ -11,7 +11,7 @@ use crate::error::{StoreError, write_error};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::model::{RequestId, Rows, Shard, Signal, Tenant};
-use crate::segment::open::{OpenSegment, Reading, Unfinished, segment_path};
+use crate::segment::open::{LoadedSegment, OpenSegment, PartialFileGuard, segment_path};
 use crate::segment::{AppliedId, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter};
 
 pub(crate) fn row_ref(row: &SegmentRow) -> RowRef<'_> {
@@ -73,7 +73,7 @@ impl SortedRows {
 
 /// A merge input: iterates over one shard's and tenant's rows in a segment, loading one page at a time.
 struct Source<'a> {
-    segment: &'a Reading<'a>,
+    segment: &'a LoadedSegment<'a>,
     /// The table format that defines the key order.
     format: TableFormat,
     pages: std::ops::Range<usize>,
@@ -95,7 +95,7 @@ impl Source<'_> {
     }
 
     fn read(&self, page: usize) -> Result<Vec<(RowKey, SegmentRow)>, StoreError> {
-        let rows = self.segment.page(page).map_err(|error| damaged(self.segment.open, &error))?;
+        let rows = self.segment.page(page).map_err(|error| segment_read_error(self.segment.open, &error))?;
         Ok(keyed(rows, self.format))
     }
 
@@ -138,19 +138,19 @@ fn next_of(sources: &mut [Source<'_>]) -> Result<Option<(RowKey, SegmentRow)>, S
 pub(crate) struct Target<'a> {
     pub id: u64,
     pub level: u32,
-    pub taken: Taken<'a>,
+    pub selection: ShardSelection<'a>,
 }
 
 /// Selects which shards' rows and request ids a merge reads from its inputs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Taken<'a> {
+pub(crate) struct ShardSelection<'a> {
     /// The shards to include; `None` includes all.
     pub shards: Option<&'a BTreeSet<Shard>>,
     /// Tombstones of dropped shards, whose rows and request ids are excluded.
     pub dropped: &'a DroppedShards,
 }
 
-impl Taken<'_> {
+impl ShardSelection<'_> {
     pub(crate) fn has(&self, segment: &OpenSegment, shard: Shard) -> bool {
         self.shards.is_none_or(|shards| shards.contains(&shard)) && !self.dropped.has(&segment.meta, shard)
     }
@@ -165,7 +165,7 @@ pub(crate) fn write(
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
     let path = segment_path(&segments_dir(&engine.options), target.id);
-    let unfinished = Unfinished::new(&engine.home.trash, &path);
+    let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
     let written = write_file(engine, target, &path, inputs, floors)?;
     if written.is_some() {
         unfinished.finish();
@@ -181,17 +181,17 @@ fn write_file(
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
     let (signal, window) = inputs.first().expect("a merge has inputs").key();
-    let is_settled = engine.is_settled(inputs);
+    let is_settled = engine.is_idle(inputs);
     let inputs = read_all(inputs)?;
     let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
     let mut writer = SegmentWriter::create(&*engine.env.disk, path, format, signal, window)
         .map_err(|error| write_error(&error))?;
     // Compressed data stays compressed when it is merged with late data.
-    if is_settled || inputs.iter().any(|input| input.is_packed()) {
-        writer.pack();
+    if is_settled || inputs.iter().any(|input| input.is_compressed()) {
+        writer.enable_compression();
     }
     let mut count = 0_u64;
-    each_row(engine, format, target.taken, &inputs, floors, |shard, tenant, _, mut row| {
+    each_row(engine, format, target.selection, &inputs, floors, |shard, tenant, _, mut row| {
         count += 1;
         if let SegmentRow::Span(row) = &mut row
             && !row.span.events.is_empty()
@@ -204,25 +204,25 @@ fn write_file(
     if count == 0 {
         return Ok(None);
     }
-    let info = writer.finish(&united_ids(&inputs, target.taken)?).map_err(|error| write_error(&error))?;
+    let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
     let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
     engine.adopt(SegmentMeta::new(target.id, target.level, info, added), path).map(Some)
 }
 
 /// Loads the metadata of each input segment and keeps it in memory for the merge.
-pub(crate) fn read_all(inputs: &[Arc<OpenSegment>]) -> Result<Vec<Reading<'_>>, StoreError> {
-    inputs.iter().map(|segment| segment.read().map_err(|error| damaged(segment, &error))).collect()
+pub(crate) fn read_all(inputs: &[Arc<OpenSegment>]) -> Result<Vec<LoadedSegment<'_>>, StoreError> {
+    inputs.iter().map(|segment| segment.read().map_err(|error| segment_read_error(segment, &error))).collect()
 }
 
 /// Converts a segment read error into a `StoreError`.
-pub(crate) fn damaged(segment: &OpenSegment, error: &SegmentError) -> StoreError {
+pub(crate) fn segment_read_error(segment: &OpenSegment, error: &SegmentError) -> StoreError {
     match error {
         // Not corruption: the segment may be intact while the disk or object store is unavailable.
         SegmentError::Io { doing, path, source } => {
             StoreError::Io { what: format!("{doing} segment {}", path.display()), reason: source.to_string() }
         }
-        SegmentError::Damaged { .. } => {
-            StoreError::Damaged { what: segment.path().display().to_string(), reason: error.to_string() }
+        SegmentError::Corrupt { .. } => {
+            StoreError::Corrupt { what: segment.path().display().to_string(), reason: error.to_string() }
         }
     }
 }
@@ -232,14 +232,14 @@ pub(crate) fn damaged(segment: &OpenSegment, error: &SegmentError) -> StoreError
 pub(crate) fn each_row(
     engine: &Engine,
     format: TableFormat,
-    taken: Taken<'_>,
-    inputs: &[Reading<'_>],
+    taken: ShardSelection<'_>,
+    inputs: &[LoadedSegment<'_>],
     floors: &Floors,
     mut visit: impl FnMut(Shard, &Tenant, RowKey, SegmentRow) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let signal = inputs.first().expect("a union has inputs").info().signal;
     for (shard, tenant) in groups(inputs, taken) {
-        engine.is_not_closed()?;
+        engine.check_open()?;
         let floor = floor_of(floors, signal, &tenant);
         let mut sources = sources(inputs, format, taken, shard, &tenant)?;
         while let Some((key, row)) = next_of(&mut sources)? {
@@ -251,7 +251,7 @@ pub(crate) fn each_row(
     Ok(())
 }
 
-fn groups(inputs: &[Reading<'_>], taken: Taken<'_>) -> BTreeSet<(Shard, Tenant)> {
+fn groups(inputs: &[LoadedSegment<'_>], taken: ShardSelection<'_>) -> BTreeSet<(Shard, Tenant)> {
     let groups =
         inputs.iter().flat_map(|segment| segment.groups().iter().map(move |group| (segment.open, group)));
     let groups = groups.filter(|(segment, group)| taken.has(segment, group.shard));
@@ -259,9 +259,9 @@ fn groups(inputs: &[Reading<'_>], taken: Taken<'_>) -> BTreeSet<(Shard, Tenant)>
 }
 
 fn sources<'a>(
-    inputs: &'a [Reading<'a>],
+    inputs: &'a [LoadedSegment<'a>],
     format: TableFormat,
-    taken: Taken<'_>,
+    taken: ShardSelection<'_>,
     shard: Shard,
     tenant: &Tenant,
 ) -> Result<Vec<Source<'a>>, StoreError> {
@@ -282,10 +282,10 @@ fn sources<'a>(
     Ok(sources)
 }
 
-fn united_ids(inputs: &[Reading<'_>], taken: Taken<'_>) -> Result<Vec<AppliedId>, StoreError> {
+fn merged_ids(inputs: &[LoadedSegment<'_>], taken: ShardSelection<'_>) -> Result<Vec<AppliedId>, StoreError> {
     let mut united: BTreeMap<(RequestId, u64), BTreeSet<Shard>> = BTreeMap::new();
     for segment in inputs.iter().map(|segment| segment.open) {
-        let ids = segment.ids().map_err(|error| damaged(segment, &error))?;
+        let ids = segment.ids().map_err(|error| segment_read_error(segment, &error))?;
         for id in ids {
             let mut shards = id.shards.into_iter().filter(|shard| taken.has(segment, *shard)).peekable();
             if shards.peek().is_some() {

@@ -20,31 +20,31 @@ use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::segment::SegmentMeta;
-use crate::segment::open::{OpenSegment, Reading, SegmentSet, Uncommitted, empty_trash};
-use merge::{Taken, Target};
+use crate::segment::open::{LoadedSegment, OpenSegment, PendingSegments, SegmentSet, empty_trash};
+use merge::{ShardSelection, Target};
 use pick::Candidate;
 
 /// Cancels work on another thread when dropped. Held by the caller that awaits the work.
-pub(crate) struct Caller(IsOver);
+pub(crate) struct CancelOnDrop(CancelFlag);
 
 /// A flag that tells blocking work that its caller has been cancelled.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct IsOver(Arc<AtomicBool>);
+pub(crate) struct CancelFlag(Arc<AtomicBool>);
 
-impl Caller {
-    pub(crate) fn new() -> (Caller, IsOver) {
-        let is_over = IsOver::default();
-        (Caller(is_over.clone()), is_over)
+impl CancelOnDrop {
+    pub(crate) fn new() -> (CancelOnDrop, CancelFlag) {
+        let is_over = CancelFlag::default();
+        (CancelOnDrop(is_over.clone()), is_over)
     }
 }
 
-impl Drop for Caller {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.0.store(true, Ordering::Relaxed);
     }
 }
 
-impl IsOver {
+impl CancelFlag {
     /// Returns an error if the work has been cancelled.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         if self.0.load(Ordering::Relaxed) { Err(StoreError::Closed) } else { Ok(()) }
@@ -62,7 +62,7 @@ impl Engine {
     /// skipped for a while. Neither blocks other compactions.
     pub(crate) async fn compact(self: &Arc<Self>) -> Result<(), StoreError> {
         let _compacting = self.compacting.lock().await;
-        self.is_not_closed()?;
+        self.check_open()?;
         // Empty the trash first: that needs no free space, whereas expiring segments writes a manifest.
         self.empty_trash().await;
         self.delete_expired().await?;
@@ -97,8 +97,8 @@ impl Engine {
             let merged = AssertUnwindSafe(self.merge(inputs.clone(), &dropped)).catch_unwind().await;
             let merged = merged.unwrap_or_else(|_| Err(panicked("compact segments")));
             if let Err(error) = merged {
-                self.is_not_closed()?;
-                self.refuses().map_err(|_| error.clone())?;
+                self.check_open()?;
+                self.check_writable().map_err(|_| error.clone())?;
                 if inputs[0].is_tiered() {
                     // The object store is probably unreachable, and each attempt is slow.
                     may_read_objects = false;
@@ -129,7 +129,7 @@ impl Engine {
             let is_unreadable = |segment: &&Arc<OpenSegment>| {
                 let read = || {
                     let has_all_pages =
-                        |read: Reading<'_>| (0..read.pages().len()).all(|page| read.page(page).is_ok());
+                        |read: LoadedSegment<'_>| (0..read.pages().len()).all(|page| read.page(page).is_ok());
                     segment.read().is_ok_and(has_all_pages) && segment.ids().is_ok()
                 };
                 !catch_unwind(AssertUnwindSafe(read)).unwrap_or(false)
@@ -178,7 +178,7 @@ impl Engine {
         };
         let alone = || Some(vec![window.iter().find(can_be_packed)?.meta.id]);
         let settled =
-            || self.is_settled(window).then(|| pick::pick_settled(&local, bytes_max).or_else(alone))?;
+            || self.is_idle(window).then(|| pick::pick_full_compaction(&local, bytes_max).or_else(alone))?;
         let picked = pick::pick(&local, fan_in, bytes_max).or_else(settled);
         let picked = picked.or_else(|| pick::pick(&tiered, fan_in, bytes_max))?;
         Some(window.iter().filter(|segment| picked.contains(&segment.meta.id)).cloned().collect())
@@ -186,11 +186,11 @@ impl Engine {
 
     /// Returns true if a window has received no rows recently, so that a full compaction is unlikely to be
     /// repeated.
-    pub(crate) fn is_settled(&self, window: &[Arc<OpenSegment>]) -> bool {
-        self.is_quiet_for(window, self.options.settled_after)
+    pub(crate) fn is_idle(&self, window: &[Arc<OpenSegment>]) -> bool {
+        self.is_idle_for(window, self.options.settled_after)
     }
 
-    pub(crate) fn is_quiet_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
+    pub(crate) fn is_idle_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
         let settled_after = time.as_nanos() as u64;
         let now = self.env.clock.now_unix_nanos();
         // `abs_diff`, because a timestamp far in the future came from a wrong clock.
@@ -229,14 +229,14 @@ impl Engine {
             let target = Target {
                 id: engine.new_segment_id(),
                 level,
-                taken: Taken { shards: None, dropped: &dropped },
+                selection: ShardSelection { shards: None, dropped: &dropped },
             };
-            let mut written = Uncommitted::default();
+            let mut written = PendingSegments::default();
             if let Some(segment) = merge::write(&engine, &target, &sources, &floors)? {
                 written.push(segment);
                 engine.sync_segments_dir()?;
             }
-            Ok(written.into_kept())
+            Ok(written.into_segments())
         };
         let output = self.env.tasks.blocking(write).await?;
         let removed: BTreeSet<u64> = inputs.iter().map(|segment| segment.meta.id).collect();
@@ -244,19 +244,19 @@ impl Engine {
         if oteld_env::mutant("merge-inputs-deleted-early") {
             inputs.iter().for_each(|segment| drop(self.env.disk.remove_file(segment.path())));
         }
-        self.env.disk.reach("compaction.before_commit");
+        self.env.disk.crash_point("compaction.before_commit");
         let committed = self.commit_segments(removed, added, output.clone(), |state| {
             state.counters.compactions += 1;
         });
         if let Err(error) = committed.await {
             // If the disk was full, the manifest is unchanged: delete the output to free space. After any
             // other failure the manifest may reference the output, so leave it to recovery.
-            if self.refuses().is_ok() {
+            if self.check_writable().is_ok() {
                 output.iter().for_each(|segment| segment.retire());
             }
             return Err(error);
         }
-        self.env.disk.reach("compaction.after_commit");
+        self.env.disk.crash_point("compaction.after_commit");
         Ok(())
     }
 

@@ -38,16 +38,16 @@ pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Opt
 
 /// A full compaction includes a segment only if it is at most this many times the total size of the smaller
 /// inputs.
-const SETTLED_RATIO: u64 = 8;
+const SIZE_RATIO_MAX: u64 = 8;
 
 /// Picks the inputs for a full compaction of an idle window, or `None` if none is due. A large segment is not
 /// rewritten just to absorb a little late data.
-pub(crate) fn pick_settled(segments: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
+pub(crate) fn pick_full_compaction(segments: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
     let mut segments = segments.to_vec();
     segments.sort_by_key(|segment| (segment.bytes, segment.id));
     let (mut ids, mut total) = (Vec::new(), 0_u64);
     for segment in segments {
-        if !ids.is_empty() && segment.bytes / SETTLED_RATIO > total {
+        if !ids.is_empty() && segment.bytes / SIZE_RATIO_MAX > total {
             if ids.len() >= 2 {
                 break;
             }
@@ -92,7 +92,7 @@ mod tests {
         let due = |bytes: &[u64]| {
             let candidate =
                 |(id, bytes): (usize, &u64)| Candidate { id: id as u64, level: id as u32, bytes: *bytes };
-            pick_settled(&bytes.iter().enumerate().map(candidate).collect::<Vec<_>>(), 1000)
+            pick_full_compaction(&bytes.iter().enumerate().map(candidate).collect::<Vec<_>>(), 1000)
         };
         assert_eq!(due(&[]), None);
         assert_eq!(due(&[900]), None);

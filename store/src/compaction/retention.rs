@@ -11,7 +11,7 @@ use crate::segment::open::OpenSegment;
 
 /// Grace period before an expired shared object is deleted. It protects running queries and replicas that
 /// have not yet seen the new retention floor.
-pub(crate) const READERS_NANOS: u64 = 3_600_000_000_000;
+pub(crate) const EXPIRY_GRACE_NANOS: u64 = 3_600_000_000_000;
 
 impl Engine {
     /// Deletes segments whose window is below the retention floor of every tenant in the segment.
@@ -33,7 +33,7 @@ impl Engine {
             for segment in segments {
                 let signal = segment.meta.info.signal;
                 // Other replicas may still be reading a shared object.
-                let grace = if segment.meta.is_shared() { READERS_NANOS } else { 0 };
+                let grace = if segment.meta.is_shared() { EXPIRY_GRACE_NANOS } else { 0 };
                 let is_expired =
                     segment.is_expired(|tenant| floor_of(&floors, signal, tenant).saturating_sub(grace));
                 match is_expired {

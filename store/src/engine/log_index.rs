@@ -8,16 +8,16 @@ use oteld_env::bound;
 use oteld_ids::{LogPosition, LogPrefix};
 
 use crate::batch::Batch;
-use crate::engine::read_back::ReadBack;
+use crate::engine::read_back::LoadedEntries;
 use crate::error::TailError;
 use crate::manifest::FileSummary;
-use crate::manifest::log_gaps::{Installed, LogGaps, TailInstall};
+use crate::manifest::log_gaps::{InstallRecord, LogGaps, TailInstall};
 use crate::memtable::{MemPart, PartId};
 use crate::model::{RequestId, Shard, Signal, Window};
 use crate::wal::writer::WalFile;
 
 /// Maximum number of log entries scanned per call, which bounds the lock hold time when few entries match.
-const LOOKED_AT_MAX: usize = 64 << 10;
+const SCANNED_ENTRIES_MAX: usize = 64 << 10;
 
 /// A replication log entry, which identifies one published part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub struct TailPage {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     pub entries: Vec<TailEntry>,
-    pub installs: Vec<Installed>,
+    pub installs: Vec<InstallRecord>,
     pub covered: LogPosition,
     pub has_more: bool,
 }
@@ -88,7 +88,7 @@ pub(crate) struct IndexEntry {
 
 /// A WAL file whose entries must be loaded from disk before a lookup can proceed.
 #[derive(Debug)]
-pub(crate) struct Unread {
+pub(crate) struct UnloadedFile {
     pub wal: WalFile,
     pub positions: u64,
     pub bytes: u64,
@@ -96,14 +96,14 @@ pub(crate) struct Unread {
 
 /// The reason a log page could not be returned.
 #[derive(Debug)]
-pub(crate) enum NoPage {
-    For(TailError),
-    Unread(Unread),
+pub(crate) enum PageError {
+    Tail(TailError),
+    Unloaded(UnloadedFile),
 }
 
-impl From<TailError> for NoPage {
+impl From<TailError> for PageError {
     fn from(error: TailError) -> Self {
-        NoPage::For(error)
+        PageError::Tail(error)
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct LogIndex {
     /// Truncations and snapshot installs, whose rows have no log entries. Each install starts a new WAL file.
     gaps: LogGaps,
     /// True if the index was cleared, so that the log restarts at the next file.
-    is_forgotten: bool,
+    is_cleared: bool,
 }
 
 #[derive(Debug)]
@@ -131,13 +131,13 @@ impl IndexedFile {
         LogPosition { boot: self.wal.start.boot, sequence: self.wal.start.sequence + self.summary.positions }
     }
 
-    fn entries(&self) -> Result<&[IndexEntry], Unread> {
+    fn entries(&self) -> Result<&[IndexEntry], UnloadedFile> {
         match &self.entries {
             Some(entries) => Ok(entries),
             None if self.summary.positions == 0 => Ok(&[]),
             None => {
                 let FileSummary { positions, bytes, .. } = self.summary;
-                Err(Unread { wal: self.wal.clone(), positions, bytes })
+                Err(UnloadedFile { wal: self.wal.clone(), positions, bytes })
             }
         }
     }
@@ -146,7 +146,7 @@ impl IndexedFile {
 impl LogIndex {
     /// Adds `wal` as the newest file, to which subsequent entries belong.
     pub(crate) fn start_file(&mut self, wal: WalFile) {
-        if std::mem::take(&mut self.is_forgotten) {
+        if std::mem::take(&mut self.is_cleared) {
             self.gaps.truncate_all(wal.start);
         }
         self.files.push_back(IndexedFile {
@@ -172,7 +172,7 @@ impl LogIndex {
     }
 
     /// Caches the entries loaded from WAL file `seq`.
-    pub(crate) fn fill(&mut self, seq: u64, read: &ReadBack) {
+    pub(crate) fn fill(&mut self, seq: u64, read: &LoadedEntries) {
         let unread = self.files.iter_mut().find(|file| file.wal.seq == seq && file.entries.is_none());
         if let Some(file) = unread {
             file.wal.definitions = read.definitions.clone();
@@ -182,11 +182,11 @@ impl LogIndex {
 
     /// Evicts the entries of WAL files numbered below `floor`. Returns them so that the caller can free them
     /// outside the lock.
-    pub(crate) fn unload(&mut self, floor: u64) -> Vec<ReadBack> {
+    pub(crate) fn unload(&mut self, floor: u64) -> Vec<LoadedEntries> {
         let flushed = self.files.iter_mut().take_while(|file| file.wal.seq < floor);
         let unloaded = flushed.filter_map(|file| {
             let entries = file.entries.take()?;
-            Some(ReadBack { entries, definitions: std::mem::take(&mut file.wal.definitions) })
+            Some(LoadedEntries { entries, definitions: std::mem::take(&mut file.wal.definitions) })
         });
         unloaded.collect()
     }
@@ -217,7 +217,7 @@ impl LogIndex {
 
     /// Records a snapshot install, which peers see when they tail past its position. A new WAL file starts at
     /// that position.
-    pub(crate) fn install(&mut self, install: Installed) {
+    pub(crate) fn install(&mut self, install: InstallRecord) {
         self.gaps.installs.push(install);
     }
 
@@ -227,7 +227,7 @@ impl LogIndex {
     }
 
     /// Returns the ids of the parts logged after [`LogIndex::start`] whose rows all fall in one window.
-    pub(crate) fn ids_in_one_window(&self) -> Result<Vec<PartId>, Unread> {
+    pub(crate) fn ids_in_one_window(&self) -> Result<Vec<PartId>, UnloadedFile> {
         let start = self.start();
         let counted = self.files.iter().filter(|file| file.wal.start >= start);
         // Check that every file is loaded before collecting any ids.
@@ -265,17 +265,17 @@ impl LogIndex {
         after: LogPosition,
         shards: &BTreeSet<Shard>,
         entries_max: usize,
-    ) -> Result<Page, NoPage> {
-        if self.gaps.is_gone(after, shards) {
+    ) -> Result<Page, PageError> {
+        if self.gaps.is_truncated(after, shards) {
             return Err(TailError::BelowStart { start: self.start() }.into());
         }
         let mut page = Page { entries: Vec::new(), installs: Vec::new(), covered: after, has_more: false };
-        let (mut looked_at, looked_at_max) = (0, bound("log entries", LOOKED_AT_MAX));
+        let (mut looked_at, looked_at_max) = (0, bound("log entries", SCANNED_ENTRIES_MAX));
         'files: for file in self.files.iter().filter(|file| file.end() > after) {
             let entries = match file.entries() {
                 Ok(entries) => entries,
                 Err(_) if file.summary.shards.is_disjoint(shards) => &[],
-                Err(unread) if page.covered == after => return Err(NoPage::Unread(unread)),
+                Err(unread) if page.covered == after => return Err(PageError::Unloaded(unread)),
                 Err(_) => {
                     page.has_more = true;
                     break;
@@ -302,12 +302,12 @@ impl LogIndex {
             }
             page.covered = file.end();
         }
-        page.installs = self.gaps.passed(after, page.covered, shards);
+        page.installs = self.gaps.installs_between(after, page.covered, shards);
         Ok(page)
     }
 
     /// Returns the WAL location of the part at `position`, or `None` if it is not in the log.
-    pub(crate) fn locate(&self, position: LogPosition) -> Result<Option<LogLocation>, Unread> {
+    pub(crate) fn locate(&self, position: LogPosition) -> Result<Option<LogLocation>, UnloadedFile> {
         let file = self.files.iter().rev().find(|file| file.wal.start < position);
         let Some(file) = file.filter(|file| file.wal.start.boot == position.boot) else { return Ok(None) };
         let entry = file.entries()?.get((position.sequence - file.wal.start.sequence - 1) as usize);
@@ -371,9 +371,9 @@ impl LogIndex {
     }
 
     /// Removes all files. Peers can then tail only from the next file added.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.files.clear();
-        self.is_forgotten = true;
+        self.is_cleared = true;
     }
 
     /// Total bytes written to the indexed WAL files.
@@ -473,18 +473,20 @@ mod tests {
         let whole = index.page(at(1, 0), &all, 9).unwrap();
         let entries = index.files[1].entries.clone().unwrap();
         assert_eq!(index.unload(2).len(), 1);
-        assert!(matches!(index.page(at(1, 0), &all, 9), Err(NoPage::Unread(unread)) if unread.wal.seq == 1));
+        assert!(
+            matches!(index.page(at(1, 0), &all, 9), Err(PageError::Unloaded(unread)) if unread.wal.seq == 1)
+        );
         assert!(index.locate(at(1, 1)).is_err() && index.ids_in_one_window().is_err());
         assert_eq!(index.page(at(1, 2), &all, 9).unwrap().entries, whole.entries[2..]);
         assert_eq!(index.page(at(1, 0), &BTreeSet::from([Shard(2)]), 9).unwrap().covered, whole.covered);
 
         assert_eq!(index.unload(4).len(), 2, "the first is unloaded already");
-        let read = |entries| ReadBack { entries: Arc::new(entries), ..ReadBack::default() };
+        let read = |entries| LoadedEntries { entries: Arc::new(entries), ..LoadedEntries::default() };
         index.fill(1, &read(entries[..2].to_vec()));
         let page = index.page(at(1, 0), &all, 9).unwrap();
         assert_eq!((page.entries.len(), page.covered, page.has_more), (2, at(1, 2), true));
         assert!(
-            matches!(index.page(at(1, 2), &all, 9), Err(NoPage::Unread(unread)) if unread.positions == 3)
+            matches!(index.page(at(1, 2), &all, 9), Err(PageError::Unloaded(unread)) if unread.positions == 3)
         );
         index.fill(2, &read(entries.to_vec()));
         assert_eq!(index.page(at(1, 2), &all, 9).unwrap().entries, whole.entries[2..]);
@@ -507,12 +509,12 @@ mod tests {
 
     #[test]
     fn a_page_that_reaches_the_scan_limit_sets_has_more() {
-        let index = index(&[(1, 1, 0, LOOKED_AT_MAX as u64 + 1)]);
+        let index = index(&[(1, 1, 0, SCANNED_ENTRIES_MAX as u64 + 1)]);
         let none = BTreeSet::from([Shard(2)]);
         let first = index.page(at(1, 0), &none, 9).unwrap();
         assert_eq!((first.entries.len(), first.has_more), (0, true));
         let rest = index.page(first.covered, &none, 9).unwrap();
-        assert_eq!((rest.covered, rest.has_more), (at(1, LOOKED_AT_MAX as u64 + 1), false));
+        assert_eq!((rest.covered, rest.has_more), (at(1, SCANNED_ENTRIES_MAX as u64 + 1), false));
     }
 
     #[test]
@@ -522,11 +524,11 @@ mod tests {
         index.start_file(wal);
         let shards = [(Shard(1), 1)].into();
         let source = Source { replica: ReplicaId(7), held: at(3, 9).in_boot(1), shards };
-        index.install(Installed { position: at(1, 5), source: source.clone() });
+        index.install(InstallRecord { position: at(1, 5), source: source.clone() });
         let (all, other) = (BTreeSet::from([Shard(0), Shard(1)]), BTreeSet::from([Shard(0)]));
         let page = index.page(at(1, 1), &all, 9).unwrap();
         assert_eq!((positions(&page), page.covered), (vec![(1, 2), (1, 3), (1, 4)], at(1, 5)));
-        assert_eq!(page.installs, [Installed { position: at(1, 5), source }]);
+        assert_eq!(page.installs, [InstallRecord { position: at(1, 5), source }]);
         assert_eq!(index.page(at(1, 1), &all, 2).unwrap().installs, [], "it is further on");
         assert_eq!(index.page(at(1, 1), &other, 9).unwrap().installs, []);
         assert_eq!(index.page(at(1, 5), &all, 9).unwrap().installs, []);
@@ -543,7 +545,7 @@ mod tests {
         index.drop_files(kept);
         assert_eq!(index.gaps, gaps);
         let all = BTreeSet::from([Shard(0), Shard(1)]);
-        let NoPage::For(error) = index.page(at(1, 1), &all, 9).unwrap_err() else { unreachable!() };
+        let PageError::Tail(error) = index.page(at(1, 1), &all, 9).unwrap_err() else { unreachable!() };
         assert_eq!(error, TailError::BelowStart { start: at(1, 2) });
         assert_eq!(positions(&index.page(at(1, 2), &all, 9).unwrap()).len(), 4);
         assert_eq!(positions(&index.page(at(1, 0), &BTreeSet::from([Shard(2)]), 9).unwrap()).len(), 0);
@@ -573,7 +575,7 @@ mod tests {
             let mut index = index(if kept == 1 { &files[2..] } else { &files });
             let next = WalFile { seq: 5, start: at(2, 0), ..index.files[0].wal.clone() };
             if forgets {
-                index.forget();
+                index.clear();
             }
             index.start_file(next);
             index.recover(known, kept);

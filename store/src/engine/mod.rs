@@ -5,7 +5,7 @@ pub(crate) mod log_index;
 pub(crate) mod queue;
 pub(crate) mod read_back;
 pub(crate) mod request_ids;
-pub(crate) mod set_aside;
+pub(crate) mod quarantine;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod usage;
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use oteld_env::{Env, is_undecided};
+use oteld_env::{Env, is_indeterminate};
 use oteld_ids::{Boot, LogPosition, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
@@ -23,15 +23,15 @@ use tokio::time::Instant;
 
 use self::queue::Command;
 use self::state::{State, WriteState};
-use crate::batch::definition_cache::Definitions;
+use crate::batch::definition_cache::DefinitionCache;
 use crate::column::TableFormat;
-use crate::engine::state::Frozen;
+use crate::engine::state::FrozenMemtable;
 use crate::error::lost_text;
 use crate::error::{AppendError, StoreError};
 use crate::manifest::Manifest;
 use crate::manifest::log::ManifestLog;
 use crate::options::StoreOptions;
-use crate::segment::open::{SegmentHome, note_loss};
+use crate::segment::open::{SegmentContext, record_loss};
 
 /// An open store, shared by its callers and tasks.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct Engine {
     pub boot: Boot,
     pub state: Arc<Mutex<State>>,
     pub manifest: Arc<tokio::sync::Mutex<ManifestLog>>,
-    pub definitions: Mutex<Definitions>,
+    pub definitions: Mutex<DefinitionCache>,
     pub queue: mpsc::Sender<Command>,
     pub queue_bytes: Arc<Semaphore>,
     pub position: watch::Sender<LogPosition>,
@@ -63,33 +63,33 @@ pub(crate) struct Engine {
     /// Held by the blocking task that writes a memtable's segments, even if its caller is cancelled.
     pub writing: Arc<tokio::sync::Mutex<()>>,
     /// Held by the blocking task that creates, renames or deletes segment files received from a peer.
-    pub naming: Arc<tokio::sync::Mutex<()>>,
+    pub receiving: Arc<tokio::sync::Mutex<()>>,
     /// Held by the blocking task that exports selected shards for a peer.
-    pub cutting: Arc<tokio::sync::Mutex<()>>,
+    pub exporting: Arc<tokio::sync::Mutex<()>>,
     /// Serializes dropping shards with request id lookups and snapshot installs. Lock before `manifest`.
     pub loading: Arc<tokio::sync::Mutex<()>>,
     /// Table format for new segments.
     pub table_format: Mutex<TableFormat>,
     /// The next segment id to allocate.
     pub next_segment: AtomicU64,
-    pub home: SegmentHome,
+    pub home: SegmentContext,
     /// True once the object store has been checked for objects left by earlier processes.
     pub has_seen_objects: AtomicBool,
-    pub object_looks: Mutex<ObjectLooks>,
+    pub object_verification: Mutex<ObjectVerification>,
     /// True while disk space is low, so that idle windows are tiered regardless of age.
-    pub is_disk_short: AtomicBool,
+    pub is_disk_low: AtomicBool,
     /// True once all replicas run a version that supports shared objects.
     pub may_share: AtomicBool,
     /// Held by tiering while it writes local files, so that closing the store waits for these writes but not
     /// for uploads.
-    pub sharing_files: Mutex<()>,
+    pub tiering_files: Mutex<()>,
     /// The data directory lock. Released on close, even if other references to the engine remain.
     pub lock: Mutex<Option<DirectoryLock>>,
 }
 
 /// State of the periodic check that the manifest's objects exist in the object store.
 #[derive(Debug, Default)]
-pub(crate) struct ObjectLooks {
+pub(crate) struct ObjectVerification {
     /// When the next check is due; `None` before the first check.
     pub next: Option<Instant>,
     /// Names of the objects found missing by the last check.
@@ -116,9 +116,9 @@ pub(crate) fn segments_dir(options: &StoreOptions) -> PathBuf {
 
 impl Engine {
     /// Fails if the store is closed, or read-only until a restart.
-    pub(crate) fn refuses(&self) -> Result<(), AppendError> {
+    pub(crate) fn check_writable(&self) -> Result<(), AppendError> {
         match &*self.state.lock().writes.borrow() {
-            WriteState::Open | WriteState::Lacking(_) => Ok(()),
+            WriteState::Open | WriteState::Exhausted(_) => Ok(()),
             WriteState::Failed(reason) => Err(AppendError::ReadOnly { reason: reason.clone() }),
             WriteState::Closed => Err(AppendError::Closed),
         }
@@ -133,7 +133,7 @@ impl Engine {
 
     /// Returns the reason appends must be rejected until a flush completes, or `None` if there is no write
     /// stall.
-    pub(crate) fn is_behind(&self, state: &State) -> Option<String> {
+    pub(crate) fn write_stall(&self, state: &State) -> Option<String> {
         let (bytes_max, windows_max) =
             (self.options.memtable_bytes_max.saturating_mul(2), self.options.memtable_windows_max * 2);
         if state.memtable_bytes() > bytes_max {
@@ -147,7 +147,7 @@ impl Engine {
 
     /// Fails if the store is closed. Call this under the relevant lock before modifying the data directory,
     /// which another store may open after the close.
-    pub(crate) fn is_not_closed(&self) -> Result<(), StoreError> {
+    pub(crate) fn check_open(&self) -> Result<(), StoreError> {
         if *self.state.lock().writes.borrow() == WriteState::Closed {
             Err(StoreError::Closed)
         } else {
@@ -173,16 +173,16 @@ impl Engine {
     }
 
     /// Freezes the active memtable between two WAL group commits.
-    pub(crate) async fn freeze(&self) -> Result<Arc<Frozen>, StoreError> {
+    pub(crate) async fn freeze(&self) -> Result<Arc<FrozenMemtable>, StoreError> {
         let (reply, frozen) = oneshot::channel();
         self.queue.send(Command::Freeze(reply)).await.map_err(|_| StoreError::Closed)?;
         frozen.await.map_err(|_| StoreError::Closed)?
     }
 
     /// Acquires the lock that tiering needs to write local files. Fails if the store is closed.
-    pub(crate) fn files_of_sharing(&self) -> Result<MutexGuard<'_, ()>, StoreError> {
-        let guard = self.sharing_files.lock();
-        self.is_not_closed()?;
+    pub(crate) fn lock_tiering_files(&self) -> Result<MutexGuard<'_, ()>, StoreError> {
+        let guard = self.tiering_files.lock();
+        self.check_open()?;
         Ok(guard)
     }
 
@@ -191,18 +191,18 @@ impl Engine {
         let _compacting = self.compacting.lock().await;
         let _flushing = self.flushing.lock().await;
         let _writing = self.writing.lock().await;
-        let _naming = self.naming.lock().await;
-        let _cutting = self.cutting.lock().await;
+        let _naming = self.receiving.lock().await;
+        let _cutting = self.exporting.lock().await;
         let _loading = self.loading.lock().await;
         let _manifest = self.manifest.lock().await;
         let engine = self.clone();
-        self.env.tasks.blocking(move || drop(engine.sharing_files.lock())).await;
+        self.env.tasks.blocking(move || drop(engine.tiering_files.lock())).await;
         self.lock.lock().take();
     }
 
     /// See [`crate::Store::lose`].
     pub(crate) async fn lose(self: &Arc<Self>, what: &str) -> Result<(), StoreError> {
-        note_loss(&self.home.loss, || what.to_owned());
+        record_loss(&self.home.loss, || what.to_owned());
         self.record_loss().await
     }
 
@@ -231,7 +231,8 @@ impl Engine {
         change: impl FnOnce(&mut Manifest) -> bool + Send + 'static,
         publish: impl FnOnce(&mut State) -> T + Send + 'static,
     ) -> Result<Option<T>, StoreError> {
-        let takes_writes = |writes: &WriteState| matches!(writes, WriteState::Open | WriteState::Lacking(_));
+        let takes_writes =
+            |writes: &WriteState| matches!(writes, WriteState::Open | WriteState::Exhausted(_));
         self.commit_while(takes_writes, change, publish).await
     }
 
@@ -263,7 +264,7 @@ impl Engine {
             }
             log.commit(next).map_err(|error| {
                 let reason = format!("cannot write the manifest: {error}");
-                if is_undecided(&error) {
+                if is_indeterminate(&error) {
                     engine.state.lock().fail(&reason);
                 }
                 StoreError::ReadOnly { reason }

@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::batch::Batch;
-use crate::engine::state::{Frozen, State};
+use crate::engine::state::{FrozenMemtable, State};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::log_gaps::Source;
 use crate::memtable::PartId;
-use crate::segment::open::Uncommitted;
+use crate::segment::open::PendingSegments;
 use crate::wal::record::CursorAdvance;
 
 /// A command for the group commit task, which runs them in order.
@@ -20,7 +20,7 @@ pub(crate) enum Command {
     Append(QueuedAppend),
     Cursor(CursorAdvance),
     /// Atomically rotate the WAL and freeze the active memtable.
-    Freeze(oneshot::Sender<Result<Arc<Frozen>, StoreError>>),
+    Freeze(oneshot::Sender<Result<Arc<FrozenMemtable>, StoreError>>),
     /// Commit and publish segments received from a peer, at a dedicated log position.
     Install(Install),
     /// Reject further writes and stop the group commit task.
@@ -81,15 +81,15 @@ impl Drop for Reservation {
 
 /// Segments received from a peer, renamed to their final paths and ready to commit.
 #[derive(Debug)]
-pub(crate) struct Arrived {
-    pub segments: Uncommitted,
+pub(crate) struct ReceivedSegments {
+    pub segments: PendingSegments,
     pub source: Source,
 }
 
 /// A request to the group commit task to commit and publish received segments.
 #[derive(Debug)]
 pub(crate) struct Install {
-    pub arrived: Arrived,
+    pub arrived: ReceivedSegments,
     /// Prevents shards from being dropped until the segments are published, even if the caller is cancelled.
     pub loading: OwnedMutexGuard<()>,
     pub reply: oneshot::Sender<Result<LogPosition, StoreError>>,

@@ -5,16 +5,16 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use oteld_env::{Disk, is_lacking};
+use oteld_env::{Disk, is_resource_exhausted};
 
 use super::Engine;
-use super::log_index::{IndexEntry, Unread};
+use super::log_index::{IndexEntry, UnloadedFile};
 use super::state::State;
 use crate::batch::Batch;
 use crate::error::StoreError;
 use crate::manifest::FileSummary;
 use crate::wal::WalEnd;
-use crate::wal::definitions::{FileDefinitions, Place};
+use crate::wal::definitions::{DefinitionLocation, FileDefinitions};
 use crate::wal::file;
 use crate::wal::group::HEADER_BYTES;
 use crate::wal::record::Record;
@@ -23,12 +23,12 @@ use crate::wal::writer::WalFile;
 /// The log entries loaded from a flushed WAL file, with the definitions that its batches reference. Cheap to
 /// clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReadBack {
+pub(crate) struct LoadedEntries {
     pub entries: Arc<Vec<IndexEntry>>,
     pub definitions: Arc<FileDefinitions>,
 }
 
-impl ReadBack {
+impl LoadedEntries {
     pub(crate) fn summary(&self) -> FileSummary {
         let mut summary = FileSummary::default();
         self.entries.iter().for_each(|entry| entry.add_to(&mut summary));
@@ -40,7 +40,7 @@ impl ReadBack {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<Option<ReadBack>> {
+pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<Option<LoadedEntries>> {
     let file = disk.open(&wal.path, false)?;
     let Some(header) = file::read_header(&*file, wal.seq)? else { return Ok(None) };
     let (mut entries, definitions) = (Vec::new(), FileDefinitions::default());
@@ -62,7 +62,7 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
                     entries.extend(IndexEntry::of(&batch, accepted, batch_offset));
                 }
                 Record::Definition(definition) => {
-                    definitions.insert(definition.hash, Place::of(&definition, start))
+                    definitions.insert(definition.hash, DefinitionLocation::of(&definition, start))
                 }
                 Record::Cursor(_) => {}
             }
@@ -74,7 +74,7 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
         }
         spare = payload.try_into_mut().unwrap_or_default();
     }
-    Ok(Some(ReadBack { entries: Arc::new(entries), definitions: Arc::new(definitions) }))
+    Ok(Some(LoadedEntries { entries: Arc::new(entries), definitions: Arc::new(definitions) }))
 }
 
 impl Engine {
@@ -85,9 +85,9 @@ impl Engine {
     /// truncated past it.
     pub(crate) async fn with_log<T>(
         self: &Arc<Self>,
-        mut look: impl FnMut(&State) -> Result<T, Unread>,
+        mut look: impl FnMut(&State) -> Result<T, UnloadedFile>,
     ) -> Result<T, StoreError> {
-        let mut files: Vec<(u64, ReadBack)> = Vec::new();
+        let mut files: Vec<(u64, LoadedEntries)> = Vec::new();
         loop {
             let unread = {
                 let mut state = self.state.lock();
@@ -98,12 +98,12 @@ impl Engine {
                     Err(unread) => unread,
                 }
             };
-            let Unread { wal, positions, bytes } = unread;
+            let UnloadedFile { wal, positions, bytes } = unread;
             let (seq, disk) = (wal.seq, self.env.disk.clone());
             let read = self.env.tasks.blocking(move || read_back(&*disk, &wal, bytes)).await;
             match read {
                 Ok(Some(read)) if read.entries.len() as u64 == positions => files.push((seq, read)),
-                Err(error) if is_lacking(&error) => {
+                Err(error) if is_resource_exhausted(&error) => {
                     let what = format!("read WAL file {seq}");
                     return Err(StoreError::Io { what, reason: error.to_string() });
                 }

@@ -14,7 +14,7 @@ use crate::memtable::PartId;
 use crate::model::{AppliedBodies, RequestId, Shard, Signal, Window};
 
 /// Maximum number of cached request id lookups in segments.
-const LOOKED_UP_MAX: usize = 64 << 10;
+const CACHED_LOOKUPS_MAX: usize = 64 << 10;
 
 /// The kind of sender that a part came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,19 +46,19 @@ pub(crate) enum Check {
 pub(crate) type RequestKey = (Signal, Window, RequestId);
 
 /// Requests known to be absent from all segments. Valid only while the state lock is held.
-pub(crate) type InNoSegment = HashSet<RequestKey>;
+pub(crate) type AbsentRequests = HashSet<RequestKey>;
 
 /// The ids of in-flight parts, and a cache of request id lookups in segments.
 #[derive(Debug, Default)]
 pub(crate) struct RequestIds {
-    reserved: HashMap<(Signal, RequestId), Vec<Reserved>>,
+    reserved: HashMap<(Signal, RequestId), Vec<InFlightPart>>,
     /// Cached lookup results, keyed by segment id and request id.
     looked_up: HashMap<(u64, RequestId), AppliedBodies>,
 }
 
 /// An in-flight part. `outcome` becomes true when the part is published.
 #[derive(Debug)]
-struct Reserved {
+struct InFlightPart {
     digest: u64,
     shard: Shard,
     outcome: watch::Receiver<bool>,
@@ -67,7 +67,7 @@ struct Reserved {
 impl RequestIds {
     /// Returns the outcome of an in-flight append that `part` must wait for: the same part or, for client
     /// writes, a different body under the same request id.
-    pub(crate) fn in_the_way(&self, part: &PartId, origin: Origin) -> Option<watch::Receiver<bool>> {
+    pub(crate) fn blocking_append(&self, part: &PartId, origin: Origin) -> Option<watch::Receiver<bool>> {
         let reserved = self.reserved.get(&(part.signal, part.request)).map_or(&[][..], Vec::as_slice);
         let in_the_way = reserved.iter().find(|other| match other.digest == part.digest {
             true => other.shard == part.shard,
@@ -80,7 +80,7 @@ impl RequestIds {
     pub(crate) fn reserve(&mut self, part: &PartId, outcome: watch::Receiver<bool>) {
         let reserved = self.reserved.entry((part.signal, part.request)).or_default();
         assert!(!reserved.iter().any(|other| other.is(part)), "a part is reserved only once");
-        reserved.push(Reserved { digest: part.digest, shard: part.shard, outcome });
+        reserved.push(InFlightPart { digest: part.digest, shard: part.shard, outcome });
     }
 
     /// Releases a part's reservation, whether or not the part was published.
@@ -100,20 +100,20 @@ impl RequestIds {
     }
 
     /// Caches lookup results, first clearing the cache if it would overflow.
-    pub(crate) fn keep(&mut self, read: HashMap<(u64, RequestId), AppliedBodies>) {
-        if self.looked_up.len() + read.len() > LOOKED_UP_MAX {
+    pub(crate) fn cache_lookups(&mut self, read: HashMap<(u64, RequestId), AppliedBodies>) {
+        if self.looked_up.len() + read.len() > CACHED_LOOKUPS_MAX {
             self.looked_up.clear();
         }
         self.looked_up.extend(read);
     }
 
     /// Clears the lookup cache. Required after dropping shards, which deletes their request ids.
-    pub(crate) fn forget_looked_up(&mut self) {
+    pub(crate) fn invalidate_lookups(&mut self) {
         self.looked_up.clear();
     }
 }
 
-impl Reserved {
+impl InFlightPart {
     fn is(&self, part: &PartId) -> bool {
         (self.digest, self.shard) == (part.digest, part.shard)
     }
@@ -137,7 +137,7 @@ mod tests {
     fn a_pulled_part_waits_for_no_other_body_and_a_client_waits_for_any() {
         let mut ids = RequestIds::default();
         let (_sender, outcome) = watch::channel(false);
-        let waits = |ids: &RequestIds, part: PartId, origin| ids.in_the_way(&part, origin).is_some();
+        let waits = |ids: &RequestIds, part: PartId, origin| ids.blocking_append(&part, origin).is_some();
         ids.reserve(&part(1, 7, 0), outcome.clone());
         assert!(waits(&ids, part(1, 7, 0), Origin::Peer));
         assert!(!waits(&ids, part(1, 8, 0), Origin::Peer));

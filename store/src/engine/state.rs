@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::engine::log_index::LogIndex;
-use crate::engine::request_ids::{Check, InNoSegment, Origin, RequestIds};
+use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestIds};
 use crate::manifest::FenceEntry;
 use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
@@ -23,7 +23,7 @@ use crate::wal::WalEnd;
 pub(crate) enum WriteState {
     Open,
     /// The last write ran out of disk space or file descriptors. The next append tries again.
-    Lacking(String),
+    Exhausted(String),
     /// A write or fsync failed. The store is read-only until a restart.
     Failed(String),
     Closed,
@@ -34,7 +34,7 @@ impl WriteState {
     pub(crate) fn read_only(&self) -> Option<String> {
         match self {
             WriteState::Open => None,
-            WriteState::Lacking(reason) | WriteState::Failed(reason) => Some(reason.clone()),
+            WriteState::Exhausted(reason) | WriteState::Failed(reason) => Some(reason.clone()),
             WriteState::Closed => Some("the store is closed".to_owned()),
         }
     }
@@ -42,7 +42,7 @@ impl WriteState {
 
 /// An immutable memtable waiting to be flushed.
 #[derive(Debug)]
-pub(crate) struct Frozen {
+pub(crate) struct FrozenMemtable {
     pub memtable: Memtable,
     /// WAL files numbered below this are fully flushed once this memtable is.
     pub wal_floor: u64,
@@ -57,7 +57,7 @@ pub(crate) struct State {
     pub ids: RequestIds,
     pub memtable: Memtable,
     /// Immutable memtables waiting to be flushed, oldest first.
-    pub frozen: Vec<Arc<Frozen>>,
+    pub frozen: Vec<Arc<FrozenMemtable>>,
     pub segments: Arc<SegmentSet>,
     pub log: LogIndex,
     /// The latest published log position.
@@ -93,13 +93,13 @@ pub(crate) struct Counters {
     /// Number of segments tiered to the object store.
     pub tierings: u64,
     /// Number of undecodable batches in the quarantine directory.
-    pub set_aside: u64,
+    pub quarantined: u64,
 }
 
 impl State {
     /// Returns true while appends fail for lack of disk space or file descriptors.
-    pub(crate) fn is_lacking(&self) -> bool {
-        matches!(*self.writes.borrow(), WriteState::Lacking(_))
+    pub(crate) fn is_exhausted(&self) -> bool {
+        matches!(*self.writes.borrow(), WriteState::Exhausted(_))
     }
 
     /// Iterates over the frozen memtables, then the active one.
@@ -109,7 +109,7 @@ impl State {
 
     /// Checks whether a part is a duplicate. `in_no_segment` caches negative lookups while the state stays
     /// locked.
-    pub(crate) fn check(&self, part: &PartId, origin: Origin, in_no_segment: &mut InNoSegment) -> Check {
+    pub(crate) fn check(&self, part: &PartId, origin: Origin, in_no_segment: &mut AbsentRequests) -> Check {
         let mut has_other_body = false;
         for bodies in self.memtables().filter_map(|memtable| memtable.bodies(part)) {
             if bodies.has(part.digest, part.shard) {
@@ -139,7 +139,7 @@ impl State {
         if has_other_body && origin == Origin::Client {
             return Check::Conflict;
         }
-        self.ids.in_the_way(part, origin).map_or(Check::New, Check::Wait)
+        self.ids.blocking_append(part, origin).map_or(Check::New, Check::Wait)
     }
 
     /// Returns the prefix of this store's log that ends at `position`, or `None` if the position's boot is

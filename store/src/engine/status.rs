@@ -83,7 +83,7 @@ impl StoreStatus {
             torn_bytes: state.counters.torn_bytes,
             read_only: state.writes.borrow().read_only(),
             maintenance_error: state.counters.maintenance_errors.values().next().cloned(),
-            set_aside: state.counters.set_aside,
+            set_aside: state.counters.quarantined,
         }
     }
 }

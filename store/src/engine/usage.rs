@@ -14,7 +14,7 @@ const AGES: [u64; 3] = [1, 7, 30];
 
 /// Segment storage used by one signal and tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stored {
+pub struct SegmentUsage {
     pub signal: Signal,
     /// The tenant; `None` for segments with too many tenants to list individually.
     pub tenant: Option<Tenant>,
@@ -33,12 +33,12 @@ pub struct Stored {
 
 impl Engine {
     /// Computes storage usage by signal and tenant; see [`crate::Store::stored`].
-    pub(crate) fn stored(&self, now_unix_nano: u64) -> Vec<Stored> {
+    pub(crate) fn stored(&self, now_unix_nano: u64) -> Vec<SegmentUsage> {
         let (segments, dropped) = {
             let state = self.state.lock();
             (state.segments.clone(), state.dropped.clone())
         };
-        let mut stored: BTreeMap<(Signal, Option<&Tenant>, bool), Stored> = BTreeMap::new();
+        let mut stored: BTreeMap<(Signal, Option<&Tenant>, bool), SegmentUsage> = BTreeMap::new();
         for segment in &segments.0 {
             let (is_shared, share) = (segment.meta.is_shared(), dropped.share_of(segment));
             let info = &segment.meta.info;
@@ -48,7 +48,7 @@ impl Engine {
             let tenants = segment.meta.outline.as_ref().and_then(|outline| outline.tenants.as_ref());
             let mut add = |tenant, rows: u64, bytes: u64| {
                 let [rows, bytes] = [rows, bytes].map(|all| (all as f64 * share) as u64);
-                let of = stored.entry((info.signal, tenant, is_shared)).or_insert_with(|| Stored {
+                let of = stored.entry((info.signal, tenant, is_shared)).or_insert_with(|| SegmentUsage {
                     signal: info.signal,
                     tenant: tenant.cloned(),
                     rows: 0,

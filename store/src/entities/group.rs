@@ -24,9 +24,9 @@ pub(crate) struct Owner {
 #[derive(Debug)]
 pub(crate) struct Entities {
     format: TableFormat,
-    pub(crate) resources: Interned<Resource>,
-    pub(crate) scopes: Interned<Scope>,
-    pub(crate) metrics: Interned<Metric>,
+    pub(crate) resources: EntitySet<Resource>,
+    pub(crate) scopes: EntitySet<Scope>,
+    pub(crate) metrics: EntitySet<Metric>,
 }
 
 impl Entities {
@@ -67,7 +67,7 @@ impl Entities {
 
 /// Distinct resources, scopes or metrics, each with its encoding.
 #[derive(Debug)]
-pub(crate) struct Interned<T> {
+pub(crate) struct EntitySet<T> {
     pub(crate) items: Vec<Arc<T>>,
     /// Each item encoded as a single-row table, the form used in batches.
     pub(crate) encoded: Vec<Vec<u8>>,
@@ -79,9 +79,9 @@ pub(crate) struct Interned<T> {
     last: Option<(Arc<T>, u32)>,
 }
 
-impl<T> Default for Interned<T> {
+impl<T> Default for EntitySet<T> {
     fn default() -> Self {
-        Interned {
+        EntitySet {
             items: Vec::new(),
             encoded: Vec::new(),
             by_pointer: HashMap::new(),
@@ -92,7 +92,7 @@ impl<T> Default for Interned<T> {
     }
 }
 
-impl<T> Interned<T> {
+impl<T> EntitySet<T> {
     fn index(&mut self, item: &Arc<T>, encode: impl FnOnce(&T, &mut Vec<u8>)) -> u32 {
         if let Some((last, index)) = &self.last
             && Arc::ptr_eq(last, item)

@@ -48,11 +48,11 @@ pub(crate) fn decode_resources(
     format: TableFormat,
     count: usize,
 ) -> Result<Vec<Arc<Resource>>, FormatError> {
-    decode_some_resources(reader, format, &Selection::all(count))
+    decode_selected_resources(reader, format, &Selection::all(count))
 }
 
 /// Reads the selected resources of a table.
-pub(crate) fn decode_some_resources(
+pub(crate) fn decode_selected_resources(
     reader: &mut Reader<'_>,
     format: TableFormat,
     selection: &Selection,
@@ -164,7 +164,7 @@ pub(crate) fn decode_metrics(
     let mut names = table.read(metric::NAME, &all, bytes::decode_strings)?.into_iter();
     let mut units = table.read(metric::UNIT, &all, bytes::decode_strings)?.into_iter();
     let mut descriptions = table.read(metric::DESCRIPTION, &all, bytes::decode_strings)?.into_iter();
-    let mut kinds = table.read_needed(metric::KIND, &all, integers::decode_as::<u32>)?.into_iter();
+    let mut kinds = table.read_required(metric::KIND, &all, integers::decode_as::<u32>)?.into_iter();
     let mut metadata = table.read(metric::METADATA, &all, attributes::decode)?.into_iter();
     collect(table.invalid(), count, || {
         let [high, kind, monotonic, temporality] = kinds.next()?.to_be_bytes();
@@ -222,7 +222,7 @@ pub(crate) fn decode_series_ids(
 }
 
 fn series_ids(table: &mut Table<'_, '_>, selection: &Selection) -> Result<Vec<SeriesId>, FormatError> {
-    let ids = table.read_needed(named::ID, selection, bytes::decode_arrays)?;
+    let ids = table.read_required(named::ID, selection, bytes::decode_arrays)?;
     Ok(ids.into_iter().map(|id| SeriesId(u128::from_be_bytes(id))).collect())
 }
 
@@ -255,14 +255,14 @@ pub(crate) fn decode_streams(
 ) -> Result<Vec<Arc<Stream>>, FormatError> {
     let all = Selection::all(count);
     let mut table = Table::open(reader, format)?;
-    let mut ids = table.read_needed(named::ID, &all, bytes::decode_arrays)?.into_iter();
+    let mut ids = table.read_required(named::ID, &all, bytes::decode_arrays)?.into_iter();
     let mut of_resource = table
-        .read_needed(named::RESOURCE, &all, |reader, all| {
+        .read_required(named::RESOURCE, &all, |reader, all| {
             integers::decode_indices(reader, all, resources.len())
         })?
         .into_iter();
     let mut of_scope = table
-        .read_needed(named::SCOPE, &all, |reader, all| integers::decode_indices(reader, all, scopes.len()))?
+        .read_required(named::SCOPE, &all, |reader, all| integers::decode_indices(reader, all, scopes.len()))?
         .into_iter();
     collect(table.invalid(), count, || {
         Some(Arc::new(Stream {

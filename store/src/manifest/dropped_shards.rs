@@ -33,7 +33,7 @@ impl DroppedBefore {
         dropped: &DroppedShards,
         shards: &BTreeSet<Shard>,
     ) -> Result<(), StoreError> {
-        if dropped.before(shards) == *self { Ok(()) } else { Err(StoreError::DroppedMeanwhile) }
+        if dropped.before(shards) == *self { Ok(()) } else { Err(StoreError::ShardDropped) }
     }
 }
 

@@ -22,7 +22,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// An error decoding a manifest file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FrameError {
-    Damaged(String),
+    Corrupt(String),
     Newer { version: u32 },
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn encode(seq: u64, manifest: &Manifest) -> Vec<u8> {
 
 /// Decodes the file of manifest `seq`.
 pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
-    let damaged = |what: &str| FrameError::Damaged(what.to_owned());
+    let damaged = |what: &str| FrameError::Corrupt(what.to_owned());
     if bytes.len() < HEADER_BYTES + CHECKSUM_BYTES {
         return Err(damaged("the file is truncated"));
     }
@@ -69,7 +69,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     if header.get_u64_le() != seq || header.get_u64_le() != payload.len() as u64 {
         return Err(damaged("the header does not match the file name or length"));
     }
-    rmp_serde::from_slice(payload).map_err(|error| FrameError::Damaged(error.to_string()))
+    rmp_serde::from_slice(payload).map_err(|error| FrameError::Corrupt(error.to_string()))
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use crate::manifest::cursor::Cursor;
     use crate::manifest::floors::Floors;
-    use crate::manifest::log_gaps::{Installed, LogGaps, Source};
+    use crate::manifest::log_gaps::{InstallRecord, LogGaps, Source};
     use crate::manifest::{BootRecord, FenceEntry};
     use crate::model::{Shard, Signal, Tenant};
 
@@ -100,7 +100,7 @@ mod tests {
         manifest.raise_floors(&floors());
         let source = Source { replica: ReplicaId(3), held, shards: [(Shard(3), 8)].into() };
         let position = LogPosition { boot: 1, sequence: 2 };
-        let install = Installed { position, source };
+        let install = InstallRecord { position, source };
         let gone_of = [(Shard(2), position)].into();
         manifest.gaps = Some(LogGaps { gone: position, gone_of, installs: vec![install] });
         manifest.dropped.0.insert(Shard(9), 11);

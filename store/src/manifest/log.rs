@@ -35,7 +35,7 @@ impl ManifestLog {
         let path = newest.display().to_string();
         let bytes = disk.read(&newest).map_err(OpenError::io(format!("cannot read {path}")))?;
         let manifest = frame::decode(seq, &bytes).map_err(|error| match error {
-            FrameError::Damaged(reason) => OpenError::ManifestDamaged { path: path.clone(), reason },
+            FrameError::Corrupt(reason) => OpenError::ManifestCorrupt { path: path.clone(), reason },
             FrameError::Newer { version } => {
                 OpenError::Newer { path: path.clone(), what: format!("manifest version {version}") }
             }

@@ -48,7 +48,7 @@ pub struct Source {
 
 /// The record of a snapshot install, which adds rows at one log position without log entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Installed {
+pub(crate) struct InstallRecord {
     pub position: LogPosition,
     pub source: Source,
 }
@@ -69,23 +69,23 @@ pub(crate) struct LogGaps {
     /// The position up to which the log is truncated for each individual shard.
     pub gone_of: BTreeMap<Shard, LogPosition>,
     /// Snapshot installs, in position order.
-    pub installs: Vec<Installed>,
+    pub installs: Vec<InstallRecord>,
 }
 
 impl LogGaps {
     /// Returns true if any entries of `shards` after position `after` have been truncated.
-    pub(crate) fn is_gone(&self, after: LogPosition, shards: &BTreeSet<Shard>) -> bool {
+    pub(crate) fn is_truncated(&self, after: LogPosition, shards: &BTreeSet<Shard>) -> bool {
         after < self.gone
             || shards.iter().any(|shard| self.gone_of.get(shard).is_some_and(|gone| after < *gone))
     }
 
     /// Returns the snapshot installs of `shards` with positions in `(after, to]`.
-    pub(crate) fn passed(
+    pub(crate) fn installs_between(
         &self,
         after: LogPosition,
         to: LogPosition,
         shards: &BTreeSet<Shard>,
-    ) -> Vec<Installed> {
+    ) -> Vec<InstallRecord> {
         let passed =
             self.installs.iter().filter(|install| after < install.position && install.position <= to);
         let asked = passed.map(|install| {
@@ -136,27 +136,27 @@ mod tests {
         shards.iter().copied().map(Shard).collect()
     }
 
-    fn install(n: u64, of: &[u32]) -> Installed {
+    fn install(n: u64, of: &[u32]) -> InstallRecord {
         let shards = of.iter().map(|shard| (Shard(*shard), 1)).collect();
         let source = Source { replica: ReplicaId(n.into()), held: at(9).in_boot(1), shards };
-        Installed { position: at(n), source }
+        InstallRecord { position: at(n), source }
     }
 
     #[test]
     fn truncation_affects_only_shards_with_truncated_entries() {
         let mut gaps =
             LogGaps { installs: vec![install(3, &[1, 2]), install(6, &[2])], ..LogGaps::default() };
-        assert!(!gaps.is_gone(at(0), &shards(&[1, 2, 3])));
+        assert!(!gaps.is_truncated(at(0), &shards(&[1, 2, 3])));
         gaps.truncate_to(at(5), &shards(&[3]));
         for (after, of, gone) in
             [(0, 1, true), (4, 2, true), (5, 2, false), (4, 3, true), (5, 3, false), (0, 4, false)]
         {
-            assert_eq!(gaps.is_gone(at(after), &shards(&[of])), gone, "shard {of} after {after}");
+            assert_eq!(gaps.is_truncated(at(after), &shards(&[of])), gone, "shard {of} after {after}");
         }
-        assert!(gaps.is_gone(at(0), &shards(&[4, 3])), "one is enough");
+        assert!(gaps.is_truncated(at(0), &shards(&[4, 3])), "one is enough");
         assert_eq!(gaps.installs, [install(6, &[2])]);
         gaps.truncate_all(at(5));
-        assert!(gaps.is_gone(at(4), &shards(&[4])) && !gaps.is_gone(at(5), &shards(&[4])));
+        assert!(gaps.is_truncated(at(4), &shards(&[4])) && !gaps.is_truncated(at(5), &shards(&[4])));
         gaps.drop_shards(&shards(&[2, 3]));
         assert_eq!(gaps, LogGaps { gone: at(5), gone_of: [(Shard(1), at(5))].into(), installs: vec![] });
     }
@@ -165,8 +165,11 @@ mod tests {
     fn installs_are_filtered_by_range_and_shard() {
         let installs = vec![install(3, &[1, 2]), install(6, &[2]), install(8, &[1])];
         let gaps = LogGaps { installs, ..LogGaps::default() };
-        assert_eq!(gaps.passed(at(2), at(6), &shards(&[2, 3])), [install(3, &[2]), install(6, &[2])]);
-        assert_eq!(gaps.passed(at(3), at(7), &shards(&[1])), []);
-        assert_eq!(gaps.passed(at(7), at(8), &shards(&[1])), [install(8, &[1])]);
+        assert_eq!(
+            gaps.installs_between(at(2), at(6), &shards(&[2, 3])),
+            [install(3, &[2]), install(6, &[2])]
+        );
+        assert_eq!(gaps.installs_between(at(3), at(7), &shards(&[1])), []);
+        assert_eq!(gaps.installs_between(at(7), at(8), &shards(&[1])), [install(8, &[1])]);
     }
 }

@@ -30,7 +30,7 @@ pub enum MetricKind {
 
 impl MetricKind {
     /// Returns true for gauges and sums, whose points are scalar samples.
-    pub fn has_numbers(self) -> bool {
+    pub fn is_scalar(self) -> bool {
         matches!(self, MetricKind::Gauge | MetricKind::Sum { .. })
     }
 }

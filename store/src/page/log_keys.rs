@@ -1,12 +1,12 @@
 //! Reads the log columns that count queries need, without materializing rows.
 
-use super::choice::times;
-use super::{Choice, OpenPage, logs};
+use super::filter::times;
+use super::{OpenPage, RowFilter, logs};
 use crate::column::{FormatError, Selection, TableFormat, bytes, integers, values};
 use crate::model::RequestId;
 
 /// Specifies which log columns a count query needs.
-pub(crate) struct LogKeysChoice<'a> {
+pub(crate) struct LogKeysProjection<'a> {
     pub(crate) severity: bool,
     /// If any attribute key in the page matches this predicate, the caller must read full rows instead.
     pub(crate) unless_key: Option<&'a dyn Fn(&str) -> bool>,
@@ -19,7 +19,7 @@ pub(crate) struct LogKeys {
     /// The selected rows of the page.
     pub(crate) rows: Selection,
     /// Stream dictionary index of each record.
-    pub(crate) names: Vec<usize>,
+    pub(crate) stream_indices: Vec<usize>,
     pub(crate) times: Vec<u64>,
     pub(crate) severities: Vec<u8>,
     /// Whether each body is a string. Other bodies pass the line filter unchecked.
@@ -31,7 +31,7 @@ impl LogKeys {
     /// Returns an empty result. `rows` must be an empty selection.
     fn none(rows: Selection) -> Self {
         let (names, times, severities, are_texts, ids) = Default::default();
-        LogKeys { rows, names, times, severities, are_texts, ids }
+        LogKeys { rows, stream_indices: names, times, severities, are_texts, ids }
     }
 }
 
@@ -40,10 +40,10 @@ impl OpenPage<'_> {
     /// instead.
     pub(crate) fn log_keys(
         &self,
-        choice: &mut Choice<'_>,
-        keys: &LogKeysChoice<'_>,
+        choice: &mut RowFilter<'_>,
+        keys: &LogKeysProjection<'_>,
     ) -> Result<Option<LogKeys>, FormatError> {
-        if self.format == TableFormat::ByPlace {
+        if self.format == TableFormat::Positional {
             return Ok(None);
         }
         if let Some(is_it) = keys.unless_key
@@ -51,7 +51,7 @@ impl OpenPage<'_> {
         {
             return Ok(None);
         }
-        let rows = self.choose(choice)?;
+        let rows = self.select(choice)?;
         if rows.is_empty() {
             return Ok(Some(LogKeys::none(rows)));
         }
@@ -73,7 +73,7 @@ impl OpenPage<'_> {
                 false => Vec::new(),
             };
             Ok(Some(LogKeys {
-                names: self.names(table, &rows)?,
+                stream_indices: self.references(table, &rows)?,
                 times: times(table, &rows, logs::TIME, Some(logs::OBSERVED_TIME))?,
                 severities,
                 are_texts,

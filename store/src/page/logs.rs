@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{RowParts, put_ids, put_numbers, put_strings, put_times};
+use super::{Projection, put_ids, put_numbers, put_strings, put_times};
 use crate::attributes;
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, values};
 use crate::entities::collect;
@@ -23,12 +23,12 @@ const FLAGS: Column = Column::first(12);
 pub(super) const TRACE_ID: Column = Column::first(13);
 const SPAN_ID: Column = Column::first(14);
 
-pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &RowParts<'_>) {
+pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.body {
-        table.leave_out(&[BODY]);
+        table.exclude(&[BODY]);
     }
     if !parts.fields {
-        table.leave_out(&[
+        table.exclude(&[
             SEVERITY_NUMBER,
             SEVERITY_TEXT,
             EVENT_NAME,
@@ -72,7 +72,7 @@ pub(super) fn decode(
     selection: &Selection,
     names: Vec<usize>,
     streams: &[Arc<Stream>],
-    parts: &RowParts<'_>,
+    parts: &Projection<'_>,
 ) -> Result<Vec<LogRow>, FormatError> {
     let mut requests = table.read(REQUEST, selection, bytes::decode_arrays)?.into_iter();
     let mut ordinals = table.read(ORDINAL, selection, integers::decode_as)?.into_iter();

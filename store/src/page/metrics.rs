@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::numbers::{Numbers, PlacedNumbers};
-use super::{NAME, OpenPage, lists, points, put_ids, put_numbers, put_times};
+use super::scalar_samples::{PageSamples, ScalarSamples};
+use super::{OpenPage, REFERENCE, lists, points, put_ids, put_numbers, put_times};
 use crate::attributes;
-use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, keep};
+use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, retain_by_mask};
 use crate::entities::collect;
 use crate::model::{Exemplar, MetricRow, Point, Series};
 
@@ -46,24 +46,24 @@ pub(super) fn decode(
 }
 
 /// Selects metric points by series and time range.
-pub(crate) struct PointChoice<'a> {
+pub(crate) struct PointFilter<'a> {
     /// Maps each series' dictionary index to its slot (index in the scan result), or to [`UNSELECTED`].
-    pub places: &'a [u32],
+    pub slots: &'a [u32],
     pub time_unix_nano: Range<u64>,
     /// Whether to decode exemplars. If false, points are returned without them.
     pub exemplars: bool,
 }
 
 /// Sentinel slot for a series that the scan does not select.
-pub(crate) const UNWANTED: u32 = u32::MAX;
+pub(crate) const UNSELECTED: u32 = u32::MAX;
 
 /// Sorted row ranges of the selected series, each with the series' slot (index in the scan result).
-pub(crate) type PlacedRows = Vec<(Range<usize>, u32)>;
+pub(crate) type SlotRanges = Vec<(Range<usize>, u32)>;
 
 /// The selected rows of a page, with the series slot and timestamp of each.
-struct WantedRows {
+struct SelectedRows {
     rows: Selection,
-    places: Vec<u32>,
+    slots: Vec<u32>,
     times: Vec<u64>,
 }
 
@@ -72,12 +72,12 @@ impl OpenPage<'_> {
     /// selected series, if known.
     pub(crate) fn each_point(
         &self,
-        placed: Option<&PlacedRows>,
-        choice: &PointChoice<'_>,
+        placed: Option<&SlotRanges>,
+        choice: &PointFilter<'_>,
         visit: &mut dyn FnMut(u32, Point),
     ) -> Result<(), FormatError> {
         self.table(|table| {
-            let WantedRows { rows, places, times } = wanted_rows(table, &self.rows, placed, choice)?;
+            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, choice)?;
             if !rows.is_empty() {
                 let points = decode_points(table, &rows, times, choice.exemplars)?;
                 places.into_iter().zip(points).for_each(|(place, point)| visit(place, point));
@@ -88,36 +88,36 @@ impl OpenPage<'_> {
 
     /// Returns the matching gauge and sum samples in columnar form. See [`OpenPage::each_point`] for
     /// `placed`.
-    pub(crate) fn numbers(
+    pub(crate) fn scalar_samples(
         &self,
-        placed: Option<&PlacedRows>,
-        choice: &PointChoice<'_>,
-    ) -> Result<PlacedNumbers, FormatError> {
+        placed: Option<&SlotRanges>,
+        choice: &PointFilter<'_>,
+    ) -> Result<PageSamples, FormatError> {
         self.table(|table| {
-            let WantedRows { rows, places, times } = wanted_rows(table, &self.rows, placed, choice)?;
+            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, choice)?;
             if rows.is_empty() {
-                return Ok(PlacedNumbers::default());
+                return Ok(PageSamples::default());
             }
             let start_times = table.read(START_TIME, &rows, integers::decode_u64)?;
             let flags = table.read(FLAGS, &rows, integers::decode_as)?;
-            let values = table.table(VALUE, rows.count(), |table| points::decode_numbers(table, &rows))?;
+            let values = table.table(VALUE, rows.count(), |table| points::decode_scalars(table, &rows))?;
             let lengths = [places.len(), times.len(), start_times.len(), flags.len(), values.len()];
             if lengths.iter().any(|length| *length != rows.len()) {
                 return Err(table.invalid());
             }
-            Ok(PlacedNumbers { places, numbers: Numbers { times, start_times, flags, values } })
+            Ok(PageSamples { slots: places, samples: ScalarSamples { times, start_times, flags, values } })
         })
     }
 }
 
 /// Selects rows by series and time. Reads columns in storage order, so it also supports the positional
 /// format.
-fn wanted_rows(
+fn select_rows(
     table: &mut Table<'_, '_>,
     all: &Selection,
-    placed: Option<&PlacedRows>,
-    choice: &PointChoice<'_>,
-) -> Result<WantedRows, FormatError> {
+    placed: Option<&SlotRanges>,
+    choice: &PointFilter<'_>,
+) -> Result<SelectedRows, FormatError> {
     let (mut rows, mut places) = match placed {
         Some(placed) => {
             if placed.last().is_some_and(|(rows, _)| rows.end > all.count()) {
@@ -127,36 +127,36 @@ fn wanted_rows(
             let places = placed.iter().flat_map(|(rows, place)| std::iter::repeat_n(*place, rows.len()));
             (rows, places.collect())
         }
-        None => named_rows(table, all, choice)?,
+        None => select_by_series(table, all, choice)?,
     };
     if rows.is_empty() {
-        return Ok(WantedRows { rows, places, times: Vec::new() });
+        return Ok(SelectedRows { rows, slots: places, times: Vec::new() });
     }
     let mut times = table.read(TIME, &rows, integers::decode_u64)?;
     let in_time: Vec<bool> = times.iter().map(|time| choice.time_unix_nano.contains(time)).collect();
     if in_time.contains(&false) {
         rows = rows.narrow(|row| in_time[row]);
-        keep(&mut places, &in_time);
-        keep(&mut times, &in_time);
+        retain_by_mask(&mut places, &in_time);
+        retain_by_mask(&mut times, &in_time);
     }
-    Ok(WantedRows { rows, places, times })
+    Ok(SelectedRows { rows, slots: places, times })
 }
 
 /// Returns the rows that reference a selected series, and the series slot of each row.
-fn named_rows(
+fn select_by_series(
     table: &mut Table<'_, '_>,
     rows: &Selection,
-    choice: &PointChoice<'_>,
+    choice: &PointFilter<'_>,
 ) -> Result<(Selection, Vec<u32>), FormatError> {
-    let names = table.read_needed(NAME, rows, |reader, rows| {
-        integers::decode_indices(reader, rows, choice.places.len())
+    let names = table.read_required(REFERENCE, rows, |reader, rows| {
+        integers::decode_indices(reader, rows, choice.slots.len())
     })?;
-    let mut places: Vec<u32> = names.into_iter().map(|name| choice.places[name]).collect();
-    if !places.contains(&UNWANTED) {
+    let mut places: Vec<u32> = names.into_iter().map(|name| choice.slots[name]).collect();
+    if !places.contains(&UNSELECTED) {
         return Ok((rows.clone(), places));
     }
-    let rows = rows.narrow(|row| places[row] != UNWANTED);
-    places.retain(|place| *place != UNWANTED);
+    let rows = rows.narrow(|row| places[row] != UNSELECTED);
+    places.retain(|place| *place != UNSELECTED);
     Ok((rows, places))
 }
 

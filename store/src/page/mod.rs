@@ -2,15 +2,15 @@
 //! thousand rows each. Rows reference their series or stream by index into a dictionary stored outside the
 //! page.
 
-mod choice;
+mod filter;
 mod column_names;
-mod condition;
+mod predicate;
 mod log_keys;
 mod logs;
 mod metrics;
-mod numbers;
+mod scalar_samples;
 mod points;
-mod seen_span;
+mod span_starts;
 mod span_columns;
 mod spans;
 
@@ -24,41 +24,41 @@ use crate::column::{
 };
 use crate::entities::collect;
 use crate::model::{Attributes, Rows, Series, Signal, Stream};
-pub(crate) use choice::{Choice, Wanted};
 pub(crate) use column_names::column_name;
-pub use condition::{IdTest, RowCondition, ValueTest};
-pub(crate) use log_keys::{LogKeys, LogKeysChoice};
-pub(crate) use metrics::{PlacedRows, PointChoice, UNWANTED};
-pub use numbers::Number;
-pub(crate) use numbers::{Numbers, PlacedNumbers};
-pub(crate) use seen_span::SeenSpan;
-pub(crate) use span_columns::FoundSpans;
+pub(crate) use filter::{RowFilter, StreamFilter};
+pub(crate) use log_keys::{LogKeys, LogKeysProjection};
+pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED};
+pub use predicate::{IdTest, Predicate, ValueTest};
+pub use scalar_samples::Number;
+pub(crate) use scalar_samples::{PageSamples, ScalarSamples};
+pub(crate) use span_columns::SpanCandidates;
 pub use span_columns::SpanColumns;
+pub(crate) use span_starts::SpanStart;
 
 /// The dictionary of series or streams that a page's rows reference by index.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Named<'a> {
+pub(crate) enum PageDictionary<'a> {
     Series(&'a [Arc<Series>]),
     Streams(&'a [Arc<Stream>]),
 }
 
-impl Named<'_> {
+impl PageDictionary<'_> {
     fn len(&self) -> usize {
         match self {
-            Named::Series(series) => series.len(),
-            Named::Streams(streams) => streams.len(),
+            PageDictionary::Series(series) => series.len(),
+            PageDictionary::Streams(streams) => streams.len(),
         }
     }
 }
 
 /// Column with the dictionary index of each row's series or stream.
-const NAME: Column = Column::first(1);
+const REFERENCE: Column = Column::first(1);
 
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
 pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, format: TableFormat, rows: &Rows, names: &[u32]) {
     assert_eq!(rows.len(), names.len(), "every row references a series or stream");
     table::write(out, effort, format, |table| {
-        table.column(NAME, |out, effort| {
+        table.column(REFERENCE, |out, effort| {
             integers::encode(out, effort, names.iter().map(|name| i64::from(*name)));
         });
         match rows {
@@ -96,7 +96,7 @@ pub(crate) fn attribute_keys(
 /// Specifies which fields of log records and spans to decode. Streams, timestamps and row keys are always
 /// decoded. Excluded fields are left empty, except that the positional format may still return them.
 #[derive(Clone, Copy)]
-pub struct RowParts<'a> {
+pub struct Projection<'a> {
     /// Whether to decode log bodies.
     pub body: bool,
     /// Whether to decode the other log record fields, such as severity, event name and trace id.
@@ -107,8 +107,9 @@ pub struct RowParts<'a> {
     pub events: bool,
 }
 
-impl RowParts<'_> {
-    pub const ALL: RowParts<'static> = RowParts { body: true, fields: true, attributes: None, events: true };
+impl Projection<'_> {
+    pub const ALL: Projection<'static> =
+        Projection { body: true, fields: true, attributes: None, events: true };
 
     fn attributes(
         &self,
@@ -117,7 +118,7 @@ impl RowParts<'_> {
         selection: &Selection,
     ) -> Result<Vec<Attributes>, FormatError> {
         table.read(column, selection, |reader, selection| match self.attributes {
-            Some(take) => attributes::decode_some(reader, selection, take),
+            Some(take) => attributes::decode_projected(reader, selection, take),
             None => attributes::decode(reader, selection),
         })
     }
@@ -126,9 +127,9 @@ impl RowParts<'_> {
 /// The column data of a page, either in memory or loaded on demand.
 pub(crate) enum PageColumns<'a> {
     /// The whole encoded page, in memory.
-    Here(Cow<'a, [u8]>),
+    Loaded(Cow<'a, [u8]>),
     /// Columns that are loaded on first access.
-    Apart(Box<dyn ColumnSource + 'a>),
+    Lazy(Box<dyn ColumnSource + 'a>),
 }
 
 /// A segment page or a batch, opened for reading with its series or stream dictionary. Columns can be read
@@ -141,7 +142,7 @@ pub(crate) struct OpenPage<'a> {
     pub(crate) keys: Option<&'a [Arc<str>]>,
     /// Earliest and latest event time, if available from the segment directory.
     pub(crate) times: Option<RangeInclusive<u64>>,
-    pub(crate) named: Named<'a>,
+    pub(crate) dictionary: PageDictionary<'a>,
     /// The rows as runs of (series or stream index, row count), if available from the segment directory.
     pub(crate) runs: Option<Vec<(usize, usize)>>,
     /// The rows of the page that reads and filters operate on.
@@ -155,16 +156,18 @@ impl OpenPage<'_> {
         read: impl FnOnce(&mut Table<'_, 'p>) -> Result<T, FormatError>,
     ) -> Result<T, FormatError> {
         match &self.columns {
-            PageColumns::Here(bytes) => read(&mut Table::open(&mut Reader::new(bytes, "page"), self.format)?),
-            PageColumns::Apart(source) => read(&mut Table::apart(&**source, "page")),
+            PageColumns::Loaded(bytes) => {
+                read(&mut Table::open(&mut Reader::new(bytes, "page"), self.format)?)
+            }
+            PageColumns::Lazy(source) => read(&mut Table::lazy(&**source, "page")),
         }
     }
 
     /// Returns the dictionary index of the series or stream of each of `rows`.
-    fn names(&self, table: &mut Table<'_, '_>, rows: &Selection) -> Result<Vec<usize>, FormatError> {
+    fn references(&self, table: &mut Table<'_, '_>, rows: &Selection) -> Result<Vec<usize>, FormatError> {
         let Some(runs) = &self.runs else {
-            return table.read_needed(NAME, rows, |reader, rows| {
-                integers::decode_indices(reader, rows, self.named.len())
+            return table.read_required(REFERENCE, rows, |reader, rows| {
+                integers::decode_indices(reader, rows, self.dictionary.len())
             });
         };
         let mut names = Vec::with_capacity(rows.len());
@@ -208,12 +211,12 @@ impl OpenPage<'_> {
     }
 
     /// Materializes the selected rows, decoding only the fields in the projection `parts`.
-    pub(crate) fn read(&self, rows: &Selection, parts: &RowParts<'_>) -> Result<Rows, FormatError> {
+    pub(crate) fn read(&self, rows: &Selection, parts: &Projection<'_>) -> Result<Rows, FormatError> {
         if rows.is_empty() {
             return Ok(Rows::new(self.signal));
         }
         self.table(|table| {
-            let rows = decode(table, self.signal, rows, self.named, parts)?;
+            let rows = decode(table, self.signal, rows, self.dictionary, parts)?;
             table.finish()?;
             Ok(rows)
         })
@@ -224,25 +227,25 @@ fn decode(
     table: &mut Table<'_, '_>,
     signal: Signal,
     selection: &Selection,
-    named: Named<'_>,
-    parts: &RowParts<'_>,
+    named: PageDictionary<'_>,
+    parts: &Projection<'_>,
 ) -> Result<Rows, FormatError> {
     match signal {
         Signal::Metrics => {}
         Signal::Logs => logs::leave_out(table, parts),
         Signal::Traces => spans::leave_out(table, parts),
     }
-    let names = table.read_needed(NAME, selection, |reader, selection| {
+    let names = table.read_required(REFERENCE, selection, |reader, selection| {
         integers::decode_indices(reader, selection, named.len())
     })?;
     match (signal, named) {
-        (Signal::Metrics, Named::Series(series)) => {
+        (Signal::Metrics, PageDictionary::Series(series)) => {
             metrics::decode(table, selection, names, series).map(Rows::Metrics)
         }
-        (Signal::Logs, Named::Streams(streams)) => {
+        (Signal::Logs, PageDictionary::Streams(streams)) => {
             logs::decode(table, selection, names, streams, parts).map(Rows::Logs)
         }
-        (Signal::Traces, Named::Streams(streams)) => {
+        (Signal::Traces, PageDictionary::Streams(streams)) => {
             spans::decode(table, selection, names, streams, parts).map(Rows::Traces)
         }
         _ => Err(table.invalid()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::numbers::Number;
+use super::scalar_samples::Number;
 use super::{lists, put_numbers};
 use crate::column::{
     Column, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, floats, integers,
@@ -87,7 +87,7 @@ pub(super) fn decode(
 }
 
 /// Same as [`decode`], but for gauge and sum values only. Fails on histograms and summaries.
-pub(super) fn decode_numbers(
+pub(super) fn decode_scalars(
     mut table: Table<'_, '_>,
     selection: &Selection,
 ) -> Result<Vec<Number>, FormatError> {

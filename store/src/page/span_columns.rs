@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Choice, NAME, Named, OpenPage, RowCondition, spans};
-use crate::column::{FormatError, Table, TableFormat, bytes, integers, keep};
+use super::{OpenPage, PageDictionary, Predicate, REFERENCE, RowFilter, spans};
+use crate::column::{FormatError, Table, TableFormat, bytes, integers, retain_by_mask};
 use crate::model::Stream;
 
 /// Spans in columnar form. Each vector has one element per span.
@@ -26,33 +26,33 @@ pub struct SpanColumns<'a> {
 }
 
 /// Columns of the selected spans of one page, before deduplication.
-pub(crate) struct FoundSpans<'a> {
+pub(crate) struct SpanCandidates<'a> {
     pub(crate) columns: SpanColumns<'a>,
     /// For each span, a hash of its key and a hash of its column values, used for deduplication.
     pub(crate) hashes: Vec<(u64, u64)>,
     /// For each span, whether it matches the predicate.
-    pub(crate) is_wanted: Vec<bool>,
+    pub(crate) is_match: Vec<bool>,
 }
 
 impl OpenPage<'_> {
     /// Reads the columns of the spans that pass the filter; `None` for the positional format.
     pub(crate) fn span_columns(
         &self,
-        choice: &mut Choice<'_>,
-        condition: &RowCondition<'_>,
-    ) -> Result<Option<FoundSpans<'_>>, FormatError> {
-        let Named::Streams(streams) = self.named else { return Ok(None) };
-        if self.format == TableFormat::ByPlace {
+        choice: &mut RowFilter<'_>,
+        condition: &Predicate<'_>,
+    ) -> Result<Option<SpanCandidates<'_>>, FormatError> {
+        let PageDictionary::Streams(streams) = self.dictionary else { return Ok(None) };
+        if self.format == TableFormat::Positional {
             return Ok(None);
         }
-        let rows = self.choose(choice)?;
-        let is_wanted = condition.holds(self, &rows)?;
+        let rows = self.select(choice)?;
+        let is_wanted = condition.evaluate(self, &rows)?;
         let columns = |table: &mut Table<'_, '_>| {
             let trace_ids = table.read(spans::TRACE_ID, &rows, bytes::decode_arrays::<16>)?;
             let columns = SpanColumns {
                 streams,
                 trace_count: trace_ids.chunk_by(|a, b| a == b).count() as u64,
-                stream: table.read_needed(NAME, &rows, |reader, rows| {
+                stream: table.read_required(REFERENCE, &rows, |reader, rows| {
                     integers::decode_indices(reader, rows, streams.len())
                 })?,
                 start_unix_nano: table.read(spans::START_TIME, &rows, integers::decode_u64)?,
@@ -73,7 +73,7 @@ impl OpenPage<'_> {
             (xxh3_64(&key), columns.hash(row))
         });
         let hashes = hashes.collect();
-        Ok(Some(FoundSpans { columns, hashes, is_wanted }))
+        Ok(Some(SpanCandidates { columns, hashes, is_match: is_wanted }))
     }
 }
 
@@ -89,12 +89,12 @@ impl SpanColumns<'_> {
     }
 
     /// Retains the spans whose entry in the mask `is_kept` is true.
-    pub(crate) fn keep(&mut self, is_kept: &[bool]) {
-        keep(&mut self.stream, is_kept);
-        keep(&mut self.start_unix_nano, is_kept);
-        keep(&mut self.duration_nanos, is_kept);
-        keep(&mut self.name, is_kept);
-        keep(&mut self.kind, is_kept);
-        keep(&mut self.status_code, is_kept);
+    pub(crate) fn retain(&mut self, is_kept: &[bool]) {
+        retain_by_mask(&mut self.stream, is_kept);
+        retain_by_mask(&mut self.start_unix_nano, is_kept);
+        retain_by_mask(&mut self.duration_nanos, is_kept);
+        retain_by_mask(&mut self.name, is_kept);
+        retain_by_mask(&mut self.kind, is_kept);
+        retain_by_mask(&mut self.status_code, is_kept);
     }
 }

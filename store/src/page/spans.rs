@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
-use super::{RowParts, lists, put_ids, put_numbers, put_strings, put_times};
+use super::{Projection, lists, put_ids, put_numbers, put_strings, put_times};
 use crate::attributes;
 use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
 use crate::entities::collect;
@@ -32,11 +32,11 @@ const EVENTS: Column = Column::first(19);
 const LINKS: Column = Column::first(20);
 /// A span's row index minus its parent's row index, or 0 if the parent is not in the page. If this column is
 /// present, [`PARENT_SPAN_ID`] has values only for rows with distance 0.
-const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Packed);
+const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Compressed);
 
-pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &RowParts<'_>) {
+pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.events {
-        table.leave_out(&[EVENT_COUNT, EVENTS, LINK_COUNT, LINKS]);
+        table.exclude(&[EVENT_COUNT, EVENTS, LINK_COUNT, LINKS]);
     }
 }
 
@@ -82,7 +82,7 @@ type SpanId = [u8; 8];
 /// adjacent and the parent is usually in the same page.
 fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
     let mut orphans: Vec<&SpanRow> = rows.iter().collect();
-    if table.is_packed() {
+    if table.is_compressed() {
         let places: HashMap<SpanId, usize> = rows.iter().map(|row| row.span.span_id).zip(0..).collect();
         let distance = |(place, row): (usize, &SpanRow)| {
             places.get(&row.span.parent_span_id).map_or(0, |parent| place as i64 - *parent as i64)
@@ -126,7 +126,7 @@ pub(super) fn decode(
     selection: &Selection,
     names: Vec<usize>,
     streams: &[Arc<Stream>],
-    parts: &RowParts<'_>,
+    parts: &Projection<'_>,
 ) -> Result<Vec<SpanRow>, FormatError> {
     let mut trace_ids = table.read(TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
     let (span_ids, parents) = decode_ids(table, selection)?;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::compaction::Caller;
+use crate::compaction::CancelOnDrop;
 use crate::compaction::digest::{ShardDigest, add_window};
-use crate::compaction::merge::Taken;
+use crate::compaction::merge::ShardSelection;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::model::Shard;
@@ -20,7 +20,7 @@ impl Engine {
         // Flush first: segments are sorted, so they can be merged one page at a time.
         self.flush().await?;
         let engine = self.clone();
-        let (_caller, is_over) = Caller::new();
+        let (_caller, is_over) = CancelOnDrop::new();
         let digest = move || {
             let (segments, dropped, floors) = {
                 let state = engine.state.lock();
@@ -28,7 +28,7 @@ impl Engine {
             };
             let mut digests: BTreeMap<Shard, ShardDigest> =
                 shards.iter().map(|shard| (*shard, ShardDigest::default())).collect();
-            let taken = Taken { shards: Some(&shards), dropped: &dropped };
+            let taken = ShardSelection { shards: Some(&shards), dropped: &dropped };
             let take = |time_unix_nano| is_over.check().map(|()| time_unix_nano < before_unix_nano);
             for inputs in segments.windows() {
                 add_window(&engine, inputs, taken, &floors, take, &mut digests)?;

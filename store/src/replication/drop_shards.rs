@@ -50,7 +50,7 @@ impl ShardDrop<'_> {
         let dropped: BTreeMap<Shard, u64> = shards.iter().map(|shard| (*shard, below)).collect();
         let published = dropped.clone();
         let gone = shards.clone();
-        self.engine.env.disk.reach("drop_shards.before_commit");
+        self.engine.env.disk.crash_point("drop_shards.before_commit");
         self.engine
             .commit(
                 move |manifest| {
@@ -69,14 +69,14 @@ impl ShardDrop<'_> {
                         .cursors
                         .values_mut()
                         .for_each(|held| held.retain(|shard, _| !shards.contains(shard)));
-                    state.ids.forget_looked_up();
+                    state.ids.invalidate_lookups();
                     state.log.drop_shards(&shards);
                     state.counters.shards_dropped += shards.len() as u64;
                     Arc::make_mut(&mut state.dropped).0.extend(published);
                 },
             )
             .await?;
-        self.engine.env.disk.reach("drop_shards.after_commit");
+        self.engine.env.disk.crash_point("drop_shards.after_commit");
         self.engine.wake_compaction.notify_one();
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Engine {
                 break flushing;
             }
         };
-        self.is_not_closed()?;
+        self.check_open()?;
         Ok(ShardDrop { engine: self, _locks: [compacting, flushing] })
     }
 

@@ -14,7 +14,7 @@ use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
 use crate::compaction::digest::ShardDigest;
 use crate::manifest::dropped_shards::DroppedBefore;
 use crate::replication::drop_shards::ShardDrop;
-use crate::replication::snapshot::{HeldIds, Incoming, SegmentOffer, Snapshot};
+use crate::replication::snapshot::{HeldIds, IncomingSegment, SegmentOffer, Snapshot};
 use crate::segment::SegmentInfo;
 use crate::store::Store;
 use crate::tiering::orphans::ReplicaObjects;
@@ -41,7 +41,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if a segment is corrupt or not in the snapshot.
-    pub async fn cut(
+    pub async fn export_shards(
         &self,
         snapshot: Arc<Snapshot>,
         segments: BTreeSet<u64>,
@@ -49,10 +49,10 @@ impl Store {
         is_exact: bool,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
         let engine = self.engine().clone();
-        let cutting = engine.cutting.clone().lock_owned().await;
+        let cutting = engine.exporting.clone().lock_owned().await;
         let cut = move || {
             let _cutting = cutting;
-            engine.cut(&snapshot, &segments, &shards, is_exact)
+            engine.export_shards(&snapshot, &segments, &shards, is_exact)
         };
         self.engine().env.tasks.blocking(cut).await
     }
@@ -94,7 +94,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails on a disk error or if there is not enough free space.
-    pub async fn receive(&self, info: SegmentInfo) -> Result<Option<Incoming>, StoreError> {
+    pub async fn receive(&self, info: SegmentInfo) -> Result<Option<IncomingSegment>, StoreError> {
         self.engine().receive(info).await
     }
 
@@ -103,12 +103,12 @@ impl Store {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub async fn keep_received(
+    pub async fn retain_received(
         &self,
         offered: &[SegmentInfo],
         later: &BTreeSet<(Signal, Window)>,
     ) -> Result<(), StoreError> {
-        self.engine().keep_received(offered, later).await
+        self.engine().retain_received(offered, later).await
     }
 
     /// Returns true if an object store is configured for tiering.
@@ -159,8 +159,8 @@ impl Store {
     ///
     /// # Errors
     /// Fails on a disk or object store error. The segment then remains in one of the two.
-    pub async fn shelve_received(&self, info: &SegmentInfo) -> Result<(), StoreError> {
-        self.engine().shelve_received(info).await
+    pub async fn stage_received(&self, info: &SegmentInfo) -> Result<(), StoreError> {
+        self.engine().stage_received(info).await
     }
 
     /// Atomically installs the rows and request ids of `shards` from received segments. Returns the log

@@ -10,21 +10,21 @@ use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
 
 use crate::batch::Batch;
 use crate::engine::Engine;
-use crate::engine::log_index::{LogLocation, NoPage, TailEntry, TailPage};
+use crate::engine::log_index::{LogLocation, PageError, TailEntry, TailPage};
 use crate::engine::queue::Command;
-use crate::engine::request_ids::{Check, InNoSegment, Origin};
+use crate::engine::request_ids::{AbsentRequests, Check, Origin};
 use crate::engine::state::{State, WriteState};
 use crate::error::{StoreError, TailError};
 use crate::manifest::cursor::Cursor;
-use crate::manifest::log_gaps::{Installed, TailInstall};
+use crate::manifest::log_gaps::{InstallRecord, TailInstall};
 use crate::memtable::PartId;
 use crate::model::{RequestId, Shard, Signal, Window};
-use crate::segment::is_absence;
+use crate::segment::is_missing_or_truncated;
 use crate::store::Store;
 use crate::wal::record::CursorAdvance;
 
 /// Maximum number of parts looked up per acquisition of the state lock.
-const LOCKED_FOR_MAX: usize = 1024;
+const LOOKUPS_PER_LOCK: usize = 1024;
 
 impl Store {
     /// Returns up to `entries_max` log entries of `shards` after `after`, oldest first, with the snapshot
@@ -45,8 +45,8 @@ impl Store {
         }
         let look = |state: &State| match page(state, after, shards, entries_max) {
             Ok(page) => Ok(Ok(page)),
-            Err(NoPage::For(error)) => Ok(Err(error)),
-            Err(NoPage::Unread(unread)) => Err(unread),
+            Err(PageError::Tail(error)) => Ok(Err(error)),
+            Err(PageError::Unloaded(unread)) => Err(unread),
         };
         let page = self.engine().with_log(look).await;
         page.map_err(|error| TailError::Unreadable { reason: error.to_string() })?
@@ -85,7 +85,7 @@ impl Store {
                 Err(StoreError::NoSuchPosition(positions.first().copied().unwrap_or_default()))
             }
             Err((seq, error)) => {
-                if matches!(error, StoreError::Damaged { .. }) {
+                if matches!(error, StoreError::Corrupt { .. }) {
                     self.engine().abandon_log(seq).await?;
                 }
                 Err(error)
@@ -114,8 +114,8 @@ impl Store {
     async fn have_parts(&self, parts: &[PartId]) -> Result<Vec<bool>, StoreError> {
         loop {
             let (mut have, mut unread) = (Vec::with_capacity(parts.len()), BTreeSet::new());
-            for some in parts.chunks(LOCKED_FOR_MAX) {
-                let (state, mut in_no_segment) = (self.engine().state.lock(), InNoSegment::default());
+            for some in parts.chunks(LOOKUPS_PER_LOCK) {
+                let (state, mut in_no_segment) = (self.engine().state.lock(), AbsentRequests::default());
                 for part in some {
                     let check = state.check(part, Origin::Peer, &mut in_no_segment);
                     have.push(matches!(check, Check::Applied));
@@ -168,7 +168,7 @@ impl Store {
             match &*state.writes.borrow() {
                 WriteState::Failed(reason) => return Err(StoreError::ReadOnly { reason: reason.clone() }),
                 WriteState::Closed => return Err(StoreError::Closed),
-                WriteState::Open | WriteState::Lacking(_) => {}
+                WriteState::Open | WriteState::Exhausted(_) => {}
             }
             let cursors = state.cursors.entry(peer).or_default();
             for (shard, since) in shards {
@@ -201,7 +201,7 @@ fn page(
     after: LogPrefix,
     shards: &BTreeSet<Shard>,
     entries_max: usize,
-) -> Result<TailPage, NoPage> {
+) -> Result<TailPage, PageError> {
     let own = |position| state.prefix(position).expect("the boot of an own position is known");
     if !state.has_published(&after) {
         let end = state.ends.get(&after.boot).map(|end| LogPosition { boot: after.boot, sequence: *end });
@@ -215,7 +215,7 @@ fn page(
         after = LogPosition { boot: after.boot + 1, sequence: 0 };
     }
     let page = state.log.page(after, shards, entries_max)?;
-    let installs = page.installs.into_iter().map(|Installed { position, source }| {
+    let installs = page.installs.into_iter().map(|InstallRecord { position, source }| {
         // Cannot underflow: an install takes the next sequence number, which is at least 1.
         let before = own(LogPosition { sequence: position.sequence - 1, ..position });
         TailInstall { before, source }
@@ -227,14 +227,14 @@ fn page(
 /// Reads one batch from the WAL and selects the requested parts.
 fn read_parts(disk: &dyn Disk, location: &LogLocation, mut parts: Vec<usize>) -> Result<Batch, StoreError> {
     let what = || format!("WAL file {} at offset {}", location.wal.seq, location.batch_offset);
-    let io = |error: io::Error| match is_absence(&error) {
-        true => StoreError::Damaged { what: what(), reason: error.to_string() },
+    let io = |error: io::Error| match is_missing_or_truncated(&error) {
+        true => StoreError::Corrupt { what: what(), reason: error.to_string() },
         false => StoreError::Io { what: format!("read {}", what()), reason: error.to_string() },
     };
     let mut bytes = vec![0; location.batch_len as usize];
     let file = disk.open(&location.wal.path, false).map_err(io)?;
     file.read_exact_at(location.batch_offset, &mut bytes).map_err(io)?;
-    let damaged = |reason: String| StoreError::Damaged { what: what(), reason };
+    let damaged = |reason: String| StoreError::Corrupt { what: what(), reason };
     let batch = Batch::parse(bytes.into()).map_err(|error| damaged(error.to_string()))?;
     let mut failed = None;
     let batch = batch.resolve(|hash, carried| {

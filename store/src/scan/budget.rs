@@ -32,11 +32,11 @@ pub struct ScanBudget {
     rows_max: u64,
     bytes_max: u64,
     series_max: u64,
-    used: Arc<Used>,
+    used: Arc<Usage>,
 }
 
 #[derive(Debug)]
-struct Used {
+struct Usage {
     rows: AtomicU64,
     bytes: AtomicU64,
     cancelled: Arc<AtomicBool>,
@@ -45,19 +45,19 @@ struct Used {
     held: AtomicU64,
 }
 
-impl Drop for Used {
+impl Drop for Usage {
     fn drop(&mut self) {
         self.memory.bytes.fetch_sub(self.held.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
 /// A reservation of query memory for one scan or evaluation, released on drop.
-pub struct Holding<'a> {
+pub struct MemoryReservation<'a> {
     budget: &'a ScanBudget,
     bytes: usize,
 }
 
-impl Holding<'_> {
+impl MemoryReservation<'_> {
     /// Returns the size of the reservation in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -69,7 +69,7 @@ impl Holding<'_> {
     /// Same as [`ScanBudget::reserve`].
     pub fn add(&mut self, bytes: usize) -> Result<(), ScanError> {
         self.bytes += bytes;
-        self.budget.hold(bytes)
+        self.budget.reserve(bytes)
     }
 
     /// Shrinks the reservation by `bytes`.
@@ -80,7 +80,7 @@ impl Holding<'_> {
     }
 }
 
-impl Drop for Holding<'_> {
+impl Drop for MemoryReservation<'_> {
     fn drop(&mut self) {
         self.release(self.bytes);
     }
@@ -96,13 +96,13 @@ impl ScanBudget {
     /// Creates a budget that allows scanning `rows_max` rows and `bytes_max` stored bytes, with unlimited
     /// memory.
     pub fn new(rows_max: u64, bytes_max: u64) -> Self {
-        ScanBudget::sharing(rows_max, bytes_max, Arc::new(QueryMemory::new("", u64::MAX)))
+        ScanBudget::with_memory(rows_max, bytes_max, Arc::new(QueryMemory::new("", u64::MAX)))
     }
 
     /// Same as [`ScanBudget::new`], but reserves memory from the shared pool `memory`.
-    pub fn sharing(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
+    pub fn with_memory(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
         let (rows, bytes, cancelled, held) = Default::default();
-        let used = Arc::new(Used { rows, bytes, cancelled, memory, held });
+        let used = Arc::new(Usage { rows, bytes, cancelled, memory, held });
         ScanBudget { rows_max, bytes_max, series_max: u64::MAX, used }
     }
 
@@ -114,10 +114,10 @@ impl ScanBudget {
     /// Returns a budget for a retry, with the same limits and cancellation flag but zeroed counters.
     #[must_use]
     pub fn unspent(&self) -> Self {
-        let Used { cancelled, memory, .. } = &*self.used;
+        let Usage { cancelled, memory, .. } = &*self.used;
         let (cancelled, memory) = (cancelled.clone(), memory.clone());
         let (rows, bytes, held) = Default::default();
-        ScanBudget { used: Arc::new(Used { rows, bytes, cancelled, memory, held }), ..*self }
+        ScanBudget { used: Arc::new(Usage { rows, bytes, cancelled, memory, held }), ..*self }
     }
 
     /// Returns a budget with the same counters and a limit of `series_max` series. A metrics scan buffers all
@@ -150,7 +150,7 @@ impl ScanBudget {
     }
 
     /// Fails with [`ScanError::Limit`] if `count` exceeds the series limit.
-    pub fn hold_series(&self, count: usize) -> Result<(), ScanError> {
+    pub fn check_series_limit(&self, count: usize) -> Result<(), ScanError> {
         if count as u64 > self.series_max {
             return Err(ScanError::Limit { what: "series", limit: self.series_max });
         }
@@ -162,7 +162,7 @@ impl ScanBudget {
     /// # Errors
     /// If the pool is exhausted: [`ScanError::TooLarge`] if this query uses more than half of it, otherwise
     /// [`ScanError::Busy`].
-    pub fn hold(&self, bytes: usize) -> Result<(), ScanError> {
+    pub fn reserve(&self, bytes: usize) -> Result<(), ScanError> {
         let (memory, bytes) = (&self.used.memory, bytes as u64);
         let own = self.used.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         let held = memory.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
@@ -176,8 +176,8 @@ impl ScanBudget {
     }
 
     /// Returns an empty memory reservation, which can grow and is released on drop.
-    pub fn holding(&self) -> Holding<'_> {
-        Holding { budget: self, bytes: 0 }
+    pub fn reservation(&self) -> MemoryReservation<'_> {
+        MemoryReservation { budget: self, bytes: 0 }
     }
 
     /// Cancels the query. Running scans stop at their next block.

@@ -3,13 +3,13 @@
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
+use super::dedup::DedupSet;
 use super::overlaps::Overlaps;
-use super::pin_source::{Piece, Sources, all_read};
-use super::seen::Seen;
-use super::{LogChoice, ScanError};
-use crate::column::{FormatError, Selection, keep};
+use super::pin_source::{ScanChunk, Sources, with_prefetch};
+use super::{LogFilter, ScanError};
+use crate::column::{FormatError, Selection, retain_by_mask};
 use crate::model::{LogRow, RequestId, Rows, Stream};
-use crate::page::{Choice, LogKeys, LogKeysChoice, Named, OpenPage, RowCondition, Wanted};
+use crate::page::{LogKeys, LogKeysProjection, OpenPage, PageDictionary, Predicate, RowFilter, StreamFilter};
 
 /// One or more log records, reduced to the fields that a count query needs.
 pub enum LogRun<'a> {
@@ -39,14 +39,14 @@ const SEVERITIES: RangeInclusive<u8> = 1..=24;
 /// Visits the matching log records of all sources as runs, deduplicated and in unspecified order.
 pub(super) fn each_run(
     sources: &Sources<'_>,
-    pieces: Vec<Piece<'_>>,
-    choice: &mut LogChoice<'_>,
+    pieces: Vec<ScanChunk<'_>>,
+    choice: &mut LogFilter<'_>,
     by: RunsBy<'_>,
     visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     let overlaps = sources.overlaps();
-    let mut seen = Seen::default();
-    for piece in all_read(pieces) {
+    let mut seen = DedupSet::default();
+    for piece in with_prefetch(pieces) {
         if let Some(counts) = counts_of_page(sources, &overlaps, &piece, choice, by) {
             sources.check()?;
             let (unix_nano, _) = piece.times();
@@ -59,27 +59,27 @@ pub(super) fn each_run(
             continue;
         }
         let (first, last) = piece.times();
-        let keys = LogKeysChoice {
+        let keys = LogKeysProjection {
             severity: by.severity,
             unless_key: by.unless_key,
             ids: overlaps.touch(first..=last),
         };
         let page = sources.open(&piece)?;
-        let mut chosen = Choice {
-            names: Wanted::Streams(&mut *choice.streams),
+        let mut chosen = RowFilter {
+            streams: StreamFilter::Streams(&mut *choice.streams),
             line: choice.line,
-            condition: choice.condition,
+            predicate: choice.predicate,
             ..sources.in_time()
         };
         let mut is_new = |time: u64, id: (RequestId, u32)| !overlaps.has(time) || seen.insert(id.0, id.1);
-        let goes_on = match page.log_keys(&mut chosen, &keys).map_err(piece.damaged())? {
+        let goes_on = match page.log_keys(&mut chosen, &keys).map_err(piece.corrupt())? {
             Some(found) => {
-                let found = each_once(found, &mut is_new);
-                visit_runs(&page, &found, by, choice, visit).map_err(piece.damaged())?
+                let found = dedup_keys(found, &mut is_new);
+                visit_runs(&page, &found, by, choice, visit).map_err(piece.corrupt())?
             }
             None => {
-                let rows = page.choose(&mut chosen).and_then(|rows| page.read(&rows, &choice.parts));
-                let Rows::Logs(rows) = rows.map_err(piece.damaged())? else { continue };
+                let rows = page.select(&mut chosen).and_then(|rows| page.read(&rows, &choice.projection));
+                let Rows::Logs(rows) = rows.map_err(piece.corrupt())? else { continue };
                 // Of pages in older formats all rows are there.
                 let mut rows = rows.into_iter().filter(|row| {
                     let time = row.record.effective_time_unix_nano();
@@ -101,29 +101,29 @@ pub(super) fn each_run(
 fn counts_of_page<'p>(
     sources: &Sources<'_>,
     overlaps: &Overlaps,
-    piece: &'p Piece<'_>,
-    choice: &LogChoice<'_>,
+    piece: &'p ScanChunk<'_>,
+    choice: &LogFilter<'_>,
     by: RunsBy<'_>,
 ) -> Option<Vec<(&'p Arc<Stream>, u64)>> {
-    let Piece::Page(page) = piece else { return None };
+    let ScanChunk::Page(page) = piece else { return None };
     let times = &page.time_unix_nano;
     let is_by_stream = !by.severity
         && by.unless_key.is_none()
         && choice.line.is_none()
-        && matches!(choice.condition, RowCondition::Any);
+        && matches!(choice.predicate, Predicate::True);
     let all_count = is_by_stream
         && sources.times().have_all(times.clone())
         && !overlaps.touch(times.clone())
         && (by.are_alike)(times);
     // What cannot be read is an error when the page is opened.
-    let segment = if all_count { sources.reading(page).ok()? } else { return None };
+    let segment = if all_count { sources.load_segment(page).ok()? } else { return None };
     let runs = segment.runs(page.index);
     let of_stream = |(stream, rows)| Some((segment.stream(stream)?, rows as u64));
     runs?.into_iter().map(of_stream).collect()
 }
 
 /// Removes duplicate records, for which `is_new` returns false.
-fn each_once(mut found: LogKeys, is_new: &mut dyn FnMut(u64, (RequestId, u32)) -> bool) -> LogKeys {
+fn dedup_keys(mut found: LogKeys, is_new: &mut dyn FnMut(u64, (RequestId, u32)) -> bool) -> LogKeys {
     if found.ids.is_empty() {
         return found;
     }
@@ -131,10 +131,10 @@ fn each_once(mut found: LogKeys, is_new: &mut dyn FnMut(u64, (RequestId, u32)) -
     let kept: Vec<bool> = found.times.iter().zip(ids).map(|(time, id)| is_new(*time, id)).collect();
     if kept.contains(&false) {
         found.rows = found.rows.narrow(|row| kept[row]);
-        keep(&mut found.names, &kept);
-        keep(&mut found.times, &kept);
-        keep(&mut found.severities, &kept);
-        keep(&mut found.are_texts, &kept);
+        retain_by_mask(&mut found.stream_indices, &kept);
+        retain_by_mask(&mut found.times, &kept);
+        retain_by_mask(&mut found.severities, &kept);
+        retain_by_mask(&mut found.are_texts, &kept);
     }
     found
 }
@@ -143,21 +143,21 @@ fn visit_runs(
     page: &OpenPage<'_>,
     found: &LogKeys,
     by: RunsBy<'_>,
-    choice: &LogChoice<'_>,
+    choice: &LogFilter<'_>,
     visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, FormatError> {
-    let Named::Streams(streams) = page.named else { return Ok(ControlFlow::Continue(())) };
+    let PageDictionary::Streams(streams) = page.dictionary else { return Ok(ControlFlow::Continue(())) };
     let severity = |row: usize| found.severities.get(row).copied().unwrap_or_default();
     // Severities that are none, and lines that are not texts, are looked at in the row.
     let needs_row = |row: usize| {
         by.severity && !SEVERITIES.contains(&severity(row)) || found.are_texts.get(row) == Some(&false)
     };
-    let run_of = |row: usize| (found.names[row], severity(row), needs_row(row));
+    let run_of = |row: usize| (found.stream_indices[row], severity(row), needs_row(row));
     let mut start = 0;
     let mut needs_rows = false;
-    while start < found.names.len() {
+    while start < found.stream_indices.len() {
         let run = run_of(start);
-        let end = start + (start..found.names.len()).take_while(|row| run_of(*row) == run).count();
+        let end = start + (start..found.stream_indices.len()).take_while(|row| run_of(*row) == run).count();
         let (name, severity_number, needs_row) = run;
         needs_rows |= needs_row;
         let unix_nanos = &found.times[start..end];
@@ -171,6 +171,8 @@ fn visit_runs(
         return Ok(ControlFlow::Continue(()));
     }
     let rows: Selection = found.rows.narrow(needs_row);
-    let Rows::Logs(rows) = page.read(&rows, &choice.parts)? else { return Ok(ControlFlow::Continue(())) };
+    let Rows::Logs(rows) = page.read(&rows, &choice.projection)? else {
+        return Ok(ControlFlow::Continue(()));
+    };
     Ok(rows.into_iter().try_for_each(|row| visit(LogRun::Row(row))))
 }

@@ -6,15 +6,15 @@
 
 pub mod budget;
 pub mod log_runs;
-mod numbers;
+mod scalar_samples;
 mod overlaps;
 pub mod pin;
 mod pin_rows;
 mod pin_source;
 pub mod reference;
-mod seen;
-mod seen_traces;
-mod series_choice;
+mod dedup;
+mod trace_order;
+mod series_filter;
 mod times;
 
 use std::collections::BTreeSet;
@@ -23,14 +23,14 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-pub use crate::column::values::{LineChoice, Scalar};
+pub use crate::column::values::{Scalar, TextFilter};
 use crate::model::{LogRow, Metric, Point, Series, Shard, Signal, SpanRow, Stream, Tenant};
-pub use crate::page::{IdTest, Number, RowCondition, RowParts, SpanColumns, ValueTest};
-pub use budget::{Holding, QueryMemory, ScanBudget};
+pub use crate::page::{IdTest, Number, Predicate, Projection, SpanColumns, ValueTest};
+pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
 pub use log_runs::{LogRun, RunsBy};
-pub use numbers::SeriesNumbers;
 pub use pin::Pin;
 pub use reference::RowSet;
+pub use scalar_samples::ScalarSeries;
 
 /// The tenant, shards and time range that a scan covers.
 #[derive(Clone, Debug)]
@@ -53,26 +53,26 @@ pub enum Order {
 }
 
 /// Filters, projection and limit of a log scan.
-pub struct LogChoice<'a> {
+pub struct LogFilter<'a> {
     /// Selects the streams to scan. Called once per stream.
     pub streams: &'a mut dyn FnMut(&Stream) -> bool,
     /// Filter on string bodies. Records with other bodies, and all records in legacy pages, pass unchecked.
-    pub line: Option<LineChoice<'a>>,
+    pub line: Option<TextFilter<'a>>,
     /// Best-effort pushdown predicate: the scan may still return records that do not match.
-    pub condition: &'a RowCondition<'a>,
-    pub parts: RowParts<'a>,
+    pub predicate: &'a Predicate<'a>,
+    pub projection: Projection<'a>,
     /// Limit pushdown: the maximum number of records that the caller will consume from a time-ordered scan.
     pub first: Option<usize>,
 }
 
-impl<'a> LogChoice<'a> {
+impl<'a> LogFilter<'a> {
     /// Creates a filter that selects all records of the streams for which `take` returns true.
     pub fn streams(take: &'a mut dyn FnMut(&Stream) -> bool) -> Self {
-        LogChoice {
+        LogFilter {
             streams: take,
             line: None,
-            condition: &RowCondition::Any,
-            parts: RowParts::ALL,
+            predicate: &Predicate::True,
+            projection: Projection::ALL,
             first: None,
         }
     }
@@ -95,14 +95,14 @@ pub enum ScanError {
     )]
     Busy { limit: u64, setting: &'static str },
     #[error("cannot read {what}: {reason}")]
-    Damaged { what: String, reason: String },
+    Corrupt { what: String, reason: String },
 }
 
 /// Whether a scan decodes exemplars. Most queries do not need them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exemplars {
     Read,
-    LeftOut,
+    Skip,
 }
 
 /// The points of one series, sorted by time and deduplicated by timestamp.
@@ -115,42 +115,42 @@ pub struct SeriesPoints {
 /// Selects the series to scan. Implemented for any `FnMut(&Series) -> bool`.
 pub trait SelectSeries {
     /// Returns false if no series of the metric can match, which lets the scan skip all of them.
-    fn takes_metric(&mut self, _: &Arc<Metric>) -> bool {
+    fn matches_metric(&mut self, _: &Arc<Metric>) -> bool {
         true
     }
 
-    fn takes(&mut self, series: &Series) -> bool;
+    fn matches(&mut self, series: &Series) -> bool;
 }
 
 impl<F: FnMut(&Series) -> bool> SelectSeries for F {
-    fn takes(&mut self, series: &Series) -> bool {
+    fn matches(&mut self, series: &Series) -> bool {
         self(series)
     }
 }
 
 /// Selects all series of the metrics that match a predicate.
-pub struct OfMetrics<F>(pub F);
+pub struct MetricSelector<F>(pub F);
 
-impl<F: FnMut(&Metric) -> bool> SelectSeries for OfMetrics<F> {
-    fn takes_metric(&mut self, metric: &Arc<Metric>) -> bool {
+impl<F: FnMut(&Metric) -> bool> SelectSeries for MetricSelector<F> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
         self.0(metric)
     }
 
-    fn takes(&mut self, _: &Series) -> bool {
+    fn matches(&mut self, _: &Series) -> bool {
         true
     }
 }
 
 /// Restricts a series selector to gauges and sums.
-struct OnlyNumbers<'a>(&'a mut dyn SelectSeries);
+struct OnlyScalars<'a>(&'a mut dyn SelectSeries);
 
-impl SelectSeries for OnlyNumbers<'_> {
-    fn takes_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        self.0.takes_metric(metric) && metric.kind.has_numbers()
+impl SelectSeries for OnlyScalars<'_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
+        self.0.matches_metric(metric) && metric.kind.is_scalar()
     }
 
-    fn takes(&mut self, series: &Series) -> bool {
-        self.0.takes(series)
+    fn matches(&mut self, series: &Series) -> bool {
+        self.0.matches(series)
     }
 }
 
@@ -178,16 +178,16 @@ pub trait Scan: Send + Sync {
 
     /// Visits the samples of each gauge or sum series that matches `select`, in unspecified order. `select`
     /// is called as in [`Scan::metrics`]; other metric kinds are skipped even if they match.
-    fn numbers(
+    fn scalar_samples(
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
         select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(SeriesNumbers<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(ScalarSeries<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut select = OnlyNumbers(select);
-        self.metrics(scope, budget, Exemplars::LeftOut, &mut select, &mut |points| {
-            SeriesNumbers::show(&points, &mut *visit)
+        let mut select = OnlyScalars(select);
+        self.metrics(scope, budget, Exemplars::Skip, &mut select, &mut |points| {
+            ScalarSeries::visit_points(&points, &mut *visit)
         })
     }
 
@@ -206,7 +206,7 @@ pub trait Scan: Send + Sync {
         scope: &ScanScope,
         budget: &ScanBudget,
         order: Order,
-        choice: &mut LogChoice<'_>,
+        choice: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
 
@@ -216,7 +216,7 @@ pub trait Scan: Send + Sync {
         scope: &ScanScope,
         budget: &ScanBudget,
         _by: RunsBy<'_>,
-        choice: &mut LogChoice<'_>,
+        choice: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         self.logs(scope, budget, Order::Any, choice, &mut |row| visit(LogRun::Row(row)))
@@ -237,7 +237,7 @@ pub trait Scan: Send + Sync {
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
-        condition: &RowCondition<'_>,
+        condition: &Predicate<'_>,
     ) -> Result<Vec<[u8; 16]>, ScanError>;
 
     /// Visits the matching in-scope spans in columnar form, deduplicated and in unspecified order. Returns
@@ -247,7 +247,7 @@ pub trait Scan: Send + Sync {
         &self,
         _scope: &ScanScope,
         _budget: &ScanBudget,
-        _condition: &RowCondition<'_>,
+        _condition: &Predicate<'_>,
         _visit: &mut dyn FnMut(&SpanColumns<'_>) -> ControlFlow<()>,
     ) -> Result<bool, ScanError> {
         Ok(false)
@@ -262,7 +262,7 @@ pub trait Scan: Send + Sync {
         budget: &ScanBudget,
         order: Order,
         only: Option<&BTreeSet<[u8; 16]>>,
-        parts: &RowParts<'_>,
+        parts: &Projection<'_>,
         visit: &mut dyn FnMut(&[SpanRow]) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
 }

@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use foldhash::{HashMap, HashMapExt};
 use oteld_ids::LogPosition;
 
+use super::dedup::DedupSet;
 use super::log_runs::{LogRun, RunsBy, each_run};
-use super::numbers::{NumberSet, SeriesNumbers};
 use super::pin_rows::{LogSet, PointSet, SpanSet, rank};
-use super::pin_source::{Piece, Sources, all_read};
-use super::seen::Seen;
-use super::seen_traces::SeenTraces;
-use super::series_choice::SeriesChoice;
+use super::pin_source::{ScanChunk, Sources, with_prefetch};
+use super::scalar_samples::{ScalarSampleSet, ScalarSeries};
+use super::series_filter::SeriesFilter;
 use super::times::Times;
+use super::trace_order::TraceOrder;
 use super::{
-    Exemplars, LogChoice, OnlyNumbers, Order, RowCondition, RowParts, Scan, ScanBudget, ScanError, ScanScope,
+    Exemplars, LogFilter, OnlyScalars, Order, Predicate, Projection, Scan, ScanBudget, ScanError, ScanScope,
     SelectSeries, SeriesPoints, SpanColumns,
 };
 use crate::engine::state::State;
@@ -28,7 +28,7 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
 use crate::model::{LogRow, Rows, Series, Shard, Signal, SpanRow, Stream, StreamId, weight};
-use crate::page::{Choice, FoundSpans, Wanted};
+use crate::page::{RowFilter, SpanCandidates, StreamFilter};
 use crate::segment::PageInfo;
 use crate::segment::open::{OpenSegment, SegmentSet};
 
@@ -122,9 +122,9 @@ impl Scan for Pin {
         budget: &ScanBudget,
         select: &mut dyn SelectSeries,
     ) -> Result<Vec<Arc<Series>>, ScanError> {
-        let mut choice = SeriesChoice::new(select);
-        self.sources(Signal::Metrics, scope, budget).ask_series(&mut choice)?;
-        let mut found = choice.into_taken();
+        let mut choice = SeriesFilter::new(select);
+        self.sources(Signal::Metrics, scope, budget).filter_series(&mut choice)?;
+        let mut found = choice.into_selected();
         found.sort_unstable_by_key(|series| series.id);
         Ok(found)
     }
@@ -137,12 +137,12 @@ impl Scan for Pin {
         select: &mut dyn SelectSeries,
         visit: &mut dyn FnMut(SeriesPoints) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut choice = SeriesChoice::new(select);
+        let mut choice = SeriesFilter::new(select);
         let mut points = PointSet::default();
-        let mut held = budget.holding();
+        let mut held = budget.reservation();
         let sources = self.sources(Signal::Metrics, scope, budget);
         sources.add_points(&mut choice, exemplars, &mut points, &mut held)?;
-        for series in points.into_series(choice.into_taken()) {
+        for series in points.into_series(choice.into_selected()) {
             budget.check()?;
             if visit(series).is_break() {
                 break;
@@ -151,20 +151,20 @@ impl Scan for Pin {
         Ok(())
     }
 
-    fn numbers(
+    fn scalar_samples(
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
         select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(SeriesNumbers<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(ScalarSeries<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut select = OnlyNumbers(select);
-        let mut choice = SeriesChoice::new(&mut select);
-        let mut numbers = NumberSet::default();
-        let mut held = budget.holding();
+        let mut select = OnlyScalars(select);
+        let mut choice = SeriesFilter::new(&mut select);
+        let mut numbers = ScalarSampleSet::default();
+        let mut held = budget.reservation();
         let sources = self.sources(Signal::Metrics, scope, budget);
-        sources.add_points(&mut choice, Exemplars::LeftOut, &mut numbers, &mut held)?;
-        numbers.each_series(&choice.into_taken(), budget, visit)
+        sources.add_points(&mut choice, Exemplars::Skip, &mut numbers, &mut held)?;
+        numbers.each_series(&choice.into_selected(), budget, visit)
     }
 
     fn streams(
@@ -188,37 +188,38 @@ impl Scan for Pin {
         scope: &ScanScope,
         budget: &ScanBudget,
         order: Order,
-        choice: &mut LogChoice<'_>,
+        choice: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let sources = self.sources(Signal::Logs, scope, budget);
         let first = choice.first.filter(|_| order != Order::Any);
-        let LogChoice { streams, line, condition, parts, .. } = choice;
-        let mut taken = Taken::new(|stream: &Stream| streams(stream));
-        let mut pieces = log_pieces(&sources, &mut taken)?;
-        let read = |piece: &Piece<'_>, taken: &mut Taken<_, _>| {
-            let mut takes = |stream: &Stream| taken.takes(stream.id, stream);
-            let names = Wanted::Streams(&mut takes);
+        let LogFilter { streams, line, predicate: condition, projection: parts, .. } = choice;
+        let mut taken = CachedFilter::new(|stream: &Stream| streams(stream));
+        let mut pieces = log_chunks(&sources, &mut taken)?;
+        let read = |piece: &ScanChunk<'_>, taken: &mut CachedFilter<_, _>| {
+            let mut takes = |stream: &Stream| taken.matches(stream.id, stream);
+            let names = StreamFilter::Streams(&mut takes);
             let page = sources.open(piece)?;
-            let mut choice = Choice { names, line: *line, condition, ..sources.in_time() };
-            let rows = page.choose(&mut choice).and_then(|rows| match first {
+            let mut choice =
+                RowFilter { streams: names, line: *line, predicate: condition, ..sources.in_time() };
+            let rows = page.select(&mut choice).and_then(|rows| match first {
                 // What is not among the first of its page is not among the first of all.
                 Some(first) => page.first_in_time(rows, first, order == Order::NewestFirst),
                 None => Ok(rows),
             });
-            rows.and_then(|rows| page.read(&rows, parts)).map_err(piece.damaged())
+            rows.and_then(|rows| page.read(&rows, parts)).map_err(piece.corrupt())
         };
         if order == Order::Any {
-            return each_once(&sources, pieces, &mut taken, read, visit);
+            return dedup_logs(&sources, pieces, &mut taken, read, visit);
         }
         // Pieces are read when their first row may be next, so that a reader who stops early reads little.
-        let first_rank = |piece: &Piece<'_>| {
+        let first_rank = |piece: &ScanChunk<'_>| {
             let (min, max) = piece.times();
             rank(order, if order == Order::OldestFirst { min } else { max })
         };
         pieces.sort_by_key(|piece| Reverse(first_rank(piece)));
         let mut rows = LogSet::new(order);
-        let mut held = budget.holding();
+        let mut held = budget.reservation();
         loop {
             // A row at the rank of a piece waits for it: the piece may hold its repeat, or one before it.
             while let Some(row) = rows.pop_below(pieces.last().map(first_rank)) {
@@ -232,7 +233,7 @@ impl Scan for Pin {
             let Rows::Logs(found) = read(&piece, &mut taken)? else { continue };
             for row in found {
                 let in_scope = sources.times().has(row.record.effective_time_unix_nano());
-                if in_scope && taken.takes(row.stream.id, &row.stream) {
+                if in_scope && taken.matches(row.stream.id, &row.stream) {
                     held.add(weight::of_record(&row.record))?;
                     rows.add(row);
                 }
@@ -245,16 +246,20 @@ impl Scan for Pin {
         scope: &ScanScope,
         budget: &ScanBudget,
         by: RunsBy<'_>,
-        choice: &mut LogChoice<'_>,
+        choice: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let LogChoice { streams, line, condition, parts, .. } = choice;
-        let mut taken = Taken::new(|stream: &Stream| streams(stream));
+        let LogFilter { streams, line, predicate: condition, projection: parts, .. } = choice;
+        let mut taken = CachedFilter::new(|stream: &Stream| streams(stream));
         let sources = self.sources(Signal::Logs, scope, budget);
-        let pieces = log_pieces(&sources, &mut taken)?;
-        let mut takes = |stream: &Stream| taken.takes(stream.id, stream);
-        let mut choice =
-            LogChoice { line: *line, condition, parts: *parts, ..LogChoice::streams(&mut takes) };
+        let pieces = log_chunks(&sources, &mut taken)?;
+        let mut takes = |stream: &Stream| taken.matches(stream.id, stream);
+        let mut choice = LogFilter {
+            line: *line,
+            predicate: condition,
+            projection: *parts,
+            ..LogFilter::streams(&mut takes)
+        };
         each_run(&sources, pieces, &mut choice, by, visit)
     }
 
@@ -266,10 +271,10 @@ impl Scan for Pin {
     ) -> Result<Vec<Vec<SpanRow>>, ScanError> {
         let sources = self.sources(Signal::Traces, scope, budget);
         let mut spans = SpanSet::default();
-        let mut held = budget.holding();
-        for piece in all_read(sources.pieces(&mut may_hold(Some(trace_ids)))?) {
-            let mut choice = Choice { trace_ids: Some(trace_ids), ..sources.in_time() };
-            let found = sources.read(&piece, &mut choice, &RowParts::ALL)?;
+        let mut held = budget.reservation();
+        for piece in with_prefetch(sources.chunks(&mut may_hold(Some(trace_ids)))?) {
+            let mut choice = RowFilter { trace_ids: Some(trace_ids), ..sources.in_time() };
+            let found = sources.read(&piece, &mut choice, &Projection::ALL)?;
             let bytes = spans.add_all(found, |row| trace_ids.contains(&row.span.trace_id), sources.times());
             held.add(bytes)?;
         }
@@ -282,23 +287,23 @@ impl Scan for Pin {
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
-        condition: &RowCondition<'_>,
+        condition: &Predicate<'_>,
     ) -> Result<Vec<[u8; 16]>, ScanError> {
         let sources = self.sources(Signal::Traces, scope, budget);
         let found = match condition {
-            RowCondition::Any => None,
+            Predicate::True => None,
             condition => Some(sources.traces_with(condition)?),
         };
         if found.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(Vec::new());
         }
         // The order goes by all spans of a trace.
-        let mut traces = SeenTraces::default();
-        for piece in all_read(sources.pieces(&mut may_hold(found.as_ref()))?) {
-            let mut choice = Choice { trace_ids: found.as_ref(), ..sources.in_time() };
+        let mut traces = TraceOrder::default();
+        for piece in with_prefetch(sources.chunks(&mut may_hold(found.as_ref()))?) {
+            let mut choice = RowFilter { trace_ids: found.as_ref(), ..sources.in_time() };
             // What was looked at for the condition counts once.
             let page = if found.is_some() { sources.open_again(&piece)? } else { sources.open(&piece)? };
-            page.each_span(&mut choice, &mut |span| traces.add(&span)).map_err(piece.damaged())?;
+            page.each_span(&mut choice, &mut |span| traces.add(&span)).map_err(piece.corrupt())?;
         }
         Ok(traces.into_newest_first())
     }
@@ -307,17 +312,17 @@ impl Scan for Pin {
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
-        condition: &RowCondition<'_>,
+        condition: &Predicate<'_>,
         visit: &mut dyn FnMut(&SpanColumns<'_>) -> ControlFlow<()>,
     ) -> Result<bool, ScanError> {
         let sources = self.sources(Signal::Traces, scope, budget);
         // The values of the spans so far, by their keys: one request can have a span twice, and so can a segment where its
         // starts differ.
         let mut values: HashMap<u64, u64> = HashMap::new();
-        for piece in all_read(sources.pieces(&mut |_, _| Ok(true))?) {
+        for piece in with_prefetch(sources.chunks(&mut |_, _| Ok(true))?) {
             let page = sources.open(&piece)?;
-            let found = page.span_columns(&mut sources.in_time(), condition).map_err(piece.damaged())?;
-            let Some(FoundSpans { mut columns, hashes, is_wanted: mut is_kept }) = found else {
+            let found = page.span_columns(&mut sources.in_time(), condition).map_err(piece.corrupt())?;
+            let Some(SpanCandidates { mut columns, hashes, is_match: mut is_kept }) = found else {
                 return Ok(false);
             };
             for ((key, value), is_kept) in hashes.into_iter().zip(&mut is_kept) {
@@ -328,7 +333,7 @@ impl Scan for Pin {
                 }
             }
             if is_kept.contains(&false) {
-                columns.keep(&is_kept);
+                columns.retain(&is_kept);
             }
             if visit(&columns).is_break() {
                 break;
@@ -343,15 +348,15 @@ impl Scan for Pin {
         budget: &ScanBudget,
         order: Order,
         only: Option<&BTreeSet<[u8; 16]>>,
-        parts: &RowParts<'_>,
+        parts: &Projection<'_>,
         visit: &mut dyn FnMut(&[SpanRow]) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let sources = self.sources(Signal::Traces, scope, budget);
         let mut spans = SpanSet::default();
-        let mut held = budget.holding();
+        let mut held = budget.reservation();
         let is_wanted = |row: &SpanRow| only.is_none_or(|ids| ids.contains(&row.span.trace_id));
-        for piece in all_read(sources.pieces(&mut may_hold(only))?) {
-            let mut choice = Choice { trace_ids: only, ..sources.in_time() };
+        for piece in with_prefetch(sources.chunks(&mut may_hold(only))?) {
+            let mut choice = RowFilter { trace_ids: only, ..sources.in_time() };
             let found = sources.read(&piece, &mut choice, parts)?;
             held.add(spans.add_all(found, is_wanted, sources.times()))?;
         }
@@ -383,19 +388,19 @@ fn may_hold(
 }
 
 /// Returns the scan chunks that may contain rows of the selected log streams.
-fn log_pieces<'a, F: FnMut(&Stream) -> bool>(
+fn log_chunks<'a, F: FnMut(&Stream) -> bool>(
     sources: &'a Sources<'_>,
-    taken: &mut Taken<StreamId, F>,
-) -> Result<Vec<Piece<'a>>, ScanError> {
+    taken: &mut CachedFilter<StreamId, F>,
+) -> Result<Vec<ScanChunk<'a>>, ScanError> {
     let mut wanted: BTreeMap<u64, BTreeSet<u128>> = BTreeMap::new();
     // The streams of every segment are looked at.
     let mut prefetch = sources.start_prefetch();
-    sources.pieces(&mut |segment, page| {
+    sources.chunks(&mut |segment, page| {
         let ids = match wanted.entry(segment.meta.id) {
             btree_map::Entry::Occupied(ids) => ids.into_mut(),
             btree_map::Entry::Vacant(ids) => {
                 prefetch.next();
-                ids.insert(sources.wanted_streams(segment, &mut |stream| taken.takes(stream.id, stream))?)
+                ids.insert(sources.selected_streams(segment, &mut |stream| taken.matches(stream.id, stream))?)
             }
         };
         Ok(ids.range(page.ids.clone()).next().is_some())
@@ -403,21 +408,21 @@ fn log_pieces<'a, F: FnMut(&Stream) -> bool>(
 }
 
 /// Visits the matching log rows of all chunks, deduplicated and in unspecified order.
-fn each_once<F: FnMut(&Stream) -> bool>(
+fn dedup_logs<F: FnMut(&Stream) -> bool>(
     sources: &Sources<'_>,
-    pieces: Vec<Piece<'_>>,
-    taken: &mut Taken<StreamId, F>,
-    read: impl Fn(&Piece<'_>, &mut Taken<StreamId, F>) -> Result<Rows, ScanError>,
+    pieces: Vec<ScanChunk<'_>>,
+    taken: &mut CachedFilter<StreamId, F>,
+    read: impl Fn(&ScanChunk<'_>, &mut CachedFilter<StreamId, F>) -> Result<Rows, ScanError>,
     visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     let overlaps = sources.overlaps();
-    let mut seen = Seen::default();
-    for piece in all_read(pieces) {
+    let mut seen = DedupSet::default();
+    for piece in with_prefetch(pieces) {
         let Rows::Logs(rows) = read(&piece, taken)? else { continue };
         for row in rows {
             let time = row.record.effective_time_unix_nano();
             // Of pages in older formats all rows are there.
-            let is_chosen = sources.times().has(time) && taken.takes(row.stream.id, &row.stream);
+            let is_chosen = sources.times().has(time) && taken.matches(row.stream.id, &row.stream);
             if !is_chosen || overlaps.has(time) && !seen.insert(row.request, row.ordinal) {
                 continue;
             }
@@ -431,18 +436,18 @@ fn each_once<F: FnMut(&Stream) -> bool>(
 }
 
 /// Memoizes the caller's stream predicate, so that it runs once per id.
-struct Taken<I, F> {
+struct CachedFilter<I, F> {
     known: HashMap<I, bool>,
     last: Option<(I, bool)>,
     select: F,
 }
 
-impl<I: Eq + Hash + Copy, F> Taken<I, F> {
+impl<I: Eq + Hash + Copy, F> CachedFilter<I, F> {
     fn new(select: F) -> Self {
-        Taken { known: HashMap::new(), last: None, select }
+        CachedFilter { known: HashMap::new(), last: None, select }
     }
 
-    fn takes<T>(&mut self, id: I, what: &T) -> bool
+    fn matches<T>(&mut self, id: I, what: &T) -> bool
     where
         F: FnMut(&T) -> bool,
     {

@@ -11,7 +11,7 @@ use super::{Order, SeriesPoints};
 use crate::column::FormatError;
 use crate::column::canonical::value_bytes;
 use crate::model::{LogRow, MetricRow, Point, RequestId, Rows, Series, SpanRow, weight};
-use crate::page::{OpenPage, PlacedRows, PointChoice};
+use crate::page::{OpenPage, PointFilter, SlotRanges};
 
 /// The points collected by a scan, grouped by series slot, in insertion order.
 #[derive(Default)]
@@ -29,8 +29,8 @@ pub(super) trait Gather {
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,
-        placed: Option<&PlacedRows>,
-        choice: &PointChoice<'_>,
+        placed: Option<&SlotRanges>,
+        choice: &PointFilter<'_>,
     ) -> Result<(), FormatError>;
 
     /// Returns the number of series with at least one point.
@@ -44,8 +44,8 @@ impl Gather for PointSet {
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,
-        placed: Option<&PlacedRows>,
-        choice: &PointChoice<'_>,
+        placed: Option<&SlotRanges>,
+        choice: &PointFilter<'_>,
     ) -> Result<(), FormatError> {
         page.each_point(placed, choice, &mut |place, point| self.add(place, point))
     }
@@ -79,11 +79,11 @@ impl PointSet {
         found.sort_unstable_by_key(|(series, _)| series.id);
         found
             .into_iter()
-            .map(|(series, points)| SeriesPoints { points: each_time_once(&series, points), series })
+            .map(|(series, points)| SeriesPoints { points: dedup_points(&series, points), series })
     }
 }
 
-fn each_time_once(series: &Arc<Series>, mut points: Vec<Point>) -> Vec<Point> {
+fn dedup_points(series: &Arc<Series>, mut points: Vec<Point>) -> Vec<Point> {
     if !points.is_sorted_by_key(|point| point.time_unix_nano) {
         points.sort_by_key(|point| point.time_unix_nano);
     }

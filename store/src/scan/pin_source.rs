@@ -9,67 +9,67 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use oteld_env::DiskFile;
 
-use super::budget::Holding;
+use super::budget::MemoryReservation;
 use super::overlaps::Overlaps;
 use super::pin::Pin;
 use super::pin_rows::Gather;
-use super::series_choice::{SeriesChoice, in_page, placed_rows};
+use super::series_filter::{SeriesFilter, in_page, slot_ranges};
 use super::times::Times;
-use super::{Exemplars, RowParts, ScanBudget, ScanError, ScanScope};
+use super::{Exemplars, Projection, ScanBudget, ScanError, ScanScope};
 use crate::column::FormatError;
 use crate::memtable::MemParts;
 use crate::model::{Rows, Shard, Signal, Stream, Window};
-use crate::page::{Choice, Named, OpenPage, PointChoice, RowCondition, UNWANTED};
-use crate::segment::open::{OpenSegment, Reading};
+use crate::page::{OpenPage, PageDictionary, PointFilter, Predicate, RowFilter, UNSELECTED};
+use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::{Group, PageInfo, Segment, SegmentError};
 
 /// Number of segments to prefetch from the object store ahead of the scan.
-const EXPECTED: usize = 16;
+const PREFETCH_SEGMENTS: usize = 16;
 
 /// The unit of decoding in a scan: some parts of a memtable batch, or one segment page.
-pub(super) enum Piece<'a> {
+pub(super) enum ScanChunk<'a> {
     Parts(&'a MemParts),
-    Page(PageOf<'a>),
+    Page(PageRef<'a>),
 }
 
 /// Reference to a segment page. The segment's metadata is loaded only on first access and held until drop,
 /// because a scan may queue a year's worth of pages.
-pub(super) struct PageOf<'a> {
+pub(super) struct PageRef<'a> {
     segment: &'a OpenSegment,
     pub(super) index: usize,
     pub(super) time_unix_nano: RangeInclusive<u64>,
     rows: u64,
     bytes: u64,
-    reading: OnceCell<Reading<'a>>,
+    loaded: OnceCell<LoadedSegment<'a>>,
 }
 
-impl<'a> PageOf<'a> {
+impl<'a> PageRef<'a> {
     fn new(segment: &'a OpenSegment, index: usize, page: &PageInfo) -> Self {
         let (time_unix_nano, rows, bytes) = (page.time_unix_nano.clone(), page.rows, page.bytes);
-        PageOf { segment, index, time_unix_nano, rows, bytes, reading: OnceCell::new() }
+        PageRef { segment, index, time_unix_nano, rows, bytes, loaded: OnceCell::new() }
     }
 }
 
-impl Piece<'_> {
+impl ScanChunk<'_> {
     /// Returns the earliest and latest event time in the chunk.
     pub(super) fn times(&self) -> (u64, u64) {
         match self {
-            Piece::Parts(parts) => {
+            ScanChunk::Parts(parts) => {
                 let min = parts.headers().map(|part| part.min_time_unix_nano).min();
                 let max = parts.headers().map(|part| part.max_time_unix_nano).max();
                 (min.unwrap_or_default(), max.unwrap_or_default())
             }
-            Piece::Page(page) => (*page.time_unix_nano.start(), *page.time_unix_nano.end()),
+            ScanChunk::Page(page) => (*page.time_unix_nano.start(), *page.time_unix_nano.end()),
         }
     }
 
     /// Returns a function that converts a decoding error into a `ScanError` identifying this chunk's source.
-    pub(super) fn damaged(&self) -> impl Fn(FormatError) -> ScanError {
+    pub(super) fn corrupt(&self) -> impl Fn(FormatError) -> ScanError {
         let what = match self {
-            Piece::Parts(_) => "a memtable batch".to_owned(),
-            Piece::Page(page) => page.segment.path().display().to_string(),
+            ScanChunk::Parts(_) => "a memtable batch".to_owned(),
+            ScanChunk::Page(page) => page.segment.path().display().to_string(),
         };
-        move |error| ScanError::Damaged { what: what.clone(), reason: error.to_string() }
+        move |error| ScanError::Corrupt { what: what.clone(), reason: error.to_string() }
     }
 }
 
@@ -153,12 +153,12 @@ impl<'a> Sources<'a> {
 
     /// Returns the chunks to scan: all in-scope memtable parts, and the in-scope pages that `may_hold`
     /// accepts.
-    pub(super) fn pieces(&'a self, may_hold: MayHold<'_>) -> Result<Vec<Piece<'a>>, ScanError> {
-        Ok(self.parts.iter().map(Piece::Parts).chain(self.pages(may_hold)?).collect())
+    pub(super) fn chunks(&'a self, may_hold: MayHold<'_>) -> Result<Vec<ScanChunk<'a>>, ScanError> {
+        Ok(self.parts.iter().map(ScanChunk::Parts).chain(self.pages(may_hold)?).collect())
     }
 
     /// Returns the pages that may contain rows in scope and that `may_hold` accepts.
-    fn pages(&'a self, may_hold: MayHold<'_>) -> Result<Vec<Piece<'a>>, ScanError> {
+    fn pages(&'a self, may_hold: MayHold<'_>) -> Result<Vec<ScanChunk<'a>>, ScanError> {
         let mut pieces = Vec::new();
         for segment in &self.segments {
             self.budget.check()?;
@@ -166,7 +166,7 @@ impl<'a> Sources<'a> {
             for (index, page) in directory.pages_of(&self.scope.tenant, self.shards(segment)) {
                 let is_in_time = self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano);
                 if is_in_time && may_hold(segment, page)? {
-                    pieces.push(Piece::Page(PageOf::new(segment, index, page)));
+                    pieces.push(ScanChunk::Page(PageRef::new(segment, index, page)));
                 }
             }
         }
@@ -174,9 +174,9 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns a row filter that applies only the scan's time bounds.
-    pub(super) fn in_time<'c>(&self) -> Choice<'c> {
+    pub(super) fn in_time<'c>(&self) -> RowFilter<'c> {
         let (time_unix_nano, end_min_unix_nano) = self.times.bounds();
-        Choice { time_unix_nano, end_min_unix_nano, ..Choice::all() }
+        RowFilter { time_unix_nano, end_min_unix_nano, ..RowFilter::all() }
     }
 
     /// Fails if the query was cancelled.
@@ -199,24 +199,24 @@ impl<'a> Sources<'a> {
     }
 
     /// Opens a chunk and charges its rows and bytes to the scan budget.
-    pub(super) fn open<'p>(&self, piece: &'p Piece<'_>) -> Result<OpenPage<'p>, ScanError> {
+    pub(super) fn open<'p>(&self, piece: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
         match piece {
-            Piece::Parts(parts) => {
+            ScanChunk::Parts(parts) => {
                 self.rows_read.fetch_add(parts.row_count(), Ordering::Relaxed);
                 self.budget.spend(parts.row_count(), parts.byte_count())?;
             }
-            Piece::Page(page) => self.budget.spend(page.rows, page.bytes)?,
+            ScanChunk::Page(page) => self.budget.spend(page.rows, page.bytes)?,
         }
         self.open_again(piece)
     }
 
     /// Opens a chunk that has already been charged to the scan budget.
-    pub(super) fn open_again<'p>(&self, piece: &'p Piece<'_>) -> Result<OpenPage<'p>, ScanError> {
+    pub(super) fn open_again<'p>(&self, piece: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
         self.budget.check()?;
         match piece {
-            Piece::Parts(parts) => parts.batch.open(&parts.parts).map_err(piece.damaged()),
-            Piece::Page(page) => {
-                let segment = self.reading(page)?;
+            ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(piece.corrupt()),
+            ScanChunk::Page(page) => {
+                let segment = self.load_segment(page)?;
                 let (id, mut file) = (segment.open.meta.id, self.file.borrow_mut());
                 let file = match &mut *file {
                     Some((opened, file)) if *opened == id => file,
@@ -231,74 +231,77 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns the segment that contains `page`, loading its series or stream dictionary if needed.
-    pub(super) fn reading<'p, 's>(&self, page: &'p PageOf<'s>) -> Result<&'p Reading<'s>, ScanError> {
-        if let Some(known) = page.reading.get() {
+    pub(super) fn load_segment<'p, 's>(
+        &self,
+        page: &'p PageRef<'s>,
+    ) -> Result<&'p LoadedSegment<'s>, ScanError> {
+        if let Some(known) = page.loaded.get() {
             return Ok(known);
         }
         let id = page.segment.meta.id;
         let last = self.last.borrow().clone().filter(|(last, _)| *last == id);
         let reading = match last {
-            Some((_, segment)) => page.segment.reading(segment),
+            Some((_, segment)) => page.segment.loaded(segment),
             None => read(page.segment)?,
         };
         *self.last.borrow_mut() = Some((id, reading.segment().clone()));
-        Ok(page.reading.get_or_init(|| reading))
+        Ok(page.loaded.get_or_init(|| reading))
     }
 
     /// Materializes the rows of a chunk that match the filter. Legacy positional pages return all rows.
     pub(super) fn read(
         &self,
-        piece: &Piece<'_>,
-        choice: &mut Choice<'_>,
-        row_parts: &RowParts<'_>,
+        piece: &ScanChunk<'_>,
+        choice: &mut RowFilter<'_>,
+        row_parts: &Projection<'_>,
     ) -> Result<Rows, ScanError> {
         let page = self.open(piece)?;
-        page.choose(choice).and_then(|rows| page.read(&rows, row_parts)).map_err(piece.damaged())
+        page.select(choice).and_then(|rows| page.read(&rows, row_parts)).map_err(piece.corrupt())
     }
 
     /// Returns the ids of the traces with an in-scope span that may match the predicate.
-    pub(super) fn traces_with(&self, condition: &RowCondition<'_>) -> Result<BTreeSet<[u8; 16]>, ScanError> {
+    pub(super) fn traces_with(&self, condition: &Predicate<'_>) -> Result<BTreeSet<[u8; 16]>, ScanError> {
         let mut found = BTreeSet::new();
-        for piece in all_read(self.pieces(&mut |_, _| Ok(true))?) {
+        for piece in with_prefetch(self.chunks(&mut |_, _| Ok(true))?) {
             let page = self.open(&piece)?;
-            found.extend(page.traces_with(&mut self.in_time(), condition).map_err(piece.damaged())?);
+            found.extend(page.traces_with(&mut self.in_time(), condition).map_err(piece.corrupt())?);
         }
         Ok(found)
     }
 
     /// Visits the series or streams that have an in-scope row in the given chunks, as (dictionary, index).
-    fn each_name<'p>(
+    fn each_reference<'p>(
         &self,
-        pieces: impl IntoIterator<Item = Piece<'p>>,
-        visit: &mut dyn FnMut(Named<'_>, usize),
+        pieces: impl IntoIterator<Item = ScanChunk<'p>>,
+        visit: &mut dyn FnMut(PageDictionary<'_>, usize),
     ) -> Result<(), ScanError> {
         for piece in pieces {
             let page = self.open(&piece)?;
-            match page.names_chosen(&mut self.in_time()).map_err(piece.damaged())? {
-                Some(names) => names.into_iter().for_each(|name| visit(page.named, name)),
+            match page.selected_references(&mut self.in_time()).map_err(piece.corrupt())? {
+                Some(names) => names.into_iter().for_each(|name| visit(page.dictionary, name)),
                 None => {
-                    let rows = page.read(&page.rows, &RowParts::ALL).map_err(piece.damaged())?;
-                    self.each_name_of(&rows, visit);
+                    let rows = page.read(&page.rows, &Projection::ALL).map_err(piece.corrupt())?;
+                    self.each_reference_in_rows(&rows, visit);
                 }
             }
         }
         Ok(())
     }
 
-    fn each_name_of(&self, rows: &Rows, visit: &mut dyn FnMut(Named<'_>, usize)) {
+    fn each_reference_in_rows(&self, rows: &Rows, visit: &mut dyn FnMut(PageDictionary<'_>, usize)) {
         let times = &self.times;
         match rows {
             Rows::Metrics(rows) => {
                 let in_scope = rows.iter().filter(|row| times.has(row.point.time_unix_nano));
-                in_scope.for_each(|row| visit(Named::Series(std::slice::from_ref(&row.series)), 0));
+                in_scope.for_each(|row| visit(PageDictionary::Series(std::slice::from_ref(&row.series)), 0));
             }
             Rows::Logs(rows) => {
                 let in_scope = rows.iter().filter(|row| times.has(row.record.effective_time_unix_nano()));
-                in_scope.for_each(|row| visit(Named::Streams(std::slice::from_ref(&row.stream)), 0));
+                in_scope.for_each(|row| visit(PageDictionary::Streams(std::slice::from_ref(&row.stream)), 0));
             }
             Rows::Traces(rows) => {
                 let in_scope = rows.iter().filter(|row| times.has_span(&row.span));
-                in_scope.for_each(|row| visit(Named::Streams(std::slice::from_ref(&row.stream)), 0));
+                in_scope.for_each(|row| visit(PageDictionary::Streams(std::slice::from_ref(&row.stream)), 0));
             }
         }
     }
@@ -306,21 +309,21 @@ impl<'a> Sources<'a> {
     /// Adds the in-scope points of the selected series to `points`, reserving memory for them.
     pub(super) fn add_points(
         &self,
-        series: &mut SeriesChoice<'_>,
+        series: &mut SeriesFilter<'_>,
         exemplars: Exemplars,
         points: &mut impl Gather,
-        held: &mut Holding<'_>,
+        held: &mut MemoryReservation<'_>,
     ) -> Result<(), ScanError> {
         let (time_unix_nano, _) = self.times.bounds();
         let exemplars = exemplars == Exemplars::Read;
         let mut places = Vec::new();
         for parts in &self.parts {
-            let piece = Piece::Parts(parts);
-            if series.of_lists(parts.batch.series_lists().map_err(piece.damaged())?, &mut places) {
+            let piece = ScanChunk::Parts(parts);
+            if series.of_lists(parts.batch.series_lists().map_err(piece.corrupt())?, &mut places) {
                 let choice =
-                    PointChoice { places: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
-                points.add_page(&self.open(&piece)?, None, &choice).map_err(piece.damaged())?;
-                self.budget.hold_series(points.series_count())?;
+                    PointFilter { slots: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
+                points.add_page(&self.open(&piece)?, None, &choice).map_err(piece.corrupt())?;
+                self.budget.check_series_limit(points.series_count())?;
                 held.add(points.take_grown())?;
             }
         }
@@ -328,7 +331,7 @@ impl<'a> Sources<'a> {
         let mut prefetch = self.start_prefetch();
         while let Some(segment) = left.pop_front() {
             // The threads of one query need the same segments: each reads others meanwhile.
-            if put_off < left.len() && segment.is_being_read() {
+            if put_off < left.len() && segment.is_loading() {
                 left.push_back(segment);
                 put_off += 1;
                 continue;
@@ -339,8 +342,9 @@ impl<'a> Sources<'a> {
             let read = segment.read_points().map_err(in_segment(segment))?;
             let groups = || read.groups_of(&self.scope.tenant, self.shards(segment));
             let places = series.of_segment(&read, groups()).map_err(in_segment(segment))?;
-            let choice = PointChoice { places: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
-            for group in groups().filter(|group| places[group.names.clone()].iter().any(|at| *at != UNWANTED))
+            let choice = PointFilter { slots: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
+            for group in
+                groups().filter(|group| places[group.entries.clone()].iter().any(|at| *at != UNSELECTED))
             {
                 self.add_points_of(&read, group, &choice, points, held)?;
             }
@@ -350,28 +354,28 @@ impl<'a> Sources<'a> {
 
     fn add_points_of(
         &self,
-        segment: &Reading<'_>,
+        segment: &LoadedSegment<'_>,
         group: &Group,
-        choice: &PointChoice<'_>,
+        choice: &PointFilter<'_>,
         points: &mut impl Gather,
-        held: &mut Holding<'_>,
+        held: &mut MemoryReservation<'_>,
     ) -> Result<(), ScanError> {
-        let placed = placed_rows(segment, group, choice.places);
+        let placed = slot_ranges(segment, group, choice.slots);
         for index in group.pages.clone() {
             let page = &segment.pages()[index];
             let rows = page.first_row as usize..page.first_row.saturating_add(page.rows) as usize;
             let placed = placed.as_ref().map(|placed| in_page(placed, &rows));
             let has_series = match &placed {
                 Some(placed) => !placed.is_empty(),
-                None => group.names.clone().any(|name| {
-                    choice.places[name] != UNWANTED && page.ids.contains(&segment.all_series()[name].id.0)
+                None => group.entries.clone().any(|name| {
+                    choice.slots[name] != UNSELECTED && page.ids.contains(&segment.all_series()[name].id.0)
                 }),
             };
             if has_series && self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano) {
-                let of_page = PageOf::new(segment.open, index, page);
-                let piece = Piece::Page(PageOf { reading: segment.clone().into(), ..of_page });
-                points.add_page(&self.open(&piece)?, placed.as_ref(), choice).map_err(piece.damaged())?;
-                self.budget.hold_series(points.series_count())?;
+                let of_page = PageRef::new(segment.open, index, page);
+                let piece = ScanChunk::Page(PageRef { loaded: segment.clone().into(), ..of_page });
+                points.add_page(&self.open(&piece)?, placed.as_ref(), choice).map_err(piece.corrupt())?;
+                self.budget.check_series_limit(points.series_count())?;
                 held.add(points.take_grown())?;
             }
         }
@@ -380,7 +384,7 @@ impl<'a> Sources<'a> {
 
     /// Applies the series filter to each series with a point in scope. For segments and batches that are
     /// entirely in scope, reads only the dictionary.
-    pub(super) fn ask_series(&self, series: &mut SeriesChoice<'_>) -> Result<(), ScanError> {
+    pub(super) fn filter_series(&self, series: &mut SeriesFilter<'_>) -> Result<(), ScanError> {
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
             self.budget.spend(0, 0)?;
             let read = segment.read_points().map_err(in_segment(segment))?;
@@ -391,15 +395,15 @@ impl<'a> Sources<'a> {
             self.parts.iter().partition(|parts| self.has_whole_batch(parts));
         for parts in whole {
             self.budget.spend(0, 0)?;
-            for list in parts.batch.series_lists().map_err(Piece::Parts(parts).damaged())? {
+            for list in parts.batch.series_lists().map_err(ScanChunk::Parts(parts).corrupt())? {
                 series.of_list(list);
             }
         }
-        let partial = partial.into_iter().map(Piece::Parts);
+        let partial = partial.into_iter().map(ScanChunk::Parts);
         let pages = self.pages(&mut |segment, _| Ok(!self.has_whole(segment)))?;
-        self.each_name(partial.chain(pages), &mut |named, index| {
-            if let Named::Series(found) = named {
-                series.place(&found[index]);
+        self.each_reference(partial.chain(pages), &mut |named, index| {
+            if let PageDictionary::Series(found) = named {
+                series.slot(&found[index]);
             }
         })
     }
@@ -411,16 +415,16 @@ impl<'a> Sources<'a> {
             self.budget.spend(0, 0)?;
             read(segment)?.streams(&self.scope.tenant, self.shards(segment)).for_each(&mut *visit);
         }
-        let partial = self.pieces(&mut |segment, _| Ok(!self.has_whole(segment)))?;
-        self.each_name(partial, &mut |named, index| {
-            if let Named::Streams(streams) = named {
+        let partial = self.chunks(&mut |segment, _| Ok(!self.has_whole(segment)))?;
+        self.each_reference(partial, &mut |named, index| {
+            if let PageDictionary::Streams(streams) = named {
                 visit(&streams[index]);
             }
         })
     }
 
     /// Returns the ids of the streams in `segment` for which `take` returns true.
-    pub(super) fn wanted_streams(
+    pub(super) fn selected_streams(
         &self,
         segment: &OpenSegment,
         take: &mut dyn FnMut(&Stream) -> bool,
@@ -449,20 +453,20 @@ impl<'a> Sources<'a> {
 fn start_prefetch<'a>(
     segments: impl Iterator<Item = &'a OpenSegment>,
 ) -> impl Iterator<Item = &'a OpenSegment> {
-    let mut prefetch = segments.inspect(|segment| segment.expect());
-    prefetch.by_ref().take(EXPECTED).for_each(drop);
+    let mut prefetch = segments.inspect(|segment| segment.prefetch());
+    prefetch.by_ref().take(PREFETCH_SEGMENTS).for_each(drop);
     prefetch
 }
 
 /// Iterates over the chunks in order while prefetching the segments of upcoming chunks.
-pub(super) fn all_read(pieces: Vec<Piece<'_>>) -> impl Iterator<Item = Piece<'_>> {
-    let segment_of = |piece: &Piece<'_>| match piece {
-        Piece::Page(page) => Some(page.segment.meta.id),
-        Piece::Parts(_) => None,
+pub(super) fn with_prefetch(pieces: Vec<ScanChunk<'_>>) -> impl Iterator<Item = ScanChunk<'_>> {
+    let segment_of = |piece: &ScanChunk<'_>| match piece {
+        ScanChunk::Page(page) => Some(page.segment.meta.id),
+        ScanChunk::Parts(_) => None,
     };
     let mut segments: Vec<&OpenSegment> = Vec::new();
     for piece in &pieces {
-        if let Piece::Page(page) = piece
+        if let ScanChunk::Page(page) = piece
             && segments.last().is_none_or(|last| last.meta.id != page.segment.meta.id)
         {
             segments.push(page.segment);
@@ -481,7 +485,7 @@ pub(super) fn all_read(pieces: Vec<Piece<'_>>) -> impl Iterator<Item = Piece<'_>
 /// Page pruning callback: returns whether a page may contain matching rows.
 pub(super) type MayHold<'a> = &'a mut dyn FnMut(&OpenSegment, &PageInfo) -> Result<bool, ScanError>;
 
-fn read(segment: &OpenSegment) -> Result<Reading<'_>, ScanError> {
+fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
     segment.read().map_err(in_segment(segment))
 }
 
@@ -492,7 +496,7 @@ fn read(segment: &OpenSegment) -> Result<Reading<'_>, ScanError> {
 fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
     move |error: SegmentError| {
         let cause = match (&segment.meta.tiered, &error) {
-            (Some(tiered), _) if error.is_of_rows() => {
+            (Some(tiered), _) if error.is_row_data_loss() => {
                 format!("object {} is missing or corrupt", tiered.object.name)
             }
             (Some(_), SegmentError::Io { source, .. }) if !error.is_loss() => {
@@ -503,7 +507,7 @@ fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
             }
             _ => {
                 let what = segment.path().display().to_string();
-                return ScanError::Damaged { what, reason: error.to_string() };
+                return ScanError::Corrupt { what, reason: error.to_string() };
             }
         };
         let info = &segment.meta.info;
@@ -513,7 +517,7 @@ fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
         // A scan stops at its first error, so the state of the remaining segments is unknown.
         let what =
             format!("tiered {} from {from} to {to} (and possibly other tiered data)", info.signal.name());
-        ScanError::Damaged { what, reason: cause }
+        ScanError::Corrupt { what, reason: cause }
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::times::Times;
 use super::{
-    Exemplars, LogChoice, Order, RowCondition, RowParts, Scan, ScanBudget, ScanError, ScanScope,
-    SelectSeries, SeriesPoints,
+    Exemplars, LogFilter, Order, Predicate, Projection, Scan, ScanBudget, ScanError, ScanScope, SelectSeries,
+    SeriesPoints,
 };
 use crate::model::{
     AnyValue, LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
@@ -76,7 +76,7 @@ impl Scan for RowSet {
             self.points(scope).map(|row| (row.series.id, &row.series)).collect();
         Ok(all
             .into_values()
-            .filter(|series| select.takes_metric(&series.metric) && select.takes(series))
+            .filter(|series| select.matches_metric(&series.metric) && select.matches(series))
             .cloned()
             .collect())
     }
@@ -93,13 +93,13 @@ impl Scan for RowSet {
         for row in self.points(scope) {
             let entry = all.entry(row.series.id).or_insert_with(|| (row.series.clone(), BTreeMap::new()));
             let mut point = row.point.clone();
-            if exemplars == Exemplars::LeftOut {
+            if exemplars == Exemplars::Skip {
                 point.exemplars.clear();
             }
             entry.1.insert(point.time_unix_nano, point);
         }
         for (series, points) in all.into_values() {
-            if select.takes_metric(&series.metric) && select.takes(&series) {
+            if select.matches_metric(&series.metric) && select.matches(&series) {
                 let points = points.into_values().collect();
                 if visit(SeriesPoints { series, points }).is_break() {
                     break;
@@ -128,7 +128,7 @@ impl Scan for RowSet {
         scope: &ScanScope,
         _: &ScanBudget,
         order: Order,
-        choice: &mut LogChoice<'_>,
+        choice: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let mut taken: BTreeMap<_, bool> = BTreeMap::new();
@@ -136,7 +136,7 @@ impl Scan for RowSet {
         for row in self.records(scope) {
             let is_line_wanted = match (choice.line, &row.record.body) {
                 (Some(line), AnyValue::String(text)) => {
-                    (line.takes)(text)
+                    (line.matches)(text)
                         && line.needle.is_none_or(|needle| needle.find(text.as_bytes()).is_some())
                 }
                 _ => true,
@@ -168,7 +168,7 @@ impl Scan for RowSet {
         trace_ids: &BTreeSet<[u8; 16]>,
     ) -> Result<Vec<Vec<SpanRow>>, ScanError> {
         let of = |id: &[u8; 16]| self.spans(scope).filter(|row| row.span.trace_id == *id).cloned().collect();
-        let traces = trace_ids.iter().map(|id| sorted_once(of(id)));
+        let traces = trace_ids.iter().map(|id| dedup_and_sort(of(id)));
         Ok(traces.filter(|spans| !spans.is_empty()).collect())
     }
 
@@ -176,10 +176,10 @@ impl Scan for RowSet {
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
-        _: &RowCondition<'_>,
+        _: &Predicate<'_>,
     ) -> Result<Vec<[u8; 16]>, ScanError> {
         let mut ids = Vec::new();
-        self.traces(scope, budget, Order::NewestFirst, None, &RowParts::ALL, &mut |spans| {
+        self.traces(scope, budget, Order::NewestFirst, None, &Projection::ALL, &mut |spans| {
             ids.push(spans[0].span.trace_id);
             ControlFlow::Continue(())
         })?;
@@ -192,14 +192,14 @@ impl Scan for RowSet {
         _: &ScanBudget,
         order: Order,
         only: Option<&BTreeSet<[u8; 16]>>,
-        _: &RowParts<'_>,
+        _: &Projection<'_>,
         visit: &mut dyn FnMut(&[SpanRow]) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let mut traces: BTreeMap<[u8; 16], Vec<SpanRow>> = BTreeMap::new();
         for row in self.spans(scope).filter(|row| only.is_none_or(|ids| ids.contains(&row.span.trace_id))) {
             traces.entry(row.span.trace_id).or_default().push(row.clone());
         }
-        let mut traces: Vec<_> = traces.into_values().map(sorted_once).collect();
+        let mut traces: Vec<_> = traces.into_values().map(dedup_and_sort).collect();
         traces.sort_by_key(|spans| spans.last().map(|row| row.span.start_time_unix_nano));
         if order == Order::NewestFirst {
             traces.reverse();
@@ -214,7 +214,7 @@ impl Scan for RowSet {
 }
 
 /// Deduplicates spans and sorts them by (start, span id, kind).
-fn sorted_once(mut spans: Vec<SpanRow>) -> Vec<SpanRow> {
+fn dedup_and_sort(mut spans: Vec<SpanRow>) -> Vec<SpanRow> {
     let mut seen = BTreeSet::new();
     spans.retain(|row| seen.insert((row.span.span_id, row.span.kind)));
     spans.sort_by_key(|row| (row.span.start_time_unix_nano, row.span.span_id, row.span.kind));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::file::SegmentFile;
-use super::{Segment, shared};
+use super::{Segment, interner};
 use crate::model::Window;
 
 /// Size-bounded cache of the segment metadata of one store.
@@ -16,31 +16,31 @@ use crate::model::Window;
 pub(crate) struct SegmentCache {
     bytes_max: usize,
     next_key: AtomicU64,
-    held: Mutex<Held>,
+    state: Mutex<CacheState>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct CacheState {
     /// Cache entries, by the key from [`SegmentCache::new_key`].
     segments: BTreeMap<u64, Entry>,
     /// Total size of all entries in bytes, excluding interned series and streams.
     bytes: usize,
     /// Number of insertions so far; the logical clock for eviction.
-    reads: u64,
+    insertions: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Entry {
-    kept: Kept,
+    metadata: CachedMetadata,
     bytes: usize,
     window: Window,
     /// Value of the cache's insertion counter when this entry was last accessed.
-    asked_at: u64,
+    accessed_at: u64,
 }
 
 /// Cached metadata of one segment: the page directory, and the series or stream dictionary if loaded.
 #[derive(Clone, Debug)]
-enum Kept {
+enum CachedMetadata {
     File(Arc<SegmentFile>),
     /// The page directory plus the fully or partially loaded series or stream dictionary.
     Segment(Arc<Segment>),
@@ -48,7 +48,7 @@ enum Kept {
 
 impl SegmentCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        SegmentCache { bytes_max, next_key: AtomicU64::new(0), held: Mutex::default() }
+        SegmentCache { bytes_max, next_key: AtomicU64::new(0), state: Mutex::default() }
     }
 
     /// Allocates a unique, increasing cache key for a newly opened segment.
@@ -58,36 +58,36 @@ impl SegmentCache {
 
     /// Returns the cached page directory of a segment, if present.
     pub(super) fn file(&self, key: u64) -> Option<Arc<SegmentFile>> {
-        self.held.lock().ask(key).map(|kept| match kept {
-            Kept::File(file) => file,
-            Kept::Segment(segment) => segment.without_names().clone(),
+        self.state.lock().get(key).map(|kept| match kept {
+            CachedMetadata::File(file) => file,
+            CachedMetadata::Segment(segment) => segment.segment_file().clone(),
         })
     }
 
     /// Returns the cached segment if its series or stream dictionary is at least partially loaded.
     pub(super) fn segment(&self, key: u64) -> Option<Arc<Segment>> {
-        match self.held.lock().ask(key)? {
-            Kept::File(_) => None,
-            Kept::Segment(segment) => Some(segment),
+        match self.state.lock().get(key)? {
+            CachedMetadata::File(_) => None,
+            CachedMetadata::Segment(segment) => Some(segment),
         }
     }
 
-    pub(super) fn keep_file(&self, key: u64, file: &Arc<SegmentFile>) {
+    pub(super) fn insert_file(&self, key: u64, file: &Arc<SegmentFile>) {
         if self.file(key).is_some() {
             return;
         }
-        self.keep(key, file.info().window, file.memory_bytes(), Kept::File(file.clone()));
+        self.insert(key, file.info().window, file.memory_bytes(), CachedMetadata::File(file.clone()));
     }
 
-    pub(super) fn keep_segment(&self, key: u64, segment: &Arc<Segment>) {
-        let bytes = segment.without_names().memory_bytes() + segment.memory_bytes();
-        self.keep(key, segment.info().window, bytes, Kept::Segment(segment.clone()));
+    pub(super) fn insert_segment(&self, key: u64, segment: &Arc<Segment>) {
+        let bytes = segment.segment_file().memory_bytes() + segment.memory_bytes();
+        self.insert(key, segment.info().window, bytes, CachedMetadata::Segment(segment.clone()));
     }
 
-    fn keep(&self, key: u64, window: Window, bytes: usize, kept: Kept) {
-        let mut held = self.held.lock();
-        held.reads += 1;
-        let entry = Entry { kept, bytes, window, asked_at: held.reads };
+    fn insert(&self, key: u64, window: Window, bytes: usize, kept: CachedMetadata) {
+        let mut held = self.state.lock();
+        held.insertions += 1;
+        let entry = Entry { metadata: kept, bytes, window, accessed_at: held.insertions };
         held.bytes += bytes;
         let replaced = held.segments.insert(key, entry);
         held.bytes -= replaced.as_ref().map_or(0, |replaced| replaced.bytes);
@@ -98,40 +98,40 @@ impl SegmentCache {
 
     /// Evicts entries until the cache is within its capacity.
     pub(super) fn trim(&self) {
-        while let Some(evicted) = self.next_to_give_up() {
+        while let Some(evicted) = self.evict_next() {
             // Free the entry outside the lock, and before checking the cache size again.
             drop(evicted);
         }
     }
 
-    fn next_to_give_up(&self) -> Option<Entry> {
-        let mut held = self.held.lock();
-        let is_over_capacity = || held.bytes + shared::memory_bytes() > self.bytes_max;
+    fn evict_next(&self) -> Option<Entry> {
+        let mut held = self.state.lock();
+        let is_over_capacity = || held.bytes + interner::memory_bytes() > self.bytes_max;
         // Part of the usage may be interned series that only finished queries referenced.
-        if !is_over_capacity() || shared::sweep_if_due() && !is_over_capacity() {
+        if !is_over_capacity() || interner::sweep_if_due() && !is_over_capacity() {
             return None;
         }
-        let key = held.least_wanted()?;
+        let key = held.eviction_candidate()?;
         held.remove(key)
     }
 
     /// Removes the cache entry of a segment that has been closed.
-    pub(super) fn forget(&self, key: u64) {
-        let removed = self.held.lock().remove(key);
+    pub(super) fn invalidate(&self, key: u64) {
+        let removed = self.state.lock().remove(key);
         drop(removed);
     }
 
     /// Returns the estimated cache size in bytes, including the process-wide interned series and streams.
     pub(crate) fn bytes(&self) -> usize {
-        self.held.lock().bytes + shared::memory_bytes()
+        self.state.lock().bytes + interner::memory_bytes()
     }
 }
 
-impl Held {
-    fn ask(&mut self, key: u64) -> Option<Kept> {
+impl CacheState {
+    fn get(&mut self, key: u64) -> Option<CachedMetadata> {
         let entry = self.segments.get_mut(&key)?;
-        entry.asked_at = self.reads;
-        Some(entry.kept.clone())
+        entry.accessed_at = self.insertions;
+        Some(entry.metadata.clone())
     }
 
     fn remove(&mut self, key: u64) -> Option<Entry> {
@@ -143,8 +143,8 @@ impl Held {
     /// Picks the entry to evict. Entries not accessed during the last N insertions, with N the entry count,
     /// go first; ties go to the oldest window. A query over months therefore does not evict the recent data
     /// that dashboards use.
-    fn least_wanted(&self) -> Option<u64> {
-        let is_recent = |entry: &Entry| entry.asked_at + self.segments.len() as u64 >= self.reads;
+    fn eviction_candidate(&self) -> Option<u64> {
+        let is_recent = |entry: &Entry| entry.accessed_at + self.segments.len() as u64 >= self.insertions;
         let (key, _) =
             self.segments.iter().min_by_key(|(key, entry)| (is_recent(entry), entry.window, **key))?;
         Some(*key)
@@ -157,24 +157,28 @@ mod tests {
 
     #[test]
     fn idle_entries_are_evicted_first_then_the_oldest_window() {
-        let mut held = Held::default();
-        let read = |held: &mut Held, id: u64, file: &Arc<SegmentFile>| {
-            held.reads += 1;
-            let entry =
-                Entry { kept: Kept::File(file.clone()), bytes: 1, window: Window(id), asked_at: held.reads };
+        let mut held = CacheState::default();
+        let read = |held: &mut CacheState, id: u64, file: &Arc<SegmentFile>| {
+            held.insertions += 1;
+            let entry = Entry {
+                metadata: CachedMetadata::File(file.clone()),
+                bytes: 1,
+                window: Window(id),
+                accessed_at: held.insertions,
+            };
             held.segments.insert(id, entry);
         };
         let file = super::super::tests::any_file();
         for id in [5, 6, 7] {
             read(&mut held, id, &file);
         }
-        assert_eq!(held.least_wanted(), Some(5));
+        assert_eq!(held.eviction_candidate(), Some(5));
         read(&mut held, 1, &file);
-        assert_eq!(held.least_wanted(), Some(1), "old windows do not evict recent ones");
+        assert_eq!(held.eviction_candidate(), Some(1), "old windows do not evict recent ones");
         for _ in 0..5 {
-            held.reads += 1;
-            [1, 6, 7].iter().for_each(|id| drop(held.ask(*id)));
+            held.insertions += 1;
+            [1, 6, 7].iter().for_each(|id| drop(held.get(*id)));
         }
-        assert_eq!(held.least_wanted(), Some(5), "not accessed recently");
+        assert_eq!(held.eviction_candidate(), Some(5), "not accessed recently");
     }
 }

@@ -10,7 +10,7 @@ use oteld_env::DiskFile;
 use super::directory::Section;
 use super::open::OpenSegment;
 use super::{PageColumn, PageInfo, SegmentError};
-use crate::column::{ColumnSource, FormatError, packed, table};
+use crate::column::{ColumnSource, FormatError, compression, table};
 
 /// The columns of one segment page. Each is read and its checksum verified on first access.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct FileColumns<'a> {
 struct FileColumn {
     offset: u64,
     section: Section,
-    unpacked_bytes: u64,
+    uncompressed_bytes: u64,
     bytes: OnceCell<Vec<u8>>,
 }
 
@@ -37,7 +37,12 @@ impl<'a> FileColumns<'a> {
             let offset = end;
             end += column.bytes;
             let section = Section { len: column.bytes, checksum: column.checksum };
-            FileColumn { offset, section, unpacked_bytes: column.unpacked_bytes, bytes: OnceCell::new() }
+            FileColumn {
+                offset,
+                section,
+                uncompressed_bytes: column.uncompressed_bytes,
+                bytes: OnceCell::new(),
+            }
         };
         FileColumns {
             segment,
@@ -59,28 +64,28 @@ impl ColumnSource for FileColumns<'_> {
             return Ok(bytes);
         }
         let read = self.segment.read_section(&*self.file, column.offset, column.section, "column");
-        let mut bytes = read.map_err(|error: SegmentError| FormatError::Unread(error.to_string()))?;
-        if column.unpacked_bytes > 0 {
-            bytes = packed::unpack(&bytes, column.unpacked_bytes)?;
+        let mut bytes = read.map_err(|error: SegmentError| FormatError::ReadFailed(error.to_string()))?;
+        if column.uncompressed_bytes > 0 {
+            bytes = compression::decompress_column(&bytes, column.uncompressed_bytes)?;
         }
         Ok(column.bytes.get_or_init(|| bytes))
     }
 }
 
 /// Decompresses all columns of a fully read page and returns the reassembled page.
-pub(super) fn unpacked(page: Vec<u8>, info: &PageInfo) -> Result<Vec<u8>, FormatError> {
-    if info.columns.iter().all(|column| column.unpacked_bytes == 0) {
+pub(super) fn decompress_page(page: Vec<u8>, info: &PageInfo) -> Result<Vec<u8>, FormatError> {
+    if info.columns.iter().all(|column| column.uncompressed_bytes == 0) {
         return Ok(page);
     }
     let column = |((id, place), info): ((u32, Range<usize>), &PageColumn)| {
         let stored = page.get(place).ok_or(FormatError::Truncated { what: "page" })?;
-        let bytes: Cow<'_, [u8]> = match info.unpacked_bytes {
+        let bytes: Cow<'_, [u8]> = match info.uncompressed_bytes {
             0 => stored.into(),
-            len => packed::unpack(stored, len)?.into(),
+            len => compression::decompress_column(stored, len)?.into(),
         };
         Ok((id, bytes))
     };
-    let columns = table::places(&page)?.into_iter().zip(&info.columns).map(column);
+    let columns = table::column_ranges(&page)?.into_iter().zip(&info.columns).map(column);
     let mut out = Vec::new();
     table::write_encoded(&mut out, &columns.collect::<Result<Vec<_>, _>>()?);
     Ok(out)

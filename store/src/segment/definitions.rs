@@ -8,48 +8,48 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::metric_index::MetricIndex;
-use super::{Group, shared};
+use super::{Group, interner};
 use crate::column::{
     Effort, FormatError, Reader, Selection, Table, TableFormat, integers, put_varint, table,
 };
 use crate::entities::{self, Entities, Owner, collect};
 use crate::model::{Metric, Series, SeriesId, Signal, Stream};
-use crate::page::Named;
+use crate::page::PageDictionary;
 
 /// The series or streams that a segment's rows reference by index, ordered by (shard, tenant).
 #[derive(Debug)]
-pub(super) enum Names {
+pub(super) enum SegmentDictionary {
     Series(Vec<Arc<Series>>),
     /// Series that are loaded on demand, per metric.
-    SomeSeries(MetricIndex),
+    LazySeries(MetricIndex),
     Streams(Vec<Arc<Stream>>),
 }
 
-impl Drop for Names {
+impl Drop for SegmentDictionary {
     fn drop(&mut self) {
         match self {
-            Names::Series(series) => shared::release_series(series),
-            Names::SomeSeries(_) => {}
-            Names::Streams(streams) => shared::release_streams(streams),
+            SegmentDictionary::Series(series) => interner::release_series(series),
+            SegmentDictionary::LazySeries(_) => {}
+            SegmentDictionary::Streams(streams) => interner::release_streams(streams),
         }
     }
 }
 
-impl Names {
+impl SegmentDictionary {
     /// Returns the dictionary's memory usage in bytes, excluding the interned series or streams.
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
-            Names::SomeSeries(index) => index.memory_bytes(),
-            Names::Series(_) | Names::Streams(_) => 0,
+            SegmentDictionary::LazySeries(index) => index.memory_bytes(),
+            SegmentDictionary::Series(_) | SegmentDictionary::Streams(_) => 0,
         }
     }
 
-    pub(super) fn named(&self) -> Named<'_> {
+    pub(super) fn as_page_dictionary(&self) -> PageDictionary<'_> {
         match self {
-            Names::Series(series) => Named::Series(series),
+            SegmentDictionary::Series(series) => PageDictionary::Series(series),
             // Scans select these rows by series index and do not need the dictionary.
-            Names::SomeSeries(_) => Named::Series(&[]),
-            Names::Streams(streams) => Named::Streams(streams),
+            SegmentDictionary::LazySeries(_) => PageDictionary::Series(&[]),
+            SegmentDictionary::Streams(streams) => PageDictionary::Streams(streams),
         }
     }
 
@@ -57,16 +57,16 @@ impl Names {
     /// interleaved rows.
     pub(super) fn has_unique_ids(&self, groups: &[Group]) -> bool {
         match self {
-            Names::Series(series) => has_unique_ids(series, groups, |series| series.id),
-            Names::SomeSeries(_) => true,
-            Names::Streams(streams) => has_unique_ids(streams, groups, |stream| stream.id),
+            SegmentDictionary::Series(series) => has_unique_ids(series, groups, |series| series.id),
+            SegmentDictionary::LazySeries(_) => true,
+            SegmentDictionary::Streams(streams) => has_unique_ids(streams, groups, |stream| stream.id),
         }
     }
 }
 
 /// Returns whether series or stream ids are unique within each group. Assumes that duplicates are adjacent.
 fn has_unique_ids<T, I: PartialEq>(items: &[T], groups: &[Group], id: impl Fn(&T) -> I) -> bool {
-    let of_group = |group: &Group| items.get(group.names.clone()).unwrap_or_default();
+    let of_group = |group: &Group| items.get(group.entries.clone()).unwrap_or_default();
     groups.iter().all(|group| of_group(group).windows(2).all(|pair| id(&pair[0]) != id(&pair[1])))
 }
 
@@ -140,14 +140,14 @@ pub(super) fn decode(
     format: TableFormat,
     signal: Signal,
     names: usize,
-) -> Result<Names, FormatError> {
+) -> Result<SegmentDictionary, FormatError> {
     let mut reader = Reader::new(bytes, "definitions");
     let names = reader.check_count(names as u64)?;
     if signal == Signal::Metrics {
         let mut series = decode_series(&mut reader, format, &Selection::all(names))?;
         reader.finish()?;
-        shared::share_series(&mut series);
-        return Ok(Names::Series(series));
+        interner::intern_series(&mut series);
+        return Ok(SegmentDictionary::Series(series));
     }
     let (resources, scopes, metrics) = (reader.count()?, reader.count()?, reader.count()?);
     let resources = entities::decode_resources(&mut reader, format, resources)?;
@@ -155,8 +155,8 @@ pub(super) fn decode(
     entities::decode_metrics(&mut reader, format, metrics)?;
     let mut streams = entities::decode_streams(&mut reader, format, names, &resources, &scopes)?;
     reader.finish()?;
-    shared::share_streams(&mut streams);
-    Ok(Names::Streams(streams))
+    interner::intern_streams(&mut streams);
+    Ok(SegmentDictionary::Streams(streams))
 }
 
 /// Decodes the selected series. The positional table format supports only selecting all of them.
@@ -176,7 +176,7 @@ pub(super) fn decode_series(
     let metrics = entities::decode_metrics(reader, format, metrics)?;
     let mut table = Table::open(reader, format)?;
     let mut owner = |column, limit| {
-        table.read_needed(column, selection, |reader, selection| {
+        table.read_required(column, selection, |reader, selection| {
             integers::decode_indices(reader, selection, limit)
         })
     };
@@ -190,7 +190,7 @@ pub(super) fn decode_series(
             let places: HashMap<usize, usize> = needed.iter().copied().zip(0..).collect();
             of_resource.iter_mut().for_each(|of| *of = places[of]);
             let needed = Selection::of(resource_count, needed.into_iter().map(|of| of..of + 1));
-            entities::decode_some_resources(&mut at_resources, format, &needed)?
+            entities::decode_selected_resources(&mut at_resources, format, &needed)?
         }
     };
     let mut of_resource = of_resource.into_iter();
@@ -229,7 +229,7 @@ pub(super) fn decode_owners(
     }
     let metrics = entities::decode_metrics(&mut reader, format, metrics)?;
     let mut table = Table::open(&mut reader, format)?;
-    let of_metric = table.read_needed(owner::METRIC, &Selection::all(names), |reader, all| {
+    let of_metric = table.read_required(owner::METRIC, &Selection::all(names), |reader, all| {
         integers::decode_indices(reader, all, metrics.len())
     })?;
     let ids = entities::decode_series_ids(&mut reader, format, names)?;

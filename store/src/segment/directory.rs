@@ -16,12 +16,12 @@ use crate::model::{Shard, Signal, Tenant, Window};
 const MAGIC: [u8; 4] = *b"OTLS";
 /// Maps the version byte of a segment file to its table format.
 const VERSIONS: [(u8, TableFormat); 6] = [
-    (1, TableFormat::ByPlace),
+    (1, TableFormat::Positional),
     (2, TableFormat::ById),
     (2, TableFormat::NamedByBlake3),
     (3, TableFormat::Templates),
     (4, TableFormat::ByMetric),
-    (5, TableFormat::Packed),
+    (5, TableFormat::Compressed),
 ];
 pub(super) const HEADER_LEN: u64 = 8;
 pub(super) const FOOTER_LEN: u64 = 40;
@@ -44,9 +44,9 @@ mod group {
     pub(super) const SHARD: Column = Column::first(1);
     pub(super) const TENANT: Column = Column::first(2);
     pub(super) const PAGES: Column = Column::first(3);
-    pub(super) const NAMES: Column = Column::first(4);
+    pub(super) const ENTRIES: Column = Column::first(4);
     /// Row count of each series or stream. Needs no new format version: without it, readers scan the rows.
-    pub(super) const NAME_ROWS: Column = Column::added(5, TableFormat::ById);
+    pub(super) const ENTRY_ROWS: Column = Column::added(5, TableFormat::ById);
 }
 
 /// Column ids of the directory's page table: lengths, checksums and zone maps.
@@ -74,7 +74,7 @@ mod page {
     pub(super) const KEYS: Column = Column::added(13, TableFormat::ById);
     pub(super) const KEY: Column = Column::added(14, TableFormat::ById);
     /// Uncompressed length of each page column; 0 if the column is not compressed.
-    pub(super) const COLUMN_UNPACKED: Column = Column::added(15, TableFormat::Packed);
+    pub(super) const COLUMN_UNCOMPRESSED: Column = Column::added(15, TableFormat::Compressed);
 }
 
 /// Maximum span duration (one hour) assumed for pages that do not record their latest span end. Longer spans
@@ -103,13 +103,13 @@ pub(super) struct Directory {
     pub(super) definitions: Section,
     /// `Some` if the segment is compressed: the uncompressed length of the definitions section, or 0 if that
     /// section is stored uncompressed.
-    pub(super) packed: Option<u64>,
+    pub(super) compressed: Option<u64>,
     pub(super) ids: Section,
     pub(super) id_count: u64,
     pub(super) groups: Vec<Group>,
     pub(super) pages: Vec<PageInfo>,
     /// Row count of each series or stream; empty if the file does not record it.
-    pub(super) name_rows: Vec<u32>,
+    pub(super) entry_rows: Vec<u32>,
 }
 
 impl Directory {
@@ -119,8 +119,8 @@ impl Directory {
     }
 
     /// Number of series or streams in all groups.
-    pub(super) fn name_count(&self) -> usize {
-        self.groups.last().map_or(0, |group| group.names.end)
+    pub(super) fn dictionary_len(&self) -> usize {
+        self.groups.last().map_or(0, |group| group.entries.end)
     }
 
     pub(super) fn encode(&self, format: TableFormat) -> Vec<u8> {
@@ -130,13 +130,13 @@ impl Directory {
             out.extend(section.len.to_le_bytes());
             out.extend(section.checksum.to_le_bytes());
         }
-        if format >= TableFormat::Packed {
-            put_varint(&mut out, self.packed.map_or(0, |bytes| bytes + 1));
+        if format >= TableFormat::Compressed {
+            put_varint(&mut out, self.compressed.map_or(0, |bytes| bytes + 1));
         }
         put_varint(&mut out, self.id_count);
         put_varint(&mut out, self.groups.len() as u64);
         table::write(&mut out, Effort::Small, format, |table| {
-            encode_groups(table, &self.groups, &self.name_rows);
+            encode_groups(table, &self.groups, &self.entry_rows);
         });
         put_varint(&mut out, self.pages.len() as u64);
         table::write(&mut out, Effort::Small, format, |table| encode_pages(table, self.signal, &self.pages));
@@ -149,7 +149,7 @@ impl Directory {
         let window = Window(reader.u64()?);
         let definitions = Section { len: reader.u64()?, checksum: reader.u64()? };
         let ids = Section { len: reader.u64()?, checksum: reader.u64()? };
-        let packed = if format >= TableFormat::Packed { reader.varint()?.checked_sub(1) } else { None };
+        let packed = if format >= TableFormat::Compressed { reader.varint()?.checked_sub(1) } else { None };
         let id_count = reader.varint()?;
         let (mut groups, name_rows) = decode_groups(&mut reader, format)?;
         let mut pages = decode_pages(&mut reader, signal, format)?;
@@ -163,7 +163,7 @@ impl Directory {
             }
         }
         let fits = |group: &Group| {
-            let rows = name_rows.get(group.names.clone()).unwrap_or_default();
+            let rows = name_rows.get(group.entries.clone()).unwrap_or_default();
             rows.iter().map(|rows| u64::from(*rows)).sum::<u64>() == group.rows
         };
         if !name_rows.is_empty() && !groups.iter().all(fits) {
@@ -172,7 +172,17 @@ impl Directory {
         if groups.last().map_or(0, |group| group.pages.end) != pages.len() {
             return Err(FormatError::Invalid { what: "page range" });
         }
-        Ok(Directory { signal, window, definitions, packed, ids, id_count, groups, pages, name_rows })
+        Ok(Directory {
+            signal,
+            window,
+            definitions,
+            compressed: packed,
+            ids,
+            id_count,
+            groups,
+            pages,
+            entry_rows: name_rows,
+        })
     }
 }
 
@@ -187,10 +197,10 @@ fn encode_groups(table: &mut TableWriter<'_>, groups: &[Group], name_rows: &[u32
     table.column(group::PAGES, |out, effort| {
         integers::encode(out, effort, groups.iter().map(|group| group.pages.len() as i64));
     });
-    table.column(group::NAMES, |out, effort| {
-        integers::encode(out, effort, groups.iter().map(|group| group.names.len() as i64));
+    table.column(group::ENTRIES, |out, effort| {
+        integers::encode(out, effort, groups.iter().map(|group| group.entries.len() as i64));
     });
-    table.column(group::NAME_ROWS, |out, effort| {
+    table.column(group::ENTRY_ROWS, |out, effort| {
         integers::encode(out, effort, name_rows.iter().map(|rows| i64::from(*rows)));
     });
 }
@@ -203,10 +213,10 @@ fn decode_groups(
     let count = reader.count()?;
     let all = Selection::all(count);
     let mut table = Table::open(reader, format)?;
-    let mut shards = table.read_needed(group::SHARD, &all, integers::decode_as)?.into_iter();
-    let mut tenants = table.read_needed(group::TENANT, &all, bytes::decode_strings)?.into_iter();
-    let mut pages = table.read_needed(group::PAGES, &all, integers::decode_as::<u32>)?.into_iter();
-    let mut names = table.read_needed(group::NAMES, &all, integers::decode_as::<u32>)?.into_iter();
+    let mut shards = table.read_required(group::SHARD, &all, integers::decode_as)?.into_iter();
+    let mut tenants = table.read_required(group::TENANT, &all, bytes::decode_strings)?.into_iter();
+    let mut pages = table.read_required(group::PAGES, &all, integers::decode_as::<u32>)?.into_iter();
+    let mut names = table.read_required(group::ENTRIES, &all, integers::decode_as::<u32>)?.into_iter();
     let (mut page, mut name) = (0, 0);
     let groups = collect(table.invalid(), count, || {
         Some(Group {
@@ -214,11 +224,11 @@ fn decode_groups(
             tenant: Tenant(tenants.next()?),
             rows: 0,
             pages: next(&mut page, pages.next()? as usize)?,
-            names: next(&mut name, names.next()? as usize)?,
+            entries: next(&mut name, names.next()? as usize)?,
         })
     })?;
-    let name_rows = match table.has(group::NAME_ROWS) {
-        true => table.read(group::NAME_ROWS, &Selection::all(name), integers::decode_as)?,
+    let name_rows = match table.has(group::ENTRY_ROWS) {
+        true => table.read(group::ENTRY_ROWS, &Selection::all(name), integers::decode_as)?,
         false => Vec::new(),
     };
     Ok((groups, name_rows))
@@ -263,7 +273,7 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
     columns(page::COLUMN_ID, |column| u64::from(column.id));
     columns(page::COLUMN_BYTES, |column| column.bytes);
     columns(page::COLUMN_CHECKSUM, |column| column.checksum);
-    columns(page::COLUMN_UNPACKED, |column| column.unpacked_bytes);
+    columns(page::COLUMN_UNCOMPRESSED, |column| column.uncompressed_bytes);
     if signal != Signal::Metrics {
         table.column(page::KEYS, |out, effort| {
             let count = |page: &PageInfo| page.keys.as_ref().map_or(0, |keys| keys.len() as i64 + 1);
@@ -285,13 +295,13 @@ fn decode_pages(
     let count = reader.count()?;
     let all = Selection::all(count);
     let mut table = Table::open(reader, format)?;
-    let mut rows = table.read_needed(page::ROWS, &all, integers::decode_u64)?.into_iter();
-    let mut lengths = table.read_needed(page::BYTES, &all, integers::decode_u64)?.into_iter();
-    let mut checksums = table.read_needed(page::CHECKSUM, &all, integers::decode_u64)?.into_iter();
-    let mut first_ids = table.read_needed(page::FIRST_ID, &all, bytes::decode_arrays)?.into_iter();
-    let mut last_ids = table.read_needed(page::LAST_ID, &all, bytes::decode_arrays)?.into_iter();
-    let mut first_times = table.read_needed(page::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
-    let mut last_times = table.read_needed(page::LAST_TIME, &all, integers::decode_u64)?.into_iter();
+    let mut rows = table.read_required(page::ROWS, &all, integers::decode_u64)?.into_iter();
+    let mut lengths = table.read_required(page::BYTES, &all, integers::decode_u64)?.into_iter();
+    let mut checksums = table.read_required(page::CHECKSUM, &all, integers::decode_u64)?.into_iter();
+    let mut first_ids = table.read_required(page::FIRST_ID, &all, bytes::decode_arrays)?.into_iter();
+    let mut last_ids = table.read_required(page::LAST_ID, &all, bytes::decode_arrays)?.into_iter();
+    let mut first_times = table.read_required(page::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
+    let mut last_times = table.read_required(page::LAST_TIME, &all, integers::decode_u64)?.into_iter();
     // Zero if the column is missing.
     let mut last_ends = table.read(page::LAST_END, &all, integers::decode_u64)?.into_iter();
     let mut columns = decode_columns(&mut table, count)?.into_iter();
@@ -339,7 +349,7 @@ fn decode_keys(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Option<Vec
     let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
     let mut keys = match total {
         0 => Vec::new(),
-        total => table.read_needed(page::KEY, &Selection::all(total), bytes::decode_strings)?,
+        total => table.read_required(page::KEY, &Selection::all(total), bytes::decode_strings)?,
     }
     .into_iter();
     let of_page = |count: u32| (count > 0).then(|| keys.by_ref().take(count as usize - 1).collect());
@@ -355,10 +365,10 @@ fn decode_columns(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Vec<Pag
     let mut ids = table.read(page::COLUMN_ID, &of_pages, integers::decode_as)?.into_iter();
     let mut lengths = table.read(page::COLUMN_BYTES, &of_pages, integers::decode_u64)?.into_iter();
     let mut checksums = table.read(page::COLUMN_CHECKSUM, &of_pages, integers::decode_u64)?.into_iter();
-    let mut unpacked = table.read(page::COLUMN_UNPACKED, &of_pages, integers::decode_u64)?.into_iter();
+    let mut unpacked = table.read(page::COLUMN_UNCOMPRESSED, &of_pages, integers::decode_u64)?.into_iter();
     let mut column = || {
         let (id, bytes, checksum) = (ids.next()?, lengths.next()?, checksums.next()?);
-        Some(PageColumn { id, bytes, checksum, unpacked_bytes: unpacked.next()? })
+        Some(PageColumn { id, bytes, checksum, uncompressed_bytes: unpacked.next()? })
     };
     let of_page = |count| (0..count).map(|_| column()).collect::<Option<Vec<_>>>();
     let columns: Option<Vec<_>> = counts.into_iter().map(of_page).collect();
@@ -422,7 +432,7 @@ mod tests {
                 let _ = Directory::decode(&bytes, format);
             }
             let is_compressed = by_id && is_compressed;
-            let column = PageColumn { id: 1, bytes: 90, checksum: 7, unpacked_bytes: u64::from(is_compressed) * 200 };
+            let column = PageColumn { id: 1, bytes: 90, checksum: 7, uncompressed_bytes: u64::from(is_compressed) * 200 };
             let page = PageInfo {
                 group: 0,
                 first_row: 0,
@@ -436,22 +446,22 @@ mod tests {
                 columns: if by_id { vec![column] } else { Vec::new() },
                 keys: by_id.then(|| vec!["a".into(), "b".into()]),
             };
-            let group = Group { shard: Shard(1), tenant: Tenant::default(), rows: 3, pages: 0..1, names: 0..2 };
+            let group = Group { shard: Shard(1), tenant: Tenant::default(), rows: 3, pages: 0..1, entries: 0..2 };
             let directory = Directory {
                 signal: if is_traces { Signal::Traces } else { Signal::Logs },
                 window: Window(7),
                 definitions: Section { len: 1, checksum: 2 },
-                packed: is_compressed.then_some(9),
+                compressed: is_compressed.then_some(9),
                 ids: Section::default(),
                 id_count: 0,
                 groups: vec![group],
                 pages: vec![page],
-                name_rows: if by_id { vec![1, 2] } else { Vec::new() },
+                entry_rows: if by_id { vec![1, 2] } else { Vec::new() },
             };
             let format = match (by_id, is_compressed) {
-                (false, _) => TableFormat::ByPlace,
+                (false, _) => TableFormat::Positional,
                 (true, false) => TableFormat::ById,
-                (true, true) => TableFormat::Packed,
+                (true, true) => TableFormat::Compressed,
             };
             let mut bytes = directory.encode(format);
             let mut expected = directory;

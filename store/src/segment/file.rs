@@ -7,17 +7,17 @@ use std::sync::Arc;
 use oteld_env::{Disk, DiskFile};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::definitions::{self, Names, SeriesOwners};
+use super::definitions::{self, SegmentDictionary, SeriesOwners};
 use super::directory::{Directory, FOOTER_LEN, Footer, HEADER_LEN, Section, header};
-use super::place::Place;
+use super::location::SegmentLocation;
 use super::row_ends::RowEnds;
 use super::{AppliedId, Group, PageInfo, SegmentError, SegmentInfo, TenantShare, ids, writer};
-use crate::column::{FormatError, Reader, Selection, TableFormat, packed};
+use crate::column::{FormatError, Reader, Selection, TableFormat, compression};
 use crate::model::{RequestId, Series, Shard, Signal, Tenant};
 use crate::page::column_name;
 
 /// Chunk size in bytes for copying or verifying a file.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A tiered segment whose pages total less than this many bytes is prefetched in full, in one request.
 const WHOLE_BYTES_MAX: u64 = 4 << 20;
@@ -27,7 +27,7 @@ const WHOLE_BYTES_MAX: u64 = 4 << 20;
 /// descriptor limit.
 #[derive(Debug)]
 pub struct SegmentFile {
-    place: Place,
+    location: SegmentLocation,
     format: TableFormat,
     info: SegmentInfo,
     directory: Directory,
@@ -40,15 +40,15 @@ fn read_footer(file: &dyn DiskFile, path: &Path) -> Result<(Footer, u64), Segmen
     let len = file.len().map_err(SegmentError::io("read", path))?;
     let start = len.checked_sub(FOOTER_LEN).filter(|start| *start >= HEADER_LEN);
     let start =
-        start.ok_or_else(|| SegmentError::damaged(path)(FormatError::Truncated { what: "segment" }))?;
+        start.ok_or_else(|| SegmentError::corrupt(path)(FormatError::Truncated { what: "segment" }))?;
     let mut footer = [0; FOOTER_LEN as usize];
     file.read_exact_at(start, &mut footer).map_err(SegmentError::io("read", path))?;
-    Ok((Footer::decode(&footer).map_err(SegmentError::damaged(path))?, start))
+    Ok((Footer::decode(&footer).map_err(SegmentError::corrupt(path))?, start))
 }
 
 impl SegmentFile {
     /// Returns whether the file's length and the checksum in its footer match `info`. Reads only the footer.
-    pub(crate) fn is_there(place: &Place, info: &SegmentInfo) -> Result<bool, SegmentError> {
+    pub(crate) fn footer_matches(place: &SegmentLocation, info: &SegmentInfo) -> Result<bool, SegmentError> {
         let file = place.open().map_err(SegmentError::io("open", place.path()))?;
         let (footer, start) = read_footer(&*file, place.path())?;
         Ok(start + FOOTER_LEN == info.bytes && footer.file_checksum == info.checksum)
@@ -56,14 +56,14 @@ impl SegmentFile {
 
     /// Opens a file and reads its footer and directory.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, SegmentError> {
-        SegmentFile::open_at(&Place::file(disk, path))
+        SegmentFile::open_at(&SegmentLocation::file(disk, path))
     }
 
     /// Same as [`SegmentFile::open`], for a segment on local disk or in the object store.
-    pub(crate) fn open_at(place: &Place) -> Result<Self, SegmentError> {
+    pub(crate) fn open_at(place: &SegmentLocation) -> Result<Self, SegmentError> {
         let path = place.path();
         let file = place.open().map_err(SegmentError::io("open", path))?;
-        let damaged = |source| SegmentError::Damaged { path: path.to_owned(), source };
+        let damaged = |source| SegmentError::Corrupt { path: path.to_owned(), source };
         let (footer, footer_start) = read_footer(&*file, path)?;
         let Some(directory_start) =
             footer_start.checked_sub(footer.directory.len).filter(|start| *start >= HEADER_LEN)
@@ -84,11 +84,11 @@ impl SegmentFile {
             return Err(damaged(FormatError::Invalid { what: "section lengths" }));
         }
         let info = writer::info(&directory, footer_start + FOOTER_LEN, footer.file_checksum);
-        let row_ends = RowEnds::new(&directory.groups, &directory.name_rows);
-        directory.name_rows = Vec::new();
+        let row_ends = RowEnds::new(&directory.groups, &directory.entry_rows);
+        directory.entry_rows = Vec::new();
         let last_end_unix_nano = directory.pages.iter().map(|page| page.last_end_unix_nano).max();
         Ok(SegmentFile {
-            place: place.clone(),
+            location: place.clone(),
             format: footer.format,
             info,
             row_ends,
@@ -104,7 +104,7 @@ impl SegmentFile {
 
     /// Opens the file. The handle can be reused to read several pages.
     pub(crate) fn file(&self) -> Result<Box<dyn DiskFile>, SegmentError> {
-        self.place.open().map_err(SegmentError::io("open", self.path()))
+        self.location.open().map_err(SegmentError::io("open", self.path()))
     }
 
     pub fn info(&self) -> &SegmentInfo {
@@ -117,21 +117,21 @@ impl SegmentFile {
     }
 
     pub fn path(&self) -> &Path {
-        self.place.path()
+        self.location.path()
     }
 
     /// Prefetches the definitions section from the object store, and also the pages if the segment is small.
-    pub(crate) fn expect_names(&self) {
+    pub(crate) fn prefetch_dictionary(&self) {
         let (start, names) = (self.directory.pages_end(), self.directory.definitions);
         let start = if start < WHOLE_BYTES_MAX { 0 } else { start };
-        self.place.expect(start..self.directory.pages_end() + names.len);
+        self.location.prefetch(start..self.directory.pages_end() + names.len);
     }
 
     /// Reads the dictionary of series or streams that the segment's rows reference.
-    pub(super) fn read_names(&self) -> Result<Names, SegmentError> {
-        let (bytes, count) = (self.read_definitions()?, self.directory.name_count());
+    pub(super) fn read_dictionary(&self) -> Result<SegmentDictionary, SegmentError> {
+        let (bytes, count) = (self.read_definitions()?, self.directory.dictionary_len());
         let names = definitions::decode(&bytes, self.format, self.info.signal, count);
-        names.map_err(SegmentError::damaged(self.path()))
+        names.map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Reads the selected series from the definitions section.
@@ -139,36 +139,38 @@ impl SegmentFile {
         let bytes = self.read_definitions()?;
         let series =
             definitions::decode_series(&mut Reader::new(&bytes, "definitions"), self.format, selection);
-        series.map_err(SegmentError::damaged(self.path()))
+        series.map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Reads the metric and id of each series. Requires a file that records [`SegmentFile::row_ends`].
     pub(super) fn read_series_owners(&self) -> Result<SeriesOwners, SegmentError> {
-        let (bytes, count) = (self.read_definitions()?, self.directory.name_count());
-        definitions::decode_owners(&bytes, self.format, count).map_err(SegmentError::damaged(self.path()))
+        let (bytes, count) = (self.read_definitions()?, self.directory.dictionary_len());
+        definitions::decode_owners(&bytes, self.format, count).map_err(SegmentError::corrupt(self.path()))
     }
 
     fn read_definitions(&self) -> Result<Vec<u8>, SegmentError> {
         let (start, definitions) = (self.directory.pages_end(), self.directory.definitions);
         let bytes = read_section(&*self.file()?, self.path(), start, definitions, "definitions")?;
-        match self.directory.packed {
+        match self.directory.compressed {
             None | Some(0) => Ok(bytes),
-            Some(len) => packed::unpack(&bytes, len).map_err(SegmentError::damaged(self.path())),
+            Some(len) => {
+                compression::decompress_column(&bytes, len).map_err(SegmentError::corrupt(self.path()))
+            }
         }
     }
 
     /// Returns the file size with all pages decompressed; 0 if the segment is not compressed.
-    pub(super) fn unpacked_bytes(&self) -> u64 {
-        if !self.is_packed() {
+    pub(super) fn uncompressed_bytes(&self) -> u64 {
+        if !self.is_compressed() {
             return 0;
         }
-        let more = self.pages().iter().map(|page| page.unpacked_bytes() - page.bytes);
+        let more = self.pages().iter().map(|page| page.uncompressed_bytes() - page.bytes);
         more.fold(self.info.bytes, u64::saturating_add)
     }
 
     /// Returns whether the segment was written with zstd compression enabled.
-    pub(crate) fn is_packed(&self) -> bool {
-        self.directory.packed.is_some()
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.directory.compressed.is_some()
     }
 
     /// Returns the requests applied to this segment, sorted by (request, digest). Reads the file on every
@@ -180,14 +182,14 @@ impl SegmentFile {
     /// Same as [`SegmentFile::ids`], restricted to requests for which `take` returns true.
     pub fn ids_of(&self, take: impl Fn(RequestId) -> bool) -> Result<Vec<AppliedId>, SegmentError> {
         let (bytes, count) = (self.read_ids()?, self.directory.id_count);
-        ids::decode(&bytes, self.format, count, take).map_err(SegmentError::damaged(self.path()))
+        ids::decode(&bytes, self.format, count, take).map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Returns the segment's sorted request ids, without digests or shards. An id is repeated if it was used
     /// with several bodies.
     pub fn requests(&self) -> Result<Vec<RequestId>, SegmentError> {
         let (bytes, count) = (self.read_ids()?, self.directory.id_count);
-        ids::decode_requests(&bytes, self.format, count).map_err(SegmentError::damaged(self.path()))
+        ids::decode_requests(&bytes, self.format, count).map_err(SegmentError::corrupt(self.path()))
     }
 
     fn read_ids(&self) -> Result<Vec<u8>, SegmentError> {
@@ -231,8 +233,8 @@ impl SegmentFile {
     }
 
     /// Returns the number of series or streams in the segment's dictionary.
-    pub(crate) fn name_count(&self) -> usize {
-        self.directory.name_count()
+    pub(crate) fn dictionary_len(&self) -> usize {
+        self.directory.dictionary_len()
     }
 
     /// Returns the row count and stored size of each tenant, sorted by tenant.
@@ -249,7 +251,7 @@ impl SegmentFile {
     }
 
     /// Breaks down the file size into (label, bytes) pairs, one per column and metadata section.
-    pub fn shares(&self) -> Vec<(String, u64)> {
+    pub fn size_breakdown(&self) -> Vec<(String, u64)> {
         let mut columns: BTreeMap<u32, u64> = BTreeMap::new();
         for column in self.pages().iter().flat_map(|page| &page.columns) {
             *columns.entry(column.id).or_default() += column.bytes;
@@ -301,13 +303,13 @@ impl SegmentFile {
 
     /// Writes the header and segment index (request ids, directory, footer) to `path`, as the local file of a
     /// tiered segment. Returns the offset of the index within the segment.
-    pub(crate) fn write_end(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
+    pub(crate) fn write_index(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
         let (from, to) = (self.file().map_err(std::io::Error::other)?, disk.open(path, true)?);
         let start = self.directory.pages_end() + self.directory.definitions.len;
         to.write_all_at(0, &header(self.format, self.info.signal))?;
         let mut at = start;
         while at < self.info.bytes {
-            let mut piece = vec![0; (self.info.bytes - at).min(PIECE_BYTES) as usize];
+            let mut piece = vec![0; (self.info.bytes - at).min(CHUNK_BYTES) as usize];
             from.read_exact_at(at, &mut piece)?;
             to.write_all_at(HEADER_LEN + at - start, &piece)?;
             at += piece.len() as u64;
@@ -323,7 +325,7 @@ impl SegmentFile {
         let mut hash = Xxh3::new();
         let mut at = 0;
         while at < end {
-            let mut piece = vec![0; (end - at).min(PIECE_BYTES) as usize];
+            let mut piece = vec![0; (end - at).min(CHUNK_BYTES) as usize];
             file.read_exact_at(at, &mut piece).map_err(SegmentError::io("read", self.path()))?;
             hash.update(&piece);
             at += piece.len() as u64;
@@ -331,7 +333,7 @@ impl SegmentFile {
         if hash.digest() == self.info.checksum {
             Ok(())
         } else {
-            Err(SegmentError::damaged(self.path())(FormatError::Checksum { what: "segment" }))
+            Err(SegmentError::corrupt(self.path())(FormatError::Checksum { what: "segment" }))
         }
     }
 }
@@ -347,12 +349,12 @@ pub(super) fn read_section(
     let mut bytes = vec![0; section.len as usize];
     file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
     let is_right = |bytes: &[u8]| xxh3_64(bytes) == section.checksum;
-    if !is_right(&bytes) && file.forget_cached(offset, section.len) {
+    if !is_right(&bytes) && file.invalidate_cached(offset, section.len) {
         file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
     }
     if is_right(&bytes) || oteld_env::mutant("page-checksum-unchecked") {
         Ok(bytes)
     } else {
-        Err(SegmentError::damaged(path)(FormatError::Checksum { what }))
+        Err(SegmentError::corrupt(path)(FormatError::Checksum { what }))
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn decode_requests(
 ) -> Result<Vec<RequestId>, FormatError> {
     let mut reader = Reader::new(bytes, "applied ids");
     let all = Selection::all(reader.check_count(count)?);
-    let requests = Table::open(&mut reader, format)?.read_needed(REQUEST, &all, bytes::decode_arrays)?;
+    let requests = Table::open(&mut reader, format)?.read_required(REQUEST, &all, bytes::decode_arrays)?;
     Ok(requests.into_iter().map(|id| RequestId(u128::from_be_bytes(id))).collect())
 }
 
@@ -53,15 +53,15 @@ pub(super) fn decode(
     let mut reader = Reader::new(bytes, "applied ids");
     let all = Selection::all(reader.check_count(count)?);
     let mut table = Table::open(&mut reader, format)?;
-    let mut requests: Vec<[u8; 16]> = table.read_needed(REQUEST, &all, bytes::decode_arrays)?;
+    let mut requests: Vec<[u8; 16]> = table.read_required(REQUEST, &all, bytes::decode_arrays)?;
     let is_taken = |id: &[u8; 16]| take(RequestId(u128::from_be_bytes(*id)));
     let taken = requests.iter().enumerate().filter(|(_, id)| is_taken(id)).map(|(index, _)| index..index + 1);
     let taken = Selection::of(all.len(), taken);
     requests.retain(is_taken);
     let mut requests = requests.into_iter();
-    let mut digests = table.read_needed(DIGEST, &taken, integers::decode_u64)?.into_iter();
+    let mut digests = table.read_required(DIGEST, &taken, integers::decode_u64)?.into_iter();
     let mut sets = table
-        .read_needed(SHARDS, &taken, |reader, taken| bytes::decode_with(reader, taken, decode_shards))?
+        .read_required(SHARDS, &taken, |reader, taken| bytes::decode_with(reader, taken, decode_shards))?
         .into_iter();
     let ids = collect(table.invalid(), taken.len(), || {
         let request = RequestId(u128::from_be_bytes(requests.next()?));

@@ -9,33 +9,33 @@ use parking_lot::Mutex;
 
 use super::definitions::SeriesOwners;
 use super::file::SegmentFile;
-use super::open::ChooseSeries;
-use super::{SegmentError, shared};
+use super::open::SeriesVisitor;
+use super::{SegmentError, interner};
 use crate::column::Selection;
 use crate::model::{Metric, Series, SeriesId};
 
 #[derive(Debug)]
 pub(super) struct MetricIndex {
-    metrics: Vec<OfMetric>,
+    metrics: Vec<MetricEntry>,
     /// Total number of series in the segment.
-    names: usize,
+    series_count: usize,
     /// The ids of all series. Dropped by the first lookup, which retains only the ids of the matching
     /// metrics.
     ids: Mutex<Option<Ids>>,
     /// The series loaded so far. Copy-on-write, so that readers do not hold the lock while iterating.
-    series: Mutex<Arc<SomeSeries>>,
+    series: Mutex<Arc<LoadedSeries>>,
     /// Held while loading from the file, so that a query's threads do not load the same series twice.
-    reading: Mutex<()>,
+    load_lock: Mutex<()>,
 }
 
 /// (dictionary index, series) pairs, sorted by index.
-type SomeSeries = Vec<(u32, Arc<Series>)>;
+type LoadedSeries = Vec<(u32, Arc<Series>)>;
 
 #[derive(Debug)]
-struct OfMetric {
+struct MetricEntry {
     metric: Arc<Metric>,
     /// Dictionary indices of the metric's series, as sorted ranges. Series in the same shard are contiguous.
-    names: Vec<Range<u32>>,
+    ranges: Vec<Range<u32>>,
     /// Ids of the metric's series, loaded on first use.
     ids: OnceLock<Ids>,
 }
@@ -46,26 +46,26 @@ struct Ids(Box<[SeriesId]>);
 
 impl Ids {
     fn new(ids: Box<[SeriesId]>) -> Self {
-        shared::hold(size_of_val(&*ids));
+        interner::charge_memory(size_of_val(&*ids));
         Ids(ids)
     }
 }
 
 impl Drop for Ids {
     fn drop(&mut self) {
-        shared::give_back(size_of_val(&*self.0));
+        interner::release_memory(size_of_val(&*self.0));
     }
 }
 
-impl OfMetric {
+impl MetricEntry {
     /// Intersects this metric's series with the sorted index ranges `named`. Yields each resulting range with
     /// its series ids.
-    fn named<'a>(
+    fn intersect<'a>(
         &'a self,
         named: &'a [Range<usize>],
     ) -> impl Iterator<Item = (Range<u32>, &'a [SeriesId])> + use<'a> {
         let mut ids = &*self.ids.get().expect("series ids are loaded before use").0;
-        self.names.iter().flat_map(move |names| {
+        self.ranges.iter().flat_map(move |names| {
             let of_run;
             (of_run, ids) = ids.split_at(names.len());
             let first = named.partition_point(|named| named.end <= names.start as usize);
@@ -88,7 +88,7 @@ impl MetricIndex {
         }
         let SeriesOwners { mut metrics, of_metric, ids } = file.read_series_owners()?;
         let is_once =
-            |group: &super::Group| ids[group.names.clone()].windows(2).all(|pair| pair[0] != pair[1]);
+            |group: &super::Group| ids[group.entries.clone()].windows(2).all(|pair| pair[0] != pair[1]);
         if !file.groups().iter().all(is_once) {
             return Ok(None);
         }
@@ -99,12 +99,12 @@ impl MetricIndex {
                 _ => names[*metric].push(name..name + 1),
             }
         }
-        shared::share_metrics(&mut metrics);
-        let with_names = |(metric, names)| OfMetric { metric, names, ids: OnceLock::new() };
+        interner::intern_metrics(&mut metrics);
+        let with_names = |(metric, names)| MetricEntry { metric, ranges: names, ids: OnceLock::new() };
         let metrics = metrics.into_iter().zip(names).map(with_names).collect();
         let ids = Mutex::new(Some(Ids::new(ids.into())));
         let (series, reading) = Default::default();
-        Ok(Some(MetricIndex { metrics, names: of_metric.len(), ids, series, reading }))
+        Ok(Some(MetricIndex { metrics, series_count: of_metric.len(), ids, series, load_lock: reading }))
     }
 
     /// Visits each series that is within the sorted index ranges `named` and whose metric matches the
@@ -113,20 +113,20 @@ impl MetricIndex {
         &self,
         file: &SegmentFile,
         named: &[Range<usize>],
-        choice: &mut impl ChooseSeries,
+        choice: &mut impl SeriesVisitor,
     ) -> Result<(), SegmentError> {
-        let taken: Vec<&OfMetric> =
-            self.metrics.iter().filter(|of| choice.takes_metric(&of.metric)).collect();
+        let taken: Vec<&MetricEntry> =
+            self.metrics.iter().filter(|of| choice.matches_metric(&of.metric)).collect();
         if taken.is_empty() {
             *self.ids.lock() = None;
             return Ok(());
         }
         self.read_ids(file, &taken)?;
-        let has_chosen = choice.has_chosen();
+        let has_chosen = choice.has_cached();
         let mut unknown: Vec<u32> = Vec::new();
-        for (names, ids) in taken.iter().flat_map(|of| of.named(named)) {
+        for (names, ids) in taken.iter().flat_map(|of| of.intersect(named)) {
             if has_chosen {
-                let series = names.zip(ids).filter(|(name, id)| !choice.visit_chosen(*name as usize, **id));
+                let series = names.zip(ids).filter(|(name, id)| !choice.visit_cached(*name as usize, **id));
                 unknown.extend(series.map(|(name, _)| name));
             } else {
                 unknown.extend(names);
@@ -141,19 +141,19 @@ impl MetricIndex {
         }
         let mut visit = |name: u32, series: &Arc<Series>| choice.visit(name as usize, series);
         let known = self.series.lock().clone();
-        let missing = &unknown[each_of(&known, &unknown, &mut visit)..];
+        let missing = &unknown[visit_loaded(&known, &unknown, &mut visit)..];
         if !missing.is_empty() {
-            each_of(&*self.read_series(file, missing)?, missing, visit);
+            visit_loaded(&*self.read_series(file, missing)?, missing, visit);
         }
         Ok(())
     }
 
-    fn read_ids(&self, file: &SegmentFile, taken: &[&OfMetric]) -> Result<(), SegmentError> {
+    fn read_ids(&self, file: &SegmentFile, taken: &[&MetricEntry]) -> Result<(), SegmentError> {
         let is_known = || taken.iter().all(|of| of.ids.get().is_some());
         if is_known() {
             return Ok(());
         }
-        let _reading = self.reading.lock();
+        let _reading = self.load_lock.lock();
         if is_known() {
             return Ok(());
         }
@@ -164,21 +164,21 @@ impl MetricIndex {
         };
         for of in taken {
             let of_range = |names: &Range<u32>| &ids.0[names.start as usize..names.end as usize];
-            of.ids.get_or_init(|| Ids::new(of.names.iter().flat_map(of_range).copied().collect()));
+            of.ids.get_or_init(|| Ids::new(of.ranges.iter().flat_map(of_range).copied().collect()));
         }
         Ok(())
     }
 
     /// Loads any missing series among the sorted dictionary indices `names`, and returns all loaded series.
-    fn read_series(&self, file: &SegmentFile, names: &[u32]) -> Result<Arc<SomeSeries>, SegmentError> {
+    fn read_series(&self, file: &SegmentFile, names: &[u32]) -> Result<Arc<LoadedSeries>, SegmentError> {
         let known = || {
             let known = self.series.lock().clone();
-            (each_of(&known, names, |_, _| ()) == names.len()).then_some(known)
+            (visit_loaded(&known, names, |_, _| ()) == names.len()).then_some(known)
         };
         if let Some(known) = known() {
             return Ok(known);
         }
-        let _reading = self.reading.lock();
+        let _reading = self.load_lock.lock();
         if let Some(known) = known() {
             return Ok(known);
         }
@@ -186,28 +186,28 @@ impl MetricIndex {
         let mut missing = names.to_vec();
         missing.retain(|name| known.binary_search_by_key(name, |(known, _)| *known).is_err());
         let ranges = missing.iter().map(|name| *name as usize..*name as usize + 1);
-        let mut series = file.read_series(&Selection::of(self.names, ranges))?;
-        shared::share_series(&mut series);
-        let mut all: SomeSeries = known.iter().cloned().chain(missing.into_iter().zip(series)).collect();
+        let mut series = file.read_series(&Selection::of(self.series_count, ranges))?;
+        interner::intern_series(&mut series);
+        let mut all: LoadedSeries = known.iter().cloned().chain(missing.into_iter().zip(series)).collect();
         all.sort_unstable_by_key(|(name, _)| *name);
         let all = Arc::new(all);
         *self.series.lock() = all.clone();
         Ok(all)
     }
 
-    pub(super) fn is_being_read(&self) -> bool {
-        self.reading.is_locked()
+    pub(super) fn is_loading(&self) -> bool {
+        self.load_lock.is_locked()
     }
 
     /// Estimates the index's memory usage in bytes, excluding series and series ids.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.metrics.iter().map(|of| 256 + size_of_val(&*of.names)).sum()
+        self.metrics.iter().map(|of| 256 + size_of_val(&*of.ranges)).sum()
     }
 }
 
 /// Visits the series at the sorted indices `names`, stopping at the first one not loaded. Returns the number
 /// visited.
-fn each_of(series: &SomeSeries, names: &[u32], mut visit: impl FnMut(u32, &Arc<Series>)) -> usize {
+fn visit_loaded(series: &LoadedSeries, names: &[u32], mut visit: impl FnMut(u32, &Arc<Series>)) -> usize {
     let mut series = series.iter();
     let found = names.iter().take_while(|name| {
         let next = series.find(|(known, _)| known >= *name).filter(|(known, _)| known == *name);
@@ -220,8 +220,8 @@ impl Drop for MetricIndex {
     fn drop(&mut self) {
         let series = Arc::unwrap_or_clone(std::mem::take(self.series.get_mut()));
         let mut series: Vec<Arc<Series>> = series.into_iter().map(|(_, series)| series).collect();
-        shared::release_series(&mut series);
+        interner::release_series(&mut series);
         let mut metrics: Vec<Arc<Metric>> = self.metrics.drain(..).map(|of| of.metric).collect();
-        shared::release_metrics(&mut metrics);
+        interner::release_metrics(&mut metrics);
     }
 }

@@ -14,12 +14,12 @@ mod ids;
 mod key;
 mod metric_index;
 pub(crate) mod open;
-pub(crate) mod place;
+pub(crate) mod location;
 mod reader;
 mod request_filter;
 mod row_ends;
-mod shared;
-pub(crate) mod shelf;
+mod interner;
+pub(crate) mod staging;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -35,8 +35,8 @@ use crate::column::{FormatError, TableFormat};
 use crate::model::{LogRow, MetricRow, RequestId, Shard, Signal, SpanRow, Tenant, Window};
 pub use file::SegmentFile;
 pub use key::RowKey;
-use place::ObjectLost;
-pub(crate) use place::Tiered;
+use location::ObjectLost;
+pub(crate) use location::TieredSegment;
 pub use reader::Segment;
 pub use writer::SegmentWriter;
 
@@ -109,14 +109,14 @@ pub(crate) struct SegmentMeta {
     pub info: SegmentInfo,
     /// Summary statistics; `None` if an older release wrote the manifest.
     #[serde(default)]
-    pub outline: Option<Outline>,
+    pub outline: Option<SegmentSummary>,
     /// When new rows were last added to this segment or its compaction inputs; 0 in manifests of older
     /// releases.
     #[serde(default)]
     pub added_unix_nano: u64,
     /// Location in the object store; `None` if the segment has not been tiered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tiered: Option<Tiered>,
+    pub tiered: Option<TieredSegment>,
 }
 
 impl SegmentMeta {
@@ -126,7 +126,7 @@ impl SegmentMeta {
 
     /// Returns the segment's size on local disk in bytes.
     pub(crate) fn local_bytes(&self) -> u64 {
-        self.tiered.as_ref().map_or(self.info.bytes, Tiered::local_bytes)
+        self.tiered.as_ref().map_or(self.info.bytes, TieredSegment::local_bytes)
     }
 
     /// Returns whether the segment is stored in an object shared by all replicas.
@@ -147,7 +147,7 @@ impl SegmentMeta {
 
 /// Summary statistics of a segment, available without opening its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outline {
+pub(crate) struct SegmentSummary {
     /// Latest span end time (estimated for old files), or the latest event time for other signals.
     pub last_end_unix_nano: u64,
     /// Stored size of each shard's pages in bytes, in the order of [`SegmentInfo::shards`].
@@ -172,15 +172,16 @@ pub(crate) struct TenantShare {
 
 /// Maximum number of tenants listed in a segment summary. Keeps the manifest small: it has one summary per
 /// segment and is rewritten on every change.
-const TENANTS_IN_OUTLINE: usize = 16;
+const SUMMARY_TENANTS_MAX: usize = 16;
 
-impl Outline {
+impl SegmentSummary {
     pub(crate) fn of(file: &SegmentFile) -> Self {
-        Outline {
+        SegmentSummary {
             last_end_unix_nano: file.last_end_unix_nano(),
             shard_bytes: file.shard_bytes(),
-            tenants: Some(file.tenant_shares()).filter(|tenants| tenants.len() <= TENANTS_IN_OUTLINE),
-            unpacked_bytes: (file.table_format() >= TableFormat::Packed).then(|| file.unpacked_bytes()),
+            tenants: Some(file.tenant_shares()).filter(|tenants| tenants.len() <= SUMMARY_TENANTS_MAX),
+            unpacked_bytes: (file.table_format() >= TableFormat::Compressed)
+                .then(|| file.uncompressed_bytes()),
         }
     }
 }
@@ -194,7 +195,7 @@ pub struct Group {
     /// Index range of the group's pages.
     pub pages: Range<usize>,
     /// Index range of the group's series or streams in the segment's dictionary.
-    pub(crate) names: Range<usize>,
+    pub(crate) entries: Range<usize>,
 }
 
 /// The directory entry of a page: its location, checksum and zone map (id and time ranges).
@@ -228,13 +229,13 @@ struct PageColumn {
     bytes: u64,
     checksum: u64,
     /// Size of the column after decompression; 0 if it is not compressed.
-    unpacked_bytes: u64,
+    uncompressed_bytes: u64,
 }
 
 impl PageInfo {
     /// Returns the size of the page in bytes with all columns decompressed.
-    pub(crate) fn unpacked_bytes(&self) -> u64 {
-        let more = self.columns.iter().map(|column| column.unpacked_bytes.saturating_sub(column.bytes));
+    pub(crate) fn uncompressed_bytes(&self) -> u64 {
+        let more = self.columns.iter().map(|column| column.uncompressed_bytes.saturating_sub(column.bytes));
         more.fold(self.bytes, u64::saturating_add)
     }
 }
@@ -245,11 +246,11 @@ pub enum SegmentError {
     #[error("cannot {doing} segment {}: {source}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("segment {} is corrupt: {source}", path.display())]
-    Damaged { path: PathBuf, source: FormatError },
+    Corrupt { path: PathBuf, source: FormatError },
 }
 
 /// Returns whether `error` indicates a missing or truncated file.
-pub(crate) fn is_absence(error: &io::Error) -> bool {
+pub(crate) fn is_missing_or_truncated(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
 }
 
@@ -259,8 +260,8 @@ impl SegmentError {
     /// replicas.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
-            SegmentError::Io { source, .. } => is_absence(source),
-            SegmentError::Damaged { source, .. } => matches!(
+            SegmentError::Io { source, .. } => is_missing_or_truncated(source),
+            SegmentError::Corrupt { source, .. } => matches!(
                 source,
                 FormatError::Checksum { .. }
                     | FormatError::Magic { .. }
@@ -270,11 +271,11 @@ impl SegmentError {
     }
 
     /// Returns whether row data or definitions failed their checksum or are missing from the object store.
-    pub(crate) fn is_of_rows(&self) -> bool {
+    pub(crate) fn is_row_data_loss(&self) -> bool {
         let rows = ["page", "column", "definitions", "segment"];
         match self {
-            SegmentError::Damaged { source: FormatError::Checksum { what }, .. } => rows.contains(what),
-            SegmentError::Damaged { .. } => false,
+            SegmentError::Corrupt { source: FormatError::Checksum { what }, .. } => rows.contains(what),
+            SegmentError::Corrupt { .. } => false,
             SegmentError::Io { source, .. } => {
                 source.get_ref().is_some_and(|source| source.is::<ObjectLost>())
             }
@@ -285,8 +286,8 @@ impl SegmentError {
         move |source| SegmentError::Io { doing, path: path.to_owned(), source }
     }
 
-    fn damaged(path: &Path) -> impl FnOnce(FormatError) -> Self {
-        move |source| SegmentError::Damaged { path: path.to_owned(), source }
+    fn corrupt(path: &Path) -> impl FnOnce(FormatError) -> Self {
+        move |source| SegmentError::Corrupt { path: path.to_owned(), source }
     }
 }
 

@@ -17,10 +17,10 @@ use crate::segment::cache::SegmentCache;
 use crate::segment::columns::FileColumns;
 use crate::segment::directory::Section;
 use crate::segment::file::read_section;
-use crate::segment::place::Place;
+use crate::segment::location::SegmentLocation;
 use crate::segment::request_filter::RequestFilter;
-use crate::segment::shelf::Shelf;
-use crate::segment::{AppliedId, Outline, Segment, SegmentError, SegmentFile, SegmentMeta};
+use crate::segment::staging::StagingArea;
+use crate::segment::{AppliedId, Segment, SegmentError, SegmentFile, SegmentMeta, SegmentSummary};
 
 /// Unreferenced files, to be deleted by the next maintenance pass.
 pub(crate) type Trash = Arc<Mutex<BTreeSet<PathBuf>>>;
@@ -29,7 +29,7 @@ pub(crate) type Trash = Arc<Mutex<BTreeSet<PathBuf>>>;
 pub(crate) type Loss = Arc<watch::Sender<Option<String>>>;
 
 /// Records a data loss unless one is already recorded. Returns true if this is the first.
-pub(crate) fn note_loss(loss: &Loss, what: impl FnOnce() -> String) -> bool {
+pub(crate) fn record_loss(loss: &Loss, what: impl FnOnce() -> String) -> bool {
     loss.send_if_modified(|lost| lost.is_none() && lost.replace(what()).is_none())
 }
 
@@ -39,13 +39,13 @@ pub(crate) fn segment_path(dir: &Path, id: u64) -> PathBuf {
 }
 
 /// Returns the path of the local index file of a tiered segment.
-pub(crate) fn end_path(dir: &Path, file: u64) -> PathBuf {
+pub(crate) fn index_path(dir: &Path, file: u64) -> PathBuf {
     dir.join(format!("{file:020}.end"))
 }
 
 /// Returns the path of a segment's local file: the segment itself, or its index file if tiered.
 pub(crate) fn local_path(dir: &Path, meta: &SegmentMeta) -> PathBuf {
-    meta.tiered.as_ref().map_or_else(|| segment_path(dir, meta.id), |tiered| end_path(dir, tiered.file))
+    meta.tiered.as_ref().map_or_else(|| segment_path(dir, meta.id), |tiered| index_path(dir, tiered.file))
 }
 
 /// Parses the file number from the name of a segment or index file; `None` for other files.
@@ -53,7 +53,7 @@ pub(crate) fn file_number(path: &Path) -> Option<u64> {
     let (name, extension) = path.file_name()?.to_str()?.rsplit_once('.')?;
     let digits = match extension {
         "seg" | "end" => name,
-        SHELVED => name.rsplit('-').next()?,
+        STAGED => name.rsplit('-').next()?,
         _ => return None,
     };
     if digits.len() == 20 { digits.parse().ok() } else { None }
@@ -62,7 +62,7 @@ pub(crate) fn file_number(path: &Path) -> Option<u64> {
 /// File extension of a segment that was fully received from a peer but is not installed yet.
 pub(crate) const RECEIVED: &str = "received";
 /// File extension of the local index of a received segment that is staged in the object store.
-pub(crate) const SHELVED: &str = "shelved";
+pub(crate) const STAGED: &str = "shelved";
 /// File extension of a segment that is still being downloaded from a peer.
 pub(crate) const PARTIAL: &str = "part";
 
@@ -73,7 +73,7 @@ pub(crate) fn is_received(path: &Path) -> bool {
 
 /// State shared by all segments of a store: storage backends, metadata cache and deletion queues.
 #[derive(Clone, Debug)]
-pub(crate) struct SegmentHome {
+pub(crate) struct SegmentContext {
     pub disk: Arc<dyn Disk>,
     pub cache: Arc<SegmentCache>,
     pub trash: Trash,
@@ -82,10 +82,10 @@ pub(crate) struct SegmentHome {
     pub objects: Option<Arc<dyn Objects>>,
     /// Names of unreferenced objects, to be deleted by the next maintenance pass.
     pub object_trash: Arc<Mutex<BTreeSet<String>>>,
-    pub shelf: Arc<Shelf>,
+    pub staging: Arc<StagingArea>,
 }
 
-impl SegmentHome {
+impl SegmentContext {
     /// Creates the shared segment state, with a metadata cache of `cache_bytes_max` bytes.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
@@ -94,20 +94,20 @@ impl SegmentHome {
     ) -> Self {
         let (trash, loss, object_trash, shelf) = Default::default();
         let cache = Arc::new(SegmentCache::new(cache_bytes_max));
-        SegmentHome { disk, cache, trash, loss, objects, object_trash, shelf }
+        SegmentContext { disk, cache, trash, loss, objects, object_trash, staging: shelf }
     }
 
     /// Returns the storage location of the segment whose local file is `path`.
     ///
     /// # Panics
     /// If the segment is tiered but no object store is configured, which [`crate::Store::open`] rejects.
-    pub(crate) fn place(&self, meta: &SegmentMeta, path: &Path) -> Place {
+    pub(crate) fn location(&self, meta: &SegmentMeta, path: &Path) -> SegmentLocation {
         let disk = self.disk.clone();
         match &meta.tiered {
-            None => Place::file(disk, path),
+            None => SegmentLocation::file(disk, path),
             Some(tiered) => {
                 let objects = self.objects.clone().expect("a store does not open without its object store");
-                Place::object(disk, path, objects, tiered.clone())
+                SegmentLocation::object(disk, path, objects, tiered.clone())
             }
         }
     }
@@ -120,8 +120,8 @@ pub(crate) struct OpenSegment {
     pub meta: SegmentMeta,
     /// Key in the metadata cache. Not the segment id, which stays the same when tiering moves the data.
     cache_key: u64,
-    place: Place,
-    home: SegmentHome,
+    location: SegmentLocation,
+    context: SegmentContext,
     obsolete: AtomicBool,
     /// Membership filter of the segment's request ids. Loaded on demand, and again after eviction.
     filter: Mutex<Option<Arc<RequestFilter>>>,
@@ -130,7 +130,7 @@ pub(crate) struct OpenSegment {
     /// The most recently loaded metadata, reusable while any reader holds it. Locked during loading.
     in_use: Mutex<Weak<Segment>>,
     /// A tenant that still had unexpired rows in this segment at the last retention check.
-    kept_for: Mutex<Option<Tenant>>,
+    retained_for: Mutex<Option<Tenant>>,
     /// True once all rows of the segment have expired on every replica.
     has_expired: AtomicBool,
     /// True if the last check or read found the segment's object missing or corrupt.
@@ -138,23 +138,23 @@ pub(crate) struct OpenSegment {
 }
 
 /// Visitor that selects series from a segment's dictionary.
-pub(crate) trait ChooseSeries {
-    fn takes_metric(&mut self, metric: &Arc<Metric>) -> bool;
+pub(crate) trait SeriesVisitor {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool;
     /// Returns whether the visitor has already evaluated any series, for example in another segment.
-    fn has_chosen(&self) -> bool;
+    fn has_cached(&self) -> bool;
     /// Reuses the earlier result for series `id`. Returns false if the series has not been evaluated yet.
-    fn visit_chosen(&mut self, name: usize, id: SeriesId) -> bool;
+    fn visit_cached(&mut self, name: usize, id: SeriesId) -> bool;
     fn visit(&mut self, name: usize, series: &Arc<Series>);
 }
 
 /// A segment with its metadata loaded, ready for reading rows. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Reading<'a> {
+pub(crate) struct LoadedSegment<'a> {
     pub open: &'a OpenSegment,
     segment: Arc<Segment>,
 }
 
-impl Deref for Reading<'_> {
+impl Deref for LoadedSegment<'_> {
     type Target = Segment;
 
     fn deref(&self) -> &Segment {
@@ -162,7 +162,7 @@ impl Deref for Reading<'_> {
     }
 }
 
-impl Reading<'_> {
+impl LoadedSegment<'_> {
     /// Returns the underlying [`Segment`].
     pub(crate) fn segment(&self) -> &Arc<Segment> {
         &self.segment
@@ -173,25 +173,25 @@ impl Reading<'_> {
     pub(crate) fn each_series(
         &self,
         names: &[Range<usize>],
-        choice: &mut impl ChooseSeries,
+        choice: &mut impl SeriesVisitor,
     ) -> Result<(), SegmentError> {
-        if !self.open.noticing(self.segment.each_of_some_series(names, choice))? {
+        if !self.open.check_loss(self.segment.each_lazy_series(names, choice))? {
             let all = self.segment.all_series();
             names.iter().flat_map(Clone::clone).for_each(|name| choice.visit(name, &all[name]));
             return Ok(());
         }
-        self.open.home.cache.trim();
+        self.open.context.cache.trim();
         Ok(())
     }
 
     /// Decodes all rows of a page, like [`Segment::page`], and records any data loss.
     pub(crate) fn page(&self, index: usize) -> Result<Rows, SegmentError> {
-        self.open.noticing(self.segment.page(index))
+        self.open.check_loss(self.segment.page(index))
     }
 
     /// Opens the segment file, like [`SegmentFile::file`], and records any data loss.
     pub(crate) fn file(&self) -> Result<Arc<dyn DiskFile>, SegmentError> {
-        self.open.noticing(self.segment.file()).map(Arc::from)
+        self.open.check_loss(self.segment.file()).map(Arc::from)
     }
 
     /// Opens a page whose columns are read on demand. `file` must come from [`LoadedSegment::file`].
@@ -205,72 +205,78 @@ impl Reading<'_> {
     ) -> Result<OpenPage<'_>, SegmentError> {
         let page = &self.segment.pages()[index];
         if page.columns.is_empty() {
-            return self.open.noticing(self.segment.read_page(&**file, index));
+            return self.open.check_loss(self.segment.read_page(&**file, index));
         }
         let columns = FileColumns::new(self.open, file.clone(), page);
-        self.segment.page_of(PageColumns::Apart(Box::new(columns)), index)
+        self.segment.page_of(PageColumns::Lazy(Box::new(columns)), index)
     }
 }
 
 impl OpenSegment {
-    pub(crate) fn new(meta: SegmentMeta, path: PathBuf, home: SegmentHome) -> Self {
+    pub(crate) fn new(meta: SegmentMeta, path: PathBuf, home: SegmentContext) -> Self {
         let (obsolete, filter, is_filter_used, in_use, kept_for, has_expired) = Default::default();
         let lacks_rows = AtomicBool::default();
-        let (cache_key, place) = (home.cache.new_key(), home.place(&meta, &path));
+        let (cache_key, place) = (home.cache.new_key(), home.location(&meta, &path));
         OpenSegment {
             meta,
             cache_key,
-            place,
-            home,
+            location: place,
+            context: home,
             obsolete,
             filter,
             is_filter_used,
             in_use,
-            kept_for,
+            retained_for: kept_for,
             has_expired,
             lacks_rows,
         }
     }
 
     /// Opens a new segment that is not in the manifest yet, so corruption is not data loss. Blocks on I/O.
-    pub(crate) fn adopt(mut meta: SegmentMeta, path: &Path, home: SegmentHome) -> Result<Self, SegmentError> {
+    pub(crate) fn adopt(
+        mut meta: SegmentMeta,
+        path: &Path,
+        home: SegmentContext,
+    ) -> Result<Self, SegmentError> {
         if meta.tiered.is_some() {
             // Only the index is local. Fetch nothing else until a query needs it.
-            meta.outline = Some(Outline::of(&SegmentFile::open_at(&home.place(&meta, path))?));
+            meta.outline = Some(SegmentSummary::of(&SegmentFile::open_at(&home.location(&meta, path))?));
             return Ok(OpenSegment::new(meta, path.to_owned(), home));
         }
         let segment = Arc::new(Segment::open(home.disk.clone(), path)?);
-        meta.outline = Some(Outline::of(&segment));
+        meta.outline = Some(SegmentSummary::of(&segment));
         let adopted = OpenSegment::new(meta, path.to_owned(), home);
         // The next append will need the request filter.
         *adopted.filter.lock() = Some(Arc::new(RequestFilter::new(&segment.requests()?)));
         // Series are cached only on demand: caching all of them would dominate memory usage.
         match segment.info().signal {
-            Signal::Metrics => adopted.home.cache.keep_file(adopted.cache_key, segment.without_names()),
-            Signal::Logs | Signal::Traces => adopted.home.cache.keep_segment(adopted.cache_key, &segment),
+            Signal::Metrics => adopted.context.cache.insert_file(adopted.cache_key, segment.segment_file()),
+            Signal::Logs | Signal::Traces => {
+                adopted.context.cache.insert_segment(adopted.cache_key, &segment)
+            }
         }
         Ok(adopted)
     }
 
     /// Returns the segment's page directory. Blocks on I/O if it is not cached.
     pub(crate) fn directory(&self) -> Result<Arc<SegmentFile>, SegmentError> {
-        if let Some(file) = self.home.cache.file(self.cache_key) {
+        if let Some(file) = self.context.cache.file(self.cache_key) {
             return Ok(file);
         }
-        let file = Arc::new(self.noticing(SegmentFile::open_at(&self.place))?);
-        self.home.cache.keep_file(self.cache_key, &file);
+        let file = Arc::new(self.check_loss(SegmentFile::open_at(&self.location))?);
+        self.context.cache.insert_file(self.cache_key, &file);
         Ok(file)
     }
 
     /// Returns the segment with its full series or stream dictionary. Blocks on I/O if it is not cached.
-    pub(crate) fn read(&self) -> Result<Reading<'_>, SegmentError> {
-        let is_enough = |known: &Arc<Segment>| known.is_whole();
-        self.known_or(is_enough, || Segment::of(self.directory()?))
+    pub(crate) fn read(&self) -> Result<LoadedSegment<'_>, SegmentError> {
+        let is_enough = |known: &Arc<Segment>| known.is_fully_loaded();
+        self.get_or_load(is_enough, || Segment::of(self.directory()?))
     }
 
     /// Loads the segment for a metrics query. [`LoadedSegment::each_series`] then loads series on demand.
-    pub(crate) fn read_points(&self) -> Result<Reading<'_>, SegmentError> {
-        self.known_or(
+    pub(crate) fn read_points(&self) -> Result<LoadedSegment<'_>, SegmentError> {
+        self.get_or_load(
             |_| true,
             || match Segment::by_metric(self.directory()?)? {
                 Some(segment) => Ok(segment),
@@ -280,35 +286,35 @@ impl OpenSegment {
     }
 
     /// Returns whether another thread is currently loading this segment's metadata.
-    pub(crate) fn is_being_read(&self) -> bool {
-        let known = || self.home.cache.segment(self.cache_key);
-        self.in_use.is_locked() || known().is_some_and(|segment| segment.is_being_read())
+    pub(crate) fn is_loading(&self) -> bool {
+        let known = || self.context.cache.segment(self.cache_key);
+        self.in_use.is_locked() || known().is_some_and(|segment| segment.is_loading())
     }
 
     /// Returns the cached segment if `is_enough` accepts it, or calls `read`. Concurrent loads are coalesced.
-    fn known_or(
+    fn get_or_load(
         &self,
         is_enough: impl Fn(&Arc<Segment>) -> bool,
         read: impl FnOnce() -> Result<Segment, SegmentError>,
-    ) -> Result<Reading<'_>, SegmentError> {
-        let known = || self.home.cache.segment(self.cache_key).filter(&is_enough);
+    ) -> Result<LoadedSegment<'_>, SegmentError> {
+        let known = || self.context.cache.segment(self.cache_key).filter(&is_enough);
         if let Some(known) = known() {
-            return Ok(self.reading(known));
+            return Ok(self.loaded(known));
         }
         let mut in_use = self.in_use.lock();
         // Another reader may still hold the segment after its eviction from the cache.
         if let Some(known) = known().or_else(|| in_use.upgrade().filter(&is_enough)) {
-            return Ok(self.reading(known));
+            return Ok(self.loaded(known));
         }
-        let segment = Arc::new(self.noticing(read())?);
+        let segment = Arc::new(self.check_loss(read())?);
         *in_use = Arc::downgrade(&segment);
-        self.home.cache.keep_segment(self.cache_key, &segment);
-        Ok(self.reading(segment))
+        self.context.cache.insert_segment(self.cache_key, &segment);
+        Ok(self.loaded(segment))
     }
 
     /// Pairs this handle with its already loaded metadata.
-    pub(crate) fn reading(&self, segment: Arc<Segment>) -> Reading<'_> {
-        Reading { open: self, segment }
+    pub(crate) fn loaded(&self, segment: Arc<Segment>) -> LoadedSegment<'_> {
+        LoadedSegment { open: self, segment }
     }
 
     /// Returns the latest span end time (estimated for old files), or the latest event time of other rows.
@@ -333,7 +339,7 @@ impl OpenSegment {
     /// Returns whether the segment is below the retention floor of all its tenants. May block on I/O.
     pub(crate) fn is_expired(&self, floor_of: impl Fn(&Tenant) -> u64) -> Result<bool, SegmentError> {
         let end = self.meta.info.window.end_unix_nano();
-        let mut kept_for = self.kept_for.lock();
+        let mut kept_for = self.retained_for.lock();
         if kept_for.as_ref().is_some_and(|tenant| floor_of(tenant) < end) {
             return Ok(false);
         }
@@ -349,17 +355,17 @@ impl OpenSegment {
         section: Section,
         what: &'static str,
     ) -> Result<Vec<u8>, SegmentError> {
-        self.noticing(read_section(file, self.path(), offset, section, what))
+        self.check_loss(read_section(file, self.path(), offset, section, what))
     }
 
     /// Reads the applied requests, like [`SegmentFile::ids`], and records any data loss.
     pub(crate) fn ids(&self) -> Result<Vec<AppliedId>, SegmentError> {
-        self.noticing(self.directory()?.ids())
+        self.check_loss(self.directory()?.ids())
     }
 
     /// Returns the segment's deduplication records for `requests`. Blocks on I/O.
     pub(crate) fn ids_of(&self, requests: &BTreeSet<RequestId>) -> Result<Vec<AppliedId>, SegmentError> {
-        self.noticing(self.directory()?.ids_of(|request| requests.contains(&request)))
+        self.check_loss(self.directory()?.ids_of(|request| requests.contains(&request)))
     }
 
     /// Returns whether the segment may contain `request`; `None` if [`OpenSegment::filter`] is not loaded.
@@ -373,29 +379,29 @@ impl OpenSegment {
         if let Some(filter) = self.filter.lock().clone() {
             return Ok(filter);
         }
-        let filter = Arc::new(RequestFilter::new(&self.noticing(self.directory()?.requests())?));
+        let filter = Arc::new(RequestFilter::new(&self.check_loss(self.directory()?.requests())?));
         *self.filter.lock() = Some(filter.clone());
         Ok(filter)
     }
 
     /// Verifies the file checksum, like [`SegmentFile::verify`], and records any data loss.
     pub(crate) fn verify(&self) -> Result<(), SegmentError> {
-        self.noticing(self.directory()?.verify())
+        self.check_loss(self.directory()?.verify())
     }
 
     /// Writes the segment index to `path`; see [`SegmentFile::write_index`].
-    pub(crate) fn write_end(&self, path: &Path) -> io::Result<u64> {
-        self.directory().map_err(io::Error::other)?.write_end(&*self.home.disk, path)
+    pub(crate) fn write_index(&self, path: &Path) -> io::Result<u64> {
+        self.directory().map_err(io::Error::other)?.write_index(&*self.context.disk, path)
     }
 
     /// Reads raw bytes, like [`SegmentFile::read_file`], and records any data loss.
     pub(crate) fn read_file(&self, offset: u64, len: u64) -> Result<Vec<u8>, SegmentError> {
-        self.noticing(self.directory()?.read_file(offset, len))
+        self.check_loss(self.directory()?.read_file(offset, len))
     }
 
     /// Reads up to `len` bytes of the segment's local file. Returns an empty vector at the end of the file.
     pub(crate) fn read_local(&self, offset: u64, len: u64) -> io::Result<Vec<u8>> {
-        let file = self.home.disk.open(self.path(), false)?;
+        let file = self.context.disk.open(self.path(), false)?;
         let mut bytes = vec![0; file.len()?.saturating_sub(offset).min(len) as usize];
         file.read_exact_at(offset, &mut bytes)?;
         Ok(bytes)
@@ -404,14 +410,14 @@ impl OpenSegment {
     /// Returns `read` unchanged, but first records corruption of a live segment as data loss, so that the
     /// replica serves no later request. A missing or corrupt object marks only this segment as lost, because
     /// failing the replica would also discard all its other segments.
-    fn noticing<T>(&self, read: Result<T, SegmentError>) -> Result<T, SegmentError> {
+    fn check_loss<T>(&self, read: Result<T, SegmentError>) -> Result<T, SegmentError> {
         if let Err(error) = &read
             && !self.obsolete.load(Ordering::Acquire)
         {
-            if self.is_tiered() && error.is_of_rows() {
+            if self.is_tiered() && error.is_row_data_loss() {
                 self.lacks_rows.store(true, Ordering::Relaxed);
             } else if error.is_loss() {
-                note_loss(&self.home.loss, || error.to_string());
+                record_loss(&self.context.loss, || error.to_string());
             }
         }
         read
@@ -433,17 +439,17 @@ impl OpenSegment {
 
     /// Returns the path of the segment's local file.
     pub(crate) fn path(&self) -> &Path {
-        self.place.path()
+        self.location.path()
     }
 
     /// Starts prefetching from the object store if the segment is tiered and not cached.
-    pub(crate) fn expect(&self) {
+    pub(crate) fn prefetch(&self) {
         // Ignore errors here; the actual read reports them.
         if self.is_tiered()
-            && self.home.cache.segment(self.cache_key).is_none()
+            && self.context.cache.segment(self.cache_key).is_none()
             && let Ok(directory) = self.directory()
         {
-            directory.expect_names();
+            directory.prefetch_dictionary();
         }
     }
 
@@ -455,27 +461,27 @@ impl OpenSegment {
 
 impl Drop for OpenSegment {
     fn drop(&mut self) {
-        self.home.cache.forget(self.cache_key);
+        self.context.cache.invalidate(self.cache_key);
         if self.obsolete.load(Ordering::Acquire) {
-            self.home.trash.lock().insert(self.path().to_owned());
+            self.context.trash.lock().insert(self.path().to_owned());
             let is_needed = self.meta.is_shared() && !self.has_expired.load(Ordering::Acquire);
             let tiered = self.meta.tiered.take().filter(|_| !is_needed);
-            tiered.map(|tiered| self.home.object_trash.lock().insert(tiered.object.name));
+            tiered.map(|tiered| self.context.object_trash.lock().insert(tiered.object.name));
         }
     }
 }
 
 /// Guard that schedules a partially written file for deletion if dropped before `finish`, even on panic.
 #[derive(Debug)]
-pub(crate) struct Unfinished<'a> {
+pub(crate) struct PartialFileGuard<'a> {
     trash: &'a Trash,
     path: &'a Path,
     is_finished: bool,
 }
 
-impl<'a> Unfinished<'a> {
+impl<'a> PartialFileGuard<'a> {
     pub(crate) fn new(trash: &'a Trash, path: &'a Path) -> Self {
-        Unfinished { trash, path, is_finished: false }
+        PartialFileGuard { trash, path, is_finished: false }
     }
 
     pub(crate) fn finish(mut self) {
@@ -483,7 +489,7 @@ impl<'a> Unfinished<'a> {
     }
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for PartialFileGuard<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
             self.trash.lock().insert(self.path.to_owned());
@@ -494,9 +500,9 @@ impl Drop for Unfinished<'_> {
 /// Guard for fully written segments that are not in the manifest yet. Dropping it, because the writer failed
 /// or was cancelled, schedules them for deletion.
 #[derive(Debug, Default)]
-pub(crate) struct Uncommitted(Vec<Arc<OpenSegment>>);
+pub(crate) struct PendingSegments(Vec<Arc<OpenSegment>>);
 
-impl Uncommitted {
+impl PendingSegments {
     pub(crate) fn push(&mut self, segment: Arc<OpenSegment>) {
         self.0.push(segment);
     }
@@ -506,12 +512,12 @@ impl Uncommitted {
     }
 
     /// Disarms the guard and returns the segments, which the caller is about to commit to the manifest.
-    pub(crate) fn into_kept(mut self) -> Vec<Arc<OpenSegment>> {
+    pub(crate) fn into_segments(mut self) -> Vec<Arc<OpenSegment>> {
         std::mem::take(&mut self.0)
     }
 }
 
-impl Drop for Uncommitted {
+impl Drop for PendingSegments {
     fn drop(&mut self) {
         self.0.iter().for_each(|segment| segment.retire());
     }

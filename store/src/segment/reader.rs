@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use oteld_env::{Disk, DiskFile};
 
-use super::definitions::Names;
+use super::definitions::SegmentDictionary;
 use super::directory::Section;
 use super::file::{SegmentFile, read_section};
 use super::metric_index::MetricIndex;
-use super::open::ChooseSeries;
+use super::open::SeriesVisitor;
 use super::{SegmentError, columns};
 use crate::column::{FormatError, Selection, integers};
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant};
-use crate::page::{OpenPage, PageColumns, RowParts};
+use crate::page::{OpenPage, PageColumns, Projection};
 
 /// A segment file together with the dictionary of series or streams that its rows reference.
 #[derive(Debug)]
 pub struct Segment {
     file: Arc<SegmentFile>,
-    names: Names,
+    dictionary: SegmentDictionary,
     /// True if the rows of each series or stream are contiguous and in dictionary order.
     has_runs: bool,
 }
@@ -42,46 +42,50 @@ impl Segment {
 
     /// Loads the full series or stream dictionary of `file`.
     pub(crate) fn of(file: Arc<SegmentFile>) -> Result<Self, SegmentError> {
-        let names = file.read_names()?;
+        let names = file.read_dictionary()?;
         let has_runs = file.info().signal != Signal::Traces && names.has_unique_ids(file.groups());
-        Ok(Segment { file, names, has_runs })
+        Ok(Segment { file, dictionary: names, has_runs })
     }
 
     /// Opens a metrics segment whose series are loaded on demand; `None` if the file does not support that.
     pub(super) fn by_metric(file: Arc<SegmentFile>) -> Result<Option<Self>, SegmentError> {
         let index = MetricIndex::of(&file)?;
-        Ok(index.map(|index| Segment { file, names: Names::SomeSeries(index), has_runs: true }))
+        Ok(index.map(|index| Segment {
+            file,
+            dictionary: SegmentDictionary::LazySeries(index),
+            has_runs: true,
+        }))
     }
 
     /// Visits series through [`MetricIndex::each_series`]. Returns false, visiting nothing, if the dictionary
     /// is fully loaded.
-    pub(super) fn each_of_some_series(
+    pub(super) fn each_lazy_series(
         &self,
         named: &[Range<usize>],
-        choice: &mut impl ChooseSeries,
+        choice: &mut impl SeriesVisitor,
     ) -> Result<bool, SegmentError> {
-        let Names::SomeSeries(index) = &self.names else { return Ok(false) };
+        let SegmentDictionary::LazySeries(index) = &self.dictionary else { return Ok(false) };
         index.each_series(&self.file, named, choice)?;
         Ok(true)
     }
 
-    pub(super) fn is_being_read(&self) -> bool {
-        matches!(&self.names, Names::SomeSeries(index) if index.is_being_read())
+    pub(super) fn is_loading(&self) -> bool {
+        matches!(&self.dictionary, SegmentDictionary::LazySeries(index) if index.is_loading())
     }
 
     /// Returns whether the series or stream dictionary is fully loaded.
-    pub(super) fn is_whole(&self) -> bool {
-        !matches!(self.names, Names::SomeSeries(_))
+    pub(super) fn is_fully_loaded(&self) -> bool {
+        !matches!(self.dictionary, SegmentDictionary::LazySeries(_))
     }
 
     /// Returns the underlying [`SegmentFile`].
-    pub(super) fn without_names(&self) -> &Arc<SegmentFile> {
+    pub(super) fn segment_file(&self) -> &Arc<SegmentFile> {
         &self.file
     }
 
     /// Estimates the dictionary's memory usage in bytes, excluding the interned series or streams.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.names.memory_bytes()
+        self.dictionary.memory_bytes()
     }
 
     /// Returns the series of `tenant` in `shards`, ordered by shard; empty unless this is a metrics segment.
@@ -92,12 +96,12 @@ impl Segment {
         shards: &'a BTreeSet<Shard>,
     ) -> impl Iterator<Item = &'a Arc<Series>> {
         let all = self.all_series();
-        self.groups_of(tenant, shards).flat_map(|group| all.get(group.names.clone()).unwrap_or_default())
+        self.groups_of(tenant, shards).flat_map(|group| all.get(group.entries.clone()).unwrap_or_default())
     }
 
     /// Returns the series dictionary; empty unless this is a fully loaded metrics segment.
     pub(crate) fn all_series(&self) -> &[Arc<Series>] {
-        if let Names::Series(series) = &self.names { series } else { &[] }
+        if let SegmentDictionary::Series(series) = &self.dictionary { series } else { &[] }
     }
 
     /// Returns the rows of a page as runs of (series or stream index, row count). Returns `None` if the file
@@ -107,7 +111,7 @@ impl Segment {
     /// If `page` is out of range.
     pub(crate) fn runs(&self, page: usize) -> Option<Vec<(usize, usize)>> {
         let page = &self.pages()[page];
-        let names = self.groups()[page.group].names.clone();
+        let names = self.groups()[page.group].entries.clone();
         let ends = Some(self.row_ends()).filter(|ends| self.has_runs && ends.are_known())?;
         let names = ends.after(names.clone(), page.first_row)..names.end;
         let (mut at, page_end) = (page.first_row, page.first_row + page.rows);
@@ -127,7 +131,7 @@ impl Segment {
 
     /// Returns the stream at a dictionary index from [`Segment::runs`]; `None` for a metrics segment.
     pub(crate) fn stream(&self, index: usize) -> Option<&Arc<Stream>> {
-        if let Names::Streams(streams) = &self.names { streams.get(index) } else { None }
+        if let SegmentDictionary::Streams(streams) = &self.dictionary { streams.get(index) } else { None }
     }
 
     /// Returns the streams of `tenant` in `shards`, ordered by shard; empty for a metrics segment.
@@ -136,8 +140,9 @@ impl Segment {
         tenant: &'a Tenant,
         shards: &'a BTreeSet<Shard>,
     ) -> impl Iterator<Item = &'a Arc<Stream>> {
-        let all: &[_] = if let Names::Streams(streams) = &self.names { streams } else { &[] };
-        self.groups_of(tenant, shards).flat_map(|group| all.get(group.names.clone()).unwrap_or_default())
+        let all: &[_] =
+            if let SegmentDictionary::Streams(streams) = &self.dictionary { streams } else { &[] };
+        self.groups_of(tenant, shards).flat_map(|group| all.get(group.entries.clone()).unwrap_or_default())
     }
 
     /// Reads and decodes all rows of a page, in key order.
@@ -146,7 +151,7 @@ impl Segment {
     /// If `index` is out of range.
     pub fn page(&self, index: usize) -> Result<Rows, SegmentError> {
         let page = self.read_page(&*self.file()?, index)?;
-        page.read(&page.rows, &RowParts::ALL).map_err(SegmentError::damaged(self.path()))
+        page.read(&page.rows, &Projection::ALL).map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Reads a page with all its columns. `file` must come from [`SegmentFile::file`].
@@ -157,8 +162,8 @@ impl Segment {
         let page = &self.pages()[index];
         let section = Section { len: page.bytes, checksum: page.checksum };
         let bytes = read_section(file, self.path(), page.offset, section, "page")?;
-        let bytes = columns::unpacked(bytes, page).map_err(SegmentError::damaged(self.path()))?;
-        self.page_of(PageColumns::Here(bytes.into()), index)
+        let bytes = columns::decompress_page(bytes, page).map_err(SegmentError::corrupt(self.path()))?;
+        self.page_of(PageColumns::Loaded(bytes.into()), index)
     }
 
     /// Builds an [`OpenPage`] from `columns` and the directory entry of page `index`.
@@ -168,8 +173,8 @@ impl Segment {
         index: usize,
     ) -> Result<OpenPage<'a>, SegmentError> {
         let page = &self.pages()[index];
-        if !integers::may_hold(page.unpacked_bytes(), page.rows) {
-            return Err(SegmentError::damaged(self.path())(FormatError::Truncated { what: "page" }));
+        if !integers::may_hold(page.uncompressed_bytes(), page.rows) {
+            return Err(SegmentError::corrupt(self.path())(FormatError::Truncated { what: "page" }));
         }
         Ok(OpenPage {
             columns,
@@ -178,7 +183,7 @@ impl Segment {
             keys: page.keys.as_deref(),
             runs: self.runs(index),
             times: Some(page.time_unix_nano.clone()),
-            named: self.names.named(),
+            dictionary: self.dictionary.as_page_dictionary(),
             rows: Selection::all(page.rows as usize),
         })
     }

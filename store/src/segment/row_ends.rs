@@ -13,7 +13,7 @@ pub(crate) struct RowEnds(Box<[Run]>);
 #[derive(Clone, Copy, Debug)]
 struct Run {
     /// Dictionary index of the first series or stream in the run.
-    name: u32,
+    first_entry: u32,
     rows_each: u32,
     /// Index of the run's first row within the group.
     start: u64,
@@ -21,7 +21,7 @@ struct Run {
 
 impl Run {
     fn end_of(&self, name: usize) -> u64 {
-        self.start + u64::from(self.rows_each) * (name - self.name as usize + 1) as u64
+        self.start + u64::from(self.rows_each) * (name - self.first_entry as usize + 1) as u64
     }
 }
 
@@ -31,12 +31,12 @@ impl RowEnds {
         let mut runs: Vec<Run> = Vec::new();
         for group in groups {
             let mut start = 0;
-            let of_group = rows.get(group.names.clone()).unwrap_or_default();
-            for (name, rows_each) in group.names.clone().zip(of_group) {
-                let extends_run =
-                    name > group.names.start && runs.last().is_some_and(|last| last.rows_each == *rows_each);
+            let of_group = rows.get(group.entries.clone()).unwrap_or_default();
+            for (name, rows_each) in group.entries.clone().zip(of_group) {
+                let extends_run = name > group.entries.start
+                    && runs.last().is_some_and(|last| last.rows_each == *rows_each);
                 if !extends_run {
-                    runs.push(Run { name: name as u32, rows_each: *rows_each, start });
+                    runs.push(Run { first_entry: name as u32, rows_each: *rows_each, start });
                 }
                 start += u64::from(*rows_each);
             }
@@ -53,7 +53,7 @@ impl RowEnds {
     pub(crate) fn of(&self, names: Range<usize>) -> impl Iterator<Item = u64> {
         let mut run = self.run_of(names.start);
         names.map(move |name| {
-            if self.0.get(run + 1).is_some_and(|next| next.name as usize <= name) {
+            if self.0.get(run + 1).is_some_and(|next| next.first_entry as usize <= name) {
                 run += 1;
             }
             self.0[run].end_of(name)
@@ -66,7 +66,8 @@ impl RowEnds {
         let mut run = self.run_of(at);
         while at < names.end {
             let Run { rows_each, start, .. } = self.0[run];
-            let next = self.0.get(run + 1).map_or(usize::MAX, |next| next.name as usize).min(names.end);
+            let next =
+                self.0.get(run + 1).map_or(usize::MAX, |next| next.first_entry as usize).min(names.end);
             if self.0[run].end_of(next - 1) > row {
                 return at + (row.saturating_sub(start) / u64::from(rows_each)) as usize;
             }
@@ -76,7 +77,7 @@ impl RowEnds {
     }
 
     fn run_of(&self, name: usize) -> usize {
-        self.0.partition_point(|run| run.name as usize <= name).saturating_sub(1)
+        self.0.partition_point(|run| run.first_entry as usize <= name).saturating_sub(1)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -98,7 +99,7 @@ mod tests {
             for rows in &groups {
                 let names = at..at + rows.len();
                 at = names.end;
-                of_groups.push(Group { shard: Shard(0), tenant: Tenant::default(), rows: 0, pages: 0..0, names });
+                of_groups.push(Group { shard: Shard(0), tenant: Tenant::default(), rows: 0, pages: 0..0, entries: names });
             }
             let ends = RowEnds::new(&of_groups, &groups.concat());
             for (group, rows) in of_groups.iter().zip(&groups) {
@@ -106,10 +107,10 @@ mod tests {
                     .iter()
                     .scan(0, |end, rows| { *end += u64::from(*rows); Some(*end) })
                     .collect();
-                prop_assert_eq!(&ends.of(group.names.clone()).collect::<Vec<_>>(), &sums);
+                prop_assert_eq!(&ends.of(group.entries.clone()).collect::<Vec<_>>(), &sums);
                 for row in 0..sums.last().copied().unwrap_or_default() + 2 {
-                    let expected = group.names.start + sums.partition_point(|end| *end <= row);
-                    prop_assert_eq!(ends.after(group.names.clone(), row), expected, "{} of {:?}", row, rows);
+                    let expected = group.entries.start + sums.partition_point(|end| *end <= row);
+                    prop_assert_eq!(ends.after(group.entries.clone(), row), expected, "{} of {:?}", row, rows);
                 }
             }
         }

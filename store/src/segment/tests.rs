@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::column::canonical::row_bytes;
-use crate::column::values::LineChoice;
+use crate::column::values::TextFilter;
 use crate::column::{Effort, Selection, TableFormat};
 use crate::entities::{Entities, SeriesSet, StreamSet};
 use crate::model::sample::Sample;
@@ -18,9 +18,10 @@ use crate::model::{
     Series, SeriesId, Span, SpanEvent, SpanLink, Temporality, weight,
 };
 use crate::page::{
-    self, Choice, LogKeysChoice, Named, OpenPage, PageColumns, PointChoice, RowCondition, RowParts,
+    self, LogKeysProjection, OpenPage, PageColumns, PageDictionary, PointFilter, Predicate, Projection,
+    RowFilter,
 };
-use crate::segment::open::{OpenSegment, SegmentHome};
+use crate::segment::open::{OpenSegment, SegmentContext};
 use disk::OneFile;
 
 mod disk;
@@ -55,7 +56,7 @@ fn each(rows: Rows) -> Vec<SegmentRow> {
 
 /// Returns the sort key of `row` in the oldest segment format.
 fn key(row: &SegmentRow) -> RowKey {
-    key_in(row, TableFormat::ByPlace)
+    key_in(row, TableFormat::Positional)
 }
 
 fn key_in(row: &SegmentRow, format: TableFormat) -> RowKey {
@@ -107,7 +108,7 @@ impl Fixture {
 
     fn write(&self, format: TableFormat, signal: Signal, rows: &Sorted, ids: &[AppliedId]) -> SegmentInfo {
         let mut writer = self.create(format, signal, WINDOW);
-        writer.pack();
+        writer.enable_compression();
         for ((shard, tenant, _), row) in in_order(rows, format) {
             writer.push(*shard, tenant, row.clone()).unwrap();
         }
@@ -144,7 +145,7 @@ fn ids(seed: u64, count: usize) -> Vec<AppliedId> {
 }
 
 fn assert_holds(segment: &Segment, rows: &Sorted) {
-    assert_eq!(segment.shares().iter().map(|(_, bytes)| bytes).sum::<u64>(), segment.info().bytes);
+    assert_eq!(segment.size_breakdown().iter().map(|(_, bytes)| bytes).sum::<u64>(), segment.info().bytes);
     assert_eq!(segment.info().rows as usize, rows.len());
     let mut found = Vec::new();
     for (index, page) in segment.pages().iter().enumerate() {
@@ -154,7 +155,7 @@ fn assert_holds(segment: &Segment, rows: &Sorted) {
         assert_eq!(rows.len() as u64, page.rows);
         let some = Selection::patchy(rows.len());
         let read = segment.read_page(&*segment.file().unwrap(), index).unwrap();
-        let found_alone = each(read.read(&some, &RowParts::ALL).unwrap());
+        let found_alone = each(read.read(&some, &Projection::ALL).unwrap());
         let expected: Vec<_> = some.take(rows.iter().map(bits).collect());
         assert_eq!(found_alone.iter().map(bits).collect::<Vec<_>>(), expected);
         for row in rows {
@@ -214,7 +215,7 @@ proptest! {
             let series: Vec<_> = series.items.into_iter().map(|(series, _)| series).collect();
             let streams: Vec<_> = streams.items.into_iter().map(|(stream, _)| stream).collect();
             let named =
-                if signal == Signal::Metrics { Named::Series(&series) } else { Named::Streams(&streams) };
+                if signal == Signal::Metrics { PageDictionary::Series(&series) } else { PageDictionary::Streams(&streams) };
             let mut bytes = Vec::new();
             page::encode(&mut bytes, Effort::Small, format, &page_rows, &names);
             for _ in 0..50 {
@@ -224,8 +225,8 @@ proptest! {
                     hostile[at] = random.next_u64() as u8;
                 }
                 let rows = Selection::all(names.len());
-                let page = OpenPage { columns: PageColumns::Here((&hostile).into()), format, signal, keys: None, runs: None, times: None, named, rows };
-                let _ = page.read(&page.rows, &RowParts::ALL);
+                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), format, signal, keys: None, runs: None, times: None, dictionary: named, rows };
+                let _ = page.read(&page.rows, &Projection::ALL);
                 read_columns(&page);
                 let _ = definitions::decode(&hostile, format, signal, names.len());
                 let _ = ids::decode(&hostile, format, names.len() as u64, |_| true);
@@ -239,28 +240,28 @@ fn read_columns(page: &OpenPage<'_>) {
     let any = |_: &str| true;
     let takes = |text: &str| text.len() > 3;
     let needle = Finder::new("e");
-    let line = Some(LineChoice { needle: Some(&needle), needle_decides: false, takes: &takes });
-    let in_time = || Choice { time_unix_nano: 0..u64::MAX - 1, end_min_unix_nano: 1, ..Choice::all() };
-    let condition = RowCondition::All(vec![
-        RowCondition::Name(Box::new(any)),
-        RowCondition::Attribute {
+    let line = Some(TextFilter { needle: Some(&needle), needle_decides: false, matches: &takes });
+    let in_time = || RowFilter { time_unix_nano: 0..u64::MAX - 1, end_min_unix_nano: 1, ..RowFilter::all() };
+    let condition = Predicate::And(vec![
+        Predicate::Name(Box::new(any)),
+        Predicate::Attribute {
             keys: Box::new(|key| key == "a"),
             needle: None,
-            takes: Box::new(|_, _| true),
+            matches: Box::new(|_, _| true),
         },
     ]);
     match page.signal {
         Signal::Metrics => {
             let places = vec![0; 40];
-            let choice = PointChoice { places: &places, time_unix_nano: 0..u64::MAX, exemplars: false };
+            let choice = PointFilter { slots: &places, time_unix_nano: 0..u64::MAX, exemplars: false };
             for placed in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
                 let _ = page.each_point(placed, &choice, &mut |_, _| {});
-                let _ = page.numbers(placed, &choice);
+                let _ = page.scalar_samples(placed, &choice);
             }
         }
         Signal::Logs => {
-            let keys = LogKeysChoice { severity: true, unless_key: Some(&|_| false), ids: true };
-            let _ = page.log_keys(&mut Choice { line, ..in_time() }, &keys);
+            let keys = LogKeysProjection { severity: true, unless_key: Some(&|_| false), ids: true };
+            let _ = page.log_keys(&mut RowFilter { line, ..in_time() }, &keys);
         }
         Signal::Traces => {
             let _ = page.traces_with(&mut in_time(), &condition);
@@ -268,7 +269,7 @@ fn read_columns(page: &OpenPage<'_>) {
             let _ = page.span_columns(&mut in_time(), &condition);
         }
     }
-    let _ = page.names_chosen(&mut in_time());
+    let _ = page.selected_references(&mut in_time());
 }
 
 #[test]
@@ -304,14 +305,14 @@ pub(super) fn any_file() -> Arc<SegmentFile> {
 /// Reads the first page with lazily loaded columns. Returns its rows and any recorded data loss.
 fn read_lazily(fixture: &Fixture) -> (Result<Vec<SegmentRow>, FormatError>, Option<String>) {
     let meta = SegmentMeta::new(1, 0, fixture.open().unwrap().info().clone(), 0);
-    let home = SegmentHome::new(fixture.disk.clone(), 0, None);
+    let home = SegmentContext::new(fixture.disk.clone(), 0, None);
     let loss = home.loss.clone();
     let segment = OpenSegment::new(meta, "segment".into(), home);
     let segment = segment.read().unwrap();
     let file = segment.file().unwrap();
     let page = segment.open_page(&file, 0).unwrap();
-    assert!(matches!(page.columns, PageColumns::Apart(_)));
-    let rows = page.read(&page.rows, &RowParts::ALL).map(each);
+    assert!(matches!(page.columns, PageColumns::Lazy(_)));
+    let rows = page.read(&page.rows, &Projection::ALL).map(each);
     let lost = loss.borrow().clone();
     (rows, lost)
 }
@@ -334,7 +335,7 @@ fn lazy_columns_match_the_page_and_corruption_is_recorded_as_loss() {
             damaged[at as usize] ^= 1 << (at % 8);
             fixture.replace(&damaged);
             let (found, lost) = read_lazily(&fixture);
-            assert!(matches!(found, Err(FormatError::Unread(_))), "byte {at} of {signal:?}: {found:?}");
+            assert!(matches!(found, Err(FormatError::ReadFailed(_))), "byte {at} of {signal:?}: {found:?}");
             assert!(lost.is_some_and(|lost| lost.contains("checksum")));
         }
     }

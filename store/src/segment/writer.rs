@@ -15,7 +15,7 @@ use super::{
     AppliedId, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError, SegmentInfo,
     SegmentRow, definitions, ids,
 };
-use crate::column::packed::Packer;
+use crate::column::compression::ColumnCompressor;
 use crate::column::{Effort, TableFormat, table};
 use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
@@ -41,12 +41,12 @@ pub struct SegmentWriter {
     groups: Vec<Group>,
     pages: Vec<PageInfo>,
     /// The number of rows of each series or stream.
-    name_rows: Vec<u32>,
+    entry_rows: Vec<u32>,
     group: OpenGroup,
     page: OpenPage,
     last: Option<RowKey>,
     /// The zstd compressor; `None` unless compression is enabled.
-    compressor: Option<Packer>,
+    compressor: Option<ColumnCompressor>,
 }
 
 /// The series or streams of the (shard, tenant) group being written.
@@ -60,7 +60,7 @@ struct OpenGroup {
 #[derive(Debug)]
 struct OpenPage {
     rows: Rows,
-    names: Vec<u32>,
+    references: Vec<u32>,
     weight: usize,
     ids: (u128, u128),
     times: (u64, u64),
@@ -70,7 +70,7 @@ struct OpenPage {
 impl OpenPage {
     fn new(signal: Signal) -> Self {
         let rows = Rows::new(signal);
-        OpenPage { rows, names: Vec::new(), weight: 0, ids: (0, 0), times: (0, 0), last_end: 0 }
+        OpenPage { rows, references: Vec::new(), weight: 0, ids: (0, 0), times: (0, 0), last_end: 0 }
     }
 }
 
@@ -98,7 +98,7 @@ impl SegmentWriter {
             streams: Vec::new(),
             groups: Vec::new(),
             pages: Vec::new(),
-            name_rows: Vec::new(),
+            entry_rows: Vec::new(),
             group: OpenGroup::default(),
             page: OpenPage::new(signal),
             last: None,
@@ -108,12 +108,12 @@ impl SegmentWriter {
 
     /// Enables zstd compression for subsequent writes. It is slower, so it is meant for long-lived segments.
     /// Has no effect if the table format does not support compression.
-    pub(crate) fn pack(&mut self) {
-        self.compressor = (self.format >= TableFormat::Packed).then(Packer::new);
+    pub(crate) fn enable_compression(&mut self) {
+        self.compressor = (self.format >= TableFormat::Compressed).then(ColumnCompressor::new);
     }
 
     fn effort(&self) -> Effort {
-        if self.compressor.is_some() { Effort::Packed } else { Effort::Small }
+        if self.compressor.is_some() { Effort::Compressed } else { Effort::Small }
     }
 
     /// Appends a row.
@@ -175,13 +175,13 @@ impl SegmentWriter {
             }
             _ => panic!("row does not match the segment's signal"),
         };
-        let first = page.names.is_empty();
-        page.names.push(base + name);
+        let first = page.references.is_empty();
+        page.references.push(base + name);
         let name = (base + name) as usize;
-        if self.name_rows.len() <= name {
-            self.name_rows.resize(name + 1, 0);
+        if self.entry_rows.len() <= name {
+            self.entry_rows.resize(name + 1, 0);
         }
-        self.name_rows[name] += 1;
+        self.entry_rows[name] += 1;
         page.weight += weight;
         let time = key.time_unix_nano;
         if first {
@@ -200,7 +200,7 @@ impl SegmentWriter {
             tenant: tenant.clone(),
             rows: 0,
             pages: page..page,
-            names: name..name,
+            entries: name..name,
         });
         Ok(())
     }
@@ -213,7 +213,7 @@ impl SegmentWriter {
         let end = self.series.len() + self.streams.len();
         if let Some(group) = self.groups.last_mut() {
             group.pages.end = self.pages.len();
-            group.names.end = end;
+            group.entries.end = end;
         }
         Ok(())
     }
@@ -224,13 +224,13 @@ impl SegmentWriter {
         let (first_row, rows) = (group.rows, page.rows.len() as u64);
         group.rows += rows;
         let mut bytes = Vec::new();
-        page::encode(&mut bytes, self.effort(), self.format, &page.rows, &page.names);
+        page::encode(&mut bytes, self.effort(), self.format, &page.rows, &page.references);
         let columns = match self.format {
-            TableFormat::ByPlace => Vec::new(),
-            _ => table::places(&bytes).expect("a table that was just written"),
+            TableFormat::Positional => Vec::new(),
+            _ => table::column_ranges(&bytes).expect("a table that was just written"),
         };
         let keys = page::attribute_keys(self.signal, &columns, &bytes).expect("a page that was just written");
-        let keys = (self.format != TableFormat::ByPlace && keys.len() <= PAGE_KEYS_MAX).then_some(keys);
+        let keys = (self.format != TableFormat::Positional && keys.len() <= PAGE_KEYS_MAX).then_some(keys);
         let (bytes, columns) = match &mut self.compressor {
             Some(compressor) => compress_page(compressor, &bytes, columns),
             None => {
@@ -266,7 +266,7 @@ impl SegmentWriter {
         let (series, streams) = (&self.series, &self.streams);
         let mut definitions =
             definitions::encode(self.effort(), self.format, self.signal, &self.entities, series, streams);
-        let packed = self.compressor.as_mut().map(|compressor| compressor.pack(&definitions));
+        let packed = self.compressor.as_mut().map(|compressor| compressor.compress(&definitions));
         let mut unpacked_bytes = packed.is_some().then_some(0);
         if let Some(packed) = packed.flatten() {
             unpacked_bytes = Some(definitions.len() as u64);
@@ -279,12 +279,12 @@ impl SegmentWriter {
             signal: self.signal,
             window: self.window,
             definitions: Section::of(&definitions),
-            packed: unpacked_bytes,
+            compressed: unpacked_bytes,
             ids: Section::of(&encoded_ids),
             id_count: ids.len() as u64,
             groups: self.groups,
             pages: self.pages,
-            name_rows: self.name_rows,
+            entry_rows: self.entry_rows,
         };
         let encoded = directory.encode(self.format);
         self.output.write(&encoded)?;
@@ -302,20 +302,20 @@ impl PageColumn {
     /// compressed).
     fn of(id: u32, bytes: &[u8], unpacked_bytes: u64) -> Self {
         let section = Section::of(bytes);
-        PageColumn { id, bytes: section.len, checksum: section.checksum, unpacked_bytes }
+        PageColumn { id, bytes: section.len, checksum: section.checksum, uncompressed_bytes: unpacked_bytes }
     }
 }
 
 /// Compresses each column of `page` that benefits from it. Returns the new page and its column metadata.
 fn compress_page(
-    compressor: &mut Packer,
+    compressor: &mut ColumnCompressor,
     page: &[u8],
     columns: Vec<(u32, Range<usize>)>,
 ) -> (Vec<u8>, Vec<PageColumn>) {
     let mut infos = Vec::with_capacity(columns.len());
     let mut compress_one = |(id, place): (u32, Range<usize>)| {
         let plain = &page[place];
-        let (bytes, unpacked_bytes) = match compressor.pack(plain) {
+        let (bytes, unpacked_bytes) = match compressor.compress(plain) {
             Some(packed) => (packed.into(), plain.len() as u64),
             None => (Cow::Borrowed(plain), 0),
         };

@@ -32,38 +32,38 @@ use oteld_env::{Objects, bound};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::compaction::Caller;
+use crate::compaction::CancelOnDrop;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::model::{Shard, Signal, Window};
-use crate::segment::open::{OpenSegment, Uncommitted};
-use reconcile::{Look, Progress};
+use crate::segment::open::{OpenSegment, PendingSegments};
+use reconcile::{Progress, TieringPass};
 
 /// Multiplier on the idle time required before late data in an already tiered window is uploaded, since each
 /// upload adds an object.
 const LATE_FACTOR: u32 = 24;
 
 /// How often a waiting replica polls for other replicas' uploads per upload takeover interval.
-const LOOKS_IN_A_TURN: u32 = 6;
+const POLLS_PER_TAKEOVER: u32 = 6;
 
 /// Maximum number of tiered windows per manifest commit. Commits are batched, for at most `COMMIT_AFTER`,
 /// because each rewrites the whole manifest.
-const WINDOWS_AT_A_TIME: usize = 64;
+const COMMIT_WINDOWS_MAX: usize = 64;
 const COMMIT_AFTER: Duration = Duration::from_secs(60);
 
 /// State of the tiering task: the windows currently being tiered.
 #[derive(Debug, Default)]
-pub(crate) struct Sharing(BTreeMap<(Signal, Window), Pending>);
+pub(crate) struct TieringState(BTreeMap<(Signal, Window), PendingWindow>);
 
 /// A window whose rows are not all in the object store yet.
 #[derive(Debug)]
-struct Pending {
+struct PendingWindow {
     /// When this replica stops waiting for other replicas and uploads the remaining shards itself.
-    turn: Instant,
+    upload_at: Instant,
     /// When the next tiering pass over the window is due.
     next: Instant,
-    pause: Duration,
+    backoff: Duration,
     /// The error of the last tiering pass, if it failed.
     failure: Option<StoreError>,
     /// This replica's unshared segments of the window, which tiering will replace.
@@ -73,57 +73,57 @@ struct Pending {
 }
 
 /// Windows that are fully in the object store and ready to be committed to the manifest.
-pub(crate) struct Shared(Vec<Ready>);
+pub(crate) struct TieredWindows(Vec<TieredWindow>);
 
-struct Ready {
+struct TieredWindow {
     inputs: Vec<Arc<OpenSegment>>,
     compared: DroppedBefore,
-    outputs: Uncommitted,
+    outputs: PendingSegments,
 }
 
-type Due = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
+type DueWindows = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
 
 impl Engine {
     /// Tiers cold windows to the object store until no more work is due.
     pub(crate) async fn tier(self: &Arc<Self>) -> Result<(), StoreError> {
-        let mut sharing = Sharing::default();
-        while let Some(shared) = self.share_next(&mut sharing).await? {
-            self.commit_shared(shared).await?;
+        let mut sharing = TieringState::default();
+        while let Some(shared) = self.tier_next(&mut sharing).await? {
+            self.commit_tiered(shared).await?;
         }
         Ok(())
     }
 
     /// Adopts or uploads the objects of the next due windows. Returns `None` if no window is ready to commit.
     /// Cancel safe.
-    pub(crate) async fn share_next(
+    pub(crate) async fn tier_next(
         self: &Arc<Self>,
-        sharing: &mut Sharing,
-    ) -> Result<Option<Shared>, StoreError> {
+        sharing: &mut TieringState,
+    ) -> Result<Option<TieredWindows>, StoreError> {
         let Some((objects, folder)) = self.object_store() else { return Ok(None) };
         let engine = self.clone();
-        self.env.tasks.blocking(move || engine.look_at_disk()).await;
+        self.env.tasks.blocking(move || engine.check_free_space()).await;
         let due = self.due_windows();
         // Do this before any step that can fail, to release segments that have since been removed.
-        self.follow(sharing, due);
-        if let Err(error) = self.unite_shared().await {
-            self.is_not_closed()?;
+        self.update_pending(sharing, due);
+        if let Err(error) = self.coalesce_shared().await {
+            self.check_open()?;
             tracing::warn!(%error, "cannot coalesce segments that reference the same object; will retry");
         }
         // Runs even if no window is due, so that a wrong bucket name or missing credentials are reported now,
         // not days later.
-        self.look_for_objects(&objects, &folder).await?;
+        self.verify_objects(&objects, &folder).await?;
         // Defer any error: tiering should free disk space even without permission to delete objects.
         let removed = self.remove_objects(&objects).await;
         let (begun, mut ready) = (Instant::now(), Vec::new());
-        while ready.len() < bound("shared windows", WINDOWS_AT_A_TIME)
+        while ready.len() < bound("shared windows", COMMIT_WINDOWS_MAX)
             && begun.elapsed() < COMMIT_AFTER
             && let Some(key) = sharing.next()
         {
             let mut pending = sharing.0.remove(&key).expect("the window was chosen from these");
-            match self.look_at(&mut pending, &objects, &folder).await {
+            match self.reconcile_window(&mut pending, &objects, &folder).await {
                 Ok(true) => {
-                    let Pending { inputs, compared, progress, .. } = pending;
-                    ready.push(Ready { inputs, compared, outputs: progress.into_outputs() });
+                    let PendingWindow { inputs, compared, progress, .. } = pending;
+                    ready.push(TieredWindow { inputs, compared, outputs: progress.into_outputs() });
                     continue;
                 }
                 Ok(false) => pending.wait(self.takeover_after(), None),
@@ -137,21 +137,21 @@ impl Engine {
             }
         }
         if !ready.is_empty() {
-            return Ok(Some(Shared(ready)));
+            return Ok(Some(TieredWindows(ready)));
         }
         removed?;
         sharing.0.values().find_map(|pending| pending.failure.clone()).map_or(Ok(None), Err)
     }
 
-    async fn look_at(
+    async fn reconcile_window(
         self: &Arc<Self>,
-        pending: &mut Pending,
+        pending: &mut PendingWindow,
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<bool, StoreError> {
-        let (_caller, is_over) = Caller::new();
-        let look = Look::new(self, &pending.inputs, objects, folder, is_over);
-        let is_turn = pending.turn <= Instant::now() || self.is_disk_short.load(Ordering::Relaxed);
+        let (_caller, is_over) = CancelOnDrop::new();
+        let look = TieringPass::new(self, &pending.inputs, objects, folder, is_over);
+        let is_turn = pending.upload_at <= Instant::now() || self.is_disk_low.load(Ordering::Relaxed);
         let mut progress = std::mem::take(&mut pending.progress);
         let run = move || {
             let outcome = catch_unwind(AssertUnwindSafe(|| look.run(&mut progress, is_turn)));
@@ -164,30 +164,30 @@ impl Engine {
 
     /// Commits tiered windows to the manifest, replacing this replica's segments with shared objects. Not
     /// cancel safe.
-    pub(crate) async fn commit_shared(self: &Arc<Self>, shared: Shared) -> Result<(), StoreError> {
+    pub(crate) async fn commit_tiered(self: &Arc<Self>, shared: TieredWindows) -> Result<(), StoreError> {
         let _compacting = self.compacting.lock().await;
-        self.is_not_closed()?;
+        self.check_open()?;
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.sync_segments_dir()).await?;
         let (removed, outputs) = {
             let state = self.state.lock();
             let known: BTreeSet<*const OpenSegment> = state.segments.0.iter().map(Arc::as_ptr).collect();
             // Skip windows whose inputs have since been compacted, expired or dropped.
-            let is_as_it_was = |ready: &Ready| {
+            let is_as_it_was = |ready: &TieredWindow| {
                 ready.inputs.iter().all(|input| known.contains(&Arc::as_ptr(input)))
                     && ready.compared == state.dropped.before(&all_shards(&ready.inputs))
             };
             let (mut removed, mut outputs) = (BTreeSet::new(), Vec::new());
             for ready in shared.0.into_iter().filter(is_as_it_was) {
                 removed.extend(ready.inputs.iter().map(|segment| segment.meta.id));
-                outputs.extend(ready.outputs.into_kept());
+                outputs.extend(ready.outputs.into_segments());
             }
             (removed, outputs)
         };
         if removed.is_empty() {
             return Ok(());
         }
-        self.env.disk.reach("tiering.before_commit");
+        self.env.disk.crash_point("tiering.before_commit");
         let moved = removed.len() as u64;
         tracing::info!(segments = moved, objects = outputs.len(), "tiered segments to the object store");
         self.replace_by_shared(removed, outputs, moved).await
@@ -207,7 +207,7 @@ impl Engine {
         let committed = committed.await;
         // After any failure other than a full disk, the manifest may reference the objects, so leave them to
         // recovery.
-        if committed.is_err() && self.refuses().is_ok() {
+        if committed.is_err() && self.check_writable().is_ok() {
             outputs.iter().for_each(|segment| segment.retire());
         }
         committed
@@ -215,9 +215,9 @@ impl Engine {
 
     /// Returns the unshared segments of each window that is due for tiering: old enough, idle and with no
     /// compaction pending.
-    fn due_windows(&self) -> Due {
+    fn due_windows(&self) -> DueWindows {
         if !self.may_share.load(Ordering::Relaxed) {
-            return Due::new();
+            return DueWindows::new();
         }
         let (segments, dropped) = {
             let state = self.state.lock();
@@ -238,11 +238,11 @@ impl Engine {
             };
             let is_quiet = || {
                 let factor = if own().count() < window.len() { LATE_FACTOR } else { 1 };
-                self.is_quiet_for(window, self.options.settled_after * factor)
+                self.is_idle_for(window, self.options.settled_after * factor)
             };
             // Checked first, because most windows were tiered long ago.
             own().next().is_some()
-                && self.is_for_objects(window[0].meta.info.window)
+                && self.is_cold(window[0].meta.info.window)
                 && is_quiet()
                 && !is_rewritten()
                 && !is_merged()
@@ -255,7 +255,7 @@ impl Engine {
 
     /// Updates the pending windows to match `due`. Resets the progress of any window whose segments have
     /// changed.
-    fn follow(&self, sharing: &mut Sharing, due: Due) {
+    fn update_pending(&self, sharing: &mut TieringState, due: DueWindows) {
         sharing.0.retain(|key, _| due.contains_key(key));
         let (now, dropped) = (Instant::now(), self.state.lock().dropped.clone());
         for ((signal, window), inputs) in due {
@@ -269,10 +269,18 @@ impl Engine {
             if is_known {
                 continue;
             }
-            let turn = known.map(|known| known.turn);
+            let turn = known.map(|known| known.upload_at);
             let turn = turn.unwrap_or_else(|| now + self.takeover_after() * self.rank(signal, window));
             let (pause, failure, progress) = Default::default();
-            let pending = Pending { turn, next: now, pause, failure, inputs, compared, progress };
+            let pending = PendingWindow {
+                upload_at: turn,
+                next: now,
+                backoff: pause,
+                failure,
+                inputs,
+                compared,
+                progress,
+            };
             sharing.0.insert((signal, window), pending);
         }
     }
@@ -292,25 +300,26 @@ impl Engine {
     }
 }
 
-impl Sharing {
+impl TieringState {
     /// Returns the next window to process. Ordering by upload deadline makes replicas with a backlog start on
     /// different windows.
     fn next(&self) -> Option<(Signal, Window)> {
         let now = Instant::now();
         let waiting = self.0.iter().filter(|(_, pending)| pending.next <= now);
         let first = waiting.min_by_key(|((signal, window), pending)| {
-            (pending.failure.is_some(), pending.turn, *window, *signal)
+            (pending.failure.is_some(), pending.upload_at, *window, *signal)
         });
         first.map(|(key, _)| *key)
     }
 }
 
-impl Pending {
+impl PendingWindow {
     /// Schedules the next tiering pass, with exponential backoff after failures.
     fn wait(&mut self, turn: Duration, failure: Option<StoreError>) {
-        let least = turn / LOOKS_IN_A_TURN;
-        self.pause = if failure.is_some() { (self.pause * 2).clamp(least, turn.max(least)) } else { least };
-        self.next = Instant::now() + self.pause;
+        let least = turn / POLLS_PER_TAKEOVER;
+        self.backoff =
+            if failure.is_some() { (self.backoff * 2).clamp(least, turn.max(least)) } else { least };
+        self.next = Instant::now() + self.backoff;
         self.failure = failure;
     }
 }

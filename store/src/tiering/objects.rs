@@ -14,28 +14,28 @@ use std::time::Duration;
 use oteld_env::{Object, Objects};
 use tokio::time::Instant;
 
-use crate::compaction::merge::damaged;
-use crate::compaction::retention::READERS_NANOS;
-use crate::compaction::{Caller, IsOver};
-use crate::engine::{Engine, ObjectLooks};
+use crate::compaction::merge::segment_read_error;
+use crate::compaction::retention::EXPIRY_GRACE_NANOS;
+use crate::compaction::{CancelFlag, CancelOnDrop};
+use crate::engine::{Engine, ObjectVerification};
 use crate::error::StoreError;
 use crate::manifest::floors::floor_of;
 use crate::model::Window;
-use crate::segment::open::{OpenSegment, note_loss};
-use crate::segment::place::{objects_folder, shared_folder, window_of};
+use crate::segment::location::{objects_folder, shared_folder, window_of};
+use crate::segment::open::{OpenSegment, record_loss};
 
 /// Interval between checks that all referenced objects exist. It is long because the listing may cover years
 /// of data.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Delay before rechecking newly missing objects. They may be false alarms caused by a stale listing or stale
 /// retention floors.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// Disk space is considered low below this multiple of `min_free_bytes`.
-const SHORT: u64 = 4;
+const LOW_SPACE_FACTOR: u64 = 4;
 
 /// A segment that has been uploaded but not committed. Dropping this value schedules the object for deletion.
-pub(crate) struct Uploaded {
+pub(crate) struct UploadedSegment {
     pub segment: Arc<OpenSegment>,
     pub object: Object,
     /// File number of the segment's local index file.
@@ -74,11 +74,11 @@ impl Engine {
         segment: Arc<OpenSegment>,
         objects: Arc<dyn Objects>,
         folder: &str,
-    ) -> Result<Uploaded, StoreError> {
+    ) -> Result<UploadedSegment, StoreError> {
         let file = self.new_segment_id();
         let name = format!("{folder}/{}", self.object_name(file));
         let object = Object { name: name.clone(), bytes: segment.meta.info.bytes };
-        let (_caller, is_over) = Caller::new();
+        let (_caller, is_over) = CancelOnDrop::new();
         let guard = UploadGuard { engine: self.clone(), name, is_kept: false };
         let (source, what) = (segment.clone(), object.clone());
         let guard = self
@@ -86,8 +86,8 @@ impl Engine {
             .tasks
             .blocking(move || write(&source, &*objects, &what, &is_over).map(|()| guard))
             .await?;
-        self.env.disk.reach("tiering.uploaded");
-        Ok(Uploaded { segment, object, file, guard })
+        self.env.disk.crash_point("tiering.uploaded");
+        Ok(UploadedSegment { segment, object, file, guard })
     }
 
     /// Returns the last path component of an object name, made of the boot counter and the file number.
@@ -103,49 +103,50 @@ impl Engine {
     }
 
     /// Returns true if `window` is old enough to be tiered. While disk space is low, every window qualifies.
-    pub(crate) fn is_for_objects(&self, window: Window) -> bool {
+    pub(crate) fn is_cold(&self, window: Window) -> bool {
         let after = self.options.tiering.as_ref().map(|tiering| tiering.after.as_nanos() as u64);
         let now = self.env.clock.now_unix_nanos();
         let is_old = |after| window.start_unix_nano().saturating_add(after) <= now;
-        after.is_some_and(|after| is_old(after) || self.is_disk_short.load(Ordering::Relaxed))
+        after.is_some_and(|after| is_old(after) || self.is_disk_low.load(Ordering::Relaxed))
     }
 
     /// Updates the flag that indicates low disk space. Blocking.
-    pub(super) fn look_at_disk(&self) {
+    pub(super) fn check_free_space(&self) {
         let free = self.env.disk.free_bytes(&self.options.dir);
-        let is_short = free.is_ok_and(|free| free < self.options.min_free_bytes.saturating_mul(SHORT));
-        if is_short && !self.is_disk_short.swap(is_short, Ordering::Relaxed) {
+        let is_short =
+            free.is_ok_and(|free| free < self.options.min_free_bytes.saturating_mul(LOW_SPACE_FACTOR));
+        if is_short && !self.is_disk_low.swap(is_short, Ordering::Relaxed) {
             tracing::warn!("disk space is low; tiering all idle windows regardless of their age");
         }
-        self.is_disk_short.store(is_short, Ordering::Relaxed);
+        self.is_disk_low.store(is_short, Ordering::Relaxed);
     }
 
     /// Verifies that the objects in the manifest exist, unless they were checked recently. This prevents
     /// uploads to the wrong object store: an unmounted directory looks like an empty one.
-    pub(crate) async fn look_for_objects(
+    pub(crate) async fn verify_objects(
         self: &Arc<Self>,
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<(), StoreError> {
         let (engine, objects, folder) = (self.clone(), objects.clone(), folder.to_owned());
         let look = move || {
-            let mut looks = engine.object_looks.lock();
+            let mut looks = engine.object_verification.lock();
             if looks.next.is_some_and(|next| Instant::now() < next) {
                 return Ok(());
             }
-            let [own, shared] =
-                [Whose::Own, Whose::Shared].map(|whose| engine.compare_objects(&*objects, &folder, whose));
+            let [own, shared] = [Ownership::Own, Ownership::Shared]
+                .map(|whose| engine.compare_objects(&*objects, &folder, whose));
             let (own, shared) = (own?, shared?);
             engine.check_store(&*objects, &folder, &own, &shared)?;
-            engine.discard_left(&own, &shared);
+            engine.discard_unreferenced(&own, &shared);
             let (own, shared) = (own.missing, shared.missing);
-            for (whose, missing) in [(Whose::Own, &own), (Whose::Shared, &shared)] {
+            for (whose, missing) in [(Ownership::Own, &own), (Ownership::Shared, &shared)] {
                 engine.note_missing_objects(whose, &missing.intersection(&looks.missed).collect::<Vec<_>>());
             }
             let missed = &own | &shared;
             engine.mark_missing_objects(&missed);
-            let pause = if missed.is_subset(&looks.missed) { LOOK_EVERY } else { LOOK_AGAIN };
-            *looks = ObjectLooks { next: Some(Instant::now() + pause), missed };
+            let pause = if missed.is_subset(&looks.missed) { VERIFY_INTERVAL } else { RECHECK_DELAY };
+            *looks = ObjectVerification { next: Some(Instant::now() + pause), missed };
             Ok(())
         };
         self.env.tasks.blocking(look).await
@@ -156,21 +157,21 @@ impl Engine {
         &self,
         objects: &dyn Objects,
         folder: &str,
-        own: &Looked,
-        shared: &Looked,
+        own: &ListingDiff,
+        shared: &ListingDiff,
     ) -> Result<(), StoreError> {
-        let (named, missing) = (own.named + shared.named, own.missing.len() + shared.missing.len());
+        let (named, missing) = (own.referenced + shared.referenced, own.missing.len() + shared.missing.len());
         if missing == 0 || missing < named {
             return Ok(());
         }
         let others = folder.split('/').next().map(|cluster| objects.list(cluster));
-        if shared.named == 0
+        if shared.referenced == 0
             && others.is_some_and(|others| others.is_ok_and(|others| !others.is_empty()))
             && own.missing.first().is_some_and(|first| self.is_gone(objects, first))
         {
             // This is the right object store, so the rows are lost, although the local indexes still claim
             // them.
-            note_loss(&self.home.loss, || {
+            record_loss(&self.home.loss, || {
                 "this replica's objects were deleted from the object store, probably as orphans".to_owned()
             });
         }
@@ -181,7 +182,7 @@ impl Engine {
 
     /// Schedules unreferenced objects for deletion: private objects left by this replica's earlier processes,
     /// and shared objects of expired windows (such as uploads whose response was lost).
-    fn discard_left(&self, own: &Looked, shared: &Looked) {
+    fn discard_unreferenced(&self, own: &ListingDiff, shared: &ListingDiff) {
         // Lock order: state before trash, because segments dropped under the state lock add their objects to
         // the trash.
         let floors = self.state.lock().floors.clone();
@@ -193,7 +194,7 @@ impl Engine {
         }
         let is_over = |name: &&String| {
             window_of(name).is_some_and(|(signal, window)| {
-                floors.lowest(signal) >= window.end_unix_nano().saturating_add(READERS_NANOS)
+                floors.lowest(signal) >= window.end_unix_nano().saturating_add(EXPIRY_GRACE_NANOS)
             })
         };
         trash.extend(shared.found.difference(&shared.before).filter(is_over).cloned());
@@ -203,19 +204,19 @@ impl Engine {
         &self,
         objects: &dyn Objects,
         folder: &str,
-        whose: Whose,
-    ) -> Result<Looked, StoreError> {
-        let before = self.named_objects(whose);
+        whose: Ownership,
+    ) -> Result<ListingDiff, StoreError> {
+        let before = self.referenced_objects(whose);
         let found = match whose {
-            Whose::Own => objects.list(folder),
-            Whose::Shared => objects.list(&shared_folder(folder)),
+            Ownership::Own => objects.list(folder),
+            Ownership::Shared => objects.list(&shared_folder(folder)),
         };
-        let found = found.map_err(|error| failed(LOOK, &error))?;
+        let found = found.map_err(|error| failed(LIST_OBJECTS, &error))?;
         let found: BTreeSet<String> = found.into_iter().map(|object| object.name).collect();
         // Ignore objects that were retired and deleted during the listing.
-        let named: BTreeSet<String> = self.named_objects(whose).intersection(&before).cloned().collect();
+        let named: BTreeSet<String> = self.referenced_objects(whose).intersection(&before).cloned().collect();
         let missing = named.difference(&found).cloned().collect();
-        Ok(Looked { before, found, named: named.len(), missing })
+        Ok(ListingDiff { before, found, referenced: named.len(), missing })
     }
 
     /// Confirms with a direct read that an object in the manifest is missing, since listings may be stale.
@@ -230,9 +231,9 @@ impl Engine {
     }
 
     /// Returns the names of the objects referenced by the manifest or the staging area.
-    fn named_objects(&self, whose: Whose) -> BTreeSet<String> {
+    fn referenced_objects(&self, whose: Ownership) -> BTreeSet<String> {
         // Read the staging area first, so that a concurrently installed object is not missed.
-        let staged = if whose == Whose::Own { self.home.shelf.objects() } else { Vec::new() };
+        let staged = if whose == Ownership::Own { self.home.staging.objects() } else { Vec::new() };
         let (segments, floors) = {
             let state = self.state.lock();
             (state.segments.clone(), state.floors.clone())
@@ -243,8 +244,8 @@ impl Engine {
             segment.is_expired(|tenant| floor_of(&floors, signal, tenant)).unwrap_or(false)
         };
         let segments = segments.0.iter().filter(|segment| match whose {
-            Whose::Own => !segment.meta.is_shared(),
-            Whose::Shared => segment.meta.is_shared() && !is_over(segment),
+            Ownership::Own => !segment.meta.is_shared(),
+            Ownership::Shared => segment.meta.is_shared() && !is_over(segment),
         });
         let tiered = segments.filter_map(|segment| segment.meta.tiered.as_ref());
         tiered.map(|tiered| tiered.object.name.clone()).chain(staged).collect()
@@ -261,10 +262,10 @@ impl Engine {
         }
     }
 
-    fn note_missing_objects(&self, whose: Whose, missing: &[&String]) {
+    fn note_missing_objects(&self, whose: Ownership, missing: &[&String]) {
         let (place, rows) = match whose {
-            Whose::Own => ("objects", "their rows are read from other replicas"),
-            Whose::Shared => ("shared objects", "no replica has another copy"),
+            Ownership::Own => ("objects", "their rows are read from other replicas"),
+            Ownership::Shared => ("shared objects", "no replica has another copy"),
         };
         let errors = &mut self.state.lock().counters.maintenance_errors;
         let Some(first) = missing.first() else {
@@ -291,9 +292,9 @@ impl Engine {
         let remove = move || {
             let mut outcome = Ok(());
             for name in names {
-                engine.is_not_closed()?;
+                engine.check_open()?;
                 // The object may still be staged, if its install failed.
-                engine.home.shelf.forget_object(&name);
+                engine.home.staging.remove_object(&name);
                 match objects.remove(&name) {
                     Ok(()) => drop(engine.home.object_trash.lock().remove(&name)),
                     Err(error) => {
@@ -309,18 +310,18 @@ impl Engine {
 
 /// Whether an object is private to this replica or shared by the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whose {
+enum Ownership {
     Own,
     Shared,
 }
 
 /// The result of comparing an object store listing with the manifest.
-struct Looked {
+struct ListingDiff {
     /// Names of the objects referenced before the listing.
     before: BTreeSet<String>,
     found: BTreeSet<String>,
     /// Number of objects referenced both before and after the listing.
-    named: usize,
+    referenced: usize,
     /// Referenced objects that are absent from the listing.
     missing: BTreeSet<String>,
 }
@@ -331,7 +332,7 @@ fn boot_of(name: &str) -> Option<u64> {
 }
 
 /// Operation name for errors from listing the object store.
-pub(crate) const LOOK: &str = "list the object store";
+pub(crate) const LIST_OBJECTS: &str = "list the object store";
 
 pub(crate) fn failed(what: &str, error: &dyn std::fmt::Display) -> StoreError {
     StoreError::Io { what: what.to_owned(), reason: error.to_string() }
@@ -342,10 +343,10 @@ pub(super) fn write(
     source: &OpenSegment,
     objects: &dyn Objects,
     object: &Object,
-    is_over: &IsOver,
+    is_over: &CancelFlag,
 ) -> Result<(), StoreError> {
     // Corruption would become permanent once uploaded.
-    source.verify().map_err(|error| damaged(source, &error))?;
+    source.verify().map_err(|error| segment_read_error(source, &error))?;
     let mut read = |offset, into: &mut [u8]| {
         is_over.check().map_err(io::Error::other)?;
         let bytes = source.read_file(offset, into.len() as u64).map_err(io::Error::other)?;

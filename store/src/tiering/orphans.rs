@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use oteld_ids::ReplicaId;
 
-use super::objects::{LOOK, failed};
+use super::objects::{LIST_OBJECTS, failed};
 use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::segment::place::objects_folder;
+use crate::segment::location::objects_folder;
 
 /// Maximum number of concurrent delete requests to the object store.
-const AT_A_TIME: usize = 16;
+const CONCURRENCY_MAX: usize = 16;
 
 /// Number and total size of one replica's objects in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl Engine {
         let list = move || {
             let of_cluster = folder.split('/').next().unwrap_or_default();
             let mut replicas: BTreeMap<u128, ReplicaObjects> = BTreeMap::new();
-            for object in objects.list(of_cluster).map_err(|error| failed(LOOK, &error))? {
+            for object in objects.list(of_cluster).map_err(|error| failed(LIST_OBJECTS, &error))? {
                 // Objects that are not a replica's segments are neither counted nor deleted.
                 let Some(replica) = replica_of(&object.name) else { continue };
                 let none = ReplicaObjects { replica: ReplicaId(replica), objects: 0, bytes: 0 };
@@ -55,10 +55,10 @@ impl Engine {
         }
         let (listed, folder) = (objects.clone(), objects_folder(cluster, replica));
         let found = self.env.tasks.blocking(move || listed.list(&folder)).await;
-        let mut found = found.map_err(|error| failed(LOOK, &error))?;
+        let mut found = found.map_err(|error| failed(LIST_OBJECTS, &error))?;
         found.retain(|object| replica_of(&object.name) == Some(replica.0));
         found.truncate(objects_max);
-        for some in found.chunks(AT_A_TIME) {
+        for some in found.chunks(CONCURRENCY_MAX) {
             let removals = some.iter().map(|object| {
                 let (objects, name) = (objects.clone(), object.name.clone());
                 self.env.tasks.blocking(move || objects.remove(&name))

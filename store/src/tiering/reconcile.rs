@@ -7,21 +7,23 @@ use std::sync::Arc;
 use oteld_env::{Object, Objects};
 
 use super::shards_of;
-use crate::compaction::IsOver;
+use crate::compaction::CancelFlag;
 use crate::compaction::digest::{ShardDigest, add_window};
-use crate::compaction::merge::{self, Taken, Target, damaged};
+use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::model::{RequestId, Shard};
-use crate::segment::open::{OpenSegment, SegmentHome, Uncommitted, Unfinished, end_path};
-use crate::segment::place::{Place, shared_folder};
-use crate::segment::{AppliedId, Outline, SegmentError, SegmentFile, SegmentMeta, Tiered, is_absence};
-use crate::tiering::objects::{LOOK, failed, write};
+use crate::segment::location::{SegmentLocation, shared_folder};
+use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, SegmentContext, index_path};
+use crate::segment::{
+    AppliedId, SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment, is_missing_or_truncated,
+};
+use crate::tiering::objects::{LIST_OBJECTS, failed, write};
 
 /// Number of failed reads after which another replica's object is skipped.
-const TRIES: u32 = 3;
+const READ_ATTEMPTS_MAX: u32 = 3;
 
 /// Tiering progress of one window, carried from one pass to the next.
 #[derive(Debug, Default)]
@@ -32,13 +34,13 @@ pub(super) struct Progress {
     done: BTreeSet<Shard>,
     /// Names of the objects already compared or uploaded.
     seen: BTreeSet<String>,
-    unread: BTreeMap<String, u32>,
+    read_failures: BTreeMap<String, u32>,
     /// The tiered segments that will replace this replica's own segments.
-    outputs: Uncommitted,
+    outputs: PendingSegments,
 }
 
 impl Progress {
-    pub(super) fn into_outputs(self) -> Uncommitted {
+    pub(super) fn into_outputs(self) -> PendingSegments {
         self.outputs
     }
 
@@ -51,7 +53,7 @@ impl Progress {
 }
 
 /// One tiering pass over a window. Its methods perform blocking I/O.
-pub(super) struct Look {
+pub(super) struct TieringPass {
     engine: Arc<Engine>,
     objects: Arc<dyn Objects>,
     /// The window's folder in the object store.
@@ -61,7 +63,7 @@ pub(super) struct Look {
     shards: BTreeSet<Shard>,
     dropped: Arc<DroppedShards>,
     floors: Arc<Floors>,
-    is_over: IsOver,
+    is_over: CancelFlag,
 }
 
 /// An error comparing another replica's object with local data.
@@ -69,32 +71,32 @@ enum Failure {
     /// The object could not be read.
     Object(StoreError),
     /// A local operation failed.
-    Own(StoreError),
+    Local(StoreError),
 }
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
-        Failure::Own(error)
+        Failure::Local(error)
     }
 }
 
 /// Identifies a part across replicas: request id, body digest and shard.
 type PartId = (RequestId, u64, Shard);
 
-impl Look {
+impl TieringPass {
     pub(super) fn new(
         engine: &Arc<Engine>,
         inputs: &[Arc<OpenSegment>],
         objects: &Arc<dyn Objects>,
         folder: &str,
-        is_over: IsOver,
-    ) -> Look {
+        is_over: CancelFlag,
+    ) -> TieringPass {
         let (signal, window) = inputs[0].key();
         let (dropped, floors) = {
             let state = engine.state.lock();
             (state.dropped.clone(), state.floors.clone())
         };
-        Look {
+        TieringPass {
             engine: engine.clone(),
             objects: objects.clone(),
             folder: format!("{}/{}-{}", shared_folder(folder), signal.name(), window.0),
@@ -111,7 +113,7 @@ impl Look {
     pub(super) fn run(&self, progress: &mut Progress, is_turn: bool) -> Result<bool, StoreError> {
         loop {
             // List again before each upload: uploads are slow, and other replicas may have added objects.
-            let found = self.find(progress);
+            let found = self.adopt_existing(progress);
             let left = &self.shards - &progress.done;
             if left.is_empty() {
                 return Ok(true);
@@ -121,20 +123,20 @@ impl Look {
                 return Ok(false);
             }
             let shards = self.next_shards(left)?;
-            if let Some(segment) = self.bring(&shards)? {
+            if let Some(segment) = self.upload(&shards)? {
                 progress.add(segment);
             }
             progress.done.extend(shards);
         }
     }
 
-    fn find(&self, progress: &mut Progress) -> Result<(), StoreError> {
-        let found = self.objects.list(&self.folder).map_err(|error| failed(LOOK, &error))?;
+    fn adopt_existing(&self, progress: &mut Progress) -> Result<(), StoreError> {
+        let found = self.objects.list(&self.folder).map_err(|error| failed(LIST_OBJECTS, &error))?;
         let mut outcome = Ok(());
         for object in found {
             let wanted = &self.shards - &progress.done;
-            let tries = progress.unread.get(&object.name).copied().unwrap_or_default();
-            if wanted.is_empty() || tries >= TRIES || progress.seen.contains(&object.name) {
+            let tries = progress.read_failures.get(&object.name).copied().unwrap_or_default();
+            if wanted.is_empty() || tries >= READ_ATTEMPTS_MAX || progress.seen.contains(&object.name) {
                 continue;
             }
             let compared = self.compare(&object, wanted, progress);
@@ -143,10 +145,10 @@ impl Look {
             match compared {
                 Ok(Some(segment)) => progress.add(segment),
                 Ok(None) => drop(progress.seen.insert(object.name)),
-                Err(Failure::Own(error)) => return Err(error),
+                Err(Failure::Local(error)) => return Err(error),
                 Err(Failure::Object(error)) => {
                     self.is_over.check()?;
-                    progress.unread.insert(object.name, tries + 1);
+                    progress.read_failures.insert(object.name, tries + 1);
                     outcome = Err(error);
                 }
             }
@@ -163,10 +165,10 @@ impl Look {
         progress: &mut Progress,
     ) -> Result<Option<Arc<OpenSegment>>, Failure> {
         let (engine, disk) = (&self.engine, &self.engine.env.disk);
-        let place = Place::whole_object(disk.clone(), self.objects.clone(), object.clone());
+        let place = SegmentLocation::whole_object(disk.clone(), self.objects.clone(), object.clone());
         let file = match SegmentFile::open_at(&place) {
             Ok(file) => file,
-            Err(error) => return passed_over(object, error),
+            Err(error) => return skip_object(object, error),
         };
         shards.retain(|shard| file.info().shards.contains(shard));
         if (file.info().signal, file.info().window) != self.inputs[0].key() || shards.is_empty() {
@@ -174,29 +176,29 @@ impl Look {
         }
         let is_compared = !oteld_env::mutant("shared-rows-not-compared");
         match file.ids() {
-            Ok(ids) if is_compared => self.keep_equal_ids(&mut shards, ids)?,
+            Ok(ids) if is_compared => self.retain_matching_shards(&mut shards, ids)?,
             Ok(_) => {}
-            Err(error) => return passed_over(object, error),
+            Err(error) => return skip_object(object, error),
         }
         if shards.is_empty() {
             return Ok(self.differs(object, "request ids"));
         }
         let number = engine.new_segment_id();
-        let path = end_path(&segments_dir(&engine.options), number);
-        let unfinished = Unfinished::new(&engine.home.trash, &path);
+        let path = index_path(&segments_dir(&engine.options), number);
+        let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
         let end_start = {
-            let _files = engine.files_of_sharing()?;
-            file.write_end(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
+            let _files = engine.lock_tiering_files()?;
+            file.write_index(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
         };
         let segment = |shared_for: &BTreeSet<Shard>, home| {
             let (object, shared_for) = (object.clone(), Some(shared_for.clone()));
-            let tiered = Tiered { object, file: number, end_start, shared_for };
+            let tiered = TieredSegment { object, file: number, end_start, shared_for };
             Arc::new(OpenSegment::new(self.meta(number, &file, tiered), path.clone(), home))
         };
-        // Use a separate `SegmentHome`: corruption in an object not yet adopted is not a data loss of this
+        // Use a separate `SegmentContext`: corruption in an object not yet adopted is not a data loss of this
         // store.
         let (cache_bytes_max, objects) = (engine.options.segment_cache_bytes_max, self.objects.clone());
-        let home = SegmentHome::new(disk.clone(), cache_bytes_max, Some(objects));
+        let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(objects));
         if progress.own.is_none() {
             progress.own = Some(self.digests(&self.inputs, &self.shards)?);
         }
@@ -207,7 +209,7 @@ impl Look {
             Err(error) => {
                 return file
                     .verify()
-                    .map_or_else(|found| passed_over(object, found), |()| Err(Failure::Object(error)));
+                    .map_or_else(|found| skip_object(object, found), |()| Err(Failure::Object(error)));
             }
         };
         shards.retain(|shard| own.get(shard) == theirs.get(shard) || !is_compared);
@@ -230,10 +232,14 @@ impl Look {
 
     /// Retains only the shards whose local request ids equal `theirs`. Adopting an extra id would mark that
     /// request as stored even if its rows in other windows are missing.
-    fn keep_equal_ids(&self, shards: &mut BTreeSet<Shard>, theirs: Vec<AppliedId>) -> Result<(), StoreError> {
+    fn retain_matching_shards(
+        &self,
+        shards: &mut BTreeSet<Shard>,
+        theirs: Vec<AppliedId>,
+    ) -> Result<(), StoreError> {
         let mut own: BTreeSet<PartId> = BTreeSet::new();
         for segment in &self.inputs {
-            let ids = segment.ids().map_err(|error| damaged(segment, &error))?;
+            let ids = segment.ids().map_err(|error| segment_read_error(segment, &error))?;
             own.extend(self.dropped.ids(&segment.meta, ids).iter().flat_map(parts_of));
         }
         let theirs: BTreeSet<PartId> = theirs.iter().flat_map(parts_of).collect();
@@ -249,7 +255,7 @@ impl Look {
         shards: &BTreeSet<Shard>,
     ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
         let mut digests = BTreeMap::new();
-        let taken = Taken { shards: Some(shards), dropped: &self.dropped };
+        let taken = ShardSelection { shards: Some(shards), dropped: &self.dropped };
         let take = |_| self.is_over.check().map(|()| true);
         add_window(&self.engine, segments, taken, &self.floors, take, &mut digests)?;
         Ok(digests)
@@ -292,15 +298,15 @@ impl Look {
 
     /// Uploads the rows of `shards` as one shared object. Returns the tiered segment, or `None` if all the
     /// rows have expired.
-    fn bring(&self, shards: &BTreeSet<Shard>) -> Result<Option<Arc<OpenSegment>>, StoreError> {
+    fn upload(&self, shards: &BTreeSet<Shard>) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let engine = &self.engine;
         let source = if self.is_whole(shards) {
             self.inputs[0].clone()
         } else {
             let level = self.inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
-            let taken = Taken { shards: Some(shards), dropped: &self.dropped };
-            let target = Target { id: engine.new_segment_id(), level, taken };
-            let _files = engine.files_of_sharing()?;
+            let taken = ShardSelection { shards: Some(shards), dropped: &self.dropped };
+            let target = Target { id: engine.new_segment_id(), level, selection: taken };
+            let _files = engine.lock_tiering_files()?;
             let Some(cut) = merge::write(engine, &target, &self.inputs, &self.floors)? else {
                 return Ok(None);
             };
@@ -312,31 +318,31 @@ impl Look {
         let name = format!("{}/{}-{}", self.folder, engine.replica, engine.object_name(number));
         let object = Object { name, bytes: source.meta.info.bytes };
         let written = write(&source, &*self.objects, &object, &self.is_over);
-        if let Some(Tiered { object, .. }) = &source.meta.tiered {
+        if let Some(TieredSegment { object, .. }) = &source.meta.tiered {
             // The source object was read only to be copied; drop it from the cache.
             self.objects.invalidate(object, 0..object.bytes);
         }
         written?;
-        engine.env.disk.reach("tiering.uploaded");
-        let path = end_path(&segments_dir(&engine.options), number);
-        let unfinished = Unfinished::new(&engine.home.trash, &path);
+        engine.env.disk.crash_point("tiering.uploaded");
+        let path = index_path(&segments_dir(&engine.options), number);
+        let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
         let end_start = {
-            let _files = engine.files_of_sharing()?;
-            source.write_end(&path).map_err(|error| failed("write a segment index", &error))?
+            let _files = engine.lock_tiering_files()?;
+            source.write_index(&path).map_err(|error| failed("write a segment index", &error))?
         };
-        let directory = source.directory().map_err(|error| damaged(&source, &error))?;
+        let directory = source.directory().map_err(|error| segment_read_error(&source, &error))?;
         unfinished.finish();
-        let tiered = Tiered { object, file: number, end_start, shared_for: Some(shards.clone()) };
+        let tiered = TieredSegment { object, file: number, end_start, shared_for: Some(shards.clone()) };
         let meta = self.meta(number, &directory, tiered);
         Ok(Some(Arc::new(OpenSegment::new(meta, path, engine.home.clone()))))
     }
 
-    fn meta(&self, id: u64, file: &SegmentFile, tiered: Tiered) -> SegmentMeta {
+    fn meta(&self, id: u64, file: &SegmentFile, tiered: TieredSegment) -> SegmentMeta {
         let inputs = || self.inputs.iter().map(|segment| &segment.meta);
         let level = inputs().map(|meta| meta.level).max().unwrap_or_default();
         let added_unix_nano = inputs().map(|meta| meta.added_unix_nano).max().unwrap_or_default();
         let meta = SegmentMeta::new(id, level, file.info().clone(), added_unix_nano);
-        SegmentMeta { outline: Some(Outline::of(file)), tiered: Some(tiered), ..meta }
+        SegmentMeta { outline: Some(SegmentSummary::of(file)), tiered: Some(tiered), ..meta }
     }
 }
 
@@ -345,8 +351,8 @@ fn parts_of(id: &AppliedId) -> impl Iterator<Item = PartId> {
 }
 
 /// Skips an object that is corrupt or missing. Returns an error if the object store is unavailable.
-fn passed_over(object: &Object, error: SegmentError) -> Result<Option<Arc<OpenSegment>>, Failure> {
-    if matches!(&error, SegmentError::Io { source, .. } if !is_absence(source)) {
+fn skip_object(object: &Object, error: SegmentError) -> Result<Option<Arc<OpenSegment>>, Failure> {
+    if matches!(&error, SegmentError::Io { source, .. } if !is_missing_or_truncated(source)) {
         return Err(Failure::Object(failed("read a shared object", &error)));
     }
     tracing::warn!(object = object.name, %error, "skipping another replica's object: corrupt or missing");

@@ -12,30 +12,30 @@ use crate::batch::{Definition, Kind};
 
 /// The location of a definition's bytes in a WAL file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct DefinitionLocation {
     pub kind: Kind,
     pub offset: u64,
     pub len: u32,
 }
 
-impl Place {
+impl DefinitionLocation {
     /// Returns the location of a definition whose record starts at `record_offset`.
     pub(crate) fn of(definition: &Definition, record_offset: u64) -> Self {
         let offset = record_offset + Record::definition_offset() as u64;
-        Place { kind: definition.kind, offset, len: definition.bytes.len() as u32 }
+        DefinitionLocation { kind: definition.kind, offset, len: definition.bytes.len() as u32 }
     }
 }
 
 /// An append-only map from definition hash to location, for one WAL file.
 #[derive(Debug, Default)]
-pub(crate) struct FileDefinitions(Mutex<HashMap<u128, Place>>);
+pub(crate) struct FileDefinitions(Mutex<HashMap<u128, DefinitionLocation>>);
 
 impl FileDefinitions {
     pub(crate) fn contains(&self, hash: u128) -> bool {
         self.0.lock().contains_key(&hash)
     }
 
-    pub(crate) fn insert(&self, hash: u128, place: Place) {
+    pub(crate) fn insert(&self, hash: u128, place: DefinitionLocation) {
         self.0.lock().insert(hash, place);
     }
 

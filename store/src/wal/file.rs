@@ -98,7 +98,7 @@ fn read_group_header(file: &dyn DiskFile, seq: u64, offset: u64) -> io::Result<O
 
 /// Searches every offset after `from` for the first group header that satisfies `counts`. A genuine header
 /// proves that all data before it was synced.
-pub(crate) fn find_group_behind(
+pub(crate) fn find_group_after(
     file: &dyn DiskFile,
     seq: u64,
     from: u64,

@@ -28,7 +28,7 @@ pub(crate) struct WalFacts {
 }
 
 /// A visitor that receives the WAL's files and groups in order during replay.
-pub(crate) trait Visit {
+pub(crate) trait ReplayVisitor {
     /// Called for a fully flushed file whose groups end at offset `end`. Its groups are not replayed.
     fn flushed(&mut self, file: WalFile, end: u64) -> io::Result<()>;
     /// Called at the start of each file whose groups are replayed.
@@ -51,7 +51,7 @@ pub(crate) struct WalReplay {
 
 /// A WAL file found at startup. It is opened only while being read, because the number of files may exceed
 /// the descriptor limit.
-struct Found {
+struct ReplayFile {
     seq: u64,
     path: PathBuf,
     header: FileHeader,
@@ -65,7 +65,7 @@ pub(crate) fn replay(
     disk: &dyn Disk,
     dir: &Path,
     facts: &WalFacts,
-    visit: &mut dyn Visit,
+    visit: &mut dyn ReplayVisitor,
 ) -> Result<WalReplay, OpenError> {
     let files = find_files(disk, dir, facts)?;
     let mut result = WalReplay { end: facts.end, ..WalReplay::default() };
@@ -104,7 +104,7 @@ pub(crate) fn replay(
     Ok(result)
 }
 
-struct Read {
+struct ReadProgress {
     end: u64,
     last_sequence: u64,
     /// End of the last group read, which the next group's header must match.
@@ -113,13 +113,14 @@ struct Read {
 
 /// Visits a file's groups up to the first invalid group or offset `limit`.
 fn read_groups(
-    found: &Found,
+    found: &ReplayFile,
     file: &dyn DiskFile,
     previous: WalEnd,
     limit: Option<u64>,
-    visit: &mut dyn Visit,
-) -> Result<Read, OpenError> {
-    let mut read = Read { end: HEADER_BYTES as u64, last_sequence: found.header.start_sequence, previous };
+    visit: &mut dyn ReplayVisitor,
+) -> Result<ReadProgress, OpenError> {
+    let mut read =
+        ReadProgress { end: HEADER_BYTES as u64, last_sequence: found.header.start_sequence, previous };
     while limit.is_none_or(|limit| read.end < limit) {
         let group = file::read_group(file, &found.header, read.end, read.previous, &mut BytesMut::new())
             .map_err(OpenError::io(format!("cannot read {}", found.path.display())))?;
@@ -143,7 +144,7 @@ fn read_groups(
 
 /// Fails if a valid group follows the end recorded by the next file: the group may have been acknowledged,
 /// and its positions were reused. A partial group left by a full disk is ignored.
-fn refuse_group_at(found: &Found, file: &dyn DiskFile, read: &Read) -> Result<(), OpenError> {
+fn refuse_group_at(found: &ReplayFile, file: &dyn DiskFile, read: &ReadProgress) -> Result<(), OpenError> {
     let group = file::read_group(file, &found.header, read.end, read.previous, &mut BytesMut::new())
         .map_err(OpenError::io(format!("cannot read {}", found.path.display())))?;
     match group {
@@ -159,7 +160,7 @@ fn refuse_group_at(found: &Found, file: &dyn DiskFile, read: &Read) -> Result<()
 /// the invalid data had been synced.
 fn finish_last(
     disk: &dyn Disk,
-    found: &Found,
+    found: &ReplayFile,
     file: &dyn DiskFile,
     end: u64,
     known: WalEnd,
@@ -179,7 +180,7 @@ fn finish_last(
     let follows = |header: &GroupHeader| {
         header.boot == found.header.boot && header.previous >= (WalEnd { seq: found.seq, offset: end })
     };
-    let behind = file::find_group_behind(file, found.seq, end, follows).map_err(io())?;
+    let behind = file::find_group_after(file, found.seq, end, follows).map_err(io())?;
     if let Some(behind) = behind {
         return Err(loss_at(
             found,
@@ -235,13 +236,13 @@ fn torn_bytes(file: &dyn DiskFile, end: u64) -> io::Result<u64> {
 
 /// Lists the WAL files to replay, oldest first. Deletes an unused newest file, and flushed files that precede
 /// a gap in the numbering.
-fn find_files(disk: &dyn Disk, dir: &Path, facts: &WalFacts) -> Result<Vec<Found>, OpenError> {
+fn find_files(disk: &dyn Disk, dir: &Path, facts: &WalFacts) -> Result<Vec<ReplayFile>, OpenError> {
     let listed = disk.list(dir).map_err(OpenError::io(format!("cannot list {}", dir.display())))?;
     let mut paths: Vec<_> =
         listed.into_iter().filter_map(|path| Some((file::seq_of(&path)?, path))).collect();
     paths.sort();
     let newest = paths.last().map(|(seq, _)| *seq);
-    let mut files: Vec<Found> = Vec::new();
+    let mut files: Vec<ReplayFile> = Vec::new();
     for (seq, path) in paths {
         let is_newest = newest == Some(seq);
         if let Some(found) = open_file(disk, seq, path, is_newest, facts)? {
@@ -271,7 +272,7 @@ fn open_file(
     path: PathBuf,
     is_newest: bool,
     facts: &WalFacts,
-) -> Result<Option<Found>, OpenError> {
+) -> Result<Option<ReplayFile>, OpenError> {
     let io = || OpenError::io(format!("cannot read {}", path.display()));
     let file = disk.open(&path, false).map_err(io())?;
     let header = file::read_header(&*file, seq).map_err(io())?;
@@ -279,10 +280,10 @@ fn open_file(
         facts.boots.get(&header.boot.counter) == Some(&header.boot.nonce) && header.replica == facts.replica
     });
     if let (Some(header), true) = (header, known_boot) {
-        return Ok(Some(Found { seq, path, header }));
+        return Ok(Some(ReplayFile { seq, path, header }));
     }
     // Even user data that mimics a header proves that the file was used.
-    let used = file::find_group_behind(&*file, seq, 0, |_| true).map_err(io())?.is_some();
+    let used = file::find_group_after(&*file, seq, 0, |_| true).map_err(io())?.is_some();
     if used || seq <= facts.end.seq && seq >= facts.floor || !is_newest && seq >= facts.floor {
         let what = if header.is_some() {
             "was written by a boot that is not recorded in the manifest"
@@ -295,7 +296,7 @@ fn open_file(
     Ok(None)
 }
 
-fn loss_at(found: &Found, what: &str) -> OpenError {
+fn loss_at(found: &ReplayFile, what: &str) -> OpenError {
     OpenError::loss(format!("{}: {what}", found.path.display()))
 }
 

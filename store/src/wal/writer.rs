@@ -5,12 +5,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use oteld_env::{Disk, DiskFile, is_lacking};
+use oteld_env::{Disk, DiskFile, is_resource_exhausted};
 use oteld_ids::{Boot, LogPosition, ReplicaId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::WalEnd;
-use super::definitions::{FileDefinitions, Place};
+use super::definitions::{DefinitionLocation, FileDefinitions};
 use super::file;
 use super::group::{FileHeader, GroupHeader, HEADER_BYTES};
 use super::record::Record;
@@ -34,7 +34,7 @@ pub(crate) struct WalOptions {
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
     /// A resource such as disk space ran out. Later writes may succeed.
-    Lacking(String),
+    Exhausted(String),
     /// A write or fsync failed: nothing may be acknowledged until a restart.
     Failed(String),
 }
@@ -143,7 +143,7 @@ impl WalWriter {
         for record in &written {
             match record {
                 Record::Definition(definition) => {
-                    self.definitions.insert(definition.hash, Place::of(definition, at))
+                    self.definitions.insert(definition.hash, DefinitionLocation::of(definition, at))
                 }
                 Record::Parts { .. } | Record::Cursor(_) => starts.push(at),
             }
@@ -183,8 +183,8 @@ impl WalWriter {
         };
         // Any failure here is retryable: the file is not in use yet, and the next attempt recreates it.
         let (file, file_len) = create()
-            .map_err(|error| WriteFailure::Lacking(format!("cannot create WAL file {seq}: {error}")))?;
-        self.disk.reach("wal.file_created");
+            .map_err(|error| WriteFailure::Exhausted(format!("cannot create WAL file {seq}: {error}")))?;
+        self.disk.crash_point("wal.file_created");
         sync_file(&*self.disk, &self.options, &*file)
             .map_err(|error| failure(&error, format!("cannot sync WAL file {seq}: {error}")))?;
         self.file = file;
@@ -207,11 +207,11 @@ impl WalWriter {
     fn check_space(&self, group_len: u64) -> Result<(), WriteFailure> {
         let free = self.disk.free_bytes(&self.options.dir);
         let free = free.map_err(|error| {
-            WriteFailure::Lacking(format!("cannot determine the free disk space: {error}"))
+            WriteFailure::Exhausted(format!("cannot determine the free disk space: {error}"))
         })?;
         let needed = self.options.min_free_bytes.saturating_add(group_len);
         if free < needed {
-            return Err(WriteFailure::Lacking(format!(
+            return Err(WriteFailure::Exhausted(format!(
                 "the disk is full: {free} bytes are free and {needed} are needed"
             )));
         }
@@ -243,7 +243,7 @@ impl WalWriter {
             self.abandoned = true;
             return Err(failure(&error, format!("cannot write to the WAL: {error}")));
         }
-        self.disk.reach("wal.group_written");
+        self.disk.crash_point("wal.group_written");
         if oteld_env::mutant("ack-before-fsync") {
             return Ok(());
         }
@@ -255,13 +255,13 @@ impl WalWriter {
             self.abandoned = true;
             WriteFailure::Failed(format!("cannot sync the WAL: {error}"))
         })?;
-        self.disk.reach("wal.group_synced");
+        self.disk.crash_point("wal.group_synced");
         Ok(())
     }
 }
 
 fn failure(error: &io::Error, reason: String) -> WriteFailure {
-    if is_lacking(error) { WriteFailure::Lacking(reason) } else { WriteFailure::Failed(reason) }
+    if is_resource_exhausted(error) { WriteFailure::Exhausted(reason) } else { WriteFailure::Failed(reason) }
 }
 
 /// Creates a preallocated WAL file and writes its header, without syncing.

@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 use crate::batch::{Batch, FormatError};
 use crate::engine::Engine;
 use crate::engine::queue::{Command, QueuedAppend, Reservation, queue_units_max};
-use crate::engine::request_ids::{Check, InNoSegment, Origin, RequestKey};
+use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestKey};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::floor_of;
@@ -20,7 +20,7 @@ use crate::segment::open::OpenSegment;
 
 /// The outcome of appending one part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Appended {
+pub enum AppendOutcome {
     /// The part was new and is now durable and published.
     Applied,
     /// The part was already durable and published.
@@ -50,7 +50,7 @@ impl Engine {
         batch: &Batch,
         parts: &[usize],
         origin: Origin,
-    ) -> Result<Vec<Appended>, AppendError> {
+    ) -> Result<Vec<AppendOutcome>, AppendError> {
         let resolved = self.definitions.lock().resolve(batch);
         let batch = &resolved.map_err(|error| match error {
             FormatError::MissingDefinitions(hashes) => AppendError::MissingDefinitions(hashes),
@@ -60,15 +60,15 @@ impl Engine {
         if let Some(part) = parts.iter().find(|part| **part >= count) {
             return Err(AppendError::Format(format!("part index {part} is out of range for {count} parts")));
         }
-        let mut answers: Vec<Option<Appended>> = vec![None; parts.len()];
+        let mut answers: Vec<Option<AppendOutcome>> = vec![None; parts.len()];
         let mut open: Vec<usize> = (0..parts.len()).collect();
         while !open.is_empty() {
-            self.refuses()?;
+            self.check_writable()?;
             let round = self.reserve_round(batch, parts, &open, origin, &mut answers).await?;
             open.clear();
             if let Some(reply) = round.reply {
                 reply.await.map_err(|_| AppendError::Closed)??;
-                round.reserved.iter().for_each(|place| answers[*place] = Some(Appended::Applied));
+                round.reserved.iter().for_each(|place| answers[*place] = Some(AppendOutcome::Applied));
             }
             for (place, mut outcome) in round.waiting {
                 // An error means that the other append failed. Either way, check the id again.
@@ -92,7 +92,7 @@ impl Engine {
         parts: &[usize],
         open: &[usize],
         origin: Origin,
-        answers: &mut [Option<Appended>],
+        answers: &mut [Option<AppendOutcome>],
     ) -> Result<Round, AppendError> {
         // Acquire queue capacity first: there must be no await between reserving and queueing.
         let units = self.queue_units(batch.bytes().len());
@@ -100,24 +100,24 @@ impl Engine {
         let room = room.await.map_err(|_| AppendError::Closed)?;
         let slot = self.queue.reserve().await.map_err(|_| AppendError::Closed)?;
         let mut round = Round { reserved: Vec::new(), reply: None, waiting: Vec::new(), unread: Vec::new() };
-        let mut in_no_segment = InNoSegment::default();
+        let mut in_no_segment = AbsentRequests::default();
         let mut reservation = Reservation::new(self.state.clone());
         let mut accepted = Vec::new();
         let mut state = self.state.lock();
-        let behind = self.is_behind(&state);
+        let behind = self.write_stall(&state);
         for &place in open {
             let part = MemPart { batch: batch.clone(), index: parts[place] };
             let header = part.header();
             if header.max_time_unix_nano < floor_of(&state.floors, batch.signal(), &header.tenant) {
-                answers[place] = Some(Appended::BelowFloor);
+                answers[place] = Some(AppendOutcome::BelowFloor);
                 continue;
             }
             let id = part.id();
             match state.check(&id, origin, &mut in_no_segment) {
-                Check::Applied => answers[place] = Some(Appended::Duplicate),
-                Check::Conflict => answers[place] = Some(Appended::Conflict),
+                Check::Applied => answers[place] = Some(AppendOutcome::Duplicate),
+                Check::Conflict => answers[place] = Some(AppendOutcome::Conflict),
                 Check::Wait(_) if oteld_env::mutant("duplicate-acknowledged-early") => {
-                    answers[place] = Some(Appended::Duplicate);
+                    answers[place] = Some(AppendOutcome::Duplicate);
                 }
                 Check::Wait(outcome) => round.waiting.push((place, outcome)),
                 Check::Unread(request) => round.unread.push((place, request)),
@@ -159,16 +159,16 @@ impl Engine {
             let mut found: HashMap<(u64, RequestId), AppliedBodies> = HashMap::new();
             for (segments, requests) in segments {
                 for segment in segments {
-                    look_into(&segment, &requests, &dropped, &mut found).map_err(|error| {
+                    look_up_in_segment(&segment, &requests, &dropped, &mut found).map_err(|error| {
                         let what = segment.path().display().to_string();
-                        StoreError::Damaged { what, reason: error.to_string() }
+                        StoreError::Corrupt { what, reason: error.to_string() }
                     })?;
                 }
             }
             Ok(found)
         };
         let found = self.env.tasks.blocking(read).await?;
-        self.state.lock().ids.keep(found);
+        self.state.lock().ids.cache_lookups(found);
         Ok(())
     }
 
@@ -181,7 +181,7 @@ impl Engine {
 
 /// Looks up `requests` in one segment and adds the results to `found`, skipping ids that the segment's filter
 /// rules out.
-fn look_into(
+fn look_up_in_segment(
     segment: &OpenSegment,
     requests: &BTreeSet<RequestId>,
     dropped: &DroppedShards,

@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 
 use crate::engine::Engine;
 use crate::engine::log_index::IndexEntry;
-use crate::engine::queue::{Arrived, Command, Install, QueuedAppend};
-use crate::engine::state::{Frozen, WriteState};
+use crate::engine::queue::{Command, Install, QueuedAppend, ReceivedSegments};
+use crate::engine::state::{FrozenMemtable, WriteState};
 use crate::error::{AppendError, StoreError};
-use crate::manifest::log_gaps::Installed;
+use crate::manifest::log_gaps::InstallRecord;
 use crate::memtable::Memtable;
 use crate::segment::SegmentMeta;
 use crate::wal::record::{CursorAdvance, Record};
@@ -105,7 +105,7 @@ impl Group {
     /// Cursors come last, after the appends that they cover.
     fn records(&self) -> Vec<Record> {
         let parts = self.appends.iter().flat_map(|append| {
-            let named = append.batch.named().cloned().map(Record::Definition);
+            let named = append.batch.omitted_definitions().cloned().map(Record::Definition);
             named.chain([Record::Parts {
                 batch: append.batch.bytes().clone(),
                 accepted: append.accepted.iter().map(|part| *part as u32).collect(),
@@ -117,12 +117,12 @@ impl Group {
 
 /// Writes and syncs a group, then publishes it. On failure, rejects every append in the group.
 async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) {
-    if let Err(error) = engine.refuses() {
+    if let Err(error) = engine.check_writable() {
         return refuse(group, &error);
     }
     let has_cursors = !group.cursors.is_empty();
     if has_cursors {
-        engine.env.disk.reach("cursor.before_write");
+        engine.env.disk.crash_point("cursor.before_write");
     }
     let records = group.records();
     let syncing = engine.env.stages.time(Stage::Fsync);
@@ -131,17 +131,17 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
     match starts {
         Ok(starts) => {
             if has_cursors {
-                engine.env.disk.reach("cursor.written");
+                engine.env.disk.crash_point("cursor.written");
             }
             publish(engine, wal, group, &starts);
         }
-        Err(WriteFailure::Lacking(reason)) => {
+        Err(WriteFailure::Exhausted(reason)) => {
             {
                 let state = engine.state.lock();
                 let is_news = *state.writes.borrow() == WriteState::Open;
                 if is_news {
                     tracing::warn!(reason, "rejecting appends until disk resources are available");
-                    state.writes.send_replace(WriteState::Lacking(reason.clone()));
+                    state.writes.send_replace(WriteState::Exhausted(reason.clone()));
                     // A flush may free disk space.
                     engine.wake_flush.notify_one();
                 }
@@ -187,7 +187,7 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
     let wal = wal.as_ref().expect("with_wal() restores the writer");
     let now = engine.env.clock.now_unix_nanos();
     let mut state = engine.state.lock();
-    if state.is_lacking() {
+    if state.is_exhausted() {
         tracing::info!("accepting appends again");
         state.writes.send_replace(WriteState::Open);
     }
@@ -219,11 +219,14 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
 }
 
 /// Rotates the WAL and freezes the active memtable, so that all of its parts are in sealed WAL files.
-async fn freeze(engine: &Arc<Engine>, wal: &mut Option<WalWriter>) -> Result<Arc<Frozen>, StoreError> {
-    engine.refuses().map_err(|error| StoreError::ReadOnly { reason: error.to_string() })?;
+async fn freeze(
+    engine: &Arc<Engine>,
+    wal: &mut Option<WalWriter>,
+) -> Result<Arc<FrozenMemtable>, StoreError> {
+    engine.check_writable().map_err(|error| StoreError::ReadOnly { reason: error.to_string() })?;
     match with_wal(engine, wal, |wal| wal.rotate(0)).await {
         Ok(()) => {}
-        Err(WriteFailure::Lacking(reason)) => return Err(StoreError::ReadOnly { reason }),
+        Err(WriteFailure::Exhausted(reason)) => return Err(StoreError::ReadOnly { reason }),
         Err(WriteFailure::Failed(reason)) => {
             engine.state.lock().fail(&reason);
             return Err(StoreError::ReadOnly { reason });
@@ -235,7 +238,7 @@ async fn freeze(engine: &Arc<Engine>, wal: &mut Option<WalWriter>) -> Result<Arc
     state.log.start_file(wal.current(n));
     state.wal_end = wal.end();
     let memtable: Memtable = std::mem::take(&mut state.memtable);
-    let frozen = Arc::new(Frozen { memtable, wal_floor: wal.end().seq, written: Mutex::default() });
+    let frozen = Arc::new(FrozenMemtable { memtable, wal_floor: wal.end().seq, written: Mutex::default() });
     state.frozen.push(frozen.clone());
     Ok(frozen)
 }
@@ -245,33 +248,33 @@ async fn freeze(engine: &Arc<Engine>, wal: &mut Option<WalWriter>) -> Result<Arc
 async fn install(
     engine: &Arc<Engine>,
     wal: &mut Option<WalWriter>,
-    arrived: Arrived,
+    arrived: ReceivedSegments,
 ) -> Result<LogPosition, StoreError> {
-    let Arrived { segments, source } = arrived;
+    let ReceivedSegments { segments, source } = arrived;
     let refused = |reason: String| Err(StoreError::ReadOnly { reason });
-    if let Err(error) = engine.refuses() {
+    if let Err(error) = engine.check_writable() {
         return refused(error.to_string());
     }
     let n = match with_wal(engine, wal, WalWriter::skip_position).await {
         Ok(n) => n,
-        Err(WriteFailure::Lacking(reason)) => return refused(reason),
+        Err(WriteFailure::Exhausted(reason)) => return refused(reason),
         Err(WriteFailure::Failed(reason)) => {
             engine.state.lock().fail(&reason);
             return refused(reason);
         }
     };
     let position = LogPosition { boot: engine.boot.counter, sequence: n };
-    let record = Installed { position, source };
+    let record = InstallRecord { position, source };
     let record = (!oteld_env::mutant("installed-rows-not-announced")).then_some(record);
     let recorded = record.clone();
-    let segments = segments.into_kept();
+    let segments = segments.into_segments();
     let metas: Vec<SegmentMeta> = segments.iter().map(|segment| segment.meta.clone()).collect();
     let (file, wal_end) = {
         let wal = wal.as_ref().expect("with_wal() restores the writer");
         (wal.current(n), wal.end())
     };
-    let staging = engine.home.shelf.clone();
-    engine.env.disk.reach("install.before_commit");
+    let staging = engine.home.staging.clone();
+    engine.env.disk.crash_point("install.before_commit");
     let committed = engine.commit(
         move |manifest| {
             for meta in metas {
@@ -301,7 +304,7 @@ async fn install(
         engine.state.lock().fail(&format!("cannot install segments received from a peer: {error}"));
         return Err(error);
     }
-    engine.env.disk.reach("install.after_commit");
+    engine.env.disk.crash_point("install.after_commit");
     engine.position.send_replace(position);
     Ok(position)
 }

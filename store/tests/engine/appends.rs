@@ -9,7 +9,7 @@ use oteld_store::batch::Batch;
 use oteld_store::canonical::row_bytes;
 use oteld_store::column::TableFormat;
 use oteld_store::model::{Rows, Shard, Signal, Window};
-use oteld_store::{AppendError, Appended, TailError};
+use oteld_store::{AppendError, AppendOutcome, TailError};
 
 use crate::world::{Request, START, World, members, raise_floor, tail_all};
 
@@ -38,14 +38,14 @@ async fn a_resent_request_counts_once_also_in_another_batch_and_after_a_crash() 
     let store = world.open().await;
     let request = world.request();
     world.append(&store, &request).await;
-    let again = vec![Appended::Duplicate; request.parts.len()];
+    let again = vec![AppendOutcome::Duplicate; request.parts.len()];
     let parts: Vec<usize> = (0..request.parts.len()).collect();
     assert_eq!(store.append(&request.batch(), &parts).await.unwrap(), again);
     let position = store.position();
     world.disk.crash();
     let store = world.open().await;
     let other = Request { parts: request.parts[..1].to_vec(), ..request.clone() };
-    assert_eq!(store.append(&other.batch(), &[0]).await.unwrap(), [Appended::Duplicate]);
+    assert_eq!(store.append(&other.batch(), &[0]).await.unwrap(), [AppendOutcome::Duplicate]);
     assert_eq!(store.ends()[&1], position.sequence);
     world.check(&store.pin());
 }
@@ -73,7 +73,7 @@ async fn a_definition_that_is_known_need_not_be_sent_again() {
     let again = Request { id: world.request().id, ..first.clone() };
     let all: Vec<usize> = (0..again.parts.len()).collect();
     let outcome = store.append(&lean(&again), &all).await.unwrap();
-    assert!(outcome.iter().all(|part| *part == Appended::Applied));
+    assert!(outcome.iter().all(|part| *part == AppendOutcome::Applied));
     world.hold(&again);
     let position = store.position();
     for flush in [false, true, false] {
@@ -100,7 +100,7 @@ async fn another_body_under_the_same_id_is_a_conflict() {
     let mut parts = request.part_rows(|_| true);
     parts.iter_mut().for_each(|part| part.digest ^= 1);
     let outcome = store.append(&Batch::encode(request.signal, parts), &[0]).await.unwrap();
-    assert_eq!(outcome, [Appended::Conflict]);
+    assert_eq!(outcome, [AppendOutcome::Conflict]);
     world.check(&store.pin());
 }
 
@@ -128,7 +128,7 @@ async fn a_pulled_part_is_stored_beside_another_body_under_its_id() {
     let positions: Vec<_> = listed.iter().map(|entry| entry.position).collect();
     for batch in peer.read_parts(&positions).await.unwrap() {
         let outcome = store.append_pulled(&batch, &all).await.unwrap();
-        assert!(outcome.iter().all(|part| *part == Appended::Applied), "{outcome:?}");
+        assert!(outcome.iter().all(|part| *part == AppendOutcome::Applied), "{outcome:?}");
     }
     assert!(store.missing_parts(&listed).await.unwrap().is_empty());
     world.hold(&theirs);
@@ -142,12 +142,12 @@ async fn a_pulled_part_is_stored_beside_another_body_under_its_id() {
     world.check(&store.pin());
     assert!(store.missing_parts(&listed).await.unwrap().is_empty());
     let again = store.append_pulled(&theirs_batch(), &all).await.unwrap();
-    assert!(again.iter().all(|part| *part == Appended::Duplicate), "{again:?}");
-    assert_eq!(store.append(&mine.batch(), &[0]).await.unwrap(), [Appended::Duplicate]);
+    assert!(again.iter().all(|part| *part == AppendOutcome::Duplicate), "{again:?}");
+    assert_eq!(store.append(&mine.batch(), &[0]).await.unwrap(), [AppendOutcome::Duplicate]);
     let mut third = mine.part_rows(|_| true);
     third.iter_mut().for_each(|part| part.digest ^= 2);
     let outcome = store.append(&Batch::encode(mine.signal, third), &[0]).await.unwrap();
-    assert_eq!(outcome, [Appended::Conflict]);
+    assert_eq!(outcome, [AppendOutcome::Conflict]);
 }
 
 #[tokio::test]
@@ -160,9 +160,9 @@ async fn a_part_that_is_twice_in_a_batch_or_in_flight_is_applied_once() {
     let (one, other) = tokio::join!(store.append(&batch, &doubled), store.append(&batch, &[0]));
     let one = one.unwrap();
     let (new, old) = one.split_at(batch.parts().len());
-    assert!(new.iter().all(|part| *part == Appended::Applied));
-    assert!(old.iter().all(|part| *part == Appended::Duplicate));
-    assert_eq!(other.unwrap(), [Appended::Duplicate]);
+    assert!(new.iter().all(|part| *part == AppendOutcome::Applied));
+    assert!(old.iter().all(|part| *part == AppendOutcome::Duplicate));
+    assert_eq!(other.unwrap(), [AppendOutcome::Duplicate]);
     assert_eq!(store.position().sequence, batch.parts().len() as u64);
     world.hold(&request);
     world.check(&store.pin());
@@ -188,7 +188,7 @@ async fn rows_below_the_floor_are_invisible_and_dropped_and_the_floor_survives()
     assert_eq!(store.floor(&old.tenant, Signal::Logs), START + 5000);
     let mut late = Request::sample(&world.random, Signal::Logs, 3, START..START + 1000);
     late.tenant = old.tenant.clone();
-    assert_eq!(store.append(&late.batch(), &[0]).await.unwrap(), [Appended::BelowFloor]);
+    assert_eq!(store.append(&late.batch(), &[0]).await.unwrap(), [AppendOutcome::BelowFloor]);
     world.check(&store.pin());
 }
 
@@ -227,7 +227,7 @@ async fn what_a_restart_after_a_failed_sync_found_survives_the_next_crash() {
     // Only the process restarts, so the data of the failed fsync is still in the page cache.
     let store = world.open().await;
     let again = store.append(&second.batch(), &parts).await.unwrap();
-    assert!(again.iter().all(|part| *part == Appended::Duplicate), "{again:?}");
+    assert!(again.iter().all(|part| *part == AppendOutcome::Duplicate), "{again:?}");
     world.hold(&second);
     let third = world.request();
     world.append(&store, &third).await;
@@ -419,7 +419,7 @@ fn segment_versions(world: &World) -> Vec<u8> {
 #[tokio::test]
 async fn segments_are_never_of_an_older_format_than_their_inputs() {
     let mut world = World::new(44);
-    world.options.table_format = TableFormat::ByPlace;
+    world.options.table_format = TableFormat::Positional;
     let store = world.open().await;
     for _ in 0..world.options.compact_fan_in {
         let request = Request::sample(&world.random, Signal::Traces, 4, START..START + 1000);

@@ -157,8 +157,11 @@ impl Cluster {
                 wanted.insert(offer.id);
             }
         }
-        let wanted =
-            self.replicas[from].store.cut(snapshot.clone(), wanted, all.clone(), false).await.unwrap();
+        let wanted = self.replicas[from]
+            .store
+            .export_shards(snapshot.clone(), wanted, all.clone(), false)
+            .await
+            .unwrap();
         copy(&snapshot, &wanted, store).await.unwrap();
         store.install_received(wanted, &all, &compared, snapshot.source(of_peer.clone())).await.unwrap();
         self.advance(to, from, &shards, snapshot.covered()).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use oteld_env::disk::{Fault, On};
 use oteld_store::batch::Batch;
 use oteld_store::model::{Signal, Tenant, Window};
-use oteld_store::{Appended, Pin, Store};
+use oteld_store::{AppendOutcome, Pin, Store};
 
 use crate::world::{Request, START, World, raise_floor};
 
@@ -98,7 +98,7 @@ async fn repeat(world: &mut World, store: &Store, requests: &mut Vec<Request>) {
     let all: Vec<usize> = (0..batch.parts().len()).collect();
     let outcome = store.append(&batch, &all).await.unwrap();
     for (part, outcome) in batch.parts().iter().zip(outcome) {
-        let expected = if part.request == new.id { Appended::Applied } else { Appended::Duplicate };
+        let expected = if part.request == new.id { AppendOutcome::Applied } else { AppendOutcome::Duplicate };
         assert_eq!(outcome, expected);
     }
     world.hold(&new);
@@ -121,7 +121,7 @@ async fn script(world: &mut World, store: &Store) -> Option<Request> {
             let all: Vec<usize> = (0..request.parts.len()).collect();
             match store.append(&request.batch(), &all).await {
                 Ok(outcome) => {
-                    assert!(outcome.iter().all(|part| *part == Appended::Applied));
+                    assert!(outcome.iter().all(|part| *part == AppendOutcome::Applied));
                     world.hold(&request);
                 }
                 Err(_) => return Some(request),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use oteld_ids::{LogPrefix, ReplicaId};
-use oteld_store::Appended;
+use oteld_store::AppendOutcome;
 use oteld_store::model::{Shard, Signal, Window};
 
 use crate::snapshots::{all, catch_up, filled, pull, world};
@@ -45,7 +45,7 @@ async fn rows_ids_and_cursors_of_a_dropped_shard_are_gone_at_once_and_after_a_re
         let store = if restarted { world.open().await } else { store.clone() };
         rest.check(&store.pin());
         assert!(!store.held_shards().contains(&LEFT));
-        let lost = |shard| if shard == LEFT { Appended::Applied } else { Appended::Duplicate };
+        let lost = |shard| if shard == LEFT { AppendOutcome::Applied } else { AppendOutcome::Duplicate };
         assert_eq!(store.cursor(peer, LEFT, 2), LogPrefix::default(), "of the next membership");
         assert!(restarted || store.cursor(peer, LEFT, 1) == LogPrefix::default());
         store.compact().await.unwrap();

@@ -7,7 +7,7 @@ mod world;
 
 mod appends;
 mod claims;
-mod damage;
+mod corruption;
 mod digests;
 mod histories;
 mod installs;
@@ -19,5 +19,5 @@ mod races;
 mod scans;
 mod snapshots;
 mod tasks;
-mod sharing;
+mod shared_objects;
 mod tiering;

@@ -24,7 +24,7 @@ async fn segments_that_were_compared_before_a_shard_was_dropped_are_not_installe
     let installed = store
         .install_received(snapshot.offers().unwrap(), &all(), &compared, snapshot.source(members(&all())))
         .await;
-    assert_eq!(installed, Err(StoreError::DroppedMeanwhile));
+    assert_eq!(installed, Err(StoreError::ShardDropped));
     // A fresh catch-up succeeds.
     catch_up_by(&snapshot, &peer, &store, &all()).await.unwrap();
     peer_world.check(&store.pin());

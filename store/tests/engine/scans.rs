@@ -7,7 +7,7 @@ use std::sync::Arc;
 use oteld_store::Store;
 use oteld_store::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window};
 use oteld_store::scan::{
-    Exemplars, LogChoice, LogRun, Order, QueryMemory, RowCondition, RowParts, RunsBy, Scan, ScanBudget,
+    Exemplars, LogFilter, LogRun, Order, Predicate, Projection, QueryMemory, RunsBy, Scan, ScanBudget,
     ScanError, ScanScope,
 };
 
@@ -44,7 +44,7 @@ async fn a_reader_of_the_first_logs_reads_little() {
         let mut seen = 0;
         store
             .pin()
-            .logs(&scope(), &budget, order, &mut LogChoice::streams(&mut |_| true), &mut |_| {
+            .logs(&scope(), &budget, order, &mut LogFilter::streams(&mut |_| true), &mut |_| {
                 seen += 1;
                 if seen == 3 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })
@@ -59,7 +59,7 @@ async fn many_traces_are_read_in_one_go() {
     let pin = store.pin();
     let mut ids = BTreeSet::new();
     let all = ScanBudget::unlimited();
-    pin.traces(&scope(), &all, Order::OldestFirst, None, &RowParts::ALL, &mut |trace| {
+    pin.traces(&scope(), &all, Order::OldestFirst, None, &Projection::ALL, &mut |trace| {
         ids.insert(trace[0].span.trace_id);
         ControlFlow::Continue(())
     })
@@ -103,18 +103,18 @@ async fn queries_share_memory_until_they_end() {
         })
     };
     let traces = |budget: &ScanBudget| {
-        let parts = &RowParts::ALL;
+        let parts = &Projection::ALL;
         pin.traces(&scope(), budget, Order::OldestFirst, None, parts, &mut |_| ControlFlow::Continue(()))
     };
     let logs = |budget: &ScanBudget| {
         let mut all = |_: &Stream| true;
-        let choice = &mut LogChoice::streams(&mut all);
+        let choice = &mut LogFilter::streams(&mut all);
         pin.logs(&scope(), budget, Order::NewestFirst, choice, &mut |_| ControlFlow::Continue(()))
     };
     let scans: [Scanning<'_>; 3] = [&metrics, &traces, &logs];
     for scan in scans {
         let memory = Arc::new(QueryMemory::new("its setting", u64::MAX));
-        let sharing = |memory: &Arc<QueryMemory>| ScanBudget::sharing(u64::MAX, u64::MAX, memory.clone());
+        let sharing = |memory: &Arc<QueryMemory>| ScanBudget::with_memory(u64::MAX, u64::MAX, memory.clone());
         scan(&sharing(&memory)).unwrap();
         assert_eq!(memory.bytes(), 0);
         assert!(matches!(
@@ -123,7 +123,7 @@ async fn queries_share_memory_until_they_end() {
         ));
         let small = Arc::new(QueryMemory::new("its setting", 1 << 20));
         let other = sharing(&small);
-        other.hold(1 << 20).unwrap();
+        other.reserve(1 << 20).unwrap();
         assert!(matches!(scan(&sharing(&small)).unwrap_err(), ScanError::Busy { .. }));
         drop(other);
         assert_eq!(small.bytes(), 0);
@@ -187,7 +187,7 @@ async fn a_span_that_runs_into_the_scope_is_read_where_it_began() {
         let scope = ScanScope { time_unix_nano, ..scope() };
         store
             .pin()
-            .traces(&scope, &budget, Order::NewestFirst, None, &RowParts::ALL, &mut |trace| {
+            .traces(&scope, &budget, Order::NewestFirst, None, &Projection::ALL, &mut |trace| {
                 spans += trace.len();
                 ControlFlow::Continue(())
             })
@@ -212,14 +212,14 @@ async fn a_column_predicate_filters_traces() {
     }
     let (budget, pin) = (ScanBudget::unlimited(), store.pin());
     let mut traces: Vec<([u8; 16], bool)> = Vec::new();
-    pin.traces(&scope(), &budget, Order::NewestFirst, None, &RowParts::ALL, &mut |spans| {
+    pin.traces(&scope(), &budget, Order::NewestFirst, None, &Projection::ALL, &mut |spans| {
         traces.push((spans[0].span.trace_id, spans.iter().any(|row| row.span.kind == 2)));
         ControlFlow::Continue(())
     })
     .unwrap();
     let of_kind: Vec<_> = traces.iter().filter(|(_, is_found)| *is_found).map(|(id, _)| *id).collect();
     assert!(!of_kind.is_empty() && of_kind.len() < traces.len());
-    let condition = RowCondition::Kind(Box::new(|kind| kind == 2));
+    let condition = Predicate::Kind(Box::new(|kind| kind == 2));
     assert_eq!(pin.trace_ids(&scope(), &budget, &condition).unwrap(), of_kind);
 }
 
@@ -235,7 +235,7 @@ async fn a_count_over_whole_pages_reads_none() {
         let (budget, mut found) = (ScanBudget::unlimited(), 0);
         let by = RunsBy { severity: false, unless_key: None, are_alike: &|_| are_alike };
         let mut all = |_: &Stream| true;
-        let choice = &mut LogChoice::streams(&mut all);
+        let choice = &mut LogFilter::streams(&mut all);
         let scope = ScanScope { time_unix_nano, ..scope() };
         store
             .pin()

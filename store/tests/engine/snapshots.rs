@@ -63,9 +63,10 @@ pub(crate) async fn catch_up_by(
         }
     }
     for offer in &found {
-        to.receive_shared(offer, snapshot.read_end(offer.id, 0, u64::MAX)?).await?;
+        to.receive_shared(offer, snapshot.read_index(offer.id, 0, u64::MAX)?).await?;
     }
-    let mut wanted = from.cut(snapshot.clone(), wanted, shards.clone(), to.has_object_store()).await?;
+    let mut wanted =
+        from.export_shards(snapshot.clone(), wanted, shards.clone(), to.has_object_store()).await?;
     wanted.extend(found.iter().cloned());
     let copied = copy(snapshot, &wanted, to).await?;
     let source = snapshot.source(members(shards));
@@ -80,7 +81,7 @@ pub(crate) async fn copy(
     wanted: &[SegmentOffer],
     to: &Store,
 ) -> Result<usize, StoreError> {
-    to.keep_received(&wanted.iter().map(|offer| offer.info.clone()).collect::<Vec<_>>(), &BTreeSet::new())
+    to.retain_received(&wanted.iter().map(|offer| offer.info.clone()).collect::<Vec<_>>(), &BTreeSet::new())
         .await?;
     let mut copied = 0;
     for offer in wanted {
@@ -94,7 +95,7 @@ pub(crate) async fn copy(
         incoming.finish()?;
         copied += 1;
         // If staging fails, the segment stays on disk.
-        let _ = to.shelve_received(&offer.info).await;
+        let _ = to.stage_received(&offer.info).await;
     }
     Ok(copied)
 }
@@ -204,7 +205,7 @@ async fn installed_parts_are_duplicates_before_and_after_a_restart() {
     assert!(!store.has_part(Signal::Logs, window, request.id, request.digest(), Shard(0)).await.unwrap());
     catch_up(&peer, &store, &all()).await.unwrap();
     let parts: Vec<usize> = (0..request.parts.len()).collect();
-    let duplicates = vec![oteld_store::Appended::Duplicate; parts.len()];
+    let duplicates = vec![oteld_store::AppendOutcome::Duplicate; parts.len()];
     assert_eq!(store.append(&request.batch(), &parts).await.unwrap(), duplicates);
     store_world.disk.crash();
     let store = store_world.open().await;
@@ -394,7 +395,7 @@ async fn a_copy_that_is_not_the_offered_file_is_refused() {
         let mut damaged = bytes.clone();
         damaged[damage] ^= 1;
         incoming.write(&damaged).unwrap();
-        assert!(matches!(incoming.finish(), Err(StoreError::Damaged { .. })));
+        assert!(matches!(incoming.finish(), Err(StoreError::Corrupt { .. })));
     }
     let mut incoming = store.receive(offer.info.clone()).await.unwrap().unwrap();
     assert!(incoming.write(&[&bytes[..], b"more"].concat()).is_err());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use oteld_env::{Env, Random};
 use oteld_ids::{LogPosition, LogPrefix};
 use oteld_store::model::{Shard, Signal, Window};
-use oteld_store::{AppendError, Appended, Store, StoreOptions};
+use oteld_store::{AppendError, AppendOutcome, Store, StoreOptions};
 
 use crate::world::{Request, SHARDS, START, World, tail_all};
 
@@ -19,7 +19,7 @@ fn requests(seed: u64, count: usize) -> Vec<Request> {
     (0..count).map(sample).collect()
 }
 
-async fn append(store: Store, request: Request) -> Vec<Appended> {
+async fn append(store: Store, request: Request) -> Vec<AppendOutcome> {
     let all: Vec<usize> = (0..request.parts.len()).collect();
     loop {
         match store.append(&request.batch(), &all).await {
@@ -52,7 +52,7 @@ async fn callers_share_groups_and_each_request_counts_once_on_a_real_disk() {
     }
     let mut applied = 0;
     for task in tasks {
-        applied += task.await.unwrap().iter().filter(|part| **part == Appended::Applied).count();
+        applied += task.await.unwrap().iter().filter(|part| **part == AppendOutcome::Applied).count();
     }
     requests.iter().for_each(|request| world.hold(request));
     assert_eq!(applied, world.held.len());
@@ -66,7 +66,7 @@ async fn callers_share_groups_and_each_request_counts_once_on_a_real_disk() {
     store.close().await;
     let store = Store::open(env, options).await.unwrap();
     world.check(&store.pin());
-    assert_eq!(append(store.clone(), requests[7].clone()).await[0], Appended::Duplicate);
+    assert_eq!(append(store.clone(), requests[7].clone()).await[0], AppendOutcome::Duplicate);
     assert_eq!(store.status().maintenance_error, None);
 }
 

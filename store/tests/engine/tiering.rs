@@ -8,7 +8,7 @@ use std::time::Duration;
 use oteld_env::{Disk, Object, Objects, Random, SimObjects};
 use oteld_store::model::{Series, Shard, Signal, Tenant, Window};
 use oteld_store::scan::{Exemplars, Scan, ScanBudget, ScanScope};
-use oteld_store::{Appended, Floors, OpenError, Pin, Store, Tiering};
+use oteld_store::{AppendOutcome, Floors, OpenError, Pin, Store, Tiering};
 
 use tokio::time::sleep;
 
@@ -90,7 +90,7 @@ async fn rows_and_ids_are_the_same_in_the_object_store_and_go_with_their_retenti
         tier(&store).await;
         let parts: Vec<usize> = (0..request.parts.len()).collect();
         let again = store.append(&request.batch(), &parts).await.unwrap();
-        assert!(again.iter().all(|part| *part == Appended::Duplicate), "{again:?}");
+        assert!(again.iter().all(|part| *part == AppendOutcome::Duplicate), "{again:?}");
         expire(&store).await;
         tier(&store).await;
         store.tier().await.unwrap();
@@ -124,7 +124,7 @@ async fn nothing_is_lost_or_left_behind_when_calls_fail_and_the_power_goes() {
                 world.check(&store.pin());
             }
         }
-        assert!(objects.struck() > 0);
+        assert!(objects.triggered() > 0);
         drop(store);
         world.disk.crash();
         let store = world.open().await;
@@ -148,7 +148,7 @@ async fn without_the_object_store_writes_go_on_and_old_rows_are_reported_missing
     let (mut world, objects) = world(40);
     let store = filled(&mut world, 10).await;
     tier(&store).await;
-    objects.set_away(true);
+    objects.set_unreachable(true);
     let pin = store.pin();
     let scope = ScanScope { tenant: Tenant::default(), shards: Arc::new(all()), time_unix_nano: 0..u64::MAX };
     let found = pin.series(&scope, &ScanBudget::unlimited(), &mut |_: &Series| true);
@@ -165,7 +165,7 @@ async fn without_the_object_store_writes_go_on_and_old_rows_are_reported_missing
     drop((store, pin));
     world.disk.crash();
     let store = world.open().await;
-    objects.set_away(false);
+    objects.set_unreachable(false);
     world.check(&store.pin());
     // A missing object loses one segment, not the whole store.
     objects.remove(&objects.names()[0]).unwrap();
@@ -309,12 +309,12 @@ async fn staged_segments_are_installed_once_whatever_fails() {
                 peer = peer_world.open().await;
             }
         }
-        assert!(copied > 0 && objects.struck() > 0);
+        assert!(copied > 0 && objects.triggered() > 0);
         world.check(&peer.pin());
         drop(peer);
         peer_world.disk.crash();
         let peer = peer_world.open().await;
-        peer.keep_received(&[], &BTreeSet::new()).await.unwrap();
+        peer.retain_received(&[], &BTreeSet::new()).await.unwrap();
         tier(&peer).await;
         peer.tier().await.unwrap();
         world.check(&peer.pin());

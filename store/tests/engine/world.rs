@@ -16,10 +16,10 @@ use oteld_store::model::{
     AnyValue, LogRow, MetricRow, RequestId, Rows, Series, Shard, Signal, SpanRow, Stream, Tenant, Window,
 };
 use oteld_store::scan::{
-    Exemplars, LineChoice, LogChoice, Order, RowCondition, RowParts, RowSet, Scalar, Scan, ScanBudget,
-    ScanScope,
+    Exemplars, LogFilter, Order, Predicate, Projection, RowSet, Scalar, Scan, ScanBudget, ScanScope,
+    TextFilter,
 };
-use oteld_store::{AppendError, Appended, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
+use oteld_store::{AppendError, AppendOutcome, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
 
 pub(crate) const SHARDS: u32 = 3;
 /// The earliest event time used in tests, in Unix nanoseconds.
@@ -186,7 +186,7 @@ impl World {
             outcome => outcome,
         };
         let outcome = outcome.unwrap();
-        assert!(outcome.iter().all(|part| *part == Appended::Applied), "{outcome:?}");
+        assert!(outcome.iter().all(|part| *part == AppendOutcome::Applied), "{outcome:?}");
         self.sent.extend(batch.definition_hashes());
         self.hold(request);
     }
@@ -268,7 +268,7 @@ fn greatest<K: Ord, R: Clone>(
 }
 
 /// Span predicates, each paired with an equivalent check on a materialized row.
-type Conditions = [(RowCondition<'static>, fn(&SpanRow) -> bool); 4];
+type Conditions = [(Predicate<'static>, fn(&SpanRow) -> bool); 4];
 
 fn conditions() -> Conditions {
     let is_even = |text: &str| text.len().is_multiple_of(2);
@@ -285,26 +285,22 @@ fn conditions() -> Conditions {
         Scalar::Int(number) => number > 0,
         _ => false,
     };
-    let of_name = RowCondition::Name(Box::new(is_even));
-    let of_kind = || RowCondition::Kind(Box::new(|kind| kind == 2));
-    let some_stream = RowCondition::Stream(Box::new(|stream| stream.id.0.is_multiple_of(2)));
-    let of_code = RowCondition::StatusCode(Box::new(|code| code == 1));
+    let of_name = Predicate::Name(Box::new(is_even));
+    let of_kind = || Predicate::Kind(Box::new(|kind| kind == 2));
+    let some_stream = Predicate::Stream(Box::new(|stream| stream.id.0.is_multiple_of(2)));
+    let of_code = Predicate::StatusCode(Box::new(|code| code == 1));
     [
         (
-            RowCondition::Attribute {
-                keys: Box::new(|key| key == "a"),
-                needle: None,
-                takes: Box::new(takes),
-            },
+            Predicate::Attribute { keys: Box::new(|key| key == "a"), needle: None, matches: Box::new(takes) },
             has_even,
         ),
-        (RowCondition::All(vec![of_name, of_kind()]), |row| {
+        (Predicate::And(vec![of_name, of_kind()]), |row| {
             row.span.name.len().is_multiple_of(2) && row.span.kind == 2
         }),
-        (RowCondition::Either(vec![some_stream, of_code]), |row| {
+        (Predicate::Or(vec![some_stream, of_code]), |row| {
             row.stream.id.0.is_multiple_of(2) || row.span.status_code == 1
         }),
-        (RowCondition::Duration(Box::new(|nanos| nanos.is_multiple_of(3))), |row| {
+        (Predicate::Duration(Box::new(|nanos| nanos.is_multiple_of(3))), |row| {
             let span = &row.span;
             span.end_time_unix_nano.wrapping_sub(span.start_time_unix_nano).is_multiple_of(3)
         }),
@@ -331,7 +327,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
     .unwrap();
     answers.push(("metrics", points));
     let mut numbers = Vec::new();
-    scan.numbers(scope, &budget, &mut |series: &Series| some(series.id.0), &mut |found| {
+    scan.scalar_samples(scope, &budget, &mut |series: &Series| some(series.id.0), &mut |found| {
         let times = found.times_unix_nano.iter().zip(found.start_times_unix_nano);
         let rows = times.zip(found.flags.iter().zip(found.values));
         numbers.extend(rows.map(|row| format!("{:?} {row:?}", found.series.id).into_bytes()));
@@ -349,7 +345,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         const FIRST: usize = 5;
         let mut rows = Vec::new();
         let mut take = |stream: &Stream| some(stream.id.0);
-        let mut choice = LogChoice { first: Some(FIRST), ..LogChoice::streams(&mut take) };
+        let mut choice = LogFilter { first: Some(FIRST), ..LogFilter::streams(&mut take) };
         scan.logs(scope, &budget, order, &mut choice, &mut |row| {
             rows.push(row_bytes(&row));
             if rows.len() < FIRST { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -362,19 +358,19 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         let mut take = |stream: &Stream| some(stream.id.0);
         let needle = Finder::new("e");
         let line =
-            even.then_some(LineChoice { needle: Some(&needle), needle_decides: false, takes: &is_even });
-        let parts = RowParts { body, fields: even, attributes: Some(&|_| false), events: false };
+            even.then_some(TextFilter { needle: Some(&needle), needle_decides: false, matches: &is_even });
+        let parts = Projection { body, fields: even, attributes: Some(&|_| false), events: false };
         let some_traces = BTreeSet::from([[0; 16], [1; 16]]);
         let condition = match even {
-            true => RowCondition::TraceId(Box::new(|id| some_traces.contains(id))),
-            false => RowCondition::Any,
+            true => Predicate::TraceId(Box::new(|id| some_traces.contains(id))),
+            false => Predicate::True,
         };
         let mut counted = Vec::new();
         scan.logs(
             scope,
             &budget,
             Order::Any,
-            &mut LogChoice { line, parts, condition: &condition, ..LogChoice::streams(&mut take) },
+            &mut LogFilter { line, projection: parts, predicate: &condition, ..LogFilter::streams(&mut take) },
             &mut |row| {
                 // Pages in older formats return all rows of a stream, so filter again.
                 let is_line = !matches!(&row.record.body, AnyValue::String(line) if !is_even(line) || !line.contains('e'));
@@ -398,7 +394,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
             scope,
             &budget,
             order,
-            &mut LogChoice::streams(&mut |stream| some(stream.id.0)),
+            &mut LogFilter::streams(&mut |stream| some(stream.id.0)),
             &mut |row| {
                 logs.push(row_bytes(&row));
                 ControlFlow::Continue(())
@@ -408,7 +404,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         answers.push(("logs", logs));
         let mut spans = Vec::new();
         let mut ids = BTreeSet::new();
-        scan.traces(scope, &budget, order, None, &RowParts::ALL, &mut |trace| {
+        scan.traces(scope, &budget, order, None, &Projection::ALL, &mut |trace| {
             spans.push(vec![trace.len() as u8]);
             spans.extend(trace.iter().map(row_bytes));
             ids.extend(trace.iter().map(|row| row.span.trace_id));
@@ -416,7 +412,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         })
         .unwrap();
         answers.push(("traces", spans));
-        let parts = RowParts { attributes: Some(&|_| false), events: false, ..RowParts::ALL };
+        let parts = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
         let mut names = Vec::new();
         scan.traces(scope, &budget, order, None, &parts, &mut |trace| {
             let shown =

@@ -20,8 +20,8 @@ use oteld_store::batch::{Batch, PartRows};
 use oteld_store::canonical::row_bytes;
 use oteld_store::model::sample::Sample;
 use oteld_store::model::{AnyValue, MetricRow, RequestId, Rows, Series, Shard, Signal, Tenant, Window};
-use oteld_store::scan::{Exemplars, LogChoice, Order, RowParts, Scan, ScanBudget, ScanScope};
-use oteld_store::{Appended, FenceEntry, Store, StoreOptions};
+use oteld_store::scan::{Exemplars, LogFilter, Order, Projection, Scan, ScanBudget, ScanScope};
+use oteld_store::{AppendOutcome, FenceEntry, Store, StoreOptions};
 
 const SHARDS: u32 = 2;
 /// The earliest event time in the golden data. It can be fixed because these tests apply no retention.
@@ -80,13 +80,13 @@ fn rows_of(scan: &dyn Scan) -> String {
     })
     .unwrap();
     let logs = rows.entry("logs").or_default();
-    scan.logs(&scope, &budget, Order::OldestFirst, &mut LogChoice::streams(&mut |_| true), &mut |row| {
+    scan.logs(&scope, &budget, Order::OldestFirst, &mut LogFilter::streams(&mut |_| true), &mut |row| {
         logs.push(row_bytes(&row));
         ControlFlow::Continue(())
     })
     .unwrap();
     let traces = rows.entry("traces").or_default();
-    scan.traces(&scope, &budget, Order::OldestFirst, None, &RowParts::ALL, &mut |trace| {
+    scan.traces(&scope, &budget, Order::OldestFirst, None, &Projection::ALL, &mut |trace| {
         traces.extend(trace.iter().map(row_bytes));
         ControlFlow::Continue(())
     })
@@ -122,7 +122,7 @@ async fn every_version_since_the_first_is_read() {
                 let again = store.append(&batch, &parts).await.unwrap();
                 assert_eq!(
                     again,
-                    vec![Appended::Duplicate; parts.len()],
+                    vec![AppendOutcome::Duplicate; parts.len()],
                     "{signal:?} of {}",
                     version.display()
                 );
@@ -170,7 +170,7 @@ async fn write_the_next_version() {
             }
             let batch = Batch::encode(signal, vec![part(number as u32, rows)]);
             fs::write(version.join(batch_file(signal, number)), batch.bytes()).unwrap();
-            assert_eq!(store.append(&batch, &[0]).await.unwrap(), [Appended::Applied]);
+            assert_eq!(store.append(&batch, &[0]).await.unwrap(), [AppendOutcome::Applied]);
         }
         if number == 0 {
             store.flush().await.unwrap();

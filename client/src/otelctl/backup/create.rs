@@ -10,27 +10,27 @@ use oteld_client::admin::backup::{BackupStore, SegmentFile, StoreSnapshot};
 use oteld_client::client::{Client, ClientError};
 use tokio::io::AsyncWriteExt;
 
-use super::target::{Summing, Target, without_xml};
-use super::{BACKUPS, BackedUp, Backup, FILES_MAX, FORMAT, Failed, SEGMENTS, load, names, progress};
+use super::target::{SegmentHasher, Target, without_xml};
+use super::{BACKUPS, Backup, BackupError, BackupFile, FILES_MAX, FORMAT, SEGMENTS, load, names, progress};
 use crate::time;
 
 /// Read timeout for backup requests. A store may need minutes to flush before it returns a snapshot.
-const SILENCE: Duration = Duration::from_secs(330);
+const READ_TIMEOUT: Duration = Duration::from_secs(330);
 
 /// Maximum attempts per store. Each takes a new snapshot, since compacted segments are deleted when a
 /// snapshot expires.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
-pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -> Result<bool, Failed> {
-    let client = Client::for_files(endpoint, SILENCE)?;
+pub(super) async fn create(endpoint: &str, target: &Target, keep: Option<u32>) -> Result<bool, BackupError> {
+    let client = Client::for_files(endpoint, READ_TIMEOUT)?;
     let cluster_id = client.backup_sources(&[]).await?.cluster_id;
-    let last = last_of(target, &cluster_id).await?;
+    let last = latest_backup_files(target, &cluster_id).await?;
     let stores: Vec<String> = stores_of(&last).into_iter().collect();
     let cluster = client.backup_sources(&stores).await?;
     // Files in the previous manifest were verified when written, so checking their length is enough.
     let there = target.list(SEGMENTS).await?;
     let last = last.into_iter().filter(|file| there.get(&file.name) == Some(&file.segment.bytes));
-    let last: BTreeMap<String, BackedUp> = last.map(|file| (file.name.clone(), file)).collect();
+    let last: BTreeMap<String, BackupFile> = last.map(|file| (file.name.clone(), file)).collect();
     let (mut files, mut copied) = (Vec::new(), 0);
     let bar = progress(0);
     for store in &cluster.stores {
@@ -63,25 +63,25 @@ async fn copy_store(
     client: &Client,
     target: &Target,
     store: &BackupStore,
-    last: &BTreeMap<String, BackedUp>,
+    last: &BTreeMap<String, BackupFile>,
     bar: &ProgressBar,
-) -> Result<(Vec<BackedUp>, u64), Failed> {
-    let mut done: BTreeMap<String, BackedUp> = BTreeMap::new();
+) -> Result<(Vec<BackupFile>, u64), BackupError> {
+    let mut done: BTreeMap<String, BackupFile> = BTreeMap::new();
     let (mut tries, mut copied) = (0, 0);
     loop {
         bar.set_message(format!("(flushing {})", store.node));
         let snapshot = client.take_snapshot(&store.node, &store.shards).await?;
         bar.set_message(format!("({})", store.node));
-        let files = snapshot.segments.iter().map(|segment| BackedUp {
+        let files = snapshot.segments.iter().map(|segment| BackupFile {
             name: format!("{SEGMENTS}/{}/{:020}.seg", snapshot.replica, segment.segment),
             segment: segment.clone(),
         });
-        let files: Vec<BackedUp> = files.collect();
-        let is_there = |file: &&BackedUp| {
+        let files: Vec<BackupFile> = files.collect();
+        let is_there = |file: &&BackupFile| {
             let known = last.get(&file.name).or_else(|| done.get(&file.name));
             !known.is_some_and(|known| known.sum() == file.sum())
         };
-        let missing: Vec<BackedUp> = files.iter().filter(is_there).cloned().collect();
+        let missing: Vec<BackupFile> = files.iter().filter(is_there).cloned().collect();
         bar.inc_length(missing.iter().map(|file| file.segment.bytes).sum());
         let copies = missing.into_iter().map(|file| {
             let snapshot = &snapshot;
@@ -95,7 +95,7 @@ async fn copy_store(
                     done.insert(file.name.clone(), file);
                 }
                 Ok(None) => return Ok((files, copied)),
-                Err(error) if tries + 1 == TRIES => return Err(error),
+                Err(error) if tries + 1 == ATTEMPTS_MAX => return Err(error),
                 Err(error) => {
                     bar.suspend(|| eprintln!("{error}; retrying"));
                     break;
@@ -112,10 +112,10 @@ async fn copy(
     target: &Target,
     node: &str,
     snapshot: &StoreSnapshot,
-    file: &BackedUp,
+    file: &BackupFile,
     bar: &ProgressBar,
-) -> Result<(), Failed> {
-    let BackedUp { name, segment } = file;
+) -> Result<(), BackupError> {
+    let BackupFile { name, segment } = file;
     let mut writer = target.create(name);
     let written = write(client, node, snapshot, segment, &mut writer, bar).await;
     if let Err(error) = written {
@@ -126,10 +126,10 @@ async fn copy(
     writer
         .shutdown()
         .await
-        .map_err(|error| Failed(format!("cannot write {name}: {}", without_xml(&error))))?;
+        .map_err(|error| BackupError(format!("cannot write {name}: {}", without_xml(&error))))?;
     match target.sum(name).await? == file.sum() {
         true => Ok(()),
-        false => Err(Failed(format!("checksum mismatch after writing {name} to {}", target.name))),
+        false => Err(BackupError(format!("checksum mismatch after writing {name} to {}", target.name))),
     }
 }
 
@@ -140,16 +140,15 @@ async fn write(
     segment: &SegmentFile,
     writer: &mut object_store::buffered::BufWriter,
     bar: &ProgressBar,
-) -> Result<(), Failed> {
+) -> Result<(), BackupError> {
     let mut incoming = client.segment_file(node, snapshot, segment).await?;
-    let mut summing = Summing::default();
+    let mut summing = SegmentHasher::default();
     while let Some(chunk) = incoming.chunk().await? {
         summing.add(&chunk);
         bar.inc(chunk.len() as u64);
-        writer
-            .put(chunk)
-            .await
-            .map_err(|error| Failed(format!("cannot write to the backup target: {}", without_xml(&error))))?;
+        writer.put(chunk).await.map_err(|error| {
+            BackupError(format!("cannot write to the backup target: {}", without_xml(&error)))
+        })?;
     }
     let found = summing.finish();
     if found.bytes != segment.bytes || found.checksum != segment.checksum {
@@ -164,12 +163,12 @@ fn store_of(name: &str) -> Option<&str> {
     name.split('/').nth(1)
 }
 
-fn stores_of<'a>(files: impl IntoIterator<Item = &'a BackedUp>) -> BTreeSet<String> {
+fn stores_of<'a>(files: impl IntoIterator<Item = &'a BackupFile>) -> BTreeSet<String> {
     files.into_iter().filter_map(|file| store_of(&file.name)).map(str::to_owned).collect()
 }
 
 /// Returns the files of the cluster's newest backup; empty if there is none.
-async fn last_of(target: &Target, cluster_id: &str) -> Result<Vec<BackedUp>, Failed> {
+async fn latest_backup_files(target: &Target, cluster_id: &str) -> Result<Vec<BackupFile>, BackupError> {
     for name in names(target).await?.iter().rev() {
         let backup = load(target, name).await?;
         if backup.cluster.cluster_id == cluster_id {
@@ -180,7 +179,7 @@ async fn last_of(target: &Target, cluster_id: &str) -> Result<Vec<BackedUp>, Fai
 }
 
 /// Deletes all but the cluster's `keep` newest backups, and the files that no backup references.
-async fn remove_old(target: &Target, cluster_id: &str, keep: usize) -> Result<(), Failed> {
+async fn remove_old(target: &Target, cluster_id: &str, keep: usize) -> Result<(), BackupError> {
     // Load all manifests before deleting: an unreadable manifest could reference any file.
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for name in names(target).await? {
@@ -189,7 +188,7 @@ async fn remove_old(target: &Target, cluster_id: &str, keep: usize) -> Result<()
         if is_own { &mut own } else { &mut others }.push((name, backup.files));
     }
     // Delete only this cluster's files: another cluster's running backup has no manifest yet.
-    let stores = stores_of(own.iter().flat_map(|(_, files): &(_, Vec<BackedUp>)| files));
+    let stores = stores_of(own.iter().flat_map(|(_, files): &(_, Vec<BackupFile>)| files));
     let is_own = |name: &str| store_of(name).is_some_and(|store| stores.contains(store));
     let kept = own.split_off(own.len().saturating_sub(keep));
     let needed = kept.into_iter().chain(others).flat_map(|(_, files)| files);

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::arguments::{Arguments, BackupArguments, Output, RestoreArguments};
 use crate::{EXIT_REFUSED, EXIT_UNAVAILABLE, print};
-use target::{Sum, Target};
+use target::{FileDigest, Target};
 
 const BACKUPS: &str = "backups";
 const SEGMENTS: &str = "segments";
@@ -34,17 +34,17 @@ const FILES_MAX: usize = 4;
 
 /// Error message of a failed backup or restore.
 #[derive(Debug)]
-pub(crate) struct Failed(String);
+pub(crate) struct BackupError(String);
 
-impl fmt::Display for Failed {
+impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl From<ClientError> for Failed {
+impl From<ClientError> for BackupError {
     fn from(error: ClientError) -> Self {
-        Failed(error.to_string())
+        BackupError(error.to_string())
     }
 }
 
@@ -54,12 +54,12 @@ struct Backup {
     /// Manifest format version, currently 1. Readers reject other versions.
     format: u32,
     cluster: BackupSources,
-    files: Vec<BackedUp>,
+    files: Vec<BackupFile>,
 }
 
 /// Manifest entry for one segment file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct BackedUp {
+struct BackupFile {
     name: String,
     #[serde(flatten)]
     segment: SegmentFile,
@@ -67,9 +67,9 @@ struct BackedUp {
 
 const FORMAT: u32 = 1;
 
-impl BackedUp {
-    fn sum(&self) -> Sum {
-        Sum { bytes: self.segment.bytes, checksum: self.segment.checksum.clone() }
+impl BackupFile {
+    fn sum(&self) -> FileDigest {
+        FileDigest { bytes: self.segment.bytes, checksum: self.segment.checksum.clone() }
     }
 }
 
@@ -80,7 +80,7 @@ impl Backup {
 }
 
 /// Returns the names of the backups in `target`, oldest first.
-async fn names(target: &Target) -> Result<Vec<String>, Failed> {
+async fn names(target: &Target) -> Result<Vec<String>, BackupError> {
     let files = target.list(BACKUPS).await?.into_keys();
     let name =
         |file: String| Some(file.strip_prefix(BACKUPS)?.strip_prefix('/')?.strip_suffix(".json")?.to_owned());
@@ -88,15 +88,15 @@ async fn names(target: &Target) -> Result<Vec<String>, Failed> {
     Ok(names.into_iter().collect())
 }
 
-async fn load(target: &Target, name: &str) -> Result<Backup, Failed> {
+async fn load(target: &Target, name: &str) -> Result<Backup, BackupError> {
     let file = format!("{BACKUPS}/{name}.json");
     let bytes = target.read(&file).await?;
     let backup: Backup = serde_json::from_slice(&bytes).map_err(|error| {
-        Failed(format!("{file} in {} is not a valid backup manifest: {error}", target.name))
+        BackupError(format!("{file} in {} is not a valid backup manifest: {error}", target.name))
     })?;
     match backup.format {
         FORMAT => Ok(backup),
-        newer => Err(Failed(format!("{file} has unsupported format version {newer}; upgrade otelctl"))),
+        newer => Err(BackupError(format!("{file} has unsupported format version {newer}; upgrade otelctl"))),
     }
 }
 
@@ -129,7 +129,7 @@ pub(crate) async fn restore(arguments: &Arguments, asked: &RestoreArguments) -> 
     exit(done.await)
 }
 
-fn exit(done: Result<bool, Failed>) -> ExitCode {
+fn exit(done: Result<bool, BackupError>) -> ExitCode {
     match done {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_REFUSED),
@@ -142,14 +142,14 @@ fn exit(done: Result<bool, Failed>) -> ExitCode {
 
 /// One entry in the output of `backup --list`.
 #[derive(Serialize)]
-struct Listed {
+struct BackupSummary {
     name: String,
     bytes: u64,
     files: usize,
     cluster_id: String,
 }
 
-async fn list(target: &Target, output: Output) -> Result<bool, Failed> {
+async fn list(target: &Target, output: Output) -> Result<bool, BackupError> {
     let (mut listed, mut is_whole) = (Vec::new(), true);
     for name in names(target).await? {
         let backup = match load(target, &name).await {
@@ -161,9 +161,9 @@ async fn list(target: &Target, output: Output) -> Result<bool, Failed> {
             }
         };
         let (bytes, files, cluster_id) = (backup.bytes(), backup.files.len(), backup.cluster.cluster_id);
-        listed.push(Listed { name, bytes, files, cluster_id });
+        listed.push(BackupSummary { name, bytes, files, cluster_id });
     }
-    let line = |Listed { name, bytes, files, cluster_id }: &Listed| {
+    let line = |BackupSummary { name, bytes, files, cluster_id }: &BackupSummary| {
         format!("{name}  {} in {files} files, cluster {cluster_id}\n", ByteSize(*bytes))
     };
     print(output, &listed, || match listed.is_empty() {
@@ -174,7 +174,7 @@ async fn list(target: &Target, output: Output) -> Result<bool, Failed> {
 }
 
 /// Verifies the length and checksum of every file of every backup. Returns true if all match.
-async fn verify(target: &Target) -> Result<bool, Failed> {
+async fn verify(target: &Target) -> Result<bool, BackupError> {
     let names = names(target).await?;
     let (mut checked, mut wrong) = (BTreeSet::new(), 0);
     for name in &names {

@@ -15,7 +15,7 @@ use oteld_client::admin::backup::SEGMENT_FOOTER_BYTES;
 use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::Failed;
+use super::BackupError;
 
 /// A directory or bucket that holds backups. File names use `/` as the separator.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Target {
 
 /// Length and checksum of a segment file, in the format that snapshots report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sum {
+pub(super) struct FileDigest {
     pub(super) bytes: u64,
     pub(super) checksum: String,
 }
@@ -35,8 +35,8 @@ impl Target {
     /// Opens a local path, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
     /// Credentials, region and endpoint come from the provider's standard environment variables.
     #[allow(clippy::disallowed_methods, reason = "a command line tool uses the real file system")]
-    pub(super) fn open(text: &str, create: bool) -> Result<Target, Failed> {
-        let cannot = |error: &dyn std::fmt::Display| Failed(format!("cannot open {text}: {error}"));
+    pub(super) fn open(text: &str, create: bool) -> Result<Target, BackupError> {
+        let cannot = |error: &dyn std::fmt::Display| BackupError(format!("cannot open {text}: {error}"));
         let store: Arc<dyn ObjectStore> = if text.contains("://") {
             let url = Url::parse(text).map_err(|error| cannot(&error))?;
             let (prefix, endpoint) = match url.scheme() {
@@ -71,28 +71,28 @@ impl Target {
         Ok(Target { store, name: text.to_owned() })
     }
 
-    fn failed(&self, doing: &str, name: &str) -> impl Fn(object_store::Error) -> Failed + use<> {
+    fn failed(&self, doing: &str, name: &str) -> impl Fn(object_store::Error) -> BackupError + use<> {
         let what = format!("cannot {doing} {name} in {}", self.name);
-        move |error| Failed(format!("{what}: {}", without_xml(&error)))
+        move |error| BackupError(format!("{what}: {}", without_xml(&error)))
     }
 
     /// Returns the name and length in bytes of every file under `folder`.
-    pub(super) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failed> {
+    pub(super) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, BackupError> {
         let files = self.store.list(Some(&Path::from(folder)));
         let files = files.map_ok(|file| (file.location.to_string(), file.size));
         files.try_collect().await.map_err(self.failed("list", folder))
     }
 
-    pub(super) async fn read(&self, name: &str) -> Result<Bytes, Failed> {
+    pub(super) async fn read(&self, name: &str) -> Result<Bytes, BackupError> {
         let read = async { self.store.get(&Path::from(name)).await?.bytes().await };
         read.await.map_err(self.failed("read", name))
     }
 
-    pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), Failed> {
+    pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
         self.store.put(&Path::from(name), bytes.into()).await.map(drop).map_err(self.failed("write", name))
     }
 
-    pub(super) async fn remove(&self, name: &str) -> Result<(), Failed> {
+    pub(super) async fn remove(&self, name: &str) -> Result<(), BackupError> {
         match self.store.delete(&Path::from(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed("remove", name)(error)),
@@ -108,14 +108,14 @@ impl Target {
     pub(super) async fn stream(
         &self,
         name: &str,
-    ) -> Result<impl Stream<Item = object_store::Result<Bytes>> + Send + use<>, Failed> {
+    ) -> Result<impl Stream<Item = object_store::Result<Bytes>> + Send + use<>, BackupError> {
         let found = self.store.get(&Path::from(name)).await.map_err(self.failed("read", name))?;
         Ok(found.into_stream())
     }
 
     /// Reads a segment file and returns its length and checksum.
-    pub(super) async fn sum(&self, name: &str) -> Result<Sum, Failed> {
-        let mut summing = Summing::default();
+    pub(super) async fn sum(&self, name: &str) -> Result<FileDigest, BackupError> {
+        let mut summing = SegmentHasher::default();
         let mut chunks = self.stream(name).await?;
         while let Some(chunk) = chunks.next().await {
             summing.add(&chunk.map_err(self.failed("read", name))?);
@@ -126,24 +126,24 @@ impl Target {
 
 /// Computes the length and checksum of a segment file incrementally.
 #[derive(Default)]
-pub(super) struct Summing {
+pub(super) struct SegmentHasher {
     hash: Xxh3,
     /// Trailing bytes not hashed yet, because they may be the footer, which the checksum excludes.
-    held: Vec<u8>,
+    tail: Vec<u8>,
     bytes: u64,
 }
 
-impl Summing {
+impl SegmentHasher {
     pub(super) fn add(&mut self, chunk: &[u8]) {
         self.bytes += chunk.len() as u64;
-        self.held.extend_from_slice(chunk);
-        let counted = self.held.len().saturating_sub(SEGMENT_FOOTER_BYTES as usize);
-        self.hash.update(&self.held[..counted]);
-        self.held.drain(..counted);
+        self.tail.extend_from_slice(chunk);
+        let counted = self.tail.len().saturating_sub(SEGMENT_FOOTER_BYTES as usize);
+        self.hash.update(&self.tail[..counted]);
+        self.tail.drain(..counted);
     }
 
-    pub(super) fn finish(self) -> Sum {
-        Sum { bytes: self.bytes, checksum: format!("{:016x}", self.hash.digest()) }
+    pub(super) fn finish(self) -> FileDigest {
+        FileDigest { bytes: self.bytes, checksum: format!("{:016x}", self.hash.digest()) }
     }
 }
 

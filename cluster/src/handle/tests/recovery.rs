@@ -8,7 +8,7 @@ fn take(processes: &mut Vec<Process>, name: &str) -> Process {
 }
 
 /// Forces a new meta group on the node `place`, from the metadata copies of the nodes in `knowing`.
-fn recover(knowing: &[&Process], place: &Place) -> Result<ClusterState, String> {
+fn recover(knowing: &[&Process], place: &TestNode) -> Result<ClusterState, String> {
     let copies: Vec<ClusterState> = knowing.iter().map(|process| (*process.handle.state()).clone()).collect();
     let state = ClusterState::recovered(&copies, 1_800_000_000).expect("a node knows the cluster");
     let asks = knowing.last().expect("there is one");

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::disk::On;
-use crate::faults::{DiskFault, DiskFaultKind, Struck};
+use crate::faults::{DiskFault, DiskFaultKind, FaultCounts};
 
 /// Pending disk faults and counts of the triggered ones.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ struct State {
     armed: Vec<DiskFault>,
     /// Remaining simulated free space; `None` means no limit beyond the real file system's.
     capacity_bytes: Option<u64>,
-    struck: Struck,
+    struck: FaultCounts,
 }
 
 impl Injections {
@@ -32,7 +32,7 @@ impl Injections {
         state.capacity_bytes = None;
     }
 
-    pub(super) fn struck(&self) -> Struck {
+    pub(super) fn triggered(&self) -> FaultCounts {
         self.0.lock().struck
     }
 
@@ -69,8 +69,8 @@ impl Injections {
 
     /// Applies pending faults to one operation of kind `on`: sleeps for any injected delay, then returns any
     /// injected error.
-    pub(super) fn strike(&self, on: On) -> io::Result<()> {
-        let (failure, wait_ms) = self.0.lock().strike(on);
+    pub(super) fn trigger(&self, on: On) -> io::Result<()> {
+        let (failure, wait_ms) = self.0.lock().trigger(on);
         if wait_ms > 0 {
             wait(Duration::from_millis(wait_ms));
         }
@@ -79,7 +79,7 @@ impl Injections {
 }
 
 impl State {
-    fn strike(&mut self, on: On) -> (Option<Errno>, u64) {
+    fn trigger(&mut self, on: On) -> (Option<Errno>, u64) {
         let (mut failure, mut wait_ms) = (None, 0);
         let struck = &mut self.struck;
         self.armed.retain_mut(|fault| {

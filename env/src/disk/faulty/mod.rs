@@ -40,12 +40,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::inject::Injections;
-use self::names::Names;
+use self::names::Namespace;
 use self::overlay::Node;
-use super::points::Reached;
+use super::points::CrashPoints;
 use super::{Disk, DiskFile, On, RealDisk};
 use crate::Random;
-use crate::faults::{DiskFault, Struck};
+use crate::faults::{DiskFault, FaultCounts};
 
 /// A [`Disk`] that wraps [`RealDisk`] and injects faults. Clones share all state.
 #[derive(Clone, Debug)]
@@ -65,9 +65,9 @@ pub struct Unsynced {
 struct Shared {
     real: RealDisk,
     /// Buffered directory and file changes; `None` if power loss simulation is disabled.
-    names: Option<Mutex<Names>>,
+    names: Option<Mutex<Namespace>>,
     injections: Injections,
-    points: Mutex<Reached>,
+    points: Mutex<CrashPoints>,
     random: Random,
 }
 
@@ -102,8 +102,8 @@ impl FaultyDisk {
     }
 
     /// Returns how many faults of each kind have triggered so far.
-    pub fn struck(&self) -> Struck {
-        self.0.injections.struck()
+    pub fn triggered(&self) -> FaultCounts {
+        self.0.injections.triggered()
     }
 
     /// Makes the process kill itself the `nth` time (1 is the next) that it reaches the crash point `point`.
@@ -144,7 +144,7 @@ impl Disk for FaultyDisk {
         let shared = &self.0;
         let Some(names) = &shared.names else {
             if create && !path.try_exists()? {
-                shared.injections.strike(On::AnyChange)?;
+                shared.injections.trigger(On::AnyChange)?;
             }
             let file = OpenOptions::new().read(true).write(true).create(create).truncate(false).open(path)?;
             return Ok(shared.handle(Arc::new(Node::new(file))));
@@ -153,7 +153,7 @@ impl Disk for FaultyDisk {
             Err(error) if create && error.kind() == io::ErrorKind::NotFound => {}
             found => return Ok(shared.handle(found?)),
         }
-        shared.injections.strike(On::AnyChange)?;
+        shared.injections.trigger(On::AnyChange)?;
         let mut names = names.lock();
         // Another thread may have created the file meanwhile.
         let node =
@@ -162,7 +162,7 @@ impl Disk for FaultyDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.0.injections.strike(On::Read)?;
+        self.0.injections.trigger(On::Read)?;
         let Some(names) = &self.0.names else { return self.0.real.read(path) };
         let node = names.lock().find_to_read(path)?;
         let mut bytes = vec![0; node.len()? as usize];
@@ -172,7 +172,7 @@ impl Disk for FaultyDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let shared = &self.0;
-        shared.injections.strike(On::AnyChange)?;
+        shared.injections.trigger(On::AnyChange)?;
         let freed = match &shared.names {
             Some(names) => {
                 let replaced = names.lock().rename(from, to, &shared.random)?;
@@ -190,7 +190,7 @@ impl Disk for FaultyDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let shared = &self.0;
-        shared.injections.strike(On::AnyChange)?;
+        shared.injections.trigger(On::AnyChange)?;
         let freed = match &shared.names {
             Some(names) => names.lock().remove(path, &shared.random)?.allocated_bytes(),
             None => {
@@ -204,7 +204,7 @@ impl Disk for FaultyDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.injections.strike(On::AnyChange)?;
+        self.0.injections.trigger(On::AnyChange)?;
         if let Some(names) = &self.0.names {
             names.lock().apply_all(dir)?;
         }
@@ -235,7 +235,7 @@ impl Disk for FaultyDisk {
         Ok(self.0.injections.capacity_bytes().map_or(free, |left| left.min(free)))
     }
 
-    fn reach(&self, point: &'static str) {
+    fn crash_point(&self, point: &'static str) {
         let mut points = self.0.points.lock();
         if points.reach(point) {
             kill_myself();
@@ -268,14 +268,14 @@ impl FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn read_exact_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.disk.injections.strike(On::Read)?;
+        self.disk.injections.trigger(On::Read)?;
         self.node.read(offset, into)
     }
 
     /// On an injected `ENOSPC`, writes the first half of `bytes` before failing.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let injections = &self.disk.injections;
-        let struck = injections.strike(On::Write).and_then(|()| injections.allocate(bytes.len() as u64));
+        let struck = injections.trigger(On::Write).and_then(|()| injections.allocate(bytes.len() as u64));
         match struck {
             Ok(()) => self.write(offset, bytes),
             Err(error) => {
@@ -288,7 +288,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.injections.strike(On::AnyChange)?;
+        self.disk.injections.trigger(On::AnyChange)?;
         match &self.disk.names {
             Some(_) => self.node.set_len(len, &self.disk.random),
             None => self.node.file.set_len(len),
@@ -300,7 +300,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if let Err(error) = self.disk.injections.strike(On::Sync) {
+        if let Err(error) = self.disk.injections.trigger(On::Sync) {
             self.node.lose_pages();
             return Err(error);
         }

@@ -21,7 +21,7 @@ type Key = (u64, u64);
 
 /// Tracks directories with unsynced changes, and files that are open or have unsynced writes.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct Namespace {
     dirs: BTreeMap<PathBuf, Dir>,
     nodes: BTreeMap<Key, Arc<Node>>,
 }
@@ -58,7 +58,7 @@ impl Change {
     }
 }
 
-impl Names {
+impl Namespace {
     /// Resolves `path` to a file, taking unsynced directory changes into account.
     pub(super) fn find(&mut self, path: &Path) -> io::Result<Arc<Node>> {
         match self.changed(path) {
@@ -160,7 +160,8 @@ impl Names {
         // Stop tracking files that are neither open nor linked, discarding their unsynced writes.
         self.nodes.retain(|_, node| {
             Arc::strong_count(node) > 1
-                || (node.is_ahead() && node.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0))
+                || (node.has_buffered_writes()
+                    && node.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0))
         });
         Ok(())
     }
@@ -169,7 +170,7 @@ impl Names {
     pub(super) fn release(&mut self, node: &Arc<Node>) {
         // One reference belongs to the closing handle and one to `nodes`.
         if Arc::strong_count(node) == 2
-            && !node.is_ahead()
+            && !node.has_buffered_writes()
             && let Ok(key) = key_of(&node.file)
         {
             self.nodes.remove(&key);

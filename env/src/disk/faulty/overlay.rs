@@ -70,7 +70,7 @@ impl Node {
             }
         }
         into[filled..].fill(0);
-        pages.pending.iter().for_each(|pending| pending.write.show(offset, into));
+        pages.pending.iter().for_each(|pending| pending.write.apply_to(offset, into));
         Ok(())
     }
 
@@ -127,7 +127,7 @@ impl Node {
                 }
             });
             if let Err(error) = written {
-                pages.give_up();
+                pages.mark_clean();
                 return Err(error);
             }
             pages.clean();
@@ -138,7 +138,7 @@ impl Node {
 
     /// Simulates a failed fsync: buffered writes stay readable, but no later sync makes them durable.
     pub(super) fn lose_pages(&self) {
-        self.pages.lock().give_up();
+        self.pages.lock().mark_clean();
     }
 
     /// Returns the number of dirty bytes, and whether any write or length change is dirty.
@@ -149,7 +149,7 @@ impl Node {
     }
 
     /// Returns whether any writes are buffered in memory.
-    pub(super) fn is_ahead(&self) -> bool {
+    pub(super) fn has_buffered_writes(&self) -> bool {
         !self.pages.lock().pending.is_empty()
     }
 
@@ -165,7 +165,7 @@ pub(super) fn allocated_bytes(file: &File) -> u64 {
 }
 
 impl Pages {
-    fn give_up(&mut self) {
+    fn mark_clean(&mut self) {
         self.pending.iter_mut().for_each(|pending| pending.dirty = false);
     }
 
@@ -175,7 +175,7 @@ impl Pages {
         if self.pending.iter().all(|pending| pending.dirty) {
             self.pending.clear();
         } else {
-            self.give_up();
+            self.mark_clean();
         }
     }
 }
@@ -189,7 +189,7 @@ impl Write {
     }
 
     /// Applies this write to `view`, a buffer with the file's content from offset `start`.
-    fn show(&self, start: u64, view: &mut [u8]) {
+    fn apply_to(&self, start: u64, view: &mut [u8]) {
         let end = start + view.len() as u64;
         match self {
             Write::Len(len) if *len < end => {

@@ -186,7 +186,7 @@ fn a_failed_sync_loses_its_pages_even_when_the_next_one_succeeds() {
     file.write_all_at(2, b"N").unwrap();
     file.sync_data().unwrap();
     assert_eq!(disk.read(&path).unwrap(), b"goNeble", "readers see what was written");
-    assert_eq!(disk.struck().eio, 1);
+    assert_eq!(disk.triggered().eio, 1);
     drop(file);
     assert_eq!(after_a_kill(disk, &path).unwrap(), b"duNable");
 }
@@ -208,7 +208,7 @@ fn faults_trigger_on_matching_operations_the_configured_number_of_times() {
         file.write_all_at(0, b"f").unwrap();
         disk.inject(fault(DiskFaultKind::Eio, On::AnyChange));
         assert!(disk.remove_file(&path).is_err());
-        let struck = disk.struck();
+        let struck = disk.triggered();
         assert_eq!((struck.eio, struck.no_space, struck.slow), (2, 2, 0));
     }
 }
@@ -221,7 +221,7 @@ fn a_full_disk_refuses_what_does_not_fit_until_a_file_is_removed() {
     let file = disk.open(&dir.path().join("new"), true).unwrap();
     file.write_all_at(0, &[2; 8]).unwrap();
     assert_eq!(file.write_all_at(8, &[2; 8]).unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert_eq!(disk.struck().no_space, 1);
+    assert_eq!(disk.triggered().no_space, 1);
     disk.remove_file(&path).unwrap();
     assert_eq!(disk.free_bytes(dir.path()).unwrap(), 5002);
     file.write_all_at(8, &[2; 8]).unwrap();
@@ -238,7 +238,7 @@ fn a_slow_disk_takes_its_time() {
     let start = std::time::Instant::now();
     file.sync_data().unwrap();
     assert!(start.elapsed().as_millis() >= 30);
-    assert_eq!(disk.struck().slow, 1);
+    assert_eq!(disk.triggered().slow, 1);
 }
 
 #[test]

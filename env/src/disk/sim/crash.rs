@@ -12,7 +12,7 @@ const SECTOR_BYTES: u64 = 512;
 /// How much data was unsynced at a simulated crash, and how much was lost. Lets tests check that a crash had
 /// an effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lost {
+pub struct CrashLoss {
     /// Changes that were unsynced at the time of the crash.
     pub unsynced: Amount,
     /// Unsynced changes that the crash lost. The synced bytes of a file that lost its directory entry are not
@@ -32,7 +32,7 @@ pub struct Amount {
 
 impl SimDisk {
     /// Returns the data loss statistics of the last [`SimDisk::crash`]; all zero before the first.
-    pub fn lost(&self) -> Lost {
+    pub fn lost(&self) -> CrashLoss {
         self.0.lock().lost
     }
 
@@ -69,7 +69,7 @@ impl Inner {
 
     pub(super) fn crash(&mut self) {
         let reachable = self.reachable();
-        let mut lost = Lost { unsynced: self.unsynced(), dropped: Amount::default() };
+        let mut lost = CrashLoss { unsynced: self.unsynced(), dropped: Amount::default() };
         self.generation += 1;
         self.locks.clear();
         self.faults.clear();
@@ -171,12 +171,12 @@ mod tests {
             disk.create_dir_all(dir).unwrap();
             disk.replace(path, b"durable").unwrap();
             disk.crash();
-            assert_eq!(disk.lost(), Lost::default(), "everything was synced");
+            assert_eq!(disk.lost(), CrashLoss::default(), "everything was synced");
             disk.open(path, false).unwrap().write_all_at(7, b"!").unwrap();
             disk.open(Path::new("/d/b"), true).unwrap();
             assert_eq!(disk.unsynced(), amount(1, 1, 1));
             disk.crash();
-            let Lost { unsynced, dropped } = disk.lost();
+            let CrashLoss { unsynced, dropped } = disk.lost();
             assert_eq!(unsynced, amount(1, 1, 1));
             let is_there = (disk.read(path).unwrap().len() == 8, disk.list(dir).unwrap().len() == 2);
             let gone = (u64::from(!is_there.0), u64::from(!is_there.1));
@@ -192,13 +192,13 @@ mod tests {
         let disk = SimDisk::new(Random::from_seed(1), 1 << 20);
         let (point, other) = ("wal.group_written", "wal.group_synced");
         disk.arm(point, 2);
-        disk.reach(point);
-        disk.reach(other);
+        disk.crash_point(point);
+        disk.crash_point(other);
         assert!(!disk.is_powerless());
-        disk.reach(point);
+        disk.crash_point(point);
         assert!(disk.is_powerless());
         disk.crash();
-        disk.reach(point);
+        disk.crash_point(point);
         assert!(!disk.is_powerless(), "once");
         assert_eq!(disk.points(), [(point, 3), (other, 1)].into());
     }

@@ -42,7 +42,7 @@ pub(super) struct Injected {
 
 impl Inner {
     /// Counts one operation of kind `on` and returns the fault that it triggers, if any.
-    pub(super) fn strike(&mut self, on: On) -> Option<Fault> {
+    pub(super) fn trigger(&mut self, on: On) -> Option<Fault> {
         if self.powerless {
             return Some(Fault::PowerLoss);
         }
@@ -66,7 +66,7 @@ impl Inner {
     }
 
     pub(super) fn check(&mut self, on: On) -> io::Result<()> {
-        self.strike(on).map_or(Ok(()), |fault| Err(error_of(fault)))
+        self.trigger(on).map_or(Ok(()), |fault| Err(error_of(fault)))
     }
 
     pub(super) fn check_power(&self) -> io::Result<()> {

@@ -19,7 +19,7 @@ const SHOWN_VALUES: usize = 8;
 
 /// The result for one register's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Linearizability {
     Linearizable,
     Not(Box<Counterexample>),
     /// The search was abandoned for the given reason.
@@ -41,7 +41,7 @@ pub struct Counterexample {
 
 /// Checks whether the operations on one register are linearizable, visiting at most `states_max` search
 /// states.
-pub fn check(operations: &[MetaOp], states_max: u64) -> Answer {
+pub fn check(operations: &[MetaOp], states_max: u64) -> Linearizability {
     search::search(operations, &resolve::resolve(operations), states_max)
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::resolve::INITIAL;
-use super::{Answer, Counterexample, Effect, Operation, SHOWN_BEFORE};
+use super::{Counterexample, Effect, Linearizability, Operation, SHOWN_BEFORE};
 use crate::history::event::{MetaOp, MetaOutcome};
 
 /// Maximum number of concurrently pending operations, including operations with unknown outcomes.
@@ -41,13 +41,13 @@ enum Step {
 }
 
 /// Why the search did not get past an operation.
-enum Stuck {
+enum SearchError {
     /// No valid order exists. Holds the values the register could have had.
     NoOrder(Vec<Option<u64>>),
     GivenUp(String),
 }
 
-pub(super) fn search(history: &[MetaOp], operations: &[Operation], states_max: u64) -> Answer {
+pub(super) fn search(history: &[MetaOp], operations: &[Operation], states_max: u64) -> Linearizability {
     let mut moments: Vec<(u64, Step, usize)> = Vec::with_capacity(operations.len() * 2);
     for (index, operation) in operations.iter().enumerate() {
         moments.push((operation.invoked_us, Step::Invoked, index));
@@ -67,17 +67,22 @@ pub(super) fn search(history: &[MetaOp], operations: &[Operation], states_max: u
         match done {
             Ok(()) if step == Step::Invoked => {}
             Ok(()) => ended.push(operations[index].place),
-            Err(Stuck::GivenUp(why)) => return Answer::Undecided(why),
-            Err(Stuck::NoOrder(could_hold)) => {
+            Err(SearchError::GivenUp(why)) => return Linearizability::Undecided(why),
+            Err(SearchError::NoOrder(could_hold)) => {
                 let first_shown = ended.len().saturating_sub(SHOWN_BEFORE);
                 let before = ended[first_shown..].iter().map(|place| history[*place].clone()).collect();
                 let last = history[operations[index].place].clone();
                 let operations = ended.len() + 1;
-                return Answer::Not(Box::new(Counterexample { operations, before, last, could_hold }));
+                return Linearizability::Not(Box::new(Counterexample {
+                    operations,
+                    before,
+                    last,
+                    could_hold,
+                }));
             }
         }
     }
-    Answer::Linearizable
+    Linearizability::Linearizable
 }
 
 impl<'a> Search<'a> {
@@ -92,11 +97,11 @@ impl<'a> Search<'a> {
         Search { operations, slots: Vec::new(), slot_of: BTreeMap::new(), to_come, states, left: states_max }
     }
 
-    fn invoked(&mut self, index: usize) -> Result<(), Stuck> {
+    fn invoked(&mut self, index: usize) -> Result<(), SearchError> {
         let slot = self.slots.iter().position(Option::is_none).unwrap_or(self.slots.len());
         if slot == OPEN_MAX {
             let why = format!("more than {OPEN_MAX} operations on a register are pending at once");
-            return Err(Stuck::GivenUp(why));
+            return Err(SearchError::GivenUp(why));
         }
         if slot == self.slots.len() {
             self.slots.push(None);
@@ -113,7 +118,7 @@ impl<'a> Search<'a> {
     }
 
     /// Handles an operation's completion: keeps only the states in which it has been linearized.
-    fn ended(&mut self, index: usize) -> Result<(), Stuck> {
+    fn ended(&mut self, index: usize) -> Result<(), SearchError> {
         let slot = self.slot_of.remove(&index).expect("it was invoked");
         let bit = 1 << slot;
         let mut met = std::mem::take(&mut self.states);
@@ -133,7 +138,7 @@ impl<'a> Search<'a> {
         }
         if kept.is_empty() {
             let could_hold: BTreeSet<Option<u64>> = met.iter().map(|state| state.value).collect();
-            return Err(Stuck::NoOrder(could_hold.into_iter().collect()));
+            return Err(SearchError::NoOrder(could_hold.into_iter().collect()));
         }
         self.slots[slot] = None;
         self.states = kept;
@@ -223,13 +228,15 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn spend(&mut self, states: u64) -> Result<(), Stuck> {
+    fn spend(&mut self, states: u64) -> Result<(), SearchError> {
         match self.left.checked_sub(states) {
             Some(left) => {
                 self.left = left;
                 Ok(())
             }
-            None => Err(Stuck::GivenUp("the linearizability search exceeded its state limit".to_owned())),
+            None => {
+                Err(SearchError::GivenUp("the linearizability search exceeded its state limit".to_owned()))
+            }
         }
     }
 }

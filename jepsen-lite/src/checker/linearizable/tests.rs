@@ -32,7 +32,7 @@ fn differs(actual: Option<u64>) -> MetaOutcome {
 
 fn counterexample(history: &[MetaOp]) -> Counterexample {
     match check(history, STATES_MAX) {
-        Answer::Not(counterexample) => *counterexample,
+        Linearizability::Not(counterexample) => *counterexample,
         other => panic!("{other:?}"),
     }
 }
@@ -75,7 +75,7 @@ fn a_stale_get_is_found_and_explained() {
     let text = found.to_string();
     assert!(text.contains("the first 3 operations") && text.contains("could have held 2"), "{text}");
     let concurrent = [history[0].clone(), history[1].clone(), get(Some(1), (25, 50)), get(Some(2), (60, 70))];
-    assert_eq!(check(&concurrent, STATES_MAX), Answer::Linearizable);
+    assert_eq!(check(&concurrent, STATES_MAX), Linearizability::Linearizable);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn an_unknown_outcome_may_come_late_or_never_but_only_once_and_not_before_it_was
     let sees = |value, time| get(value, (time, time + 1));
     let holds = |gets: &[MetaOp]| {
         let history: Vec<MetaOp> = [std::slice::from_ref(&unknown), gets].concat();
-        check(&history, STATES_MAX) == Answer::Linearizable
+        check(&history, STATES_MAX) == Linearizability::Linearizable
     };
     assert!(holds(&[]) && holds(&[sees(None, 30)]) && holds(&[sees(None, 30), sees(Some(1), 1_000_000)]));
     assert!(!holds(&[sees(Some(1), 30), sees(None, 40)]));
@@ -131,7 +131,7 @@ fn the_search_stops_at_its_state_limit() {
         history.extend((0..8).map(|to| cas(value(from), value(to), UNKNOWN, (from, 10))));
     }
     history.push(get(Some(1), (100, 101)));
-    assert!(matches!(check(&history, 10_000), Answer::Undecided(_)));
+    assert!(matches!(check(&history, 10_000), Linearizability::Undecided(_)));
 }
 
 /// One operation of a random history: its timing, its call, and whether the client learns the outcome.
@@ -229,9 +229,9 @@ fn assert_agreement(history: &[MetaOp]) -> bool {
     let plain = is_linearizable(history);
     let answer = check(history, STATES_MAX);
     match &answer {
-        Answer::Linearizable => assert!(plain, "no order exists: {history:#?}"),
-        Answer::Not(found) => assert!(!plain, "an order exists: {history:#?}\n{found}"),
-        Answer::Undecided(why) => panic!("{why}: {history:#?}"),
+        Linearizability::Linearizable => assert!(plain, "no order exists: {history:#?}"),
+        Linearizability::Not(found) => assert!(!plain, "an order exists: {history:#?}\n{found}"),
+        Linearizability::Undecided(why) => panic!("{why}: {history:#?}"),
     }
     plain
 }
@@ -354,7 +354,7 @@ fn thousands_of_operations_with_many_unknown_outcomes_take_bounded_work() {
         let mut history = long_history(10_000, deletes);
         let unknown = history.iter().filter(|operation| operation.outcome == UNKNOWN).count();
         assert!(unknown > 2_000, "{unknown}");
-        assert_eq!(check(&history, STATES_MAX), Answer::Linearizable);
+        assert_eq!(check(&history, STATES_MAX), Linearizability::Linearizable);
         // Make the last successful get return a stale value.
         let old = history.iter().find_map(|operation| match operation.outcome {
             MetaOutcome::Value { value: Some(value), .. } => Some(value),

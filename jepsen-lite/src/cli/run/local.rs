@@ -10,13 +10,13 @@ use jepsen_lite::nemesis::schedule::possible;
 use jepsen_lite::nemesis::topology::Topology;
 
 use super::options::RunOptions;
-use super::{Prepared, Target, kinds};
+use super::{RunSetup, Target, kinds};
 
 /// Locates the oteld binary and plans the run.
 ///
 /// # Errors
 /// Fails if the options are invalid or the binary is unusable.
-pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
+pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
     let local = &options.local;
     let (nodes, meta) = (local.nodes.unwrap_or(5), local.meta.unwrap_or(3));
     let (fronts, shards) = (local.fronts.unwrap_or(2), options.shards.unwrap_or(32));
@@ -28,7 +28,7 @@ pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
         "jepsen-lite run --driver local --nodes {nodes} --meta {meta} --fronts {fronts} --shards {shards}{}",
         given.unwrap_or_default()
     );
-    Ok(Prepared {
+    Ok(RunSetup {
         driver: "local",
         tested: version(&oteld)?,
         command,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use jepsen_lite::driver::{Settings, Work, Worked};
+use jepsen_lite::driver::{RunResult, Settings, Work};
 use jepsen_lite::history::event::{FORMAT, Start};
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::partition::Cuts;
@@ -32,7 +32,7 @@ const FIRST_FAULT_MS: u64 = 3_000;
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 
 /// A cluster that a driver is ready to start.
-struct Prepared {
+struct RunSetup {
     driver: &'static str,
     /// Description of the version under test.
     tested: String,
@@ -59,7 +59,7 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
         Driver::Local => local::prepare(&options)?,
         Driver::Compose => compose::prepare(&options)?,
     };
-    let Prepared { tested, topology, kinds, cuts, .. } = &prepared;
+    let RunSetup { tested, topology, kinds, cuts, .. } = &prepared;
     let dir = dir(&options)?;
     let time_ms = options.time.as_millis() as u64;
     let schedule = schedule(options.seed, topology, *cuts, kinds, FIRST_FAULT_MS, time_ms, options.rf);
@@ -76,7 +76,7 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
         dir.display()
     );
     let settings = Settings { start: start.clone(), time: options.time, schedule, dir: dir.clone() };
-    let worked = worked(&options, prepared, settings)?;
+    let worked = execute(&options, prepared, settings)?;
     for note in &worked.notes {
         println!("deviation from the fault schedule: {note}");
     }
@@ -97,8 +97,8 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
     Ok(ExitCode::from(worked.verdict.result.status()))
 }
 
-fn worked(options: &RunOptions, prepared: Prepared, settings: Settings) -> Result<Worked, String> {
-    let Prepared { topology, target, .. } = prepared;
+fn execute(options: &RunOptions, prepared: RunSetup, settings: Settings) -> Result<RunResult, String> {
+    let RunSetup { topology, target, .. } = prepared;
     let (dir, start) = (settings.dir.clone(), &settings.start);
     let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano };
     let (members, plan) = (topology.meta.clone(), plan(options.rate));
@@ -176,8 +176,8 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-fn start(options: &RunOptions, prepared: &Prepared) -> Start {
-    let Prepared { driver, tested, command, topology, kinds, .. } = prepared;
+fn start(options: &RunOptions, prepared: &RunSetup) -> Start {
+    let RunSetup { driver, tested, command, topology, kinds, .. } = prepared;
     let names: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
     let command = format!(
         "{command} --rf {} --time {}s --faults {} --rate {} --seed {}",

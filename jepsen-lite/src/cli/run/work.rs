@@ -46,7 +46,7 @@ pub(super) fn plan(rate: u64) -> Plan {
         items_per_second: rate,
         // About 50 requests per second, so that connection setup does not limit the rate.
         items_per_request: 1..(rate / 25).clamp(8, 4_000),
-        says_again: false,
+        sends_identical_requests: false,
         readers: 4,
         read_pause_ms: 200..2_000,
         cell: 4_096,
@@ -61,9 +61,9 @@ pub(super) fn plan(rate: u64) -> Plan {
         burst_every: 24,
         floor_unix_nano: 0,
         request_bytes_max: REQUEST_BYTES_MAX,
-        answer_wait: Duration::from_secs(5),
-        read_wait: Duration::from_secs(20),
-        give_up: Duration::from_secs(60),
+        write_timeout: Duration::from_secs(5),
+        read_timeout: Duration::from_secs(20),
+        retry_timeout: Duration::from_secs(60),
         recover_max: RECOVER_MAX,
     }
 }

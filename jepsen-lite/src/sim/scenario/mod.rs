@@ -13,7 +13,7 @@ use self::known::KNOWN;
 use self::rules::RULES;
 use super::world::Shape;
 use crate::nemesis::fault::{Fault, Link};
-use crate::nemesis::schedule::Timed;
+use crate::nemesis::schedule::ScheduledFault;
 use crate::nemesis::topology::Topology;
 
 /// A named cluster configuration and fault script.
@@ -38,7 +38,7 @@ impl Scenario {
     }
 
     /// Builds the scenario's fault schedule, starting at `from_ms`.
-    pub(super) fn schedule(&self, topology: &Topology, seed: u64, from_ms: u64) -> Vec<Timed> {
+    pub(super) fn schedule(&self, topology: &Topology, seed: u64, from_ms: u64) -> Vec<ScheduledFault> {
         let random = Random::from_seed(seed ^ 0x5ce0);
         let mut script = Script { topology, random, from_ms, faults: Vec::new() };
         (self.faults)(&mut script);
@@ -54,14 +54,14 @@ struct Script<'a> {
     topology: &'a Topology,
     random: Random,
     from_ms: u64,
-    faults: Vec<Timed>,
+    faults: Vec<ScheduledFault>,
 }
 
 impl Script<'_> {
     /// Schedules a fault `at_ms` after the scenario starts, plus random jitter.
     fn add(&mut self, at_ms: u64, lasts_ms: u64, fault: Fault) {
         let at_ms = self.from_ms + at_ms + self.random.in_range(0..90);
-        self.faults.push(Timed { id: 0, at_ms, lasts_ms, fault });
+        self.faults.push(ScheduledFault { id: 0, at_ms, lasts_ms, fault });
     }
 
     fn crash_at(&mut self, at_ms: u64, lasts_ms: u64, place: usize, point: &str) {

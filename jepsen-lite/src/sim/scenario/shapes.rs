@@ -13,7 +13,7 @@ pub(super) fn three() -> Shape {
 /// A workload that logs the same line several times per millisecond, in identical requests.
 pub(super) fn says_again() -> Shape {
     let shape = three();
-    Shape { plan: Plan { says_again: true, ..shape.plan }, ..shape }
+    Shape { plan: Plan { sends_identical_requests: true, ..shape.plan }, ..shape }
 }
 
 /// Four storage nodes, with moves so frequent that shards return to earlier replicas.
@@ -62,7 +62,7 @@ pub(super) fn four_with_patient_clients() -> Shape {
         items_per_second: 120,
         items_per_request: 1..2,
         move_pause_ms: 90_000..90_001,
-        answer_wait: wait,
+        write_timeout: wait,
         ..shape.plan
     };
     Shape { plan, ingest_timeout_ms: 18_000, wal_keep_bytes: 0, may_shrink_bounds: false, ..shape }

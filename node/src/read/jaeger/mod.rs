@@ -23,7 +23,7 @@ use self::shape::{
     DependencyLink, NO_SERVICE_NAME, Operation, ResponseError, Trace, jaeger_kind, jaeger_service,
     trace_id_text,
 };
-use super::traces::{self, EVER, Failure, NOT_FOUND, Params};
+use super::traces::{self, ALL_TIME, Failure, NOT_FOUND, Params};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -42,17 +42,17 @@ pub fn router() -> Router<ReadState> {
 
 /// An error rendered in Jaeger's JSON format.
 #[derive(Debug)]
-struct Failed(Failure);
+struct JaegerError(Failure);
 
-impl<E: Into<Failure>> From<E> for Failed {
+impl<E: Into<Failure>> From<E> for JaegerError {
     fn from(error: E) -> Self {
-        Failed(error.into())
+        JaegerError(error.into())
     }
 }
 
-impl IntoResponse for Failed {
+impl IntoResponse for JaegerError {
     fn into_response(self) -> Response {
-        let Failed(Failure { status, message }) = self;
+        let JaegerError(Failure { status, message }) = self;
         let error = ResponseError { code: Some(status.as_u16()), msg: message, trace_id: None };
         let body = shape::Response { data: (), total: 0, limit: 0, offset: 0, errors: Some(vec![error]) };
         (status, Json(body)).into_response()
@@ -77,8 +77,8 @@ fn success<T: Serialize>(
 async fn services(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-) -> Result<Response, Failed> {
-    let request = NamesRequest { of: NamesOf::Services, time_unix_nano: EVER };
+) -> Result<Response, JaegerError> {
+    let request = NamesRequest { of: NamesOf::Services, time_unix_nano: ALL_TIME };
     let found = traces::names(&state, &context.tenant()?, request, usize::MAX).await?;
     let names: BTreeSet<String> = found
         .value
@@ -98,9 +98,9 @@ async fn operations_of(
     state: &ReadState,
     context: &RequestContext,
     service: &str,
-) -> Result<(Vec<(String, u8)>, Vec<String>), Failed> {
+) -> Result<(Vec<(String, u8)>, Vec<String>), JaegerError> {
     let service = if service == NO_SERVICE_NAME { String::new() } else { service.to_owned() };
-    let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: EVER };
+    let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: ALL_TIME };
     let found = traces::names(state, &context.tenant()?, request, usize::MAX).await?;
     let pair = |name| match name {
         Name::Operation { name, kind } => Some((name, kind)),
@@ -113,7 +113,7 @@ async fn operation_names(
     State(state): State<ReadState>,
     Path(service): Path<String>,
     Extension(context): Extension<RequestContext>,
-) -> Result<Response, Failed> {
+) -> Result<Response, JaegerError> {
     let (operations, incomplete) = operations_of(&state, &context, &service).await?;
     let names: BTreeSet<String> = operations.into_iter().map(|(name, _)| name).collect();
     let total = names.len();
@@ -124,7 +124,7 @@ async fn operations(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, JaegerError> {
     let params = Params::parse(query)?;
     let Some(service) = params.get("service") else {
         return Err(QueryError::bad("parameter 'service' is required").into());
@@ -146,13 +146,13 @@ async fn find_traces(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, JaegerError> {
     let tenant = context.tenant()?;
     match traces_query(&Params::parse(query)?, state.env.clock.now_unix_nanos())? {
         TracesQuery::Find(request) => {
             let found = traces::search(&state, &tenant, request).await?;
             let ids = found.value.traces.iter().map(|trace| trace.trace_id).collect();
-            let whole = traces::by_id(&state, &tenant, ids, EVER).await?;
+            let whole = traces::by_id(&state, &tenant, ids, ALL_TIME).await?;
             let order = found.value.traces.iter().filter_map(|trace| whole.value.get(&trace.trace_id));
             let data: Vec<Trace> = order.map(|rows| shape::trace(rows)).collect();
             let incomplete: BTreeSet<String> = found.incomplete.into_iter().chain(whole.incomplete).collect();
@@ -178,7 +178,7 @@ async fn get_trace(
     Path(trace_id): Path<String>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, JaegerError> {
     let trace_id = traces::trace_id(&trace_id)?;
     let time = time_of_trace(&Params::parse(query)?)?;
     let found = traces::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
@@ -192,7 +192,7 @@ async fn dependencies(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, JaegerError> {
     let time = dependencies_time(&Params::parse(query)?, state.env.clock.now_unix_nanos())?;
     let found = traces::dependencies(&state, &context.tenant()?, time).await?;
     let links: Vec<DependencyLink> = found
@@ -208,10 +208,10 @@ async fn dependencies(
     Ok(success(links, 0, Vec::new(), found.incomplete))
 }
 
-async fn metrics(Path(name): Path<String>) -> Failed {
+async fn metrics(Path(name): Path<String>) -> JaegerError {
     QueryError::not_supported(format!("Jaeger's service performance monitoring (/api/metrics/{name})")).into()
 }
 
-async fn v3(Path(path): Path<String>) -> Failed {
+async fn v3(Path(path): Path<String>) -> JaegerError {
     QueryError::not_supported(format!("version 3 of Jaeger's API (/api/v3/{path})")).into()
 }

@@ -9,7 +9,7 @@ use oteld_query::traceql::SearchRequest;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, KIND_NAMES, Op, Spanset, Value};
 
 use super::shape::NO_SERVICE_NAME;
-use crate::read::traces::{EVER, Params, trace_id};
+use crate::read::traces::{ALL_TIME, Params, trace_id};
 
 /// Default search lookback, as in Jaeger: two days.
 const LOOKBACK_NANOS: u64 = 2 * 86_400 * 1_000_000_000;
@@ -32,7 +32,7 @@ pub(super) fn traces_query(params: &Params, now: u64) -> Result<TracesQuery, Que
     if !trace_ids.is_empty() {
         // Jaeger's end time is inclusive.
         let time_unix_nano =
-            start.unwrap_or(EVER.start)..end.map_or(EVER.end, |end| end.saturating_add(1_000));
+            start.unwrap_or(ALL_TIME.start)..end.map_or(ALL_TIME.end, |end| end.saturating_add(1_000));
         return Ok(TracesQuery::Get { trace_ids, time_unix_nano });
     }
     let end = end.unwrap_or(now);
@@ -153,8 +153,8 @@ pub(super) fn time_of_trace(params: &Params) -> Result<Range<u64>, QueryError> {
         let nanos_a_unit = if number < 100_000_000_000_000 { 1_000_000 } else { 1_000 };
         Ok::<_, std::num::ParseIntError>((number.saturating_mul(nanos_a_unit), nanos_a_unit))
     };
-    let start = params.read("start", read)?.map_or(EVER.start, |(start, _)| start);
-    let end = params.read("end", read)?.map_or(EVER.end, |(end, unit)| end.saturating_add(unit));
+    let start = params.read("start", read)?.map_or(ALL_TIME.start, |(start, _)| start);
+    let end = params.read("end", read)?.map_or(ALL_TIME.end, |(end, unit)| end.saturating_add(unit));
     Ok(start..end)
 }
 

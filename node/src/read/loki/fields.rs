@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
-use super::{ask, respond};
+use super::{query_leaves, respond};
 use crate::read::leaf_client::ReadState;
 
 /// Default `line_limit`: the number of log entries sampled for field detection.
@@ -75,7 +75,7 @@ async fn fields(
     let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
     let not_logs = || LokiError::bad("fields are detected in log queries only");
     let logql::Plan::Entries(request) = &plan else { return Err(not_logs()) };
-    let found = ask(state, parameters, logql::LeafRequest::Entries(request.clone())).await?;
+    let found = query_leaves(state, parameters, logql::LeafRequest::Entries(request.clone())).await?;
     let limits = state.limits.clone();
     let detect = move || match plan.finish(found.replies, &limits)? {
         QueryResult::Entries(entries) => Ok((detect_fields(&entries), found.incomplete)),

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::error::LokiError;
 use super::parameters::{LABELS_SINCE_NANOS, Parameters, QUERY_SINCE_NANOS};
-use super::{Found, ask, respond, wrong_reply};
+use super::{LogReplies, query_leaves, respond, wrong_reply};
 use crate::read::leaf_client::ReadState;
 
 /// Entry count and total line bytes of each log stream.
@@ -77,7 +77,7 @@ pub(super) async fn volume(
     // A stable sort: equal volumes stay in order of labels.
     samples.sort_by_key(|(_, bytes)| Reverse(*bytes as u64));
     samples.truncate(limit);
-    let spent = respond::Spent {
+    let spent = respond::QueryStats {
         rows_scanned: found.rows_scanned,
         bytes_scanned: found.bytes_scanned,
         elapsed: started.elapsed(),
@@ -90,9 +90,9 @@ async fn volumes(
     parameters: &Parameters,
     selector: Vec<Matcher>,
     since_nanos: u64,
-) -> Result<(Volumes, Found), LokiError> {
+) -> Result<(Volumes, LogReplies), LokiError> {
     let request = LeafRequest::Volumes { selector, time_unix_nano: parameters.times(since_nanos)? };
-    let mut found = ask(state, parameters, request).await?;
+    let mut found = query_leaves(state, parameters, request).await?;
     let mut volumes = Volumes::new();
     for reply in std::mem::take(&mut found.replies) {
         let LeafReply::Volumes(streams) = reply else { return Err(wrong_reply()) };

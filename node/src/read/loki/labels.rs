@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::error::LokiError;
 use super::parameters::{LABELS_SINCE_NANOS, Parameters};
-use super::{Found, ask, respond, wrong_reply};
+use super::{LogReplies, query_leaves, respond, wrong_reply};
 use crate::read::leaf_client::ReadState;
 
 /// Handles `labels`: returns the names of all stream labels.
@@ -68,7 +68,7 @@ async fn streams(
 ) -> Result<(BTreeSet<Labels>, Vec<String>), LokiError> {
     let time_unix_nano = parameters.times(LABELS_SINCE_NANOS)?;
     let request = LeafRequest::Streams { selectors, time_unix_nano };
-    let Found { replies, incomplete, .. } = ask(state, parameters, request).await?;
+    let LogReplies { replies, incomplete, .. } = query_leaves(state, parameters, request).await?;
     let mut streams = BTreeSet::new();
     for reply in replies {
         let LeafReply::Streams(found) = reply else { return Err(wrong_reply()) };

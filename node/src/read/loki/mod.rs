@@ -25,13 +25,13 @@ use oteld_store::scan::ScanBudget;
 
 use error::LokiError;
 
-use crate::read::leaf_client::{Answer, LeafOptions, ReadState};
+use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
 
 /// Path prefix of all Loki endpoints.
 const PREFIX: &str = "/loki/api/v1";
 
 /// Unsupported Loki endpoints. They return an explicit error, because an empty result would be misleading.
-const NOT_BUILT: [&str; 7] = [
+const UNSUPPORTED: [&str; 7] = [
     "format_query",
     "index/shards",
     "index/volume_range",
@@ -62,7 +62,7 @@ pub fn router() -> Router<ReadState> {
     for (path, methods) in built {
         router = router.route(&format!("{PREFIX}/{path}"), methods);
     }
-    for path in NOT_BUILT {
+    for path in UNSUPPORTED {
         let refuse =
             move || async move { LokiError::from(QueryError::not_supported(format!("{PREFIX}/{path}"))) };
         router = router.route(&format!("{PREFIX}/{path}"), get(refuse).post(refuse));
@@ -72,7 +72,7 @@ pub fn router() -> Router<ReadState> {
 
 /// The storage nodes' replies to a LogQL request, with warnings and scan statistics.
 #[derive(Default)]
-struct Found {
+struct LogReplies {
     replies: Vec<LeafReply>,
     incomplete: Vec<String>,
     rows_scanned: u64,
@@ -81,19 +81,25 @@ struct Found {
 }
 
 /// Sends a LogQL request to the storage nodes and collects their replies.
-async fn ask(
+async fn query_leaves(
     state: &ReadState,
     parameters: &parameters::Parameters,
     request: LeafRequest,
-) -> Result<Found, LokiError> {
+) -> Result<LogReplies, LokiError> {
     let request = oteld_query::LeafRequest::Log(request);
-    let Answer { replies, incomplete, rows_scanned, bytes_scanned, budget } =
-        state.ask.ask(&parameters.tenant, request, LeafOptions::default()).await?;
+    let LeafResponses { replies, incomplete, rows_scanned, bytes_scanned, budget } =
+        state.leaf_client.query(&parameters.tenant, request, LeafOptions::default()).await?;
     let replies = replies.into_iter().map(|reply| match reply {
         oteld_query::LeafReply::Log(reply) => Ok(reply),
         _ => Err(wrong_reply()),
     });
-    Ok(Found { replies: replies.collect::<Result<_, _>>()?, incomplete, rows_scanned, bytes_scanned, budget })
+    Ok(LogReplies {
+        replies: replies.collect::<Result<_, _>>()?,
+        incomplete,
+        rows_scanned,
+        bytes_scanned,
+        budget,
+    })
 }
 
 fn wrong_reply() -> LokiError {

@@ -151,17 +151,21 @@ impl Parameters {
     /// Parses the `query` parameter as a stream selector; `None` if it is absent.
     pub(super) async fn selector(&self, tasks: &Tasks) -> Result<Option<Vec<Matcher>>, LokiError> {
         let texts = self.get("query").map(str::to_owned).into_iter().collect();
-        Ok(self.parsed(tasks, texts).await?.pop())
+        Ok(self.parse_selectors(tasks, texts).await?.pop())
     }
 
     /// Parses all `match[]` and `match` parameters as stream selectors.
     pub(super) async fn selectors(&self, tasks: &Tasks) -> Result<Vec<Vec<Matcher>>, LokiError> {
         let texts = self.all("match[]").chain(self.all("match")).map(str::to_owned).collect();
-        self.parsed(tasks, texts).await
+        self.parse_selectors(tasks, texts).await
     }
 
     /// Parses selectors on the blocking pool, because compiling their regexes can take milliseconds.
-    async fn parsed(&self, tasks: &Tasks, texts: Vec<String>) -> Result<Vec<Vec<Matcher>>, LokiError> {
+    async fn parse_selectors(
+        &self,
+        tasks: &Tasks,
+        texts: Vec<String>,
+    ) -> Result<Vec<Vec<Matcher>>, LokiError> {
         let length_max = self.query_length_max;
         if texts.iter().map(String::len).sum::<usize>() > length_max {
             return Err(LokiError::bad(format!(
@@ -174,7 +178,7 @@ impl Parameters {
     }
 
     /// Fails if the unsupported parameter `name` is set, because ignoring it would give a wrong result.
-    pub(super) fn refuse(&self, name: &str) -> Result<(), LokiError> {
+    pub(super) fn reject_unsupported(&self, name: &str) -> Result<(), LokiError> {
         match self.get(name) {
             None | Some("0" | "0s") => Ok(()),
             Some(_) => Err(QueryError::not_supported(format!("the parameter `{name}`")).into()),

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
-use super::{Found, ask, respond};
+use super::{LogReplies, query_leaves, respond};
 use crate::read::leaf_client::ReadState;
 
 /// Handles `query`: evaluates a metric query at a single timestamp.
@@ -25,7 +25,7 @@ pub(super) async fn range(
     State(state): State<ReadState>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    parameters.refuse("interval")?;
+    parameters.reject_unsupported("interval")?;
     let times = parameters.times(QUERY_SINCE_NANOS)?;
     let kind = QueryTime::Range {
         start_unix_nano: times.start,
@@ -49,18 +49,18 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     let (request, plan) = planned.await?;
     drop(planning);
     let found = match request {
-        Some(request) => ask(&state, &parameters, request).await?,
-        None => Found::default(),
+        Some(request) => query_leaves(&state, &parameters, request).await?,
+        None => LogReplies::default(),
     };
     let _merging = state.env.stages.time(Stage::Merge);
     let (limits, categorized) = (state.limits.clone(), parameters.categorized);
     let respond = move || {
-        let Found { replies, mut incomplete, rows_scanned, bytes_scanned, budget: _held } = found;
+        let LogReplies { replies, mut incomplete, rows_scanned, bytes_scanned, budget: _held } = found;
         if !incomplete.is_empty() && oteld_env::mutant("partial-flag-swallowed-by-loki") {
             incomplete.clear();
         }
         let result = plan.finish(replies, &limits)?;
-        let spent = respond::Spent { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
+        let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
         respond::query(result, categorized, spent, incomplete)
     };
     state.env.tasks.blocking(respond).await

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::error::LokiError;
 
 /// Execution statistics of a query.
-pub(super) struct Spent {
+pub(super) struct QueryStats {
     pub(super) rows_scanned: u64,
     pub(super) bytes_scanned: u64,
     pub(super) elapsed: Duration,
@@ -125,7 +125,7 @@ fn number(value: f64) -> String {
 pub(super) fn query(
     result: QueryResult,
     categorized: bool,
-    spent: Spent,
+    spent: QueryStats,
     warnings: Vec<String>,
 ) -> Result<Response, LokiError> {
     let mut encoding_flags = Vec::new();
@@ -195,7 +195,7 @@ fn stream_body(LogStream { labels, entries }: LogStream, categorized: bool) -> S
 
 /// Builds the `stats.summary` object that Grafana displays. Loki's per-component statistics have no
 /// equivalent in oteld.
-fn stats(spent: &Spent, entries_returned: usize) -> Value {
+fn stats(spent: &QueryStats, entries_returned: usize) -> Value {
     let seconds = spent.elapsed.as_secs_f64();
     let per_second = |count: u64| if seconds > 0.0 { (count as f64 / seconds) as u64 } else { 0 };
     json!({"summary": {

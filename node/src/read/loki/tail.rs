@@ -27,20 +27,20 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
-use super::{ask, respond};
+use super::{query_leaves, respond};
 use crate::read::leaf_client::ReadState;
 
 /// Maximum concurrent tails per front. Each tail polls the cluster outside the query concurrency limit.
 const TAILS_MAX: usize = 32;
 
 /// Delay between two polls of a live tail.
-const PAUSE: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Maximum ingestion delay of a log line that a tail still delivers.
-const LATE: Duration = Duration::from_secs(10);
+const LATENESS_MAX: Duration = Duration::from_secs(10);
 
 /// How far into the future a tail queries, to allow for clock skew of log producers.
-const AHEAD: Duration = Duration::from_secs(10);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum value of the `delay_for` parameter, as in Loki.
 const DELAY_MAX: Duration = Duration::from_secs(5);
@@ -49,10 +49,10 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 const TAIL_MAX: Duration = Duration::from_secs(3600);
 
 /// How long a tail tolerates failed or partial queries before it closes or reports a gap.
-const FAILING_MAX: Duration = Duration::from_secs(30);
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
 /// Timeout for sending one WebSocket message.
-const SEND_MAX: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Idle time after which a WebSocket ping is sent, so that proxies keep the connection open.
 const PING_AFTER: Duration = Duration::from_secs(20);
@@ -72,7 +72,7 @@ async fn tail(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    refuse_other_sites(&headers)?;
+    reject_cross_origin(&headers)?;
     let upgrade = upgrade.map_err(|error| {
         LokiError::bad(format!("tailing requires a WebSocket connection: {}", error.body_text()))
     })?;
@@ -102,7 +102,7 @@ async fn tail(
 
 /// Rejects cross-origin requests. Browsers do not apply the same-origin policy to WebSockets, so the server
 /// must check `Origin`.
-fn refuse_other_sites(headers: &HeaderMap) -> Result<(), LokiError> {
+fn reject_cross_origin(headers: &HeaderMap) -> Result<(), LokiError> {
     let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
     let of_page = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
     let asked = headers.get(header::HOST).and_then(|host| host.to_str().ok());
@@ -132,23 +132,23 @@ impl Follower {
         let mut answered = Instant::now();
         let mut sent = Instant::now();
         while Instant::now() < end {
-            let message = match self.news().await {
+            let message = match self.next_message().await {
                 Ok(message) => {
                     answered = Instant::now();
                     message.map(|text| Message::Text(text.into()))
                 }
                 // No lines are lost: the next poll covers the same range.
-                Err(_) if answered.elapsed() < FAILING_MAX => None,
+                Err(_) if answered.elapsed() < OUTAGE_MAX => None,
                 Err(error) => return close(socket, close_code::ERROR, &error.to_string()).await,
             };
             let ping = || (sent.elapsed() > PING_AFTER).then(|| Message::Ping(Default::default()));
             if let Some(message) = message.or_else(ping) {
-                if !matches!(timeout(SEND_MAX, socket.send(message)).await, Ok(Ok(()))) {
+                if !matches!(timeout(SEND_TIMEOUT, socket.send(message)).await, Ok(Ok(()))) {
                     return;
                 }
                 sent = Instant::now();
             }
-            let next = Instant::now() + PAUSE;
+            let next = Instant::now() + POLL_INTERVAL;
             while let Ok(said) = timeout_at(next, socket.recv()).await {
                 if matches!(said, None | Some(Err(_) | Ok(Message::Close(_)))) {
                     return;
@@ -159,12 +159,13 @@ impl Follower {
     }
 
     /// Queries the cluster and returns a message with the unsent lines; `None` if there is nothing to report.
-    async fn news(&mut self) -> Result<Option<String>, LokiError> {
+    async fn next_message(&mut self) -> Result<Option<String>, LokiError> {
         let now = self.state.env.clock.now_unix_nanos();
         let Plan::Entries(request) = &mut self.plan else { return Ok(None) };
         request.time_unix_nano = self.cursor.times(now);
         let (limit, request) = (request.limit, request.clone());
-        let found = ask(&self.state, &self.parameters, LeafRequest::Entries(request.clone())).await?;
+        let found =
+            query_leaves(&self.state, &self.parameters, LeafRequest::Entries(request.clone())).await?;
         let (plan, limits) = (Plan::Entries(request), self.state.limits.clone());
         let entries = self.state.env.tasks.blocking(move || plan.finish(found.replies, &limits)).await?;
         let QueryResult::Entries(entries) = entries else { return Ok(None) };
@@ -186,7 +187,7 @@ async fn close(mut socket: WebSocket, code: u16, reason: &str) {
     // A close frame has room for 123 bytes (RFC 6455, section 5.5).
     let reason: String = reason.chars().filter(char::is_ascii).take(123).collect();
     let frame = CloseFrame { code, reason: reason.into() };
-    let _ = timeout(SEND_MAX, socket.send(Message::Close(Some(frame)))).await;
+    let _ = timeout(SEND_TIMEOUT, socket.send(Message::Close(Some(frame)))).await;
 }
 
 /// Position of a live tail, with the recently sent lines for deduplication.
@@ -200,7 +201,7 @@ struct Cursor {
     /// shards return within `OUTAGE_MAX`.
     complete_unix_nano: u64,
     /// True once the client has been notified of the current gap.
-    is_told: bool,
+    is_gap_reported: bool,
 }
 
 impl Cursor {
@@ -211,14 +212,14 @@ impl Cursor {
             sent: BTreeSet::new(),
             has_begun: false,
             complete_unix_nano: 0,
-            is_told: false,
+            is_gap_reported: false,
         }
     }
 
     /// Returns the time range for the next poll.
     fn times(&self, now_unix_nano: u64) -> Range<u64> {
         let end = match self.delay_nanos {
-            0 => now_unix_nano.saturating_add(nanos(AHEAD)),
+            0 => now_unix_nano.saturating_add(nanos(CLOCK_SKEW_MAX)),
             delay => now_unix_nano.saturating_sub(delay),
         };
         self.from_unix_nano..end.max(self.from_unix_nano)
@@ -253,20 +254,20 @@ impl Cursor {
         new.reverse();
         let complete = match missing {
             None => {
-                self.is_told = false;
+                self.is_gap_reported = false;
                 self.complete_unix_nano = shown_unix_nano;
                 shown_unix_nano
             }
             Some(why) => {
-                let longest = shown_unix_nano.saturating_sub(nanos(FAILING_MAX));
-                if self.complete_unix_nano < longest && !self.is_told {
-                    self.is_told = true;
+                let longest = shown_unix_nano.saturating_sub(nanos(OUTAGE_MAX));
+                if self.complete_unix_nano < longest && !self.is_gap_reported {
+                    self.is_gap_reported = true;
                     dropped = Some((Labels::from([("incomplete".to_owned(), why)]), shown_unix_nano));
                 }
                 self.complete_unix_nano.max(longest)
             }
         };
-        self.from_unix_nano = self.from_unix_nano.max(complete.saturating_sub(nanos(LATE)));
+        self.from_unix_nano = self.from_unix_nano.max(complete.saturating_sub(nanos(LATENESS_MAX)));
         self.sent = self.sent.split_off(&(self.from_unix_nano, (RequestId(0), 0)));
         (new, dropped)
     }
@@ -280,12 +281,12 @@ mod tests {
 
     /// Simulates a poll at `now` over log lines with timestamps `times`, in seconds. Returns the delivered
     /// timestamps and any gap.
-    fn ask(cursor: &mut Cursor, now: u64, times: &[u64], limit: usize) -> (Vec<u64>, Option<u64>) {
-        ask_some(cursor, now, times, limit, None)
+    fn poll(cursor: &mut Cursor, now: u64, times: &[u64], limit: usize) -> (Vec<u64>, Option<u64>) {
+        poll_partial(cursor, now, times, limit, None)
     }
 
     /// Simulates a poll whose result is partial if `missing` is set.
-    fn ask_some(
+    fn poll_partial(
         cursor: &mut Cursor,
         now: u64,
         times: &[u64],
@@ -317,12 +318,12 @@ mod tests {
     fn every_line_comes_once_a_little_late_or_from_a_clock_ahead() {
         let mut cursor = Cursor::new(50 * SECOND, 0);
         let mut lines = vec![40, 60, 61, 99];
-        assert_eq!(ask(&mut cursor, 100, &lines, 100), (vec![60, 61, 99], None));
-        assert_eq!(ask(&mut cursor, 101, &lines, 100), (vec![], None));
+        assert_eq!(poll(&mut cursor, 100, &lines, 100), (vec![60, 61, 99], None));
+        assert_eq!(poll(&mut cursor, 101, &lines, 100), (vec![], None));
         lines.extend([92, 101, 99, 108, 70]);
-        assert_eq!(ask(&mut cursor, 101, &lines, 100), (vec![92, 99, 101, 108], None), "70 comes too late");
+        assert_eq!(poll(&mut cursor, 101, &lines, 100), (vec![92, 99, 101, 108], None), "70 comes too late");
         for now in 102..140 {
-            assert_eq!(ask(&mut cursor, now, &lines, 100), (vec![], None), "{now}");
+            assert_eq!(poll(&mut cursor, now, &lines, 100), (vec![], None), "{now}");
         }
         assert!(cursor.sent.is_empty());
     }
@@ -331,19 +332,19 @@ mod tests {
     fn a_limit_is_where_a_tail_begins_and_later_what_it_drops() {
         let mut cursor = Cursor::new(0, 0);
         let mut lines: Vec<u64> = (90..100).collect();
-        assert_eq!(ask(&mut cursor, 100, &lines, 3), (vec![97, 98, 99], None));
-        assert_eq!(ask(&mut cursor, 100, &lines, 5), (vec![], None), "older lines do not come later");
+        assert_eq!(poll(&mut cursor, 100, &lines, 3), (vec![97, 98, 99], None));
+        assert_eq!(poll(&mut cursor, 100, &lines, 5), (vec![], None), "older lines do not come later");
         lines.extend([100, 100, 101, 101, 102]);
-        assert_eq!(ask(&mut cursor, 102, &lines, 3), (vec![101, 101, 102], Some(101)));
+        assert_eq!(poll(&mut cursor, 102, &lines, 3), (vec![101, 101, 102], Some(101)));
     }
 
     #[test]
     fn a_sender_whose_clock_is_ahead_hides_no_others() {
         let mut cursor = Cursor::new(0, 0);
-        assert_eq!(ask(&mut cursor, 100, &[99, 105], 1), (vec![105], None));
-        assert_eq!(ask(&mut cursor, 101, &[99, 105, 101], 10), (vec![101], None));
+        assert_eq!(poll(&mut cursor, 100, &[99, 105], 1), (vec![105], None));
+        assert_eq!(poll(&mut cursor, 101, &[99, 105, 101], 10), (vec![101], None));
         assert_eq!(
-            ask(&mut cursor, 102, &[99, 105, 101, 102], 1),
+            poll(&mut cursor, 102, &[99, 105, 101, 102], 1),
             (vec![], Some(105)),
             "102 is hidden, and told"
         );
@@ -352,17 +353,17 @@ mod tests {
     #[test]
     fn lines_of_shards_that_were_away_come_later() {
         let mut cursor = Cursor::new(0, 0);
-        assert_eq!(ask(&mut cursor, 100, &[99], 10), (vec![99], None));
+        assert_eq!(poll(&mut cursor, 100, &[99], 10), (vec![99], None));
         for now in 101..120 {
             assert_eq!(
-                ask_some(&mut cursor, now, &[99], 10, Some("a shard is away")),
+                poll_partial(&mut cursor, now, &[99], 10, Some("a shard is away")),
                 (vec![], None),
                 "{now}"
             );
         }
-        assert_eq!(ask(&mut cursor, 120, &[99, 101], 10), (vec![101], None));
+        assert_eq!(poll(&mut cursor, 120, &[99, 101], 10), (vec![101], None));
         let told: Vec<_> = (121..200)
-            .filter_map(|now| ask_some(&mut cursor, now, &[99, 101], 10, Some("a shard is away")).1)
+            .filter_map(|now| poll_partial(&mut cursor, now, &[99, 101], 10, Some("a shard is away")).1)
             .collect();
         assert_eq!(told, [151], "the gap is reported once");
     }
@@ -370,7 +371,7 @@ mod tests {
     #[test]
     fn a_delay_holds_lines_back() {
         let mut cursor = Cursor::new(0, 5 * SECOND);
-        assert_eq!(ask(&mut cursor, 100, &[94, 95, 96], 100), (vec![94], None));
-        assert_eq!(ask(&mut cursor, 102, &[94, 95, 96], 100), (vec![95, 96], None));
+        assert_eq!(poll(&mut cursor, 100, &[94, 95, 96], 100), (vec![94], None));
+        assert_eq!(poll(&mut cursor, 102, &[94, 95, 96], 100), (vec![95, 96], None));
     }
 }

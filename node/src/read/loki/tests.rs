@@ -30,14 +30,23 @@ struct Leaves {
 
 #[async_trait]
 impl LeafClient for Leaves {
-    async fn ask(&self, tenant: &Tenant, request: LeafRequest, _: LeafOptions) -> Result<Answer, QueryError> {
+    async fn query(
+        &self,
+        tenant: &Tenant,
+        request: LeafRequest,
+        _: LeafOptions,
+    ) -> Result<LeafResponses, QueryError> {
         if let Some(kind) = self.fails {
             return Err(QueryError::new(kind, "the leaves say no"));
         }
         let limits = Limits::default();
         let bytes = rmp_serde::to_vec(&request).expect("a request encodes");
         let request: LeafRequest = rmp_serde::from_slice(&bytes).expect("a request decodes");
-        let mut answer = Answer { incomplete: self.incomplete.clone(), rows_scanned: 3, ..Answer::default() };
+        let mut answer = LeafResponses {
+            incomplete: self.incomplete.clone(),
+            rows_scanned: 3,
+            ..LeafResponses::default()
+        };
         for shard in [Shard(0), Shard(1)] {
             let budget = ScanBudget::unlimited();
             let context = LeafContext {
@@ -86,7 +95,8 @@ fn leaves() -> Leaves {
 }
 
 async fn send(leaves: Leaves, request: Request<Body>) -> (StatusCode, String) {
-    let state = ReadState { env: Env::real(), ask: Arc::new(leaves), limits: Arc::new(Limits::default()) };
+    let state =
+        ReadState { env: Env::real(), leaf_client: Arc::new(leaves), limits: Arc::new(Limits::default()) };
     let response = crate::tenancy::with_context(router().with_state(state))
         .oneshot(request)
         .await

@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Path, State};
 use oteld_query::QueryError;
-use oteld_query::promql::translate::known_as;
+use oteld_query::promql::translate::normalize_name;
 use oteld_query::promql::{Catalog, CatalogWhat, LeafRequest, Matcher, merge_catalogs};
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors, unescape_label_name};
-use super::query::{TRUNCATED, ask, now_ms, prom_replies, within};
-use super::respond::{Answered, Success, series_data, strings_data};
+use super::query::{TRUNCATED, now_ms, prom_replies, query_leaves, with_timeout};
+use super::respond::{ApiResult, Success, series_data, strings_data};
 use crate::read::leaf_client::ReadState;
 
 /// Lookback of the `metadata` endpoint. oteld has no scrape targets, so it lists the metrics with recent
 /// samples.
 const METADATA_MS: i64 = 6 * 3600 * 1000;
 
-pub(super) async fn labels(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn labels(State(state): State<ReadState>, params: Params) -> ApiResult {
     look_up(&state, &params, CatalogWhat::LabelNames).await
 }
 
@@ -25,20 +25,20 @@ pub(super) async fn label_values(
     State(state): State<ReadState>,
     Path(name): Path<String>,
     params: Params,
-) -> Answered {
-    look_up(&state, &params, CatalogWhat::LabelValues(known_as(&unescape_label_name(&name)))).await
+) -> ApiResult {
+    look_up(&state, &params, CatalogWhat::LabelValues(normalize_name(&unescape_label_name(&name)))).await
 }
 
-pub(super) async fn series(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn series(State(state): State<ReadState>, params: Params) -> ApiResult {
     look_up(&state, &params, CatalogWhat::Series).await
 }
 
-pub(super) async fn metadata(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn metadata(State(state): State<ReadState>, params: Params) -> ApiResult {
     let only = params.get("metric").map(str::to_owned);
     look_up(&state, &params, CatalogWhat::Metadata(only)).await
 }
 
-async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> Answered {
+async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiResult {
     let (start_ms, end_ms) = match &what {
         CatalogWhat::Metadata(_) => (now_ms(state) - METADATA_MS, now_ms(state)),
         // The range defaults to all time.
@@ -48,7 +48,7 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> Answe
         return Err(ApiError::bad_data("end timestamp must not be before start timestamp"));
     }
     let limit = Limit { entries: params.limit("limit")?, per_metric: params.limit("limit_per_metric")? };
-    let options = params.ask_options(&state.limits)?;
+    let options = params.leaf_options(&state.limits)?;
     let selectors: Vec<Vec<Matcher>> = {
         let limits = state.limits.clone();
         let texts = params.matches();
@@ -57,9 +57,9 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> Answe
     if what == CatalogWhat::Series && selectors.is_empty() {
         return Err(ApiError::bad_data("no match[] parameter provided"));
     }
-    within(options, async {
+    with_timeout(options, async {
         let request = LeafRequest::Catalog { selectors, start_ms: start_ms - 1, end_ms, what: what.clone() };
-        let (replies, warnings) = prom_replies(ask(state, params, request, options).await?)?;
+        let (replies, warnings) = prom_replies(query_leaves(state, params, request, options).await?)?;
         let limits = state.limits.clone();
         let merged = state.env.tasks.blocking(move || {
             let catalog = merge_catalogs(replies, &what, &limits)?;

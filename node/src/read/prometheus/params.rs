@@ -98,7 +98,7 @@ impl Params {
         self.pairs.iter().filter(|(name, _)| name == "match[]").map(|(_, text)| text.clone()).collect()
     }
 
-    pub(super) fn ask_options(&self, limits: &Limits) -> Result<LeafOptions, ApiError> {
+    pub(super) fn leaf_options(&self, limits: &Limits) -> Result<LeafOptions, ApiError> {
         let eventual = match self.get("consistency") {
             None => false,
             Some("eventual") => true,

@@ -12,13 +12,13 @@ use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 use super::params::Params;
-use super::respond::{Answered, Success, exemplar_data};
-use crate::read::leaf_client::{Answer, LeafOptions, ReadState};
+use super::respond::{ApiResult, Success, exemplar_data};
+use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
 
 /// Prometheus' warning text for a result truncated by `limit`.
 pub(super) const TRUNCATED: &str = "results truncated due to limit";
 
-pub(super) async fn query(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn query(State(state): State<ReadState>, params: Params) -> ApiResult {
     let time_ms = match params.time_ms("time")? {
         Some(time_ms) => time_ms,
         None => now_ms(&state),
@@ -27,7 +27,7 @@ pub(super) async fn query(State(state): State<ReadState>, params: Params) -> Ans
     evaluate(&state, &params, move |limits| Plan::instant(&text, time_ms, lookback_ms, limits)).await
 }
 
-pub(super) async fn query_range(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn query_range(State(state): State<ReadState>, params: Params) -> ApiResult {
     let (start_ms, end_ms) = (params.required_time_ms("start")?, params.required_time_ms("end")?);
     let step_ms = params
         .duration_ms("step")?
@@ -37,7 +37,7 @@ pub(super) async fn query_range(State(state): State<ReadState>, params: Params) 
     evaluate(&state, &params, move |limits| Plan::range(&text, timeline, lookback_ms, limits)).await
 }
 
-pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Params) -> ApiResult {
     let end_ms = params.time_ms("end")?.unwrap_or_else(|| now_ms(&state));
     let start_ms = params.time_ms("start")?.unwrap_or(0);
     if end_ms < start_ms {
@@ -46,12 +46,12 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
     let (text, limits) = (params.query(), state.limits.clone());
     let plan = state.env.tasks.blocking(move || Plan::instant(&text, 0, LOOKBACK_MS, &limits)).await;
     let selectors = plan.map_err(ApiError::planning)?.selectors();
-    let options = params.ask_options(&state.limits)?;
-    within(options, async {
-        let mut answer = Answer::default();
+    let options = params.leaf_options(&state.limits)?;
+    with_timeout(options, async {
+        let mut answer = LeafResponses::default();
         if !selectors.is_empty() {
             let request = promql::LeafRequest::Exemplars { selectors, start_ms: start_ms - 1, end_ms };
-            answer = ask(&state, &params, request, options).await?;
+            answer = query_leaves(&state, &params, request, options).await?;
         }
         let (replies, incomplete) = prom_replies(answer)?;
         let limits = state.limits.clone();
@@ -64,7 +64,7 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
     .await
 }
 
-pub(super) async fn format_query(State(state): State<ReadState>, params: Params) -> Answered {
+pub(super) async fn format_query(State(state): State<ReadState>, params: Params) -> ApiResult {
     let (text, limits) = (params.query(), state.limits.clone());
     let formatted = state.env.tasks.blocking(move || promql::format_query(&text, &limits)).await;
     Ok(Success::plain(&formatted.map_err(ApiError::planning)?.into()))
@@ -86,10 +86,10 @@ async fn evaluate(
     state: &ReadState,
     params: &Params,
     plan: impl FnOnce(&Limits) -> Result<Plan, QueryError> + Send + 'static,
-) -> Answered {
-    let options = params.ask_options(&state.limits)?;
+) -> ApiResult {
+    let options = params.leaf_options(&state.limits)?;
     let limit = params.limit("limit")?.unwrap_or(usize::MAX);
-    within(options, async {
+    with_timeout(options, async {
         let limits = state.limits.clone();
         let planning = state.env.stages.time(Stage::Plan);
         let plan = state.env.tasks.blocking(move || plan(&limits)).await.map_err(ApiError::planning)?;
@@ -98,8 +98,8 @@ async fn evaluate(
         let plan = Arc::new(plan);
         loop {
             let answer = match request {
-                Some(request) => ask(state, params, request, options).await?,
-                None => Answer::default(),
+                Some(request) => query_leaves(state, params, request, options).await?,
+                None => LeafResponses::default(),
             };
             let _merging = state.env.stages.time(Stage::Merge);
             let budget = CancelledOnDrop(answer.budget.clone());
@@ -152,7 +152,7 @@ impl Drop for CancelledOnDrop {
 }
 
 /// Runs `work`, failing with a timeout error after the request's timeout.
-pub(super) async fn within(options: LeafOptions, work: impl Future<Output = Answered>) -> Answered {
+pub(super) async fn with_timeout(options: LeafOptions, work: impl Future<Output = ApiResult>) -> ApiResult {
     match options.timeout_ms {
         None => work.await,
         Some(timeout_ms) => match tokio::time::timeout(Duration::from_millis(timeout_ms), work).await {
@@ -162,17 +162,23 @@ pub(super) async fn within(options: LeafOptions, work: impl Future<Output = Answ
     }
 }
 
-pub(super) async fn ask(
+pub(super) async fn query_leaves(
     state: &ReadState,
     params: &Params,
     request: promql::LeafRequest,
     options: LeafOptions,
-) -> Result<Answer, ApiError> {
-    state.ask.ask(&params.tenant, LeafRequest::Prom(request), options).await.map_err(ApiError::execution)
+) -> Result<LeafResponses, ApiError> {
+    state
+        .leaf_client
+        .query(&params.tenant, LeafRequest::Prom(request), options)
+        .await
+        .map_err(ApiError::execution)
 }
 
 /// Extracts the PromQL replies and the partial-result warnings from the storage nodes' responses.
-pub(super) fn prom_replies(answer: Answer) -> Result<(Vec<promql::LeafReply>, BTreeSet<String>), ApiError> {
+pub(super) fn prom_replies(
+    answer: LeafResponses,
+) -> Result<(Vec<promql::LeafReply>, BTreeSet<String>), ApiError> {
     let replies = answer.replies.into_iter().map(|reply| match reply {
         LeafReply::Prom(reply) => Ok(reply),
         LeafReply::Log(_) | LeafReply::Trace(_) => {

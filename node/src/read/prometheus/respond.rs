@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http::header;
 use oteld_query::promql::number::format_sample;
-use oteld_query::promql::{Answer, Data, ExemplarSeries, Labels, MatrixSeries, NativeHistogram, Sample};
+use oteld_query::promql::{Data, ExemplarSeries, Labels, MatrixSeries, NativeHistogram, QueryOutput, Sample};
 
 use super::error::ApiError;
 
@@ -37,8 +37,8 @@ impl Success {
 
     /// Builds the response for a query result. Keeps `held`, the memory reservation, alive until
     /// serialization ends.
-    pub(super) fn of_query(answer: Answer, held: impl Send + 'static) -> Self {
-        let Answer { data, warnings, infos } = answer;
+    pub(super) fn of_query(answer: QueryOutput, held: impl Send + 'static) -> Self {
+        let QueryOutput { data, warnings, infos } = answer;
         let (kind, mut write_result) = query_result(data);
         let mut body = format!("{BEGIN}{{\"resultType\":\"{kind}\",\"result\":");
         let mut write_next: WriteNext = Box::new(move |body| {
@@ -103,7 +103,7 @@ fn write_end(body: &mut String, warnings: &BTreeSet<String>, infos: &BTreeSet<St
 }
 
 /// Result of a Prometheus API handler.
-pub(super) type Answered = Result<Success, ApiError>;
+pub(super) type ApiResult = Result<Success, ApiError>;
 
 /// Returns the `resultType` of a query result and a writer that serializes the result.
 fn query_result(data: Data) -> (&'static str, WriteNext) {

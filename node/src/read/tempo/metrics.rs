@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::search::{SearchMetrics, attributes, search_metrics};
-use crate::read::traces::{Found, Params};
+use crate::read::traces::{MergedResult, Params};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -25,19 +25,19 @@ const LOOKBACK_NANOS: u64 = 3600 * SECOND;
 const STEPS: u64 = 120;
 
 /// A parsed TraceQL metrics query and its evaluation intervals.
-pub(super) struct Question {
+pub(super) struct MetricsParams {
     pub(super) query: MetricsQuery,
     pub(super) intervals: Intervals,
     is_range: bool,
 }
 
 /// Parses the parameters of an instant or range metrics query. `now` is in Unix nanoseconds.
-pub(super) fn question(
+pub(super) fn parse_params(
     params: &Params,
     limits: &Limits,
     is_range: bool,
     now: u64,
-) -> Result<Question, QueryError> {
+) -> Result<MetricsParams, QueryError> {
     let Some(text) = params.get("q").or_else(|| params.get("query")) else {
         return Err(QueryError::bad("parameter q is required"));
     };
@@ -50,7 +50,7 @@ pub(super) fn question(
     } else {
         Intervals::one(time)
     };
-    Ok(Question { query, intervals, is_range })
+    Ok(MetricsParams { query, intervals, is_range })
 }
 
 /// Parses the time range into Unix nanoseconds. `end` defaults to now, and `start` to `since` before the end.
@@ -86,16 +86,18 @@ fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
 
 /// Builds the response to a TraceQL metrics query from the merged replies.
 pub(super) fn response(
-    question: &Question,
-    found: &Found<MetricsReply>,
+    question: &MetricsParams,
+    found: &MergedResult<MetricsReply>,
     limits: &Limits,
 ) -> Result<Response, QueryError> {
     let all = series(&question.query, &found.value, question.intervals, limits)?;
     let one = |one: Series| {
         let labels = attributes(&one.labels);
         match question.is_range {
-            true => Shown::Range { labels, samples: one.samples.into_iter().map(Sample::from).collect() },
-            false => Shown::Instant { labels, value: one.samples.into_values().next() },
+            true => {
+                SeriesBody::Range { labels, samples: one.samples.into_iter().map(Sample::from).collect() }
+            }
+            false => SeriesBody::Instant { labels, value: one.samples.into_values().next() },
         }
     };
     let series = all.into_iter().map(one).collect();
@@ -106,14 +108,14 @@ pub(super) fn response(
 /// JSON form of Tempo's `QueryRangeResponse` or `QueryInstantResponse` message.
 #[derive(Serialize)]
 pub(super) struct Response {
-    series: Vec<Shown>,
+    series: Vec<SeriesBody>,
     metrics: SearchMetrics,
 }
 
 /// JSON form of Tempo's `TimeSeries` or `InstantSeries` message.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Shown {
+enum SeriesBody {
     Range { labels: Vec<Json>, samples: Vec<Sample> },
     Instant { labels: Vec<Json>, value: Option<f64> },
 }

@@ -22,7 +22,7 @@ use prost::Message;
 use serde_json::json;
 
 use self::otlp::{PartialStatus, TraceByIdMetrics, TraceByIdResponse};
-use super::traces::{self, Failure, Found, Params};
+use super::traces::{self, Failure, MergedResult, Params};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -58,22 +58,22 @@ pub fn router() -> Router<ReadState> {
 
 /// An error rendered as plain text, as in Tempo.
 #[derive(Debug)]
-struct Failed(Failure);
+struct TempoError(Failure);
 
-impl<E: Into<Failure>> From<E> for Failed {
+impl<E: Into<Failure>> From<E> for TempoError {
     fn from(error: E) -> Self {
-        Failed(error.into())
+        TempoError(error.into())
     }
 }
 
-impl IntoResponse for Failed {
+impl IntoResponse for TempoError {
     fn into_response(self) -> Response {
         (self.0.status, self.0.message).into_response()
     }
 }
 
 /// Adds `Warning` and `Cache-Control: no-store` headers if the result is partial.
-fn marked(mut response: Response, incomplete: &[String]) -> Response {
+fn mark_partial(mut response: Response, incomplete: &[String]) -> Response {
     if incomplete.is_empty() {
         return response;
     }
@@ -100,17 +100,17 @@ async fn buildinfo() -> Response {
 }
 
 /// Fetches one trace by id, restricted to the request's time range if it has one.
-async fn found_trace(
+async fn fetch_trace(
     state: &ReadState,
     trace_id: &str,
     context: &RequestContext,
     query: RawQuery,
-) -> Result<Found<otlp::Trace>, Failed> {
+) -> Result<MergedResult<otlp::Trace>, TempoError> {
     let trace_id = traces::trace_id(trace_id)?;
     let time = search::time(&Params::parse(query)?)?;
     let mut found = traces::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
     match found.value.remove(&trace_id) {
-        Some(rows) => Ok(Found {
+        Some(rows) => Ok(MergedResult {
             value: otlp::trace(&rows),
             incomplete: found.incomplete,
             bytes_scanned: found.bytes_scanned,
@@ -135,8 +135,8 @@ async fn trace_v1(
     Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
     query: RawQuery,
-) -> Result<Response, Failed> {
-    let found = found_trace(&state, &trace_id, &context, query).await?;
+) -> Result<Response, TempoError> {
+    let found = fetch_trace(&state, &trace_id, &context, query).await?;
     let mut response = if wants_protobuf(&headers) {
         protobuf(&found.value)
     } else {
@@ -146,7 +146,7 @@ async fn trace_v1(
     if !found.incomplete.is_empty() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     }
-    Ok(marked(response, &found.incomplete))
+    Ok(mark_partial(response, &found.incomplete))
 }
 
 /// Handles the v2 trace lookup. Returns a `tempopb.TraceByIDResponse`.
@@ -156,8 +156,8 @@ async fn trace_v2(
     Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
     query: RawQuery,
-) -> Result<Response, Failed> {
-    let found = found_trace(&state, &trace_id, &context, query).await?;
+) -> Result<Response, TempoError> {
+    let found = fetch_trace(&state, &trace_id, &context, query).await?;
     let partial = !found.incomplete.is_empty();
     let message = found.incomplete.join("; ");
     let response = if wants_protobuf(&headers) {
@@ -177,7 +177,7 @@ async fn trace_v2(
         }
         Json(body).into_response()
     };
-    Ok(marked(response, &found.incomplete))
+    Ok(mark_partial(response, &found.incomplete))
 }
 
 /// Parses request parameters on the blocking pool, because compiling regexes can take milliseconds.
@@ -185,7 +185,7 @@ async fn read<T: Send + 'static>(
     state: &ReadState,
     params: &Params,
     read: impl FnOnce(&Params, &Limits) -> Result<T, QueryError> + Send + 'static,
-) -> Result<T, Failed> {
+) -> Result<T, TempoError> {
     let (params, limits) = (params.clone(), state.limits.clone());
     Ok(state.env.tasks.blocking(move || read(&params, &limits)).await?)
 }
@@ -194,7 +194,7 @@ async fn search(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, TempoError> {
     let params = Params::parse(query)?;
     let request = read(&state, &params, search::search_request).await?;
     let found = traces::search(&state, &context.tenant()?, request).await?;
@@ -205,7 +205,7 @@ async fn search(
 /// Sets the status of a search or metrics response: 206 if partial, 503 if partial and empty. Tempo's format
 /// cannot flag these as partial and Grafana hides headers, so an empty result would wrongly read as "no
 /// matches".
-fn list(mut response: Response, is_empty: bool, incomplete: &[String]) -> Result<Response, Failed> {
+fn list(mut response: Response, is_empty: bool, incomplete: &[String]) -> Result<Response, TempoError> {
     if !incomplete.is_empty() {
         if is_empty {
             let message = incomplete.join("; ");
@@ -213,7 +213,7 @@ fn list(mut response: Response, is_empty: bool, incomplete: &[String]) -> Result
         }
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     }
-    Ok(marked(response, incomplete))
+    Ok(mark_partial(response, incomplete))
 }
 
 async fn names(
@@ -221,10 +221,10 @@ async fn names(
     context: &RequestContext,
     params: &Params,
     request: Option<NamesRequest>,
-) -> Result<Found<NamesReply>, Failed> {
+) -> Result<MergedResult<NamesReply>, TempoError> {
     match request {
         Some(request) => Ok(traces::names(state, &context.tenant()?, request, tags::limit(params)?).await?),
-        None => Ok(Found::default()),
+        None => Ok(MergedResult::default()),
     }
 }
 
@@ -232,23 +232,26 @@ async fn tags_v1(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, TempoError> {
     let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
     let only_intrinsics = query.request.is_none();
     let found = names(&state, &context, &params, query.request).await?;
-    Ok(marked(Json(tags::tags_v1(found.value, only_intrinsics)).into_response(), &found.incomplete))
+    Ok(mark_partial(Json(tags::tags_v1(found.value, only_intrinsics)).into_response(), &found.incomplete))
 }
 
 async fn tags_v2(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
-) -> Result<Response, Failed> {
+) -> Result<Response, TempoError> {
     let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
     let found = names(&state, &context, &params, query.request).await?;
-    Ok(marked(Json(tags::tags_v2(found.value, query.with_intrinsics)).into_response(), &found.incomplete))
+    Ok(mark_partial(
+        Json(tags::tags_v2(found.value, query.with_intrinsics)).into_response(),
+        &found.incomplete,
+    ))
 }
 
 /// Handles a tag values request. `shape` renders the v1 or v2 response.
@@ -258,12 +261,12 @@ async fn values(
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
     shape: fn(NamesReply) -> serde_json::Value,
-) -> Result<Response, Failed> {
+) -> Result<Response, TempoError> {
     let params = Params::parse(query)?;
     let request =
         read(&state, &params, move |params, limits| tags::values_request(&tag, params, limits)).await?;
     let found = names(&state, &context, &params, Some(request)).await?;
-    Ok(marked(Json(shape(found.value)).into_response(), &found.incomplete))
+    Ok(mark_partial(Json(shape(found.value)).into_response(), &found.incomplete))
 }
 
 /// Handles a TraceQL metrics query, either range or instant.
@@ -272,11 +275,12 @@ async fn metrics(
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
     is_range: bool,
-) -> Result<Response, Failed> {
+) -> Result<Response, TempoError> {
     let now = state.env.clock.now_unix_nanos();
     let params = Params::parse(query)?;
     let question =
-        read(&state, &params, move |params, limits| metrics::question(params, limits, is_range, now)).await?;
+        read(&state, &params, move |params, limits| metrics::parse_params(params, limits, is_range, now))
+            .await?;
     let request = traceql::series::request(&question.query, question.intervals);
     let found = traces::metrics(&state, &context.tenant()?, request).await?;
     let (is_empty, incomplete) = (found.value.series.is_empty(), found.incomplete.clone());

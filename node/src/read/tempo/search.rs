@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::{json, logfmt, otlp};
-use crate::read::traces::{EVER, Found, Params};
+use crate::read::traces::{ALL_TIME, MergedResult, Params};
 
 /// Default maximum number of traces in a search result.
 const LIMIT: usize = 20;
@@ -141,7 +141,7 @@ pub(super) fn time(params: &Params) -> Result<Range<u64>, QueryError> {
         )));
     }
     let nanos = |seconds: u64| seconds.saturating_mul(1_000_000_000);
-    Ok(start.map_or(EVER.start, nanos)..end.map_or(EVER.end, |end| nanos(end.saturating_add(1))))
+    Ok(start.map_or(ALL_TIME.start, nanos)..end.map_or(ALL_TIME.end, |end| nanos(end.saturating_add(1))))
 }
 
 /// Parses a non-negative duration into nanoseconds.
@@ -207,7 +207,7 @@ fn tag(key: String, value: String) -> Expr {
 }
 
 /// Builds the search response. `with_spans` includes the matching spans, for TraceQL searches.
-pub(super) fn response(found: &Found<SearchReply>, with_spans: bool) -> SearchResponse {
+pub(super) fn response(found: &MergedResult<SearchReply>, with_spans: bool) -> SearchResponse {
     let mut traces: Vec<&TraceSummary> = found.value.traces.iter().collect();
     traces.sort_by_key(|trace| (std::cmp::Reverse(trace.start_unix_nano), trace.trace_id));
     SearchResponse {

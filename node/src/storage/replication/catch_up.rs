@@ -31,11 +31,11 @@ use crate::storage::replication::fetcher::{FetchError, Fetcher};
 use crate::storage::replication::snapshots::{LEASE, held_log_from_wire, id_from_wire, offer_from_wire};
 
 /// Idle timeout of a stream from a peer.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-const OPENING_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Minimum interval between progress log messages.
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delay before rechecking writes that seem to be missing. Writes that were in flight at snapshot time
 /// usually arrive from the front and need no copy.
@@ -45,7 +45,7 @@ const IN_FLIGHT_WAIT: Duration = Duration::from_millis(500);
 const IDS_MAX: usize = 1 << 20;
 
 /// Target bytes per request for a peer to export selected shards from its segments.
-const CUT_BYTES_MAX: usize = 512 << 20;
+const EXPORT_BYTES_MAX: usize = 512 << 20;
 
 /// Cache of the request ids stored locally, by signal and window.
 type HeldWindows = BTreeMap<(Signal, Window), HeldIds>;
@@ -73,7 +73,7 @@ impl Progress {
         Some(self.bytes_per_second.load(Ordering::Relaxed)).filter(|speed| *speed > 0)
     }
 
-    fn took(&self, total: u64, ms: u64) {
+    fn record_throughput(&self, total: u64, ms: u64) {
         if total >= MEASURED_MIN {
             self.bytes_per_second.store(total.saturating_mul(1000) / ms.max(1), Ordering::Relaxed);
         }
@@ -86,9 +86,9 @@ impl Progress {
 }
 
 /// Guard that resets the progress counters when a transfer ends, whether or not it succeeded.
-struct Ended<'a>(&'a Progress);
+struct ProgressGuard<'a>(&'a Progress);
 
-impl Drop for Ended<'_> {
+impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         self.0.begin(0);
     }
@@ -96,7 +96,7 @@ impl Drop for Ended<'_> {
 
 /// Segments and bytes that a catch-up copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CaughtUp {
+pub struct CatchUpStats {
     pub segments: u64,
     pub bytes: u64,
 }
@@ -111,14 +111,14 @@ pub struct CatchUp<'a, 'b> {
 }
 
 /// A snapshot pinned by a peer: its WAL positions and the segments available for copying.
-struct Offered {
+struct PeerSnapshot {
     snapshot: Bytes,
     covered: LogPrefix,
     published: LogPrefix,
     held_logs: Vec<HeldLog>,
     segments: Vec<SegmentOffer>,
     /// Time by which writes that were in flight at snapshot time should have arrived.
-    settled: Instant,
+    recheck_at: Instant,
 }
 
 impl CatchUp<'_, '_> {
@@ -127,9 +127,9 @@ impl CatchUp<'_, '_> {
     ///
     /// # Errors
     /// Peer or store errors. The next catch-up reuses the segments already downloaded.
-    pub async fn run(&mut self) -> Result<CaughtUp, FetchError> {
+    pub async fn run(&mut self) -> Result<CatchUpStats, FetchError> {
         // Requests can only name shards with a known configuration, so limit the catch-up to those.
-        self.fetcher.shards.retain(|shard, _| self.fetcher.fence.entry(*shard).is_some());
+        self.fetcher.shards.retain(|shard, _| self.fetcher.fence.shard_config(*shard).is_some());
         let shards: BTreeSet<Shard> = self.fetcher.shards.keys().copied().collect();
         let compared = self.fetcher.store.dropped_before(&shards);
         // Read before contacting the peer, so that this is the earlier epoch if the peer leaves a shard and
@@ -139,12 +139,12 @@ impl CatchUp<'_, '_> {
             return Err(FetchError::NotHeld { shard: shard.0 });
         }
         let begun = Instant::now();
-        let offered = self.offered().await?;
-        let mut lacking = self.lacking(&offered, &shards).await?;
+        let offered = self.peer_snapshot().await?;
+        let mut lacking = self.missing_segments(&offered, &shards).await?;
         if !lacking.is_empty() && oteld_env::mutant("snapshot-segment-skipped") {
             lacking.pop();
         }
-        let mut caught_up = CaughtUp::default();
+        let mut caught_up = CatchUpStats::default();
         if !lacking.is_empty() {
             info!(
                 peer = self.name,
@@ -153,32 +153,36 @@ impl CatchUp<'_, '_> {
                 bytes = lacking.iter().map(|offer| bytes_of(offer, &shards)).sum::<u64>(),
                 "cannot catch up from the peer's WAL alone: copying missing segments"
             );
-            let (shared, lacking) = self.take_shared(&offered.snapshot, lacking).await?;
+            let (shared, lacking) = self.adopt_shared(&offered.snapshot, lacking).await?;
             let copying = Instant::now();
             let mut received = self.copy(&offered.snapshot, &shared, lacking, &shards).await?;
             let (segments, bytes) = (received.len() as u64, received.iter().map(|o| o.info.bytes).sum());
-            caught_up = CaughtUp { segments, bytes };
+            caught_up = CatchUpStats { segments, bytes };
             received.extend(shared);
             let source =
                 Source { replica: self.fetcher.peer, held: offered.published, shards: of_peer.clone() };
             let installed = self.fetcher.store.install_received(received, &shards, &compared, source).await;
             installed.map_err(store_failed)?;
-            self.progress.took(bytes, copying.elapsed().as_millis() as u64);
+            self.progress.record_throughput(bytes, copying.elapsed().as_millis() as u64);
             let ms = begun.elapsed().as_millis() as u64;
             info!(peer = self.name, segments, bytes, ms, "installed segments from the peer");
         }
         self.fetcher.advance(offered.covered).await?;
-        self.take_over(&offered, &of_peer).await?;
+        self.adopt_cursors(&offered, &of_peer).await?;
         debug!(peer = self.name, ms = begun.elapsed().as_millis() as u64, "snapshot catch-up finished");
         Ok(caught_up)
     }
 
     /// Tails the peer's WAL up to the snapshot, then adopts the peer's cursors for other replicas, which
     /// avoids a snapshot from each of them. `of_peer` holds the epoch at which the peer joined each shard.
-    async fn take_over(&mut self, offered: &Offered, of_peer: &Memberships) -> Result<(), FetchError> {
+    async fn adopt_cursors(
+        &mut self,
+        offered: &PeerSnapshot,
+        of_peer: &Memberships,
+    ) -> Result<(), FetchError> {
         while !self.fetcher.cursor().covers(&offered.published) {
             // Use a timeout, because catch-ups from other peers wait for this one.
-            match timeout(OPENING_MAX, self.fetcher.step()).await {
+            match timeout(OPEN_TIMEOUT, self.fetcher.step()).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => self.fetcher.learn(error).await?,
                 Err(_) => {
@@ -194,7 +198,7 @@ impl CatchUp<'_, '_> {
         for HeldLog { replica, shard, held } in offered.held_logs.iter().filter(|held| held.replica != me) {
             let Some(since) = self.fetcher.shards.get(shard) else { continue };
             let is_member = |entry: ShardConfig| entry.has(*replica);
-            if !self.fetcher.fence.entry(*shard).is_some_and(is_member) {
+            if !self.fetcher.fence.shard_config(*shard).is_some_and(is_member) {
                 continue;
             }
             let own = [(*shard, *since)].into();
@@ -205,31 +209,31 @@ impl CatchUp<'_, '_> {
         Ok(())
     }
 
-    async fn offered(&mut self) -> Result<Offered, FetchError> {
+    async fn peer_snapshot(&mut self) -> Result<PeerSnapshot, FetchError> {
         loop {
-            match self.ask_for_offers().await {
+            match self.request_snapshot().await {
                 Err(error) => self.fetcher.learn(error).await?,
                 offered => return offered,
             }
         }
     }
 
-    async fn ask_for_offers(&mut self) -> Result<Offered, FetchError> {
+    async fn request_snapshot(&mut self) -> Result<PeerSnapshot, FetchError> {
         let request = SnapshotRequest { envelope: Some(self.fetcher.envelope()?), backup: Bytes::new() };
-        let mut replies = opened(self.fetcher.client.snapshot(request)).await?;
-        let mut offered: Option<Offered> = None;
+        let mut replies = open_stream(self.fetcher.client.snapshot(request)).await?;
+        let mut offered: Option<PeerSnapshot> = None;
         while let Some(reply) = next(&mut replies).await? {
             let SnapshotReply { refusal, snapshot, covered, segments, published, held_logs } = reply;
             if let Some(refusal) = refusal {
                 return Err(FetchError::Refused(refusal));
             }
-            let offered = offered.get_or_insert_with(|| Offered {
+            let offered = offered.get_or_insert_with(|| PeerSnapshot {
                 snapshot,
                 covered: covered.map(from_wire).unwrap_or_default(),
                 published: published.map(from_wire).unwrap_or_default(),
                 held_logs: held_logs.iter().filter_map(held_log_from_wire).collect(),
                 segments: Vec::new(),
-                settled: Instant::now() + IN_FLIGHT_WAIT,
+                recheck_at: Instant::now() + IN_FLIGHT_WAIT,
             });
             offered.segments.extend(offers_from_wire(&segments)?);
         }
@@ -238,9 +242,9 @@ impl CatchUp<'_, '_> {
 
     /// Returns the peer's segments that contain writes to `shards` still missing locally after waiting for
     /// in-flight writes.
-    async fn lacking(
+    async fn missing_segments(
         &mut self,
-        offered: &Offered,
+        offered: &PeerSnapshot,
         shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, FetchError> {
         let mut lacking: Vec<(&SegmentOffer, Vec<AppliedId>)> = Vec::new();
@@ -248,7 +252,7 @@ impl CatchUp<'_, '_> {
         let mut left = 0;
         for offer in offered.segments.iter().filter(|offer| self.fetcher.store.may_want(offer, shards)) {
             let mut ids = self.ids(&offered.snapshot, offer.id).await?;
-            self.forget_held(offer, shards, &mut ids, &mut held).await?;
+            self.retain_missing(offer, shards, &mut ids, &mut held).await?;
             if !ids.is_empty() {
                 left += ids.len();
                 lacking.push((offer, if left < IDS_MAX { ids } else { Vec::new() }));
@@ -256,12 +260,12 @@ impl CatchUp<'_, '_> {
         }
         // Keep waiting while most missing parts arrive by other routes: from fronts, or from other peers'
         // WALs.
-        let mut next = offered.settled;
+        let mut next = offered.recheck_at;
         while (1..IDS_MAX).contains(&left) {
             sleep_until(next).await;
             let mut held = HeldWindows::new();
             for (offer, ids) in &mut lacking {
-                self.forget_held(offer, shards, ids, &mut held).await?;
+                self.retain_missing(offer, shards, ids, &mut held).await?;
             }
             lacking.retain(|(_, ids)| !ids.is_empty());
             let before = std::mem::replace(&mut left, lacking.iter().map(|(_, ids)| ids.len()).sum());
@@ -274,7 +278,7 @@ impl CatchUp<'_, '_> {
     }
 
     /// Removes from `ids` the request ids stored locally. `held` caches them per window and may be stale.
-    async fn forget_held(
+    async fn retain_missing(
         &self,
         offer: &SegmentOffer,
         shards: &BTreeSet<Shard>,
@@ -295,17 +299,17 @@ impl CatchUp<'_, '_> {
 
     async fn ids(&mut self, snapshot: &Bytes, segment: u64) -> Result<Vec<AppliedId>, FetchError> {
         loop {
-            match self.ask_for_ids(snapshot, segment).await {
+            match self.request_ids(snapshot, segment).await {
                 Err(error) => self.fetcher.learn(error).await?,
                 ids => return ids,
             }
         }
     }
 
-    async fn ask_for_ids(&mut self, snapshot: &Bytes, segment: u64) -> Result<Vec<AppliedId>, FetchError> {
+    async fn request_ids(&mut self, snapshot: &Bytes, segment: u64) -> Result<Vec<AppliedId>, FetchError> {
         let envelope = Some(self.fetcher.envelope()?);
         let request = SnapshotIdsRequest { envelope, snapshot: snapshot.clone(), segment };
-        let mut replies = opened(self.fetcher.client.snapshot_ids(request)).await?;
+        let mut replies = open_stream(self.fetcher.client.snapshot_ids(request)).await?;
         let mut ids = Vec::new();
         while let Some(reply) = next(&mut replies).await? {
             if let Some(refusal) = reply.refusal {
@@ -321,20 +325,20 @@ impl CatchUp<'_, '_> {
 
     /// Asks the peer to export the relevant shards from the `lacking` segments. Returns the files to
     /// download.
-    async fn cut(
+    async fn export(
         &mut self,
         snapshot: &Bytes,
         lacking: &[SegmentOffer],
     ) -> Result<Vec<SegmentOffer>, FetchError> {
         loop {
-            match self.ask_for_cut(snapshot, lacking).await {
+            match self.request_export(snapshot, lacking).await {
                 Err(error) => self.fetcher.learn(error).await?,
                 cut => return cut,
             }
         }
     }
 
-    async fn ask_for_cut(
+    async fn request_export(
         &mut self,
         snapshot: &Bytes,
         lacking: &[SegmentOffer],
@@ -343,7 +347,7 @@ impl CatchUp<'_, '_> {
         let exact = self.fetcher.store.has_object_store();
         let envelope = Some(self.fetcher.envelope()?);
         let request = SnapshotCutRequest { envelope, snapshot: snapshot.clone(), segments, exact };
-        let mut replies = opened(self.fetcher.client.snapshot_cut(request)).await?;
+        let mut replies = open_stream(self.fetcher.client.snapshot_cut(request)).await?;
         let mut offers = Vec::new();
         while let Some(SnapshotCutReply { refusal, segments }) = next(&mut replies).await? {
             if let Some(refusal) = refusal {
@@ -364,16 +368,16 @@ impl CatchUp<'_, '_> {
         lacking: Vec<SegmentOffer>,
         shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, FetchError> {
-        let _ended = Ended(self.progress);
-        let mut groups = in_groups(lacking, shards, bound("cut for a peer", CUT_BYTES_MAX) as u64);
+        let _ended = ProgressGuard(self.progress);
+        let mut groups = in_groups(lacking, shards, bound("cut for a peer", EXPORT_BYTES_MAX) as u64);
         let (mut received, mut said) = (Vec::<SegmentOffer>::new(), Instant::now());
         while let Some(group) = groups.pop_front() {
             let from = received.len();
-            received.extend(self.cut(snapshot, &group).await?);
+            received.extend(self.export(snapshot, &group).await?);
             let infos: Vec<_> = received.iter().map(|offer| offer.info.clone()).collect();
             let later = groups.iter().flatten().map(|offer| (offer.info.signal, offer.info.window)).collect();
             let kept: Vec<_> = infos.iter().chain(shared.iter().map(|offer| &offer.info)).cloned().collect();
-            self.fetcher.store.keep_received(&kept, &later).await.map_err(store_failed)?;
+            self.fetcher.store.retain_received(&kept, &later).await.map_err(store_failed)?;
             let known: u64 = infos.iter().map(|info| info.bytes).sum();
             let to_come: u64 = groups.iter().flatten().map(|offer| bytes_of(offer, shards)).sum();
             self.progress.total.store(known + to_come, Ordering::Relaxed);
@@ -381,8 +385,8 @@ impl CatchUp<'_, '_> {
                 while let Err(error) = self.copy_one(snapshot, offer).await {
                     self.fetcher.learn(error).await?;
                 }
-                self.shelve(snapshot, offer).await;
-                if said.elapsed() >= SAY_EVERY {
+                self.stage(snapshot, offer).await;
+                if said.elapsed() >= PROGRESS_LOG_INTERVAL {
                     said = Instant::now();
                     let (done, total) = self.progress.bytes();
                     info!(peer = self.name, done, total, "copying segments");
@@ -394,7 +398,7 @@ impl CatchUp<'_, '_> {
 
     /// Adopts the segments that the peer keeps in shared objects, without copying their rows. Returns the
     /// adopted segments and the remaining ones.
-    async fn take_shared(
+    async fn adopt_shared(
         &mut self,
         snapshot: &Bytes,
         lacking: Vec<SegmentOffer>,
@@ -404,7 +408,7 @@ impl CatchUp<'_, '_> {
             return Ok((Vec::new(), shared.into_iter().chain(rest).collect()));
         }
         for offer in &shared {
-            while let Err(error) = self.take_one(snapshot, offer).await {
+            while let Err(error) = self.adopt_one(snapshot, offer).await {
                 self.fetcher.learn(error).await?;
             }
         }
@@ -416,10 +420,10 @@ impl CatchUp<'_, '_> {
         Ok((shared, rest))
     }
 
-    async fn take_one(&mut self, snapshot: &Bytes, offer: &SegmentOffer) -> Result<(), FetchError> {
+    async fn adopt_one(&mut self, snapshot: &Bytes, offer: &SegmentOffer) -> Result<(), FetchError> {
         let mut end = Vec::new();
         let mut pieces = self.file(snapshot, offer.id, true).await?;
-        while let Some(data) = next_piece(&mut pieces, end.len() as u64).await? {
+        while let Some(data) = next_chunk(&mut pieces, end.len() as u64).await? {
             end.extend_from_slice(&data);
         }
         self.fetcher.store.receive_shared(offer, end).await.map_err(store_failed)
@@ -434,13 +438,13 @@ impl CatchUp<'_, '_> {
         let envelope = Some(self.fetcher.envelope()?);
         let (snapshot, backup) = (snapshot.clone(), Bytes::new());
         let request = SnapshotFileRequest { envelope, snapshot, segment, backup, end };
-        opened(self.fetcher.client.snapshot_file(request)).await
+        open_stream(self.fetcher.client.snapshot_file(request)).await
     }
 
     /// Stages a received segment in the object store if it is due for tiering.
-    async fn shelve(&mut self, snapshot: &Bytes, offer: &SegmentOffer) {
+    async fn stage(&mut self, snapshot: &Bytes, offer: &SegmentOffer) {
         let begun = Instant::now();
-        if let Err(error) = self.fetcher.store.shelve_received(&offer.info).await {
+        if let Err(error) = self.fetcher.store.stage_received(&offer.info).await {
             // The segment stays on local disk as long as there is space.
             warn!(%error, "cannot stage a received segment in the object store; keeping it on disk");
         }
@@ -456,7 +460,7 @@ impl CatchUp<'_, '_> {
         if let Some(mut incoming) = incoming {
             let mut pieces = self.file(snapshot, offer.id, false).await?;
             let mut offset = 0;
-            while let Some(data) = next_piece(&mut pieces, offset).await? {
+            while let Some(data) = next_chunk(&mut pieces, offset).await? {
                 offset += data.len() as u64;
                 let write = move || incoming.write(&data).map(|()| incoming);
                 incoming = self.env.tasks.blocking(write).await.map_err(store_failed)?;
@@ -504,21 +508,21 @@ fn in_groups(
 }
 
 /// Waits for a response stream to open. The timeout is long because the peer may have to flush first.
-async fn opened<T>(
+async fn open_stream<T>(
     request: impl Future<Output = Result<tonic::Response<Streaming<T>>, tonic::Status>>,
 ) -> Result<Streaming<T>, FetchError> {
     let silent = |_| tonic::Status::deadline_exceeded("the peer did not respond in time");
-    Ok(timeout(OPENING_MAX, request).await.map_err(silent)??.into_inner())
+    Ok(timeout(OPEN_TIMEOUT, request).await.map_err(silent)??.into_inner())
 }
 
 async fn next<T>(replies: &mut Streaming<T>) -> Result<Option<T>, FetchError> {
     let silent = |_| FetchError::Rpc(tonic::Status::deadline_exceeded("the stream from the peer timed out"));
-    Ok(timeout(SILENCE_MAX, replies.message()).await.map_err(silent)??)
+    Ok(timeout(IDLE_TIMEOUT, replies.message()).await.map_err(silent)??)
 }
 
 /// Reads and verifies the next file chunk, which must start at `offset`. Returns `None` at the end of the
 /// file.
-async fn next_piece(
+async fn next_chunk(
     pieces: &mut Streaming<SnapshotFileReply>,
     offset: u64,
 ) -> Result<Option<Bytes>, FetchError> {

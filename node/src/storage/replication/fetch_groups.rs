@@ -10,18 +10,18 @@ pub type Memberships = BTreeMap<Shard, u64>;
 
 /// How far a fetch group has replicated the peer's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Standing {
+pub enum GroupState {
     /// Nothing was fetched yet, so restarting the group loses no work.
     #[default]
     New,
     Behind,
     /// The group has replicated the peer's entire WAL.
-    Level,
+    CaughtUp,
 }
 
 /// The fetch groups to keep, stop and start for one peer.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Arrangement {
+pub struct GroupPlan {
     /// For each running group, whether it keeps running.
     pub keep: Vec<bool>,
     /// Groups to start.
@@ -30,7 +30,7 @@ pub struct Arrangement {
 
 /// Plans one peer's fetch groups. Caught-up groups are merged, lagging groups continue separately, and all
 /// new shards share one group, so that they need only one snapshot.
-pub fn arrange(wanted: &Memberships, running: &[(&Memberships, Standing)]) -> Arrangement {
+pub fn arrange(wanted: &Memberships, running: &[(&Memberships, GroupState)]) -> GroupPlan {
     let is_wanted = |(shard, since): &(&Shard, &u64)| wanted.get(shard) == Some(since);
     let stays_whole = |group: &Memberships| group.iter().all(|held| is_wanted(&held));
     let rest_of = |group: &Memberships| -> Memberships {
@@ -43,28 +43,28 @@ pub fn arrange(wanted: &Memberships, running: &[(&Memberships, Standing)]) -> Ar
     let all = |standing| running.iter().filter(move |(_, of)| *of == standing).map(|(group, _)| *group);
     let goes_on = |standing| all(standing).count() == 1 && all(standing).all(stays_whole);
     let (level_goes_on, new_goes_on) =
-        (goes_on(Standing::Level), goes_on(Standing::New) && untailed.is_empty());
-    let keeps = |(group, standing): &(&Memberships, Standing)| match standing {
-        Standing::Level => level_goes_on,
-        Standing::New => new_goes_on,
-        Standing::Behind => stays_whole(group),
+        (goes_on(GroupState::CaughtUp), goes_on(GroupState::New) && untailed.is_empty());
+    let keeps = |(group, standing): &(&Memberships, GroupState)| match standing {
+        GroupState::CaughtUp => level_goes_on,
+        GroupState::New => new_goes_on,
+        GroupState::Behind => stays_whole(group),
     };
     let keep: Vec<bool> = running.iter().map(keeps).collect();
     let mut start = Vec::new();
     if !level_goes_on {
-        start.push(all(Standing::Level).flat_map(rest_of).collect());
+        start.push(all(GroupState::CaughtUp).flat_map(rest_of).collect());
     }
-    start.extend(all(Standing::Behind).filter(|group| !stays_whole(group)).map(rest_of));
+    start.extend(all(GroupState::Behind).filter(|group| !stays_whole(group)).map(rest_of));
     if !new_goes_on {
-        start.push(all(Standing::New).flat_map(rest_of).chain(untailed).collect());
+        start.push(all(GroupState::New).flat_map(rest_of).chain(untailed).collect());
     }
     start.retain(|group: &Memberships| !group.is_empty());
-    Arrangement { keep, start }
+    GroupPlan { keep, start }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Behind, Level, New};
+    use super::GroupState::{Behind, CaughtUp, New};
     use super::*;
 
     fn held(shards: &[(u32, u64)]) -> Memberships {
@@ -79,22 +79,22 @@ mod tests {
         let none = Memberships::new();
         for (wanted, running, keep, start) in [
             (&old, vec![], vec![], vec![&old]),
-            (&old, vec![(&old, Level)], vec![true], vec![]),
+            (&old, vec![(&old, CaughtUp)], vec![true], vec![]),
             (&old, vec![(&old, Behind)], vec![true], vec![]),
             (&old, vec![(&old, New)], vec![true], vec![]),
-            (&both, vec![(&old, Level)], vec![true], vec![&new]),
-            (&both, vec![(&old, Level), (&new, Behind)], vec![true, true], vec![]),
-            (&both, vec![(&old, Level), (&new, Level)], vec![false, false], vec![&both]),
-            (&all, vec![(&old, Level), (&new, New)], vec![true, false], vec![&held(&[(3, 5), (4, 6)])]),
-            (&all, vec![(&old, Level), (&new, Behind)], vec![true, true], vec![&newer]),
+            (&both, vec![(&old, CaughtUp)], vec![true], vec![&new]),
+            (&both, vec![(&old, CaughtUp), (&new, Behind)], vec![true, true], vec![]),
+            (&both, vec![(&old, CaughtUp), (&new, CaughtUp)], vec![false, false], vec![&both]),
+            (&all, vec![(&old, CaughtUp), (&new, New)], vec![true, false], vec![&held(&[(3, 5), (4, 6)])]),
+            (&all, vec![(&old, CaughtUp), (&new, Behind)], vec![true, true], vec![&newer]),
             (&both, vec![(&old, New), (&new, New)], vec![false, false], vec![&both]),
-            (&old, vec![(&both, Level)], vec![false], vec![&old]),
+            (&old, vec![(&both, CaughtUp)], vec![false], vec![&old]),
             (&old, vec![(&both, Behind)], vec![false], vec![&old]),
             (&old, vec![(&both, New)], vec![false], vec![&old]),
-            (&rejoined, vec![(&old, Level)], vec![false], vec![&without, &held(&[(2, 7)])]),
-            (&none, vec![(&old, Level), (&new, Behind), (&newer, New)], vec![false; 3], vec![]),
+            (&rejoined, vec![(&old, CaughtUp)], vec![false], vec![&without, &held(&[(2, 7)])]),
+            (&none, vec![(&old, CaughtUp), (&new, Behind), (&newer, New)], vec![false; 3], vec![]),
         ] {
-            let expected = Arrangement { keep, start: start.into_iter().cloned().collect() };
+            let expected = GroupPlan { keep, start: start.into_iter().cloned().collect() };
             assert_eq!(arrange(wanted, &running), expected, "{wanted:?} of {running:?}");
         }
     }

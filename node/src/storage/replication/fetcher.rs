@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 use tracing::debug;
 
 use crate::cluster_view::ClusterView;
-use crate::peers::envelope::{envelope, needed, replica_of, shard_epochs};
+use crate::peers::envelope::{envelope, needed_configs, replica_of, shard_epochs};
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::fence::Fence;
 
@@ -38,7 +38,7 @@ const FETCH_MAX: usize = 256;
 const APPENDS_MAX: usize = 64;
 
 /// Long-poll timeout: how long a peer may hold a `Tail` request while waiting for new entries.
-const WAIT: Duration = Duration::from_secs(5);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// If the peer installed a third replica's snapshot, how long to wait for the same rows to arrive from that
 /// replica.
@@ -48,7 +48,7 @@ const SOURCE_WAIT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// This store has caught up with the peer's WAL.
-    Level,
+    CaughtUp,
     /// The peer has more entries to fetch.
     More,
 }
@@ -65,11 +65,11 @@ pub enum FetchError {
     #[error("malformed response from the peer: {0}")]
     Malformed(String),
     #[error("the configuration of shard {shard} is not persisted on this node yet")]
-    NoEntry { shard: u32 },
+    NoConfig { shard: u32 },
     #[error("the peer is not a replica of shard {shard} according to the local shard map")]
     NotHeld { shard: u32 },
     #[error("the peer did not return {parts} of the requested WAL entries")]
-    NotAll { parts: usize },
+    MissingParts { parts: usize },
     #[error(
         "the peer installed a snapshot from replica {replica} with rows that this replica may be missing"
     )]
@@ -129,24 +129,24 @@ impl Fetcher<'_> {
             .filter(|entry| !came.contains(&(entry.request, entry.digest, entry.shard)))
             .count();
         if parts > 0 {
-            return Err(FetchError::NotAll { parts });
+            return Err(FetchError::MissingParts { parts });
         }
         let installs = reply.installs.iter().map(install_from_wire).collect::<Option<Vec<_>>>();
         let installs = installs
             .ok_or_else(|| FetchError::Malformed("invalid snapshot record in the tail response".into()))?;
         if let Some(install) = installs.into_iter().find(|install| !self.holds(install)) {
-            self.pass(&install, after).await?;
+            self.wait_for_install(&install, after).await?;
             return Ok(Progress::More);
         }
         if !after.covers(&covered) {
             self.advance(covered).await?;
         }
-        Ok(if reply.has_more { Progress::More } else { Progress::Level })
+        Ok(if reply.has_more { Progress::More } else { Progress::CaughtUp })
     }
 
     /// Handles a snapshot installation in the peer's WAL. Advances the cursor up to it, then waits for the
     /// same rows to arrive from the snapshot's source replica, which usually has its own fetcher.
-    async fn pass(&self, install: &TailInstall, after: LogPrefix) -> Result<(), FetchError> {
+    async fn wait_for_install(&self, install: &TailInstall, after: LogPrefix) -> Result<(), FetchError> {
         if !after.covers(&install.before) {
             return self.advance(install.before).await;
         }
@@ -178,7 +178,7 @@ impl Fetcher<'_> {
                 envelope: Some(self.envelope()?),
                 after: Some(to_wire(after)),
                 entries_max: bound("tail entries", ENTRIES_MAX as usize) as u32,
-                wait_ms_max: WAIT.as_millis() as u32,
+                wait_ms_max: LONG_POLL_TIMEOUT.as_millis() as u32,
             };
             let reply = self.client.tail(request).await?.into_inner();
             match reply.refusal {
@@ -195,13 +195,13 @@ impl Fetcher<'_> {
     /// Returns `error` unchanged if a retry would not help.
     pub(super) async fn learn(&mut self, error: FetchError) -> Result<(), FetchError> {
         let FetchError::Refused(refusal) = &error else { return Err(error) };
-        let needed = needed(refusal);
+        let needed = needed_configs(refusal);
         if !needed.is_subset(&self.carried) {
             self.carried.extend(needed);
             return Ok(());
         }
         let entries = self.view.learn_from(refusal);
-        let epoch = |shard: &Shard| self.fence.entry(*shard).map(|entry| entry.epoch);
+        let epoch = |shard: &Shard| self.fence.shard_config(*shard).map(|entry| entry.epoch);
         if !entries.iter().any(|(shard, entry)| epoch(shard) < Some(entry.epoch)) {
             return Err(error);
         }
@@ -228,7 +228,7 @@ impl Fetcher<'_> {
         let request = FetchRequest { envelope: Some(self.envelope()?), positions };
         let replies = self.client.fetch(request).await?.into_inner();
         // Append concurrently, so that many batches share one WAL fsync.
-        let mut kept = replies.map(|reply| self.keep(reply)).buffer_unordered(APPENDS_MAX);
+        let mut kept = replies.map(|reply| self.append_fetched(reply)).buffer_unordered(APPENDS_MAX);
         while let Some(parts) = kept.next().await {
             came.extend(parts?);
         }
@@ -236,7 +236,7 @@ impl Fetcher<'_> {
     }
 
     /// Appends the fetched parts that belong to the fetcher's shards, and returns their keys.
-    async fn keep(
+    async fn append_fetched(
         &self,
         reply: Result<FetchReply, tonic::Status>,
     ) -> Result<Vec<(RequestId, u64, Shard)>, FetchError> {
@@ -261,7 +261,7 @@ impl Fetcher<'_> {
     /// shards included in the request.
     pub(super) fn envelope(&self) -> Result<Envelope, FetchError> {
         let entry = |shard: &Shard| {
-            Ok((*shard, self.fence.entry(*shard).ok_or(FetchError::NoEntry { shard: shard.0 })?))
+            Ok((*shard, self.fence.shard_config(*shard).ok_or(FetchError::NoConfig { shard: shard.0 })?))
         };
         let entries = self.shards.keys().map(entry).collect::<Result<BTreeMap<_, _>, FetchError>>()?;
         let shards = shard_epochs(&entries, &self.carried);

@@ -22,7 +22,7 @@ use crate::peers::connections::Peers;
 use crate::storage::fence::{Fence, LearnError};
 use crate::storage::replication::catch_up;
 use crate::storage::replication::catch_up::CatchUp;
-use crate::storage::replication::fetch_groups::{Arrangement, Memberships, Standing, arrange};
+use crate::storage::replication::fetch_groups::{GroupPlan, GroupState, Memberships, arrange};
 use crate::storage::replication::fetcher::{FetchError, Fetcher, Progress};
 
 /// Backoff after a failure to tail a peer.
@@ -40,7 +40,7 @@ struct Peer {
 struct FetchGroup {
     shards: Memberships,
     stop: CancellationToken,
-    standing: Arc<Mutex<Standing>>,
+    state: Arc<Mutex<GroupState>>,
     /// Whether the group is lagging: true initially, and if the last round failed or left entries to fetch.
     behind: Arc<AtomicBool>,
 }
@@ -59,7 +59,7 @@ pub struct Fetchers {
     /// Incremented when a cursor advances or shard membership changes, to wake waiters.
     changes: watch::Sender<u64>,
     /// Whether the last logged state was "catching up". Used to log only transitions.
-    said_behind: AtomicBool,
+    logged_behind: AtomicBool,
 }
 
 impl Fetchers {
@@ -82,7 +82,7 @@ impl Fetchers {
             catching_up: tokio::sync::Mutex::default(),
             progress: catch_up::Progress::default(),
             changes: watch::Sender::new(0),
-            said_behind: AtomicBool::new(true),
+            logged_behind: AtomicBool::new(true),
         });
         let following = fetchers.clone();
         fetchers.env.tasks.spawn(async move {
@@ -125,7 +125,7 @@ impl Fetchers {
             groups.next().is_some_and(|group| !group.behind.load(Ordering::Relaxed))
         };
         let me = self.fence.me();
-        let entries = self.fence.entries();
+        let entries = self.fence.shard_configs();
         let mut own = entries.iter().filter(|(_, entry)| entry.has(me));
         own.any(|(shard, entry)| {
             let replicas = entry.members().into_iter().map(|member| member.replica);
@@ -139,7 +139,7 @@ impl Fetchers {
             return;
         }
         let is_catching_up = self.is_catching_up();
-        if self.said_behind.swap(is_catching_up, Ordering::Relaxed) != is_catching_up {
+        if self.logged_behind.swap(is_catching_up, Ordering::Relaxed) != is_catching_up {
             match is_catching_up {
                 true => info!("this replica may be missing acknowledged writes: catching up with its peers"),
                 false => {
@@ -172,7 +172,7 @@ impl Fetchers {
         loop {
             metadata.borrow_and_update();
             fence.borrow_and_update();
-            let learnt = self.learn_entries().await;
+            let learnt = self.adopt_configs().await;
             self.adjust();
             tokio::select! {
                 biased;
@@ -183,7 +183,7 @@ impl Fetchers {
         }
     }
 
-    async fn learn_entries(&self) -> Result<(), LearnError> {
+    async fn adopt_configs(&self) -> Result<(), LearnError> {
         let state = self.view.state();
         let entries = state.shards.iter().map(|shard| (Shard(shard.shard.0), shard.entry.clone())).collect();
         self.fence.learn(&entries).await.inspect_err(|error| {
@@ -194,7 +194,7 @@ impl Fetchers {
     fn adjust(self: &Arc<Self>) {
         let me = self.fence.me();
         let mut wanted: BTreeMap<ReplicaId, (NodeId, Memberships)> = BTreeMap::new();
-        for (shard, entry) in self.fence.entries() {
+        for (shard, entry) in self.fence.shard_configs() {
             let members = entry.members();
             let Some(own) = members.iter().find(|member| member.replica == me) else { continue };
             for member in members.iter().filter(|member| member.replica != me) {
@@ -214,8 +214,8 @@ impl Fetchers {
             let new_peer = || Peer { node, groups: Vec::new() };
             let peer = peers.entry(replica).or_insert_with(new_peer);
             let running: Vec<_> =
-                peer.groups.iter().map(|group| (&group.shards, *group.standing.lock())).collect();
-            let Arrangement { keep, start } = arrange(&shards, &running);
+                peer.groups.iter().map(|group| (&group.shards, *group.state.lock())).collect();
+            let GroupPlan { keep, start } = arrange(&shards, &running);
             let mut keep = keep.into_iter();
             peer.groups.retain(|group| {
                 let stays = keep.next().unwrap_or(false);
@@ -235,12 +235,8 @@ impl Fetchers {
 
     fn start_group(self: &Arc<Self>, replica: ReplicaId, node: NodeId, shards: Memberships) -> FetchGroup {
         let stop = CancellationToken::new();
-        let group = FetchGroup {
-            shards,
-            stop: stop.clone(),
-            standing: Arc::default(),
-            behind: Arc::new(true.into()),
-        };
+        let group =
+            FetchGroup { shards, stop: stop.clone(), state: Arc::default(), behind: Arc::new(true.into()) };
         let (fetchers, task_group) = (self.clone(), group.clone());
         self.env.tasks.spawn(async move {
             stop.run_until_cancelled(fetchers.run_group(replica, node, task_group)).await;
@@ -256,9 +252,9 @@ impl Fetchers {
             match self.step(replica, node, &group).await {
                 Ok(progress) => {
                     self.set_behind(&group, progress == Progress::More);
-                    *group.standing.lock() = match progress {
-                        Progress::Level => Standing::Level,
-                        Progress::More => Standing::Behind,
+                    *group.state.lock() = match progress {
+                        Progress::CaughtUp => GroupState::CaughtUp,
+                        Progress::More => GroupState::Behind,
                     };
                     backoff.reset();
                 }
@@ -310,7 +306,7 @@ impl Fetchers {
                 Err(_) => drop(self.catching_up.lock().await),
             }
         };
-        *group.standing.lock() = Standing::Behind;
+        *group.state.lock() = GroupState::Behind;
         let name = self.view.name_of(replica);
         let mut catch_up =
             CatchUp { env: &self.env, fetcher: &mut fetcher, name: &name, progress: &self.progress };
@@ -321,7 +317,7 @@ impl Fetchers {
         outcome?;
         if !self.is_another_behind(group) {
             // Delete segments left over from abandoned catch-ups.
-            let kept = self.store.keep_received(&[], &BTreeSet::new()).await;
+            let kept = self.store.retain_received(&[], &BTreeSet::new()).await;
             kept.map_err(|error| FetchError::Append(error.to_string()))?;
         }
         Ok(Progress::More)

@@ -32,7 +32,7 @@ use crate::peers::positions::{from_wire, to_wire};
 pub(super) const LEASE: Duration = Duration::from_secs(180);
 
 /// Interval between empty keepalive chunks. The receiver's idle timeout is a few times longer.
-const SILENCE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum bytes of segment metadata per message. A single segment with many tenants may exceed it.
 const SEGMENTS_BYTES_MAX: usize = 1 << 20;
@@ -101,7 +101,7 @@ impl Snapshots {
                 sleep_until(until).await;
             }
         });
-        let rest = in_pieces(offers, bound("offers", SEGMENTS_BYTES_MAX));
+        let rest = split_into_messages(offers, bound("offers", SEGMENTS_BYTES_MAX));
         let rest = rest.into_iter().map(|segments| SnapshotReply { segments, ..SnapshotReply::default() });
         Ok(std::iter::once(first).chain(rest).collect())
     }
@@ -122,7 +122,7 @@ impl Snapshots {
         segment: u64,
         shards: BTreeSet<Shard>,
     ) -> Result<Vec<SnapshotIdsReply>, Refusal> {
-        let (_, snapshot) = self.held(snapshot, holder)?;
+        let (_, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let ids =
             self.env.tasks.blocking(move || snapshot.ids(segment, &shards)).await.map_err(refusal_of)?;
         let reply = |ids: &[AppliedId]| SnapshotIdsReply {
@@ -137,7 +137,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// Returns a refusal if the lease expired.
-    pub fn cut(
+    pub fn export(
         &self,
         snapshot: &Bytes,
         holder: ReplicaId,
@@ -145,22 +145,25 @@ impl Snapshots {
         shards: BTreeSet<Shard>,
         is_exact: bool,
     ) -> Result<impl Stream<Item = Result<SnapshotCutReply, tonic::Status>> + Send + use<>, Refusal> {
-        let (id, snapshot) = self.held(snapshot, holder)?;
+        let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
-            let cut = pin!(this.store.cut(snapshot, segments, shards, is_exact));
-            let Some(cut) = this.speaking(id, &pieces, cut, SnapshotCutReply::default).await else { return };
+            let cut = pin!(this.store.export_shards(snapshot, segments, shards, is_exact));
+            let Some(cut) = this.with_keepalive(id, &pieces, cut, SnapshotCutReply::default).await else {
+                return;
+            };
             let replies = match cut {
                 Err(error) => {
                     vec![SnapshotCutReply { refusal: Some(refusal_of(error)), segments: Vec::new() }]
                 }
-                Ok(offers) => {
-                    in_pieces(offers.iter().map(offer_to_wire).collect(), bound("offers", SEGMENTS_BYTES_MAX))
-                        .into_iter()
-                        .map(|segments| SnapshotCutReply { refusal: None, segments })
-                        .collect()
-                }
+                Ok(offers) => split_into_messages(
+                    offers.iter().map(offer_to_wire).collect(),
+                    bound("offers", SEGMENTS_BYTES_MAX),
+                )
+                .into_iter()
+                .map(|segments| SnapshotCutReply { refusal: None, segments })
+                .collect(),
             };
             this.renew(id);
             for reply in replies {
@@ -174,7 +177,7 @@ impl Snapshots {
 
     /// Awaits `work` while sending keepalive messages and renewing the lease. Returns `None` if the receiver
     /// disconnects.
-    async fn speaking<T, P>(
+    async fn with_keepalive<T, P>(
         &self,
         id: u128,
         pieces: &mpsc::Sender<Result<P, tonic::Status>>,
@@ -182,7 +185,7 @@ impl Snapshots {
         empty: impl Fn() -> P,
     ) -> Option<T> {
         loop {
-            match timeout(SILENCE, &mut work).await {
+            match timeout(KEEPALIVE_INTERVAL, &mut work).await {
                 Ok(done) => return Some(done),
                 Err(_) => {
                     pieces.send(Ok(empty())).await.ok()?;
@@ -204,7 +207,7 @@ impl Snapshots {
         segment: u64,
         is_end: bool,
     ) -> Result<impl Stream<Item = Result<SnapshotFileReply, tonic::Status>> + Send + use<>, Refusal> {
-        let (id, snapshot) = self.held(snapshot, holder)?;
+        let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
@@ -214,16 +217,16 @@ impl Snapshots {
                 let snapshot = snapshot.clone();
                 // This can be slow: reading the last chunk rereads the entire file.
                 let read = move || match is_end {
-                    true => snapshot.read_end(segment, offset, chunk_bytes),
+                    true => snapshot.read_index(segment, offset, chunk_bytes),
                     false => snapshot.read(segment, offset, chunk_bytes),
                 };
                 let read = this.env.tasks.blocking(read);
-                let empty = || piece(offset, Bytes::new());
-                let Some(read) = this.speaking(id, &pieces, pin!(read), empty).await else { return };
+                let empty = || file_chunk(offset, Bytes::new());
+                let Some(read) = this.with_keepalive(id, &pieces, pin!(read), empty).await else { return };
                 let reply = match read {
                     Ok(data) if data.is_empty() => return,
                     Ok(data) => {
-                        let reply = piece(offset, data.into());
+                        let reply = file_chunk(offset, data.into());
                         offset += reply.data.len() as u64;
                         reply
                     }
@@ -241,7 +244,7 @@ impl Snapshots {
         Ok(ReceiverStream::new(outbound))
     }
 
-    fn held(&self, snapshot: &Bytes, holder: ReplicaId) -> Result<(u128, Arc<Snapshot>), Refusal> {
+    fn leased_snapshot(&self, snapshot: &Bytes, holder: ReplicaId) -> Result<(u128, Arc<Snapshot>), Refusal> {
         let none = || refuse(Reason::NoSnapshot, "the snapshot is unknown or has expired".into());
         let id = u128::from_be_bytes(snapshot[..].try_into().map_err(|_| none())?);
         self.renew(id);
@@ -258,7 +261,7 @@ impl Snapshots {
 }
 
 /// Splits a segment list into messages of at most `bytes_max`. An oversized entry gets its own message.
-fn in_pieces(segments: Vec<SnapshotSegment>, bytes_max: usize) -> Vec<Vec<SnapshotSegment>> {
+fn split_into_messages(segments: Vec<SnapshotSegment>, bytes_max: usize) -> Vec<Vec<SnapshotSegment>> {
     let mut pieces: Vec<Vec<SnapshotSegment>> = Vec::new();
     let mut bytes = 0;
     for segment in segments {
@@ -275,7 +278,7 @@ fn in_pieces(segments: Vec<SnapshotSegment>, bytes_max: usize) -> Vec<Vec<Snapsh
     pieces
 }
 
-fn piece(offset: u64, data: Bytes) -> SnapshotFileReply {
+fn file_chunk(offset: u64, data: Bytes) -> SnapshotFileReply {
     SnapshotFileReply { refusal: None, offset, checksum: xxh3_64(&data), data }
 }
 
@@ -412,7 +415,7 @@ mod tests {
         };
         let of = |tenants: &[usize]| {
             let all = tenants.iter().zip(1..).map(|(tenants, id)| segment(id, *tenants));
-            let pieces = in_pieces(all.collect(), 1000);
+            let pieces = split_into_messages(all.collect(), 1000);
             pieces
                 .iter()
                 .map(|piece| piece.iter().map(|segment| segment.id).collect())

@@ -27,7 +27,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                     // The collector sets the observed time (OpenTelemetry logs data model, "Field:
                     // `ObservedTimestamp`").
                     record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
-                    decoder.is_dated = true;
+                    decoder.uses_arrival_time = true;
                 }
                 let row = LogRow { stream: stream.clone(), request: decoder.occurrence.id, ordinal, record };
                 decoder.push(&mut rows, row)?;

@@ -39,22 +39,22 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::write::admit::{AdmitError, Ticket};
-use crate::write::repeats::Occurrence;
 use crate::write::request::Rejection;
+use crate::write::retry_detection::Occurrence;
 pub use json::JsonError;
-use json::Rewritten;
+use json::TranscodedRequest;
 use rejects::{Reason, Rejects};
 use wire::Reader;
 pub use wire::{WireError, WireErrorKind};
 
 /// The decoded rows of a request, and a summary of the rejected items.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Decoded {
+pub struct DecodedRequest {
     pub rows: Rows,
     /// The number of rejected items, and the reasons.
     pub rejection: Option<Rejection>,
     /// Whether any log record had no timestamp and was assigned the arrival time.
-    pub is_dated: bool,
+    pub uses_arrival_time: bool,
 }
 
 /// Decoding errors that fail the entire request.
@@ -75,7 +75,7 @@ pub fn decode_protobuf(
     occurrence: Occurrence,
     message: &[u8],
     ticket: &mut Ticket,
-) -> Result<Decoded, DecodeError> {
+) -> Result<DecodedRequest, DecodeError> {
     decode(signal, tenant, occurrence, message, ticket, Rejects::default())
 }
 
@@ -87,17 +87,17 @@ fn decode(
     message: &[u8],
     ticket: &mut Ticket,
     rejects: Rejects,
-) -> Result<Decoded, DecodeError> {
+) -> Result<DecodedRequest, DecodeError> {
     let strings = Strings::new();
-    let mut decoder = Decoder { tenant, occurrence, strings, ticket, rejects, is_dated: false };
+    let mut decoder = Decoder { tenant, occurrence, strings, ticket, rejects, uses_arrival_time: false };
     let reader = Reader::new(message);
     let rows = match signal {
         Signal::Metrics => Rows::Metrics(metrics::decode(&mut decoder, reader)?),
         Signal::Logs => Rows::Logs(logs::decode(&mut decoder, reader)?),
         Signal::Traces => Rows::Traces(traces::decode(&mut decoder, reader)?),
     };
-    let Decoder { rejects, is_dated, .. } = decoder;
-    Ok(Decoded { rows, rejection: rejects.into_rejection(signal), is_dated })
+    let Decoder { rejects, uses_arrival_time: is_dated, .. } = decoder;
+    Ok(DecodedRequest { rows, rejection: rejects.into_rejection(signal), uses_arrival_time: is_dated })
 }
 
 /// Decodes a JSON `Export{Metrics,Logs,Trace}ServiceRequest`. Produces the same rows as its protobuf
@@ -108,8 +108,8 @@ pub fn decode_json(
     occurrence: Occurrence,
     text: &[u8],
     ticket: &mut Ticket,
-) -> Result<Decoded, DecodeError> {
-    let Rewritten { wire, invalid } = json::to_wire(signal, text, ticket)?;
+) -> Result<DecodedRequest, DecodeError> {
+    let TranscodedRequest { wire, invalid } = json::to_wire(signal, text, ticket)?;
     let mut rejects = Rejects::default();
     if let Some((items, error)) = invalid {
         rejects.add_described(Reason::Json, items, error.to_string());
@@ -123,7 +123,7 @@ pub fn decode_remote_write(
     occurrence: Occurrence,
     message: &[u8],
     ticket: &mut Ticket,
-) -> Result<Decoded, DecodeError> {
+) -> Result<DecodedRequest, DecodeError> {
     let mut rejects = Rejects::default();
     let wire = remote_write::to_wire(message, &mut rejects, ticket)?;
     decode(Signal::Metrics, tenant, occurrence, &wire, ticket, rejects)
@@ -136,7 +136,7 @@ struct Decoder<'a> {
     strings: Strings,
     ticket: &'a mut Ticket,
     rejects: Rejects,
-    is_dated: bool,
+    uses_arrival_time: bool,
 }
 
 impl Decoder<'_> {
@@ -145,7 +145,7 @@ impl Decoder<'_> {
         if text.is_empty() {
             return Ok(self.strings.empty.clone());
         }
-        if text.len() > SHARED_LENGTH_MAX {
+        if text.len() > INTERNED_LENGTH_MAX {
             self.ticket.charge(text.len() + ARC_BYTES)?;
             return Ok(text.into());
         }
@@ -170,7 +170,7 @@ impl Decoder<'_> {
 }
 
 /// Maximum length of an interned string, in bytes.
-const SHARED_LENGTH_MAX: usize = 64;
+const INTERNED_LENGTH_MAX: usize = 64;
 /// Overhead of an `Arc` in bytes: reference counts and allocator metadata.
 const ARC_BYTES: usize = 24;
 const STRING_SLOTS: usize = 512;

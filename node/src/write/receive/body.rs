@@ -59,7 +59,7 @@ pub(super) async fn receive(
     body_timeout: Duration,
 ) -> Result<Bytes, Failure> {
     let deadline = Instant::now() + body_timeout;
-    let mut whole = Whole::default();
+    let mut whole = BodyBuffer::default();
     loop {
         let frame = timeout_at(deadline, body.frame()).await.map_err(|_| {
             let message = format!("the body did not arrive within {} s", body_timeout.as_secs_f64());
@@ -101,12 +101,12 @@ pub async fn drain(body: &mut Body, bytes_max: usize) {
 
 /// Assembles a body from its frames. A single-frame body is not copied.
 #[derive(Default)]
-struct Whole {
+struct BodyBuffer {
     first: Bytes,
     joined: BytesMut,
 }
 
-impl Whole {
+impl BodyBuffer {
     fn len(&self) -> usize {
         self.first.len() + self.joined.len()
     }

@@ -8,7 +8,7 @@ use http::{HeaderValue, Method};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 /// How long a browser may cache a CORS preflight response.
-const PREFLIGHT_LASTS: Duration = Duration::from_secs(3600);
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// Builds the CORS layer for `origins` (`*` allows any). It handles preflights and exposes every response,
 /// including errors: an exporter that cannot read the response resends data that was already accepted.
@@ -23,5 +23,5 @@ pub(super) fn cors(origins: &[String]) -> CorsLayer {
         // Allow any header that the page sends: tenant, authentication, trace context.
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([RETRY_AFTER])
-        .max_age(PREFLIGHT_LASTS)
+        .max_age(PREFLIGHT_MAX_AGE)
 }

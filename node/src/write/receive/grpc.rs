@@ -28,7 +28,7 @@ use super::http::ExportResponse;
 use super::metrics::Protocol;
 use super::{Export, ReceiveState};
 use crate::tenancy::with_context;
-use crate::write::request::Ingested;
+use crate::write::request::IngestOutcome;
 
 /// Size of the gRPC message header: the compressed flag and the length.
 const HEADER_BYTES: usize = 5;
@@ -88,7 +88,7 @@ async fn export(
     signal: Signal,
     head: &Parts,
     body: &mut Body,
-) -> Result<Ingested, Failure> {
+) -> Result<IngestOutcome, Failure> {
     let encoding = encoding_of(&head.headers)?;
     let mut ticket = state.admission.ticket();
     let bytes_max = ticket.message_bytes_max().saturating_add(HEADER_BYTES);
@@ -140,7 +140,7 @@ fn unframe(mut framed: Bytes) -> Result<(bool, Bytes), Failure> {
     }
 }
 
-fn success(ingested: &Ingested) -> Response {
+fn success(ingested: &IngestOutcome) -> Response {
     let message = ExportResponse::new(ingested.rejection.as_ref()).encode_to_vec();
     let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
     framed.put_u8(0);

@@ -21,7 +21,7 @@ use super::failure::Failure;
 use super::metrics::{Counters, Protocol};
 use super::{Export, ReceiveState};
 use crate::tenancy::with_context;
-use crate::write::request::{Ingested, Rejection};
+use crate::write::request::{IngestOutcome, Rejection};
 
 pub(super) const PROTOBUF: &str = "application/x-protobuf";
 const JSON: &str = "application/json";
@@ -87,7 +87,7 @@ pub(super) async fn export(
     encoding: Encoding,
     head: &Parts,
     body: &mut Body,
-) -> Result<Ingested, Failure> {
+) -> Result<IngestOutcome, Failure> {
     let export = Export::new(signal, protocol, encoding, head)?;
     let mut ticket = state.admission.ticket();
     let announced = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -143,7 +143,7 @@ impl ExportResponse {
     }
 }
 
-fn success(signal: Signal, protocol: Protocol, ingested: &Ingested) -> Response {
+fn success(signal: Signal, protocol: Protocol, ingested: &IngestOutcome) -> Response {
     let rejection = ingested.rejection.as_ref();
     let body = match protocol {
         Protocol::HttpJson => json_response(signal, rejection).to_string().into_bytes(),

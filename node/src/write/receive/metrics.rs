@@ -4,7 +4,7 @@ use oteld_store::model::Signal;
 use prometheus_client::metrics::counter::Counter;
 
 use super::failure::{Failure, Stage};
-use crate::write::request::Ingested;
+use crate::write::request::IngestOutcome;
 
 /// The protocol and encoding of an export request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ impl Counters {
         counter.inc();
     }
 
-    pub(super) fn acknowledged(&self, ingested: &Ingested) {
+    pub(super) fn acknowledged(&self, ingested: &IngestOutcome) {
         self.items_accepted.inc_by(ingested.accepted);
         let rejected = ingested.rejection.as_ref().map_or(0, |rejection| rejection.rejected);
         self.items_rejected.inc_by(rejected);

@@ -36,8 +36,8 @@ pub use self::times::EventTimes;
 use crate::tenancy::RequestContext;
 use crate::write::admit::{Admission, Ticket};
 use crate::write::decode;
-use crate::write::repeats::{Occurrence, OnConnection, Repeats, Turn};
-use crate::write::request::{Ingest, Ingested, WriteRequest, Written};
+use crate::write::request::{Ingest, IngestOutcome, WriteOutcome, WriteRequest};
+use crate::write::retry_detection::{AttemptGuard, ConnectionRequest, Occurrence, RetryDetector};
 
 /// HTTP header and gRPC metadata key for a client-chosen request id. Identical bodies with different keys are
 /// separate requests; reusing a key with a different body is a conflict.
@@ -78,13 +78,13 @@ pub struct ReceiveState {
     pub times: Option<EventTimes>,
     /// Allowed CORS origins for OTLP/HTTP, from `ingest.cors_origins`.
     pub origins: Arc<[String]>,
-    pub repeats: Repeats,
+    pub retry_detector: RetryDetector,
 }
 
 impl ReceiveState {
     pub fn new(tasks: Tasks, ingest: Arc<dyn Ingest>, admission: Arc<Admission>) -> Self {
         ReceiveState {
-            repeats: Repeats::new(tasks.clone(), Random::from_os(), None),
+            retry_detector: RetryDetector::new(tasks.clone(), Random::from_os(), None),
             tasks,
             clock: Clock::real(),
             stages: Arc::default(),
@@ -98,7 +98,12 @@ impl ReceiveState {
     }
 
     /// Decodes and writes a request body. Returns once its rows are durable.
-    async fn export(&self, export: Export, body: Bytes, mut ticket: Ticket) -> Result<Ingested, Failure> {
+    async fn export(
+        &self,
+        export: Export,
+        body: Bytes,
+        mut ticket: Ticket,
+    ) -> Result<IngestOutcome, Failure> {
         let _whole = self.stages.time(Stage::Receive);
         let count = self.metrics.of(export.signal, export.protocol);
         count.received(body.len());
@@ -107,24 +112,31 @@ impl ReceiveState {
         let charged = ticket.charged();
         let export = Arc::new(export);
         let mut prepared = self.prepare(&export, &body, ticket, None).await?;
-        prepared.ticket.settle();
+        prepared.ticket.release_unused();
         count.decoded(prepared.bytes);
         loop {
-            let Prepared { request, mut ingested, mut ticket, turn, is_dated, .. } = prepared;
+            let PreparedWrite {
+                request,
+                mut ingested,
+                mut ticket,
+                attempt: turn,
+                uses_arrival_time: is_dated,
+                ..
+            } = prepared;
             let Some(mut turn) = turn else {
                 self.write(request, &mut ingested).await?;
                 count.acknowledged(&ingested);
                 return Ok(ingested);
             };
-            if !turn.settle(is_dated).await {
+            if !turn.resolve(is_dated).await {
                 let written = self.write(request, &mut ingested).await?;
-                if !turn.is_of_another_front(written.was_there).await {
-                    turn.answered();
+                if !turn.is_owned_by_another_front(written.was_duplicate).await {
+                    turn.acknowledge();
                     count.acknowledged(&ingested);
                     return Ok(ingested);
                 }
             }
-            ticket.back_to(charged);
+            ticket.rewind_to(charged);
             prepared = self.prepare(&export, &body, ticket, Some(turn)).await?;
         }
     }
@@ -135,24 +147,28 @@ impl ReceiveState {
         export: &Arc<Export>,
         body: &Bytes,
         ticket: Ticket,
-        turn: Option<Turn>,
-    ) -> Result<Prepared, Failure> {
+        turn: Option<AttemptGuard>,
+    ) -> Result<PreparedWrite, Failure> {
         let _decoding = self.stages.time(Stage::Decode);
         let clocks = Clocks {
             unix_nano: self.clock.now_unix_nanos(),
             agreed_unix_nano: self.ingest.agreed_unix_nano(),
         };
         let (export, body) = (export.clone(), body.clone());
-        let (times, repeats) = (self.times.clone(), self.repeats.clone());
+        let (times, repeats) = (self.times.clone(), self.retry_detector.clone());
         let is_long = export.encoding != Encoding::Identity || body.len() > INLINE_BYTES_MAX;
         let prepare = move || export.prepare(&body, ticket, times.as_ref(), clocks, &repeats, turn);
         if is_long { self.tasks.blocking(prepare).await } else { prepare() }
     }
 
     /// Writes the request, and reports rows older than the retention period as rejected in `ingested`.
-    async fn write(&self, request: WriteRequest, ingested: &mut Ingested) -> Result<Written, Failure> {
+    async fn write(
+        &self,
+        request: WriteRequest,
+        ingested: &mut IngestOutcome,
+    ) -> Result<WriteOutcome, Failure> {
         if request.rows.is_empty() {
-            return Ok(Written::default());
+            return Ok(WriteOutcome::default());
         }
         let floor = self.ingest.floor(&request.tenant, request.rows.signal());
         match expired(&request.rows, floor) {
@@ -173,22 +189,22 @@ struct Export {
     tenant: Tenant,
     idempotency_key: Option<String>,
     /// The client connection that the request arrived on, if known.
-    client: Option<OnConnection>,
+    client: Option<ConnectionRequest>,
 }
 
 /// A request that is ready to be written.
-struct Prepared {
+struct PreparedWrite {
     request: WriteRequest,
     /// Length of the uncompressed body.
     bytes: usize,
-    ingested: Ingested,
+    ingested: IngestOutcome,
     /// Memory reservation for the body and its rows, held until the write is acknowledged.
     ticket: Ticket,
     /// Retry detection state, for log requests only. Points and spans have unique keys and are deduplicated
     /// by them.
-    turn: Option<Turn>,
+    attempt: Option<AttemptGuard>,
     /// Whether any log record had no timestamp and was assigned the arrival time.
-    is_dated: bool,
+    uses_arrival_time: bool,
 }
 
 impl Export {
@@ -197,7 +213,7 @@ impl Export {
             .tenant()
             .map_err(|error| Failure::invalid(error.to_string()))?;
         let idempotency_key = idempotency_key(&head.headers)?;
-        let client = head.extensions.get::<OnConnection>().cloned();
+        let client = head.extensions.get::<ConnectionRequest>().cloned();
         Ok(Export { signal, protocol, encoding, tenant, idempotency_key, client })
     }
 
@@ -207,9 +223,9 @@ impl Export {
         mut ticket: Ticket,
         times: Option<&EventTimes>,
         clocks: Clocks,
-        repeats: &Repeats,
-        turn: Option<Turn>,
-    ) -> Result<Prepared, Failure> {
+        repeats: &RetryDetector,
+        turn: Option<AttemptGuard>,
+    ) -> Result<PreparedWrite, Failure> {
         let (signal, tenant) = (self.signal, &self.tenant);
         let message = body::decompress(self.encoding, body, &mut ticket)?;
         let digest = xxh3_64(&message);
@@ -228,7 +244,7 @@ impl Export {
             (signal == Signal::Logs).then(begin)
         });
         let of_all = Occurrence { id, arrived_unix_nano: clocks.unix_nano };
-        let Occurrence { id, arrived_unix_nano } = turn.as_ref().map_or(of_all, Turn::occurrence);
+        let Occurrence { id, arrived_unix_nano } = turn.as_ref().map_or(of_all, AttemptGuard::occurrence);
         let occurrence = Occurrence { id: records(id), arrived_unix_nano };
         let mut decoded = match self.protocol {
             Protocol::Grpc | Protocol::HttpProtobuf => {
@@ -238,8 +254,8 @@ impl Export {
             Protocol::RemoteWrite => decode::decode_remote_write(tenant, occurrence, &message, &mut ticket)?,
         };
         let accepted = decoded.rows.len() as u64;
-        let mut ingested = Ingested { accepted, rejection: decoded.rejection };
-        let id = match times::judge(&mut decoded.rows, times, clocks)? {
+        let mut ingested = IngestOutcome { accepted, rejection: decoded.rejection };
+        let id = match times::validate(&mut decoded.rows, times, clocks)? {
             None => id,
             Some(strange) => {
                 let id = strange.id_of_rest(id);
@@ -247,10 +263,10 @@ impl Export {
                 id
             }
         };
-        let (bytes, is_dated) = (message.len(), decoded.is_dated);
+        let (bytes, is_dated) = (message.len(), decoded.uses_arrival_time);
         let (tenant, age) = (tenant.clone(), ticket.age());
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };
-        Ok(Prepared { request, bytes, ingested, ticket, turn, is_dated })
+        Ok(PreparedWrite { request, bytes, ingested, ticket, attempt: turn, uses_arrival_time: is_dated })
     }
 }
 

@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::http::{PROTOBUF, export, refuse, retry_after, unsupported};
 use super::metrics::Protocol;
 use crate::tenancy::with_context;
-use crate::write::request::Ingested;
+use crate::write::request::IngestOutcome;
 
 /// Serves remote write at Prometheus's standard path, and also under the `/prometheus` prefix.
 pub fn remote_write_router(state: ReceiveState) -> Router {
@@ -57,7 +57,7 @@ fn status_of(failure: &Failure) -> StatusCode {
 
 /// Builds the response to an acknowledged write. Like Prometheus, returns 400 if some samples were rejected:
 /// clients log that and do not retry.
-fn success(ingested: &Ingested) -> Response {
+fn success(ingested: &IngestOutcome) -> Response {
     match &ingested.rejection {
         Some(rejection) if rejection.rejected > 0 => {
             (StatusCode::BAD_REQUEST, rejection.message.clone()).into_response()

@@ -47,14 +47,14 @@ impl Clocks {
 
 /// Summary of the items removed from a request because their timestamps are too far from the current time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Strange {
+pub(super) struct OutOfRangeItems {
     pub(super) items: u64,
     /// Hash of the removed items' indexes in the request.
     digest: u64,
     pub(super) message: String,
 }
 
-impl Strange {
+impl OutOfRangeItems {
     /// Derives the request id of the remaining items, so that attempts that accept different items get
     /// different ids. The low 64 bits select the shard of log records; they are preserved so that duplicates
     /// reach the same shard.
@@ -64,13 +64,13 @@ impl Strange {
 }
 
 /// Removes items with timestamps outside the range in `times`. Fails if the rest touch too many windows.
-pub(super) fn judge(
+pub(super) fn validate(
     rows: &mut Rows,
     times: Option<&EventTimes>,
     clocks: Clocks,
-) -> Result<Option<Strange>, Failure> {
+) -> Result<Option<OutOfRangeItems>, Failure> {
     let strange = match times {
-        Some(times) => take_out(rows, times, clocks)?,
+        Some(times) => remove_out_of_range(rows, times, clocks)?,
         None => None,
     };
     let mut windows = BTreeSet::new();
@@ -86,7 +86,11 @@ pub(super) fn judge(
     Ok(strange)
 }
 
-fn take_out(rows: &mut Rows, times: &EventTimes, clocks: Clocks) -> Result<Option<Strange>, Failure> {
+fn remove_out_of_range(
+    rows: &mut Rows,
+    times: &EventTimes,
+    clocks: Clocks,
+) -> Result<Option<OutOfRangeItems>, Failure> {
     let now = clocks.unix_nano;
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     let accepted = now.saturating_sub(nanos(times.past_max))..=now.saturating_add(nanos(times.future_max));
@@ -120,7 +124,7 @@ fn take_out(rows: &mut Rows, times: &EventTimes, clocks: Clocks) -> Result<Optio
     );
     let places: Vec<u8> = strange.iter().flat_map(|index| (*index as u64).to_le_bytes()).collect();
     remove(rows, &strange);
-    Ok(Some(Strange { items: strange.len() as u64, digest: xxh3_64(&places), message }))
+    Ok(Some(OutOfRangeItems { items: strange.len() as u64, digest: xxh3_64(&places), message }))
 }
 
 /// Removes the rows at the given indexes, which must be sorted.
@@ -168,7 +172,7 @@ mod tests {
         let clocks = Clocks { unix_nano: now, agreed_unix_nano: now - day / 12 };
         let judge = |all: &[u64]| {
             let mut rows = logs(all.iter().copied());
-            let strange = super::judge(&mut rows, Some(&times), clocks).map_err(|failure| failure.message);
+            let strange = super::validate(&mut rows, Some(&times), clocks).map_err(|failure| failure.message);
             let left = (0..rows.len()).map(|index| rows.event_time_unix_nano(index)).collect::<Vec<_>>();
             (left, strange.unwrap())
         };
@@ -182,7 +186,7 @@ mod tests {
             (now / 1000, "ingest.age_max", Some("(it looks like microseconds)")),
         ] {
             let (left, strange) = judge(&[now, wrong, now - day, wrong]);
-            let Strange { items, message, .. } = strange.unwrap();
+            let OutOfRangeItems { items, message, .. } = strange.unwrap();
             assert_eq!((left, items), (vec![now, now - day], 2));
             assert!(message.starts_with("2 rejected: item 2 of 4 ") && message.contains(key), "{message}");
             assert_eq!(message.contains("looks like"), hint.is_some());
@@ -197,7 +201,7 @@ mod tests {
         let digest = |now: u64| {
             let mut rows = logs([100 * day, 101 * day + 1, 102 * day]);
             let clocks = Clocks { unix_nano: now, agreed_unix_nano: 0 };
-            judge(&mut rows, Some(&times), clocks).unwrap().map(|strange| strange.digest)
+            validate(&mut rows, Some(&times), clocks).unwrap().map(|strange| strange.digest)
         };
         assert_eq!(digest(100 * day), digest(100 * day), "the same is left");
         assert_ne!(digest(100 * day), digest(100 * day + 2), "the second is no longer too far ahead");
@@ -210,7 +214,7 @@ mod tests {
         let (now, day) = (times.clock.now_unix_nanos(), DAY.as_nanos() as u64);
         let rejected = |unix_nano, agreed_unix_nano, event_time| {
             let clocks = Clocks { unix_nano, agreed_unix_nano };
-            let strange = judge(&mut logs([event_time]), Some(&times), clocks);
+            let strange = validate(&mut logs([event_time]), Some(&times), clocks);
             strange.map(|strange| strange.is_some()).map_err(|failure| failure.http.as_u16())
         };
         assert_eq!(rejected(now - 2 * day, now, now), Err(503), "it is two days behind");
@@ -223,7 +227,7 @@ mod tests {
     fn the_window_limit_applies_regardless_of_the_clock() {
         let judge = |count: u64| {
             let clocks = Clocks { unix_nano: 0, agreed_unix_nano: 0 };
-            judge(&mut logs((1000..1000 + count).map(|window| window * Window::NANOS)), None, clocks)
+            validate(&mut logs((1000..1000 + count).map(|window| window * Window::NANOS)), None, clocks)
         };
         assert_eq!(judge(REQUEST_WINDOWS_MAX as u64), Ok(None));
         assert!(judge(REQUEST_WINDOWS_MAX as u64 + 1).is_err());

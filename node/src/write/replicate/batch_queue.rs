@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::write::replicate::quorum_write::{Problem, QuorumWrite};
+use crate::write::replicate::quorum_write::{QuorumFailure, QuorumWrite};
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
-use crate::write::request::{WriteError, Written};
+use crate::write::request::{WriteError, WriteOutcome};
 
 /// Maximum batches in flight per queue. Low enough that small requests are coalesced, high enough that large
 /// ones do not queue: queued rows leave the CPU cache before they are encoded, which cost 25% more CPU for
 /// metrics.
-const UNDER_WAY_MAX: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 
 /// Maximum rows and request bytes per batch. A single request may exceed these limits.
 const BATCH_ROWS_MAX: usize = 4 << 10;
@@ -41,20 +41,20 @@ type QueueKey = (Signal, Vec<Member>);
 
 #[derive(Default)]
 struct BatchQueue {
-    waiting: VecDeque<Waiting>,
-    under_way: usize,
+    waiting: VecDeque<QueuedWrite>,
+    in_flight: usize,
     /// Why the latest write round failed to reach a quorum. Reported to requests that time out.
-    problem: Option<Problem>,
+    problem: Option<QuorumFailure>,
 }
 
 /// A queued write to one replica set, with the channel for its result.
-pub(super) struct Waiting {
+pub(super) struct QueuedWrite {
     pub(super) set_write: ReplicaSetWrite,
-    pub(super) done: oneshot::Sender<Result<Written, WriteError>>,
+    pub(super) done: oneshot::Sender<Result<WriteOutcome, WriteError>>,
     pub(super) deadline: Instant,
 }
 
-impl Waiting {
+impl QueuedWrite {
     fn rows(&self) -> usize {
         self.set_write.parts.iter().map(|part| part.rows.len()).sum()
     }
@@ -72,11 +72,11 @@ impl BatchQueues {
         set: Vec<Member>,
         set_write: ReplicaSetWrite,
         deadline: Instant,
-    ) -> Result<Written, WriteError> {
+    ) -> Result<WriteOutcome, WriteError> {
         let shards = set_write.parts.len();
         let key = (signal, set);
         let (done, outcome) = oneshot::channel();
-        self.join(&key, Waiting { set_write, done, deadline });
+        self.enqueue(&key, QueuedWrite { set_write, done, deadline });
         match timeout_at(deadline, outcome).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(WriteError::Unavailable {
@@ -89,7 +89,7 @@ impl BatchQueues {
         }
     }
 
-    fn join(&self, key: &QueueKey, waiting: Waiting) {
+    fn enqueue(&self, key: &QueueKey, waiting: QueuedWrite) {
         let mut queues = self.0.queues.lock();
         let queue = queues.entry(key.clone()).or_default();
         queue.waiting.push_back(waiting);
@@ -97,8 +97,8 @@ impl BatchQueues {
         if queue.waiting.len().is_multiple_of(ABANDONED_EVERY) {
             queue.waiting.retain(|waiting| !waiting.done.is_closed());
         }
-        if queue.under_way < UNDER_WAY_MAX {
-            queue.under_way += 1;
+        if queue.in_flight < IN_FLIGHT_MAX {
+            queue.in_flight += 1;
             self.0.env.tasks.spawn(self.clone().run(key.clone()));
         }
     }
@@ -116,10 +116,10 @@ impl BatchQueues {
 
     /// Dequeues the requests for the next batch. If there are none, releases the caller's slot and returns
     /// `None`.
-    fn next(&self, key: &QueueKey) -> Option<Vec<Waiting>> {
+    fn next(&self, key: &QueueKey) -> Option<Vec<QueuedWrite>> {
         let mut queues = self.0.queues.lock();
         let queue = queues.get_mut(key)?;
-        let mut taken: Vec<Waiting> = Vec::new();
+        let mut taken: Vec<QueuedWrite> = Vec::new();
         let (mut rows, mut bytes) = (0, 0);
         while let Some(first) = queue.waiting.front() {
             rows += first.rows();
@@ -131,13 +131,13 @@ impl BatchQueues {
             taken.extend(queue.waiting.pop_front().filter(|waiting| !waiting.done.is_closed()));
         }
         if taken.is_empty() {
-            leave(&mut queues, key);
+            release_slot(&mut queues, key);
             return None;
         }
         Some(taken)
     }
 
-    fn report(&self, key: &QueueKey, problem: Option<Problem>) {
+    fn report(&self, key: &QueueKey, problem: Option<QuorumFailure>) {
         if let Some(queue) = self.0.queues.lock().get_mut(key) {
             queue.problem = problem;
         }
@@ -145,10 +145,10 @@ impl BatchQueues {
 }
 
 /// Releases one in-flight slot, and removes the queue if it is idle and empty.
-fn leave(queues: &mut BTreeMap<QueueKey, BatchQueue>, key: &QueueKey) {
+fn release_slot(queues: &mut BTreeMap<QueueKey, BatchQueue>, key: &QueueKey) {
     if let Some(queue) = queues.get_mut(key) {
-        queue.under_way -= 1;
-        if queue.under_way == 0 && queue.waiting.is_empty() {
+        queue.in_flight -= 1;
+        if queue.in_flight == 0 && queue.waiting.is_empty() {
             queues.remove(key);
         }
     }
@@ -162,6 +162,6 @@ struct InFlightSlot<'a> {
 
 impl Drop for InFlightSlot<'_> {
     fn drop(&mut self) {
-        leave(&mut self.queues.0.queues.lock(), self.key);
+        release_slot(&mut self.queues.0.queues.lock(), self.key);
     }
 }

@@ -21,7 +21,7 @@ use oteld_store::model::{Signal, Tenant};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::request::{Ingest, WriteError, WriteRequest, Written};
+use super::request::{Ingest, WriteError, WriteOutcome, WriteRequest};
 use super::route::route;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
@@ -48,8 +48,8 @@ struct ReplicaSetWrite {
 
 #[async_trait]
 impl Ingest for Replicator {
-    async fn write(&self, request: WriteRequest) -> Result<Written, WriteError> {
-        let mut written = Written::default();
+    async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError> {
+        let mut written = WriteOutcome::default();
         if request.rows.is_empty() {
             return Ok(written);
         }
@@ -66,7 +66,7 @@ impl Ingest for Replicator {
             .map(|(set, set_write)| self.queues.write(signal, set, set_write, deadline));
         let mut writes: FuturesUnordered<_> = writes.collect();
         while let Some(outcome) = writes.next().await {
-            written.was_there |= outcome?.was_there;
+            written.was_duplicate |= outcome?.was_duplicate;
         }
         Ok(written)
     }
@@ -127,7 +127,7 @@ impl Replicator {
                 let reason = "the shard count is changing and the new shards are not writable yet".to_owned();
                 return Err(WriteError::Unavailable { reason });
             }
-            let entry = self.view.entry(shard).ok_or_else(unplaced)?;
+            let entry = self.view.shard_config(shard).ok_or_else(unplaced)?;
             let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes };
             let set_write = sets.entry(entry.members()).or_insert_with(empty);
             let (tenant, epoch) = (tenant.clone(), entry.epoch.0);

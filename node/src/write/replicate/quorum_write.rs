@@ -15,17 +15,17 @@ use oteld_store::model::{Shard, Signal};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::peers::envelope::{carry, envelope};
-use crate::write::replicate::batch_queue::Waiting;
+use crate::peers::envelope::{envelope, epoch_with_config};
+use crate::write::replicate::batch_queue::QueuedWrite;
 use crate::write::replicate::replica_client::ReplicaError;
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
-use crate::write::request::{WriteError, Written};
+use crate::write::request::{WriteError, WriteOutcome};
 
 /// Backoff before retrying replicas that did not acknowledge.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Timeout for one round of appends, after which unresponsive replicas are retried.
-const ROUND_MAX: Duration = Duration::from_secs(3);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a batch is retried while a majority of replicas is unreachable; long enough for a restart. The
 /// client then gets a retryable error, which is more informative than a timeout.
@@ -51,19 +51,19 @@ struct OpenPart {
 struct OpenRequest {
     /// Number of the request's parts that have not reached a quorum yet.
     open: usize,
-    written: Written,
+    written: WriteOutcome,
     /// Channel for the request's result; `None` once the result was sent.
-    done: Option<oneshot::Sender<Result<Written, WriteError>>>,
+    done: Option<oneshot::Sender<Result<WriteOutcome, WriteError>>>,
 }
 
 /// The reason why a batch is not acknowledged yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Problem {
+pub(super) struct QuorumFailure {
     /// One error message per failed replica.
     failures: Vec<String>,
 }
 
-impl Problem {
+impl QuorumFailure {
     pub(super) fn into_error(self, shards: usize) -> WriteError {
         let failures = match self.failures.is_empty() {
             true => "no response from the replicas yet".to_owned(),
@@ -85,13 +85,13 @@ struct Round {
     /// Replicas that could not be connected to.
     unreachable: BTreeSet<ReplicaId>,
     /// Whether the round timed out before all replicas responded.
-    silent: bool,
+    timed_out: bool,
     /// Whether a replica lacks shard configurations, which the next round must then include.
     need_entries: bool,
 }
 
 impl<'a> QuorumWrite<'a> {
-    pub(super) fn new(replicas: &'a ReplicaClients, signal: Signal, waiting: Vec<Waiting>) -> Self {
+    pub(super) fn new(replicas: &'a ReplicaClients, signal: Signal, waiting: Vec<QueuedWrite>) -> Self {
         let begun = Instant::now();
         let deadline = waiting.iter().map(|waiting| waiting.deadline).max().unwrap_or(begun);
         let mut parts: Vec<(PartRows, ShardConfig, usize)> = Vec::new();
@@ -100,7 +100,7 @@ impl<'a> QuorumWrite<'a> {
             let ReplicaSetWrite { parts: set_write, entries, .. } = waiting.set_write;
             requests.push(OpenRequest {
                 open: set_write.len(),
-                written: Written::default(),
+                written: WriteOutcome::default(),
                 done: Some(waiting.done),
             });
             parts.extend(set_write.into_iter().zip(entries).map(|(part, entry)| (part, entry, request)));
@@ -120,7 +120,7 @@ impl<'a> QuorumWrite<'a> {
 
     /// Sends the batch, with retries, until every request has a result. Calls `report` with the failure of
     /// each round, and with `None` on completion.
-    pub(super) async fn run(&mut self, report: &(dyn Fn(Option<Problem>) + Sync)) {
+    pub(super) async fn run(&mut self, report: &(dyn Fn(Option<QuorumFailure>) + Sync)) {
         let bytes = self.batch.bytes().len();
         if bytes > self.replicas.batch_bytes_max {
             // Only small requests share a batch, so an oversized batch holds a single request.
@@ -130,7 +130,7 @@ impl<'a> QuorumWrite<'a> {
         let mut with_entries = false;
         loop {
             let round = self.round(with_entries).await;
-            self.drop_answered();
+            self.drop_completed();
             if self.parts.is_empty() {
                 return report(None);
             }
@@ -155,7 +155,7 @@ impl<'a> QuorumWrite<'a> {
             self.replicas.batch_bytes_max
         );
         for request in 0..self.requests.len() {
-            self.answer(request, Err(WriteError::TooLarge { reason: reason.clone() }));
+            self.respond(request, Err(WriteError::TooLarge { reason: reason.clone() }));
         }
     }
 
@@ -177,7 +177,7 @@ impl<'a> QuorumWrite<'a> {
                 }
             })
             .collect();
-        let round_end = self.deadline.min(Instant::now() + ROUND_MAX);
+        let round_end = self.deadline.min(Instant::now() + ROUND_TIMEOUT);
         let mut round = Round::default();
         while self.requests.iter().any(|request| request.done.is_some()) {
             match timeout_at(round_end, sends.next()).await {
@@ -190,7 +190,7 @@ impl<'a> QuorumWrite<'a> {
                 }
                 Ok(None) => break,
                 Err(_) => {
-                    round.silent = true;
+                    round.timed_out = true;
                     break;
                 }
             }
@@ -209,7 +209,7 @@ impl<'a> QuorumWrite<'a> {
             let parts = self.batch.parts().iter().zip(&self.parts);
             let entries: BTreeMap<Shard, &ShardConfig> =
                 parts.map(|(header, part)| (header.shard, part.tally.entry())).collect();
-            entries.into_iter().map(|(shard, entry)| carry(shard, entry)).collect()
+            entries.into_iter().map(|(shard, entry)| epoch_with_config(shard, entry)).collect()
         } else {
             Vec::new()
         };
@@ -229,7 +229,7 @@ impl<'a> QuorumWrite<'a> {
                 Outcome::Conflict => {
                     let reason =
                         "the idempotency key was already used for a request with a different body".into();
-                    self.answer(self.parts[index].request, Err(WriteError::Conflict { reason }));
+                    self.respond(self.parts[index].request, Err(WriteError::Conflict { reason }));
                 }
                 Outcome::Stale => {
                     problem = Some("the replica has a newer shard map");
@@ -258,17 +258,17 @@ impl<'a> QuorumWrite<'a> {
         }
         tally.acknowledge(Epoch(reply.epoch), replica);
         let (index, request) = (*index, &mut self.requests[*index]);
-        request.written.was_there |= reply.was_there;
+        request.written.was_duplicate |= reply.was_there;
         if tally.is_complete() {
             request.open -= 1;
             if request.open == 0 {
                 let written = request.written;
-                self.answer(index, Ok(written));
+                self.respond(index, Ok(written));
             }
         }
     }
 
-    fn answer(&mut self, request: usize, outcome: Result<Written, WriteError>) {
+    fn respond(&mut self, request: usize, outcome: Result<WriteOutcome, WriteError>) {
         if let Some(done) = self.requests[request].done.take() {
             // The caller may have stopped waiting.
             let _ = done.send(outcome);
@@ -276,7 +276,7 @@ impl<'a> QuorumWrite<'a> {
     }
 
     /// Removes the parts that reached a quorum, or whose request has completed or was cancelled.
-    fn drop_answered(&mut self) {
+    fn drop_completed(&mut self) {
         for request in &mut self.requests {
             request.done.take_if(|done| done.is_closed());
         }
@@ -301,7 +301,7 @@ impl<'a> QuorumWrite<'a> {
     fn adopt_newer(&mut self) -> bool {
         let mut newer = false;
         for (header, part) in self.batch.parts().iter().zip(&mut self.parts) {
-            if let Some(entry) = self.replicas.view.entry(header.shard) {
+            if let Some(entry) = self.replicas.view.shard_config(header.shard) {
                 newer |= part.tally.adopt(&entry);
             }
         }
@@ -320,17 +320,17 @@ impl<'a> QuorumWrite<'a> {
         !self.parts.iter().all(possible)
     }
 
-    fn problem(&self, round: &Round) -> Problem {
+    fn problem(&self, round: &Round) -> QuorumFailure {
         let name = |replica: &ReplicaId| self.replicas.view.name_of(*replica);
         let failures = round.failures.iter().map(|(replica, why)| format!("{}: {why}", name(replica)));
-        let silent = round.silent.then(|| "some replicas did not respond in time".to_owned());
-        Problem { failures: failures.chain(silent).collect() }
+        let silent = round.timed_out.then(|| "some replicas did not respond in time".to_owned());
+        QuorumFailure { failures: failures.chain(silent).collect() }
     }
 
-    fn give_up(&mut self, problem: &Problem) {
+    fn give_up(&mut self, problem: &QuorumFailure) {
         for request in 0..self.requests.len() {
             let open = self.requests[request].open;
-            self.answer(request, Err(problem.clone().into_error(open)));
+            self.respond(request, Err(problem.clone().into_error(open)));
         }
     }
 }

@@ -26,17 +26,17 @@ const QUEUE_LENGTH_MAX: usize = 256;
 const CREDIT_BYTES: usize = 64 << 20;
 
 /// Backoff before reconnecting after a connection failure.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Maximum number of definitions (series, resources, scopes) remembered as already sent to a storage node.
-const KNOWN_MAX: usize = 256 << 10;
+const KNOWN_DEFINITIONS_MAX: usize = 256 << 10;
 
 /// Sends appends to one storage node.
 #[derive(Clone)]
 pub(super) struct ReplicaClient {
     transport: Transport,
     credits: Arc<Semaphore>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<KnownDefinitions>>,
 }
 
 /// Transport errors of an append. Unless the replica was unreachable, the append may have been applied.
@@ -51,37 +51,37 @@ pub(super) enum ReplicaError {
 /// Hashes of the definitions (series, resources, scopes) that a node has acknowledged, which later batches
 /// omit. If the node has evicted one, it rejects the batch, which is then resent in full.
 #[derive(Default)]
-struct Known {
+struct KnownDefinitions {
     recent: HashSet<u128>,
     older: HashSet<u128>,
 }
 
-impl Known {
+impl KnownDefinitions {
     fn contains(&self, hash: u128) -> bool {
         self.recent.contains(&hash) || self.older.contains(&hash)
     }
 
     fn learn(&mut self, batch: &Batch) {
         for hash in batch.definition_hashes() {
-            if self.recent.insert(hash) && self.recent.len() > KNOWN_MAX / 2 {
+            if self.recent.insert(hash) && self.recent.len() > KNOWN_DEFINITIONS_MAX / 2 {
                 self.older = std::mem::take(&mut self.recent);
             }
         }
     }
 
-    fn forget(&mut self) {
-        *self = Known::default();
+    fn clear(&mut self) {
+        *self = KnownDefinitions::default();
     }
 }
 
 #[derive(Clone)]
 enum Transport {
     Local(Env, Appender),
-    Remote(mpsc::Sender<Outgoing>),
+    Remote(mpsc::Sender<QueuedAppend>),
 }
 
 /// An append waiting to be sent, with the channel for its reply.
-struct Outgoing {
+struct QueuedAppend {
     envelope: Envelope,
     batch: Batch,
     credit: OwnedSemaphorePermit,
@@ -113,7 +113,7 @@ impl ReplicaClient {
         let reply = self.send(envelope.clone(), batch.clone()).await?;
         let refusal = reply.refusal.as_ref().map(|refusal| refusal.reason());
         if refusal == Some(Reason::MissingDefinitions) {
-            self.known.lock().forget();
+            self.known.lock().clear();
             return self.send(envelope, batch).await;
         }
         Ok(reply)
@@ -140,28 +140,38 @@ impl ReplicaClient {
             }
             Transport::Remote(queue) => {
                 let (reply, answer) = oneshot::channel();
-                queue.send(Outgoing { envelope, batch, credit, reply }).await.map_err(|_| gone())?;
+                queue.send(QueuedAppend { envelope, batch, credit, reply }).await.map_err(|_| gone())?;
                 answer.await.map_err(|_| gone())?
             }
         }
     }
 }
 
-fn request(sequence: u64, envelope: Envelope, batch: &Batch, known: &Mutex<Known>) -> AppendRequest {
+fn request(
+    sequence: u64,
+    envelope: Envelope,
+    batch: &Batch,
+    known: &Mutex<KnownDefinitions>,
+) -> AppendRequest {
     let known = known.lock();
     let batch = batch.bytes_for(&|hash| known.contains(hash));
     AppendRequest { sequence, envelope: Some(envelope), batch }
 }
 
 /// Records the definitions of an accepted batch as known to the node, even if the caller has stopped waiting.
-fn learn(known: &Mutex<Known>, batch: &Batch, reply: &AppendReply) {
+fn learn(known: &Mutex<KnownDefinitions>, batch: &Batch, reply: &AppendReply) {
     if reply.refusal.is_none() {
         known.lock().learn(batch);
     }
 }
 
 /// Runs the append stream, reconnecting after failures, until `queue` is closed.
-async fn run(peers: Peers, address: String, known: Arc<Mutex<Known>>, mut queue: mpsc::Receiver<Outgoing>) {
+async fn run(
+    peers: Peers,
+    address: String,
+    known: Arc<Mutex<KnownDefinitions>>,
+    mut queue: mpsc::Receiver<QueuedAppend>,
+) {
     while let Some(first) = queue.recv().await {
         let mut waiting = BTreeMap::new();
         let error = match run_stream(&peers, &address, &known, first, &mut queue, &mut waiting).await {
@@ -169,7 +179,7 @@ async fn run(peers: Peers, address: String, known: Arc<Mutex<Known>>, mut queue:
             Err(error) => error,
         };
         debug!(%address, %error, "the append stream broke");
-        for Sent { reply, .. } in waiting.into_values() {
+        for InFlightAppend { reply, .. } in waiting.into_values() {
             let _ = reply.send(Err(error.clone()));
         }
         // Queued appends would fail the same way. Fail them now, so that their quorum writes stop waiting for
@@ -177,12 +187,12 @@ async fn run(peers: Peers, address: String, known: Arc<Mutex<Known>>, mut queue:
         while let Ok(outgoing) = queue.try_recv() {
             let _ = outgoing.reply.send(Err(error.clone()));
         }
-        tokio::time::sleep(RECONNECT_PAUSE).await;
+        tokio::time::sleep(RECONNECT_BACKOFF).await;
     }
 }
 
 /// An append awaiting its reply. Holds its flow control credit until then.
-struct Sent {
+struct InFlightAppend {
     batch: Batch,
     #[expect(dead_code, reason = "held, not used")]
     credit: OwnedSemaphorePermit,
@@ -194,10 +204,10 @@ struct Sent {
 async fn run_stream(
     peers: &Peers,
     address: &str,
-    known: &Mutex<Known>,
-    first: Outgoing,
-    queue: &mut mpsc::Receiver<Outgoing>,
-    waiting: &mut BTreeMap<u64, Sent>,
+    known: &Mutex<KnownDefinitions>,
+    first: QueuedAppend,
+    queue: &mut mpsc::Receiver<QueuedAppend>,
+    waiting: &mut BTreeMap<u64, InFlightAppend>,
 ) -> Result<(), ReplicaError> {
     let (requests, outbound) = mpsc::channel(QUEUE_LENGTH_MAX);
     let mut client = peers.append_client(address);
@@ -205,8 +215,8 @@ async fn run_stream(
     let mut replies: Streaming<AppendReply> = match opening.await {
         Ok(response) => response.into_inner(),
         Err(status) => {
-            let Outgoing { batch, credit, reply, .. } = first;
-            waiting.insert(0, Sent { batch, credit, reply });
+            let QueuedAppend { batch, credit, reply, .. } = first;
+            waiting.insert(0, InFlightAppend { batch, credit, reply });
             return Err(ReplicaError::Unreachable(describe(address, &status)));
         }
     };
@@ -225,11 +235,11 @@ async fn run_stream(
                 }
             },
             place = requests.reserve(), if next.is_some() => {
-                let Outgoing { envelope, batch, credit, reply } =
+                let QueuedAppend { envelope, batch, credit, reply } =
                     next.take().expect("checked by the branch's condition");
                 sequence += 1;
                 let request = request(sequence, envelope, &batch, known);
-                waiting.insert(sequence, Sent { batch, credit, reply });
+                waiting.insert(sequence, InFlightAppend { batch, credit, reply });
                 place.map_err(|_| closed())?.send(request);
             }
             outgoing = queue.recv(), if next.is_none() => match outgoing {

@@ -11,7 +11,7 @@ use super::Values;
 use crate::{Limits, QueryError};
 
 /// The aggregate of one series in one range window, merged across all leaves.
-struct Merged {
+struct MergedWindow {
     rows: u64,
     sum: f64,
     /// Partial sums from all leaves but the first. They are sorted before being added, so floating-point
@@ -22,10 +22,10 @@ struct Merged {
     values: Vec<(u64, f64)>,
 }
 
-impl Merged {
+impl MergedWindow {
     fn new(partial: Partial) -> Self {
         let Partial { rows, sum, min, max, values } = partial;
-        Merged { rows, sum, more: Vec::new(), min, max, values }
+        MergedWindow { rows, sum, more: Vec::new(), min, max, values }
     }
 
     fn add(&mut self, partial: Partial) {
@@ -82,7 +82,7 @@ pub(super) fn merge(
     replies: Vec<Vec<SeriesPartials>>,
     limits: &Limits,
 ) -> Result<BTreeMap<Labels, Values>, QueryError> {
-    let mut series: BTreeMap<Labels, BTreeMap<u32, Merged>> = BTreeMap::new();
+    let mut series: BTreeMap<Labels, BTreeMap<u32, MergedWindow>> = BTreeMap::new();
     let mut samples = 0_usize;
     for SeriesPartials { labels, steps } in replies.into_iter().flatten() {
         let merged = series.entry(labels).or_default();
@@ -91,7 +91,7 @@ pub(super) fn merge(
             match merged.entry(step) {
                 Entry::Occupied(mut merged) => merged.get_mut().add(partial),
                 Entry::Vacant(place) => {
-                    place.insert(Merged::new(partial));
+                    place.insert(MergedWindow::new(partial));
                     samples += 1;
                 }
             }
@@ -103,8 +103,8 @@ pub(super) fn merge(
             return Err(leaf::too_many_series(limits));
         }
     }
-    let values = |steps: BTreeMap<u32, Merged>| {
-        let value = |(step, merged): (u32, Merged)| {
+    let values = |steps: BTreeMap<u32, MergedWindow>| {
+        let value = |(step, merged): (u32, MergedWindow)| {
             Some((step, merged.value(range, request_steps.time_unix_nano(step))?))
         };
         steps.into_iter().filter_map(value).collect::<Values>()

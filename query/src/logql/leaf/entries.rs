@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use oteld_store::model::RequestId;
-use oteld_store::scan::{LogChoice, Order};
+use oteld_store::scan::{LogFilter, Order};
 use serde::{Deserialize, Serialize};
 
 use super::super::matcher::CompiledSelector;
@@ -62,18 +62,18 @@ pub(super) fn entries(
     let mut places: BTreeMap<Arc<Labels>, u32> = BTreeMap::new();
     let mut views = Views::default();
     let mut bytes = 0;
-    let takes_line = |line: &str| pipeline.takes_line(line);
-    let condition = pipeline.condition();
+    let takes_line = |line: &str| pipeline.matches_line(line);
+    let condition = pipeline.predicate();
     context.scan.logs(
         &scope(context, request.time_unix_nano.clone()),
         context.budget,
         order,
-        &mut LogChoice {
+        &mut LogFilter {
             line: pipeline.lines(&takes_line),
-            condition: &condition,
+            predicate: &condition,
             // The limit can be pushed down only if no stage can drop records.
             first: request.query.stages.is_empty().then_some(limit),
-            ..LogChoice::streams(&mut |stream| selects(&selector, stream))
+            ..LogFilter::streams(&mut |stream| selects(&selector, stream))
         },
         &mut |row| {
             if reply.entries.len() >= limit {
@@ -111,6 +111,6 @@ pub(super) fn entries(
             format!("the query reached its limit of {REPLY_BYTES_MAX} bytes of lines; request fewer lines"),
         ));
     }
-    context.budget.hold(bytes)?;
+    context.budget.reserve(bytes)?;
     Ok(reply)
 }

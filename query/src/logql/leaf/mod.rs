@@ -61,14 +61,14 @@ fn scope(context: &LeafContext<'_>, time_unix_nano: Range<u64>) -> ScanScope {
 #[derive(Default)]
 struct Views {
     /// Names of the structured metadata that the query needs; `None` means all.
-    wanted: Option<BTreeSet<String>>,
+    projection: Option<BTreeSet<String>>,
     views: BTreeMap<StreamKey, Arc<StreamView>>,
     last: Option<(StreamKey, Arc<StreamView>)>,
 }
 
 impl Views {
     fn of_names(wanted: Option<BTreeSet<String>>) -> Self {
-        Views { wanted, ..Views::default() }
+        Views { projection: wanted, ..Views::default() }
     }
 
     /// Returns the view of a row's stream, with a fast path for consecutive rows of the same stream.
@@ -79,8 +79,8 @@ impl Views {
         {
             return view.clone();
         }
-        let wanted = self.wanted.as_ref();
-        let make = || Arc::new(StreamView::new(&row.stream).only(wanted));
+        let wanted = self.projection.as_ref();
+        let make = || Arc::new(StreamView::new(&row.stream).project(wanted));
         let view = self.views.entry(key).or_insert_with(make).clone();
         self.last = Some((key, view.clone()));
         view
@@ -89,7 +89,7 @@ impl Views {
 
 /// Returns whether the stream matches the selector.
 fn selects(selector: &CompiledSelector, stream: &Stream) -> bool {
-    selector.takes(&StreamView::new(stream).labels)
+    selector.matches(&StreamView::new(stream).labels)
 }
 
 pub(super) fn too_many_series(limits: &Limits) -> QueryError {

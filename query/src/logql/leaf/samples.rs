@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt};
 use oteld_store::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
-use oteld_store::scan::{LogChoice, LogRun, Order, RowParts, RunsBy};
+use oteld_store::scan::{LogFilter, LogRun, Order, Projection, RunsBy};
 use serde::{Deserialize, Serialize};
 
 use super::super::ast::{Grouping, RangeAggregation, RangeOp, Stage};
 use super::super::matcher::CompiledSelector;
 use super::super::pipeline::{
-    CompiledUnwrap, ERROR, PARSER_ERROR, Pipeline, RowLabels, add_originals, reads,
+    CompiledUnwrap, ERROR, PARSER_ERROR, Pipeline, RowLabels, add_originals, referenced_labels,
 };
 use super::super::request::Steps;
 use super::super::view::{self, Labels, StreamKey, key_of};
@@ -48,16 +48,16 @@ pub(super) fn samples(
     let pipeline = Pipeline::new(&range.query.stages)?;
     let mut collector = Collector::new(context, range, steps, &pipeline)?;
     let mut failed = None;
-    let wanted = collector.wanted.clone();
-    let takes_key = |key: &str| wanted.as_ref().is_none_or(|wanted| view::may_name(key, wanted));
-    let takes_line = |line: &str| pipeline.takes_line(line);
+    let wanted = collector.needed_labels.clone();
+    let takes_key = |key: &str| wanted.as_ref().is_none_or(|wanted| view::may_affect(key, wanted));
+    let takes_line = |line: &str| pipeline.matches_line(line);
     let mut takes_stream = |stream: &Stream| selects(&selector, stream);
-    let condition = pipeline.condition();
-    let mut choice = LogChoice {
+    let condition = pipeline.predicate();
+    let mut choice = LogFilter {
         line: pipeline.lines(&takes_line),
-        condition: &condition,
-        parts: collector.parts(&takes_key),
-        ..LogChoice::streams(&mut takes_stream)
+        predicate: &condition,
+        projection: collector.projection(&takes_key),
+        ..LogFilter::streams(&mut takes_stream)
     };
     let mut fail_with = |result: Result<(), QueryError>| match result {
         Ok(()) => ControlFlow::Continue(()),
@@ -69,21 +69,22 @@ pub(super) fn samples(
     let scope = scope(context, steps.covered(range.range_nanos, range.offset_nanos));
     if let Some(wanted) = wanted.as_ref().filter(|_| collector.counts_runs) {
         let unless_key = |key: &str| view::may_become(key, wanted);
-        let is_by_stream = view::are_of_stream(wanted);
+        let is_by_stream = view::are_stream_labels(wanted);
         let by = RunsBy {
             severity: !is_by_stream,
             unless_key: (!is_by_stream).then_some(&unless_key as &dyn Fn(&str) -> bool),
             are_alike: &|times| {
-                let around = steps.holding_around(*times.start(), range.range_nanos, range.offset_nanos).1;
+                let around =
+                    steps.containing_with_bounds(*times.start(), range.range_nanos, range.offset_nanos).1;
                 around.contains(times.end())
             },
         };
         context.scan.log_runs(&scope, context.budget, by, &mut choice, &mut |run| {
             fail_with(match run {
                 LogRun::Times { stream, severity_number, unix_nanos } => {
-                    collector.times(stream, severity_number, unix_nanos)
+                    collector.count_timestamps(stream, severity_number, unix_nanos)
                 }
-                LogRun::Alike { stream, unix_nano, rows } => collector.alike(stream, unix_nano, rows),
+                LogRun::Alike { stream, unix_nano, rows } => collector.count_run(stream, unix_nano, rows),
                 LogRun::Row(row) => collector.row(&row),
             })
         })?;
@@ -106,9 +107,9 @@ struct Collector<'a> {
     pipeline: &'a Pipeline,
     unwrap: Option<CompiledUnwrap>,
     /// The labels needed by stages or by the grouping; `None` if they cannot be determined before the scan.
-    wanted: Option<BTreeSet<String>>,
+    needed_labels: Option<BTreeSet<String>>,
     /// Which pipeline errors fail the query.
-    refused: Refused,
+    fatal_errors: FatalErrors,
     /// Whether a row's output series depends only on its stream.
     is_of_stream: bool,
     /// Whether the counting fast path applies: rows are only counted, and grouped only by stream and
@@ -125,11 +126,11 @@ struct Collector<'a> {
     windows: Vec<Windows>,
     partials: usize,
     /// Number of partial aggregates already charged to the memory budget.
-    held: usize,
+    charged: usize,
 }
 
 /// Partial aggregates are charged to the memory budget in batches of this size.
-const HELD_AT_ONCE: usize = 1024;
+const CHARGE_BATCH: usize = 1024;
 
 /// Accumulated state for the range windows of one series.
 enum Windows {
@@ -149,16 +150,18 @@ impl<'a> Collector<'a> {
     ) -> Result<Self, QueryError> {
         let unwrap = range.unwrap.as_ref().map(CompiledUnwrap::new).transpose()?;
         let wanted = match &range.grouping {
-            Some(Grouping { without: false, labels }) => reads(&range.query.stages, range.unwrap.as_ref())
-                .map(|mut wanted| {
+            Some(Grouping { without: false, labels }) => {
+                referenced_labels(&range.query.stages, range.unwrap.as_ref()).map(|mut wanted| {
                     wanted.extend(labels.iter().cloned());
                     add_originals(&mut wanted);
                     wanted
-                }),
+                })
+            }
             _ => None,
         };
-        let is_of_stream =
-            unwrap.is_none() && pipeline.has_only_lines() && wanted.as_ref().is_some_and(view::are_of_stream);
+        let is_of_stream = unwrap.is_none()
+            && pipeline.has_only_lines()
+            && wanted.as_ref().is_some_and(view::are_stream_labels);
         let counts = unwrap.is_none()
             && pipeline.has_only_lines()
             && !matches!(range.op, RangeOp::Bytes | RangeOp::BytesRate);
@@ -171,51 +174,54 @@ impl<'a> Collector<'a> {
             pipeline,
             unwrap,
             views: Views::of_names(wanted.clone()),
-            wanted,
-            refused: Refused::of(range),
+            needed_labels: wanted,
+            fatal_errors: FatalErrors::of(range),
             series: BTreeMap::new(),
             of_streams: HashMap::new(),
             of_runs: HashMap::new(),
             around: (0..0, RangeInclusive::new(1, 0)),
             windows: Vec::new(),
             partials: 0,
-            held: 0,
+            charged: 0,
         })
     }
 
     /// Returns the projection: the row fields that the scan must read.
-    fn parts<'k>(&self, takes_key: &'k dyn Fn(&str) -> bool) -> RowParts<'k> {
+    fn projection<'k>(&self, takes_key: &'k dyn Fn(&str) -> bool) -> Projection<'k> {
         let counts_bytes = matches!(self.range.op, RangeOp::Bytes | RangeOp::BytesRate);
         // `detected_level` falls back to the line if the record has no severity.
-        let reads_labels_only = self.wanted.as_ref().is_some_and(|wanted| !wanted.contains("detected_level"));
+        let reads_labels_only =
+            self.needed_labels.as_ref().is_some_and(|wanted| !wanted.contains("detected_level"));
         let needs_body = counts_bytes || !reads_labels_only || !self.pipeline.is_empty();
-        RowParts { body: needs_body, fields: !self.is_of_stream, attributes: Some(takes_key), events: true }
+        Projection { body: needs_body, fields: !self.is_of_stream, attributes: Some(takes_key), events: true }
     }
 
     fn row(&mut self, row: &LogRow) -> Result<(), QueryError> {
         let time = row.record.effective_time_unix_nano();
-        let windows = self.steps.holding(time, self.range.range_nanos, self.range.offset_nanos);
+        let windows = self.steps.containing(time, self.range.range_nanos, self.range.offset_nanos);
         if windows.is_empty() {
             return Ok(());
         }
         if let Some(place) = self.of_streams.get(&row.stream.id).copied() {
             let line = view::line(&row.record.body);
-            if self.pipeline.takes_line(&line) {
-                self.add(place, windows, time, self.whole(line.len()))?;
+            if self.pipeline.matches_line(&line) {
+                self.add(place, windows, time, self.integer_sample(line.len()))?;
             }
             return Ok(());
         }
         let view = self.views.of(row);
-        let Some(mut passed) = self.pipeline.run(row, &view, self.wanted.as_ref()) else { return Ok(()) };
+        let Some(mut passed) = self.pipeline.run(row, &view, self.needed_labels.as_ref()) else {
+            return Ok(());
+        };
         let sample = match &self.unwrap {
             Some(unwrap) => match unwrap.sample(&mut passed.labels) {
                 Some(sample) => Sample::Value(sample),
                 None => return Ok(()),
             },
-            None => self.whole(passed.line.len()),
+            None => self.integer_sample(passed.line.len()),
         };
-        self.refused.check(&passed.labels)?;
-        let place = self.place(reduced(&passed.labels, self.range.grouping.as_ref()), sample)?;
+        self.fatal_errors.check(&passed.labels)?;
+        let place = self.series_index(reduced(&passed.labels, self.range.grouping.as_ref()), sample)?;
         if self.is_of_stream {
             self.of_streams.insert(row.stream.id, place);
         }
@@ -223,7 +229,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Counts records that share a stream and severity, given their timestamps.
-    fn times(
+    fn count_timestamps(
         &mut self,
         stream: &Arc<Stream>,
         severity_number: u8,
@@ -233,53 +239,53 @@ impl<'a> Collector<'a> {
         while let Some(first) = left.first() {
             if !self.around.1.contains(first) {
                 let (range, offset) = (self.range.range_nanos, self.range.offset_nanos);
-                self.around = self.steps.holding_around(*first, range, offset);
+                self.around = self.steps.containing_with_bounds(*first, range, offset);
             }
             let (windows, times) = self.around.clone();
             let alike = left.iter().take_while(|time| times.contains(time)).count();
             left = &left[alike..];
             if !windows.is_empty() {
-                let place = self.place_of_run(stream, severity_number)?;
-                self.add_whole(place, windows, alike as i64, alike as i64)?;
+                let place = self.run_series_index(stream, severity_number)?;
+                self.add_integers(place, windows, alike as i64, alike as i64)?;
             }
         }
         Ok(())
     }
 
     /// Counts `rows` records of one stream that all fall in the same windows as `unix_nano`.
-    fn alike(&mut self, stream: &Arc<Stream>, unix_nano: u64, rows: u64) -> Result<(), QueryError> {
-        let windows = self.steps.holding(unix_nano, self.range.range_nanos, self.range.offset_nanos);
+    fn count_run(&mut self, stream: &Arc<Stream>, unix_nano: u64, rows: u64) -> Result<(), QueryError> {
+        let windows = self.steps.containing(unix_nano, self.range.range_nanos, self.range.offset_nanos);
         if windows.is_empty() {
             return Ok(());
         }
-        let place = self.place_of_run(stream, 0)?;
-        self.add_whole(place, windows, rows as i64, rows as i64)
+        let place = self.run_series_index(stream, 0)?;
+        self.add_integers(place, windows, rows as i64, rows as i64)
     }
 
     /// Returns the index in `windows` of the output series for a stream and severity.
-    fn place_of_run(&mut self, stream: &Arc<Stream>, severity_number: u8) -> Result<usize, QueryError> {
+    fn run_series_index(&mut self, stream: &Arc<Stream>, severity_number: u8) -> Result<usize, QueryError> {
         if let Some(place) = self.of_runs.get(&(key_of(stream), severity_number)) {
             return Ok(*place);
         }
         // Build a representative record with only the field that affects the labels.
         let record = LogRecord { severity_number, ..LogRecord::default() };
         let row = LogRow { stream: stream.clone(), request: RequestId(0), ordinal: 0, record };
-        let labels = Pipeline::labels(&row, &self.views.of(&row), "", self.wanted.as_ref());
-        let place = self.place(reduced(&labels, self.range.grouping.as_ref()), Sample::Whole(1))?;
+        let labels = Pipeline::labels(&row, &self.views.of(&row), "", self.needed_labels.as_ref());
+        let place = self.series_index(reduced(&labels, self.range.grouping.as_ref()), Sample::Integer(1))?;
         self.of_runs.insert((key_of(stream), severity_number), place);
         Ok(place)
     }
 
     /// Returns a row's sample when there is no `unwrap`: `bytes` for `bytes_*` operations, otherwise 1.
-    fn whole(&self, bytes: usize) -> Sample {
-        Sample::Whole(match self.range.op {
+    fn integer_sample(&self, bytes: usize) -> Sample {
+        Sample::Integer(match self.range.op {
             RangeOp::Bytes | RangeOp::BytesRate => bytes as i64,
             _ => 1,
         })
     }
 
     /// Returns a series' index in `windows`, adding the series if it is new. Fails at the series limit.
-    fn place(&mut self, labels: Labels, sample: Sample) -> Result<usize, QueryError> {
+    fn series_index(&mut self, labels: Labels, sample: Sample) -> Result<usize, QueryError> {
         if let Some(place) = self.series.get(&labels) {
             return Ok(*place);
         }
@@ -287,7 +293,7 @@ impl<'a> Collector<'a> {
             return Err(too_many_series(self.context.limits));
         }
         self.windows.push(match sample {
-            Sample::Whole(_) => Windows::Changes(BTreeMap::new()),
+            Sample::Integer(_) => Windows::Changes(BTreeMap::new()),
             Sample::Value(_) => Windows::Values(BTreeMap::new()),
         });
         self.series.insert(labels, self.windows.len() - 1);
@@ -302,7 +308,9 @@ impl<'a> Collector<'a> {
         sample: Sample,
     ) -> Result<(), QueryError> {
         match (&mut self.windows[place], sample) {
-            (Windows::Changes(_), Sample::Whole(value)) => return self.add_whole(place, windows, 1, value),
+            (Windows::Changes(_), Sample::Integer(value)) => {
+                return self.add_integers(place, windows, 1, value);
+            }
             (Windows::Values(values), Sample::Value(value)) => {
                 let before = values.len();
                 for step in windows {
@@ -321,7 +329,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds `rows` rows whose samples add up to `sum`.
-    fn add_whole(
+    fn add_integers(
         &mut self,
         place: usize,
         windows: Range<u32>,
@@ -342,9 +350,9 @@ impl<'a> Collector<'a> {
 
     fn check_partials(&mut self) -> Result<(), QueryError> {
         let samples_max = self.context.limits.samples_max;
-        if self.partials > self.held + HELD_AT_ONCE {
-            self.context.budget.hold((self.partials - self.held) * size_of::<Partial>())?;
-            self.held = self.partials;
+        if self.partials > self.charged + CHARGE_BATCH {
+            self.context.budget.reserve((self.partials - self.charged) * size_of::<Partial>())?;
+            self.charged = self.partials;
         }
         if self.partials > samples_max { Err(too_many_samples(samples_max)) } else { Ok(()) }
     }
@@ -363,7 +371,7 @@ impl<'a> Collector<'a> {
             left = left
                 .checked_sub(steps.len())
                 .ok_or_else(|| too_many_samples(self.context.limits.samples_max))?;
-            self.context.budget.hold(steps.len() * size_of::<(u32, Partial)>())?;
+            self.context.budget.reserve(steps.len() * size_of::<(u32, Partial)>())?;
             all.push(SeriesPartials { labels, steps });
         }
         Ok(all)
@@ -372,7 +380,7 @@ impl<'a> Collector<'a> {
 
 #[derive(Clone, Copy)]
 enum Sample {
-    Whole(i64),
+    Integer(i64),
     Value(f64),
 }
 
@@ -428,30 +436,32 @@ fn reduced(labels: &RowLabels, grouping: Option<&Grouping>) -> Labels {
 
 /// Which pipeline errors fail a metric query because they would make its result wrong, as in Loki.
 #[derive(Clone, Copy, PartialEq)]
-enum Refused {
+enum FatalErrors {
     /// No error is fatal: the query groups by `__error__`, so errors appear in the result.
     None,
     /// Parser errors are ignored because the query uses no parsed labels. Other errors are fatal.
-    ButOfParsers,
+    AllExceptParsers,
     All,
 }
 
-impl Refused {
+impl FatalErrors {
     fn of(range: &RangeAggregation) -> Self {
-        let Some(Grouping { without: false, labels }) = &range.grouping else { return Refused::All };
+        let Some(Grouping { without: false, labels }) = &range.grouping else { return FatalErrors::All };
         if labels.iter().any(|label| label == ERROR) {
-            return Refused::None;
+            return FatalErrors::None;
         }
         let stages = &range.query.stages;
         let parser = stages.iter().position(Stage::is_parser).unwrap_or(stages.len());
-        let is_read = reads(&stages[parser..], range.unwrap.as_ref()).is_none_or(|names| !names.is_empty());
-        if is_read || !labels.is_empty() { Refused::All } else { Refused::ButOfParsers }
+        let is_read =
+            referenced_labels(&stages[parser..], range.unwrap.as_ref()).is_none_or(|names| !names.is_empty());
+        if is_read || !labels.is_empty() { FatalErrors::All } else { FatalErrors::AllExceptParsers }
     }
 
     /// Fails if the row carries a fatal pipeline error.
     fn check(self, labels: &RowLabels) -> Result<(), QueryError> {
         let Some(error) = labels.get(ERROR) else { return Ok(()) };
-        if self == Refused::None || self == Refused::ButOfParsers && error.ends_with(PARSER_ERROR) {
+        if self == FatalErrors::None || self == FatalErrors::AllExceptParsers && error.ends_with(PARSER_ERROR)
+        {
             return Ok(());
         }
         Err(QueryError::bad(format!(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
 use oteld_store::model::Signal;
-use oteld_store::scan::{LogChoice, Order, RowParts};
+use oteld_store::scan::{LogFilter, Order, Projection};
 use serde::{Deserialize, Serialize};
 
 use super::super::ast::Matcher;
@@ -35,7 +35,7 @@ pub(super) fn streams(
     let mut found = BTreeSet::new();
     for stream in streams {
         let view = StreamView::new(&stream);
-        if selectors.is_empty() || selectors.iter().any(|selector| selector.takes(&view.labels)) {
+        if selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&view.labels)) {
             found.insert(view.labels);
         }
         if found.len() > context.limits.series_max {
@@ -59,9 +59,9 @@ pub(super) fn volumes(
         &scope(context, time_unix_nano),
         context.budget,
         Order::Any,
-        &mut LogChoice {
-            parts: RowParts { fields: false, attributes: Some(&|_| false), ..RowParts::ALL },
-            ..LogChoice::streams(&mut |stream| selects(&selector, stream))
+        &mut LogFilter {
+            projection: Projection { fields: false, attributes: Some(&|_| false), ..Projection::ALL },
+            ..LogFilter::streams(&mut |stream| selects(&selector, stream))
         },
         &mut |row| {
             let bytes = view::line(&row.record.body).len() as u64;

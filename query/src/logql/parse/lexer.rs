@@ -96,14 +96,14 @@ pub(super) fn tokens(text: &str) -> std::result::Result<Vec<Token>, QueryError> 
                 Some('"' | '`' | '\'') => "unterminated string or invalid escape sequence",
                 _ => "unexpected character or invalid number",
             };
-            QueryError::bad(format!("{}: {what}", place(text, at)))
+            QueryError::bad(format!("{}: {what}", error_prefix(text, at)))
         })?;
         tokens.push(Token { kind, at });
     }
 }
 
 /// Formats the error prefix `parse error at line l, col c` (both 1-based) for byte offset `at`.
-pub(super) fn place(text: &str, at: usize) -> String {
+pub(super) fn error_prefix(text: &str, at: usize) -> String {
     let before = &text[..at];
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or("").chars().count() + 1;

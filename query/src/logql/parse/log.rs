@@ -30,7 +30,7 @@ impl Parser<'_> {
 
     pub(super) fn selector(&mut self) -> Result<Vec<Matcher>, QueryError> {
         let matchers = self.matchers()?;
-        refuse_match_all(&matchers)?;
+        reject_match_all(&matchers)?;
         Ok(matchers)
     }
 
@@ -359,9 +359,9 @@ impl Parser<'_> {
 }
 
 /// Rejects a selector whose matchers all match the empty string, as Loki does.
-pub(super) fn refuse_match_all(matchers: &[Matcher]) -> Result<(), QueryError> {
+pub(super) fn reject_match_all(matchers: &[Matcher]) -> Result<(), QueryError> {
     for matcher in matchers {
-        if !CompiledMatcher::new(matcher)?.takes("") {
+        if !CompiledMatcher::new(matcher)?.matches("") {
             return Ok(());
         }
     }

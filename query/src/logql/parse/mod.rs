@@ -38,7 +38,7 @@ pub fn parse_selector(text: &str, length_max: usize) -> Result<Vec<Matcher>, Que
     let matchers = parser.matchers()?;
     parser.end()?;
     if !matchers.is_empty() {
-        log::refuse_match_all(&matchers)?;
+        log::reject_match_all(&matchers)?;
     }
     Ok(matchers)
 }
@@ -186,7 +186,7 @@ impl<'a> Parser<'a> {
     }
 
     fn error(&self, message: &str) -> QueryError {
-        let place = lexer::place(self.text, self.tokens[self.next].at);
+        let place = lexer::error_prefix(self.text, self.tokens[self.next].at);
         QueryError::bad(format!("{place}: {message}"))
     }
 }

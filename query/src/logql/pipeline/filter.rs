@@ -51,15 +51,15 @@ impl CompiledFilter {
     /// Returns whether the row passes the filter. A numeric or IP comparison drops rows that lack the label.
     /// A row with an unparsable number passes with an error label, so that a metric query does not lose it
     /// silently.
-    pub(super) fn takes(&self, labels: &mut RowLabels) -> bool {
+    pub(super) fn matches(&self, labels: &mut RowLabels) -> bool {
         match self {
             CompiledFilter::Any => true,
-            CompiledFilter::Matches(matcher) => matcher.takes(labels.get(&matcher.name).unwrap_or("")),
+            CompiledFilter::Matches(matcher) => matcher.matches(labels.get(&matcher.name).unwrap_or("")),
             CompiledFilter::Ip { name, negative, range } => {
-                labels.get(name).is_some_and(|value| range.takes(value) != *negative)
+                labels.get(name).is_some_and(|value| range.matches(value) != *negative)
             }
-            CompiledFilter::And(filters) => filters.iter().all(|filter| filter.takes(labels)),
-            CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.takes(labels)),
+            CompiledFilter::And(filters) => filters.iter().all(|filter| filter.matches(labels)),
+            CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels)),
             CompiledFilter::Compare { name, op, value } => {
                 let Some(text) = labels.get(name) else { return false };
                 match compares(text, *op, value) {

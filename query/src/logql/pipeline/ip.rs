@@ -34,14 +34,14 @@ impl IpRange {
         }
     }
 
-    fn holds(&self, address: IpAddr) -> bool {
+    fn contains(&self, address: IpAddr) -> bool {
         // All of IPv4 is ordered before IPv6.
         self.first <= address && address <= self.last
     }
 
     /// Returns whether a label value is an IP address in this range.
-    pub(super) fn takes(&self, value: &str) -> bool {
-        value.trim().parse().is_ok_and(|address| self.holds(address))
+    pub(super) fn matches(&self, value: &str) -> bool {
+        value.trim().parse().is_ok_and(|address| self.contains(address))
     }
 
     /// Returns whether the line contains an IP address in this range.
@@ -50,12 +50,12 @@ impl IpRange {
         candidates.filter(|text| text.len() >= 2).any(|text| {
             let text = text.trim_end_matches('.');
             if let Ok(address) = text.parse() {
-                return self.holds(address);
+                return self.contains(address);
             }
             // The address may be followed by a port, or preceded by letters that are also hex digits.
             let parts = text.split(|c: char| !c.is_ascii_digit() && c != '.');
             let (mut v4, v6) = (parts.map(|part| part.trim_matches('.')), text.trim_end_matches(':'));
-            v4.any(|part| part.contains('.') && self.takes(part)) || self.takes(v6)
+            v4.any(|part| part.contains('.') && self.matches(part)) || self.matches(v6)
         })
     }
 }

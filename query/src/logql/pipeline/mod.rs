@@ -1,13 +1,13 @@
 //! Compiles a log pipeline and runs its stages on each line and its labels.
 
-mod condition;
+mod predicate;
 mod filter;
 mod ip;
 mod json;
 mod labels;
 pub(super) mod logfmt;
 mod pattern;
-mod reads;
+mod projection;
 mod unwrap;
 
 use std::borrow::Cow;
@@ -15,12 +15,12 @@ use std::collections::BTreeSet;
 
 use memchr::memmem::Finder;
 use oteld_store::model::LogRow;
-use oteld_store::scan::{LineChoice, RowCondition};
+use oteld_store::scan::{Predicate, TextFilter};
 use regex::Regex;
 
 pub(super) use filter::compare;
 pub(super) use labels::{ERROR, ERROR_DETAILS, PARSER_ERROR, RowLabels};
-pub(super) use reads::{add_originals, reads};
+pub(super) use projection::{add_originals, referenced_labels};
 pub(super) use unwrap::CompiledUnwrap;
 
 use super::ast::{LabelPick, LabelSource, LineFilter, LineOp, Stage};
@@ -69,12 +69,12 @@ enum CompiledSource {
 }
 
 /// The line and labels of a row that passed all pipeline stages.
-pub(super) struct Passed<'a> {
+pub(super) struct PipelineOutput<'a> {
     pub(super) line: Cow<'a, str>,
     pub(super) labels: RowLabels,
 }
 
-impl Passed<'_> {
+impl PipelineOutput<'_> {
     /// Returns the size in bytes of the line, structured metadata and parsed labels.
     pub(super) fn bytes(&self) -> usize {
         let labels = self.labels.metadata.iter().chain(&self.labels.parsed);
@@ -97,8 +97,8 @@ impl Pipeline {
 
     /// Returns the predicate to push down to the scan. It rejects only rows that the leading label filters
     /// would drop.
-    pub(super) fn condition(&self) -> RowCondition<'_> {
-        condition::of_stages(&self.rest)
+    pub(super) fn predicate(&self) -> Predicate<'_> {
+        predicate::of_stages(&self.rest)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -107,17 +107,17 @@ impl Pipeline {
 
     /// Returns the leading line filters in a form that can be pushed down to the scan. `takes` must call
     /// [`Pipeline::matches_line`].
-    pub(super) fn lines<'a>(&'a self, takes: &'a dyn Fn(&str) -> bool) -> Option<LineChoice<'a>> {
+    pub(super) fn lines<'a>(&'a self, takes: &'a dyn Fn(&str) -> bool) -> Option<TextFilter<'a>> {
         let needles = self.lines.iter().filter_map(CompiledLine::needle);
         // The longest substring is usually the most selective.
         let needle = needles.max_by_key(|needle| needle.needle().len());
         let needle_decides = self.lines.len() == 1;
-        (!self.lines.is_empty()).then_some(LineChoice { needle, needle_decides, takes })
+        (!self.lines.is_empty()).then_some(TextFilter { needle, needle_decides, matches: takes })
     }
 
     /// Returns whether the line passes the leading line filters.
-    pub(super) fn takes_line(&self, line: &str) -> bool {
-        self.lines.iter().all(|filter| filter.takes(line))
+    pub(super) fn matches_line(&self, line: &str) -> bool {
+        self.lines.iter().all(|filter| filter.matches(line))
     }
 
     /// Returns whether the pipeline consists only of line filters.
@@ -133,7 +133,7 @@ impl Pipeline {
         wanted: Option<&BTreeSet<String>>,
     ) -> RowLabels {
         let metadata = match wanted {
-            Some(wanted) if view::are_of_stream(wanted) => Labels::new(),
+            Some(wanted) if view::are_stream_labels(wanted) => Labels::new(),
             _ => stream.metadata(row, line, wanted),
         };
         RowLabels::new(stream.labels.clone(), metadata)
@@ -146,9 +146,9 @@ impl Pipeline {
         row: &'a LogRow,
         stream: &StreamView,
         wanted: Option<&BTreeSet<String>>,
-    ) -> Option<Passed<'a>> {
+    ) -> Option<PipelineOutput<'a>> {
         let mut line = view::line(&row.record.body);
-        if !self.takes_line(&line) {
+        if !self.matches_line(&line) {
             return None;
         }
         let mut labels = Pipeline::labels(row, stream, &line, wanted);
@@ -158,7 +158,7 @@ impl Pipeline {
                 return None;
             }
         }
-        Some(Passed { line, labels })
+        Some(PipelineOutput { line, labels })
     }
 }
 
@@ -204,8 +204,8 @@ impl CompiledStage {
     /// Runs the stage and returns whether the row passes.
     fn run(&self, line: &mut Cow<'_, str>, time_unix_nano: u64, labels: &mut RowLabels) -> bool {
         match self {
-            CompiledStage::Line(filter) => return filter.takes(line),
-            CompiledStage::Filter(filter) => return filter.takes(labels),
+            CompiledStage::Line(filter) => return filter.matches(line),
+            CompiledStage::Filter(filter) => return filter.matches(labels),
             CompiledStage::Json(fields) => json::extract(line, fields, labels),
             CompiledStage::Logfmt { strict, keep_empty, fields } => {
                 logfmt::extract(line, *strict, *keep_empty, fields, labels);
@@ -231,7 +231,7 @@ impl CompiledStage {
                     }
                 }
             }
-            CompiledStage::LineFormat(template) => match template.fill(line, time_unix_nano, labels) {
+            CompiledStage::LineFormat(template) => match template.render(line, time_unix_nano, labels) {
                 Ok(text) => *line = Cow::Owned(text),
                 Err(reason) => labels.fail(TEMPLATE_ERROR, || reason),
             },
@@ -239,12 +239,13 @@ impl CompiledStage {
                 label_format(assignments, line, time_unix_nano, labels)
             }
             CompiledStage::Drop(picks) => {
-                labels.retain(|name, value| !picks.iter().any(|pick| pick.takes(name, value)));
+                labels.retain(|name, value| !picks.iter().any(|pick| pick.matches(name, value)));
             }
             CompiledStage::Keep(picks) => {
                 let is_error = |name: &str| name == ERROR || name == ERROR_DETAILS;
-                labels
-                    .retain(|name, value| is_error(name) || picks.iter().any(|pick| pick.takes(name, value)));
+                labels.retain(|name, value| {
+                    is_error(name) || picks.iter().any(|pick| pick.matches(name, value))
+                });
             }
         }
         true
@@ -265,7 +266,7 @@ fn label_format(
                 labels.remove(from);
                 value
             }
-            CompiledSource::Template(template) => match template.fill(line, time_unix_nano, labels) {
+            CompiledSource::Template(template) => match template.render(line, time_unix_nano, labels) {
                 Ok(text) => text,
                 Err(reason) => {
                     labels.fail(TEMPLATE_ERROR, || reason);
@@ -283,8 +284,8 @@ struct CompiledPick {
 }
 
 impl CompiledPick {
-    fn takes(&self, name: &str, value: &str) -> bool {
-        self.name == name && self.matcher.as_ref().is_none_or(|matcher| matcher.takes(value))
+    fn matches(&self, name: &str, value: &str) -> bool {
+        self.name == name && self.matcher.as_ref().is_none_or(|matcher| matcher.matches(value))
     }
 }
 
@@ -332,11 +333,11 @@ impl CompiledLine {
         }
     }
 
-    fn takes(&self, line: &str) -> bool {
+    fn matches(&self, line: &str) -> bool {
         let found = self.values.iter().any(|value| match value {
             LineValue::Text(text) => text.find(line.as_bytes()).is_some(),
             LineValue::Regex(regex) => regex.is_match(line),
-            LineValue::Pattern(pattern) => pattern.fits(line),
+            LineValue::Pattern(pattern) => pattern.matches(line),
             LineValue::Ip(range) => range.is_in(line),
         });
         found != self.negative

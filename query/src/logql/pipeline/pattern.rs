@@ -82,7 +82,7 @@ impl LinePattern {
         Ok(LinePattern { first: first.to_owned(), rest })
     }
 
-    pub(super) fn fits(&self, line: &str) -> bool {
+    pub(super) fn matches(&self, line: &str) -> bool {
         let Some((last, between)) = self.rest.split_last() else {
             return if self.first.is_empty() { line.is_empty() } else { line.ends_with(self.first.as_str()) };
         };

@@ -34,6 +34,6 @@ impl CompiledUnwrap {
                 format!("cannot parse value {text:?} of label {}", self.label)
             }),
         }
-        self.filters.iter().all(|filter| filter.takes(labels)).then(|| value.unwrap_or(0.0))
+        self.filters.iter().all(|filter| filter.matches(labels)).then(|| value.unwrap_or(0.0))
     }
 }

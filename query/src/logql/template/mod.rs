@@ -134,7 +134,12 @@ impl Template {
     ///
     /// # Errors
     /// Returns a message if evaluation fails or exceeds a resource limit.
-    pub(super) fn fill(&self, line: &str, time_unix_nano: u64, labels: &RowLabels) -> Result<String, String> {
+    pub(super) fn render(
+        &self,
+        line: &str,
+        time_unix_nano: u64,
+        labels: &RowLabels,
+    ) -> Result<String, String> {
         let mut run = Run {
             scope: Scope { line, time_unix_nano, regexes: &self.regexes },
             labels,

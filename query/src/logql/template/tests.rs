@@ -11,7 +11,7 @@ fn fill(template: &str) -> Result<String, String> {
     let parts = parts(template).map_err(|error| error.message)?;
     let template = Template::new(&parts).map_err(|error| error.message)?;
     // 2020-05-07T22:07:01.5Z
-    template.fill("the line", 1_588_889_221_500_000_000, &RowLabels::new(Arc::new(labels), BTreeMap::new()))
+    template.render("the line", 1_588_889_221_500_000_000, &RowLabels::new(Arc::new(labels), BTreeMap::new()))
 }
 
 #[test]

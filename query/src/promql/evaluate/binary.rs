@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::super::ast::{Matching, Node, Operator, Side};
 use super::super::labels::Labels;
 use super::super::native::NativeHistogram;
-use super::{Column, Evaluator, Sample, Timeline, Value, map_steps, unite};
+use super::{Column, Evaluator, Sample, Timeline, Value, map_steps, merge_duplicates};
 use crate::QueryError;
 
 impl Evaluator<'_> {
@@ -65,7 +65,7 @@ fn type_of(sample: &Sample) -> &'static str {
 }
 
 /// Returns whether the operator is defined for the types of the two samples.
-fn fits(op: Operator, a: &Sample, b: &Sample) -> bool {
+fn is_defined(op: Operator, a: &Sample, b: &Sample) -> bool {
     use Operator::{Add, Div, Equal, Mul, NotEqual, Sub};
     match (a, b) {
         (Sample::Float(_), Sample::Float(_)) => true,
@@ -236,7 +236,7 @@ fn set(
     if op == Operator::Or {
         lhs.extend(rhs);
     }
-    unite(lhs)
+    merge_duplicates(lhs)
 }
 
 /// Arithmetic and comparison of two vectors (Prometheus, promql/engine.go, VectorBinop).
@@ -276,7 +276,7 @@ fn matched(
             let (Some(value), Some(other)) = (column.at(step), partner[group]) else { continue };
             let other_value = one[other].at(step).expect("a partner has a value at this step");
             let (a, b) = if swapped { (other_value, value) } else { (value, other_value) };
-            if !fits(op, &a, &b) {
+            if !is_defined(op, &a, &b) {
                 mismatches.insert((type_of(&a), type_of(&b)));
             }
             let Some(result) = combine(op, &a, &b, matching.return_bool) else { continue };
@@ -293,7 +293,7 @@ fn matched(
             columns[place].set(step, Some(result));
         }
     }
-    unite(columns).map_err(|_| {
+    merge_duplicates(columns).map_err(|_| {
         QueryError::bad("multiple matches for labels: grouping labels must ensure unique matches")
     })
 }

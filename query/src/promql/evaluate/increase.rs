@@ -20,7 +20,7 @@ pub(super) enum Change {
 
 impl Change {
     /// Returns whether the function treats a decrease as a counter reset.
-    fn counts(self) -> bool {
+    fn is_counter_function(self) -> bool {
         self != Change::Delta
     }
 }
@@ -28,17 +28,17 @@ impl Change {
 /// Computes `rate`, `increase` or `delta` over a window of floats. Returns `None` if there are too few
 /// samples.
 pub(super) fn change(window: &Window<'_>, kind: Change) -> Option<f64> {
-    let change = match known(window, kind) {
+    let change = match change_from_start_times(window, kind) {
         Some(change) => change,
         None => {
             let values = window.values;
             let last = values.len().checked_sub(1).filter(|last| *last > 0)?;
             let mut difference = values[last] - values[0];
-            if kind.counts() {
+            if kind.is_counter_function() {
                 // Add the resets one at a time, because floating-point overflow depends on the order.
                 difference = window.restarts().fold(difference, |sum, at| sum + values[at - 1]);
             }
-            let first = if kind.counts() { values[0] } else { f64::NAN };
+            let first = if kind.is_counter_function() { values[0] } else { f64::NAN };
             difference * extrapolation(window, first, difference)
         }
     };
@@ -52,7 +52,7 @@ pub(super) fn change_native(
     histograms: &[&Arc<NativeHistogram>],
     kind: Change,
 ) -> Option<NativeHistogram> {
-    let known = known(window, kind);
+    let known = change_from_start_times(window, kind);
     let mut samples: Vec<&NativeHistogram> = histograms.iter().map(|histogram| &***histogram).collect();
     let nothing = histograms[0].emptied();
     if known.is_some() {
@@ -62,15 +62,16 @@ pub(super) fn change_native(
     let last = samples.len().checked_sub(1).filter(|last| *last > 0)?;
     let added = samples.len() - histograms.len();
     let restarted = |at: usize| {
-        samples[at].is_reset_after(samples[at - 1]) || at > added && window.born_before(at - added).is_some()
+        samples[at].is_reset_after(samples[at - 1])
+            || at > added && window.start_time_before(at - added).is_some()
     };
     let mut difference = samples[last].clone();
-    let first_reset = kind.counts() && restarted(1);
+    let first_reset = kind.is_counter_function() && restarted(1);
     // If a reset follows the first sample, ignore that sample and its resolution.
     if !first_reset {
         difference.add(samples[0], -1.0);
     }
-    if kind.counts() {
+    if kind.is_counter_function() {
         let lowest = samples[1..].iter().map(|histogram| histogram.schema).min();
         difference.reduce(lowest.unwrap_or(difference.schema));
         for at in 1 + usize::from(first_reset)..samples.len() {
@@ -83,7 +84,7 @@ pub(super) fn change_native(
         Some(count) if difference.count != 0.0 => count / difference.count,
         Some(_) => 1.0,
         None => {
-            let first = if kind.counts() { samples[0].count } else { f64::NAN };
+            let first = if kind.is_counter_function() { samples[0].count } else { f64::NAN };
             extrapolation(window, first, difference.count)
         }
     };
@@ -96,9 +97,9 @@ pub(super) fn change_native(
 
 /// Computes the change from start timestamps, for delta series and for counters that started inside the
 /// window. Returns `None` for other series, which need Prometheus-style extrapolation.
-fn known(window: &Window<'_>, kind: Change) -> Option<f64> {
+fn change_from_start_times(window: &Window<'_>, kind: Change) -> Option<f64> {
     let (times, values) = (window.times, window.values);
-    let birth_ms = window.born_before(0).filter(|_| kind.counts());
+    let birth_ms = window.start_time_before(0).filter(|_| kind.is_counter_function());
     if !window.delta && birth_ms.is_none() {
         return None;
     }
@@ -114,7 +115,7 @@ fn known(window: &Window<'_>, kind: Change) -> Option<f64> {
         cut_ms.map_or(1.0, |from_ms| seconds(window.start_ms, times[0]) / seconds(from_ms, times[0]));
     let amount = |at: usize| match at {
         0 => first,
-        _ if kind.counts() && window.restarted(at) => values[at],
+        _ if kind.is_counter_function() && window.restarted(at) => values[at],
         _ => values[at] - values[at - 1],
     };
     let total = first * inside + (1..values.len()).map(amount).sum::<f64>();

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use super::super::ast::InfoLabels;
 use super::super::labels::{Labels, METRIC_NAME};
 use super::super::translate::{INSTANCE, JOB};
-use super::{Column, Timeline, unite};
+use super::{Column, Timeline, merge_duplicates};
 use crate::QueryError;
 
 /// At each step, adds to each series the labels of the info series with the same `job` and `instance`.
@@ -38,13 +38,13 @@ pub(super) fn enrich(
         let mut places: HashMap<Vec<usize>, usize> = HashMap::new();
         for step in (0..when.steps()).filter(|step| column.is_at(*step)) {
             let there: Vec<usize> = (0..target.len()).filter(|info| target[*info].is_at(step)).collect();
-            if there.is_empty() && wanted.demanded {
+            if there.is_empty() && wanted.required {
                 continue;
             }
             let place = *places.entry(there).or_insert_with_key(|there| {
                 let mut labels = column.labels.clone();
                 for (name, value) in there.iter().flat_map(|info| target[*info].labels.iter()) {
-                    if labels.get(name).is_empty() && wanted.take(name) {
+                    if labels.get(name).is_empty() && wanted.includes(name) {
                         labels.set(name, value);
                     }
                 }
@@ -54,5 +54,5 @@ pub(super) fn enrich(
             enriched[place].set(step, column.at(step));
         }
     }
-    unite(enriched)
+    merge_duplicates(enriched)
 }

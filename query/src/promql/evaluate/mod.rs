@@ -16,16 +16,16 @@ mod sum;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use oteld_store::scan::{Holding, ScanBudget};
+use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{AbsentOf, Node, Shift};
 use super::labels::Labels;
 use super::leaf::check_limit;
-use super::merge::{Merged, Samples, Series, merge};
+use super::merge::{MergedReplies, Samples, Series, merge};
 use super::native::NativeHistogram;
 use super::plan::{Plan, Root, Timeline};
-use super::push_down::{self, PushedDown, Stepped};
+use super::push_down::{self, MergedStepValues, PushedDown};
 use super::{Histograms, LeafReply, is_stale};
 use crate::{Limits, QueryError};
 pub(crate) use functions::is_function;
@@ -68,7 +68,7 @@ pub enum Sample {
 
 /// A query result with its annotations for the client.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct QueryOutput {
     pub data: Data,
     /// Warnings that the result may be incorrect.
     pub warnings: BTreeSet<String>,
@@ -78,12 +78,12 @@ pub struct Answer {
 
 /// Warning and info annotations collected during evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Notes {
+pub(crate) struct Annotations {
     pub(crate) warnings: BTreeSet<String>,
     pub(crate) infos: BTreeSet<String>,
 }
 
-impl Notes {
+impl Annotations {
     pub(crate) fn warn(&mut self, warning: impl Into<String>) {
         self.warnings.insert(format!("PromQL warning: {}", warning.into()));
     }
@@ -105,9 +105,9 @@ pub fn evaluate(
     mut replies: Vec<LeafReply>,
     limits: &Limits,
     budget: &ScanBudget,
-) -> Result<Option<Answer>, QueryError> {
-    let (mut stepped, mut merged) = (Vec::new(), Merged::default());
-    let mut notes = Notes::default();
+) -> Result<Option<QueryOutput>, QueryError> {
+    let (mut stepped, mut merged) = (Vec::new(), MergedReplies::default());
+    let mut notes = Annotations::default();
     match push_down::merge(&mut replies, plan, limits)? {
         push_down::Merge::Stepped(selected, warnings) => (stepped, notes.warnings) = (selected, warnings),
         push_down::Merge::Samples => merged = merge(replies, &plan.selectors, limits)?,
@@ -124,20 +124,24 @@ pub fn evaluate(
         lookback_ms: plan.lookback_ms,
         limits,
         budget,
-        held: budget.holding(),
+        reservation: budget.reservation(),
         notes,
     };
     let when = plan.timeline;
     let data = match &plan.root {
         Root::Range(range) => evaluator.raw_range(range, &when)?,
-        Root::Node(node) => answer(evaluator.node(node, &when)?, plan.instant, &when),
+        Root::Node(node) => result_data(evaluator.node(node, &when)?, plan.instant, &when),
     };
-    let Notes { warnings, infos } = evaluator.notes;
-    Ok(Some(Answer { data, warnings, infos }))
+    let Annotations { warnings, infos } = evaluator.notes;
+    Ok(Some(QueryOutput { data, warnings, infos }))
 }
 
 /// Evaluates a pushed-down expression for one series at every step, producing the input of its aggregation.
-pub(crate) fn at_steps(pushed: &PushedDown, series: Samples<'_>, notes: &mut Notes) -> Vec<Option<Sample>> {
+pub(crate) fn at_steps(
+    pushed: &PushedDown,
+    series: Samples<'_>,
+    notes: &mut Annotations,
+) -> Vec<Option<Sample>> {
     let when = &pushed.timeline;
     match pushed.function {
         None => select::latest_samples(series, pushed.range_ms, pushed.shift, when).collect(),
@@ -148,7 +152,7 @@ pub(crate) fn at_steps(pushed: &PushedDown, series: Samples<'_>, notes: &mut Not
     }
 }
 
-fn answer(value: Value, instant: bool, when: &Timeline) -> Data {
+fn result_data(value: Value, instant: bool, when: &Timeline) -> Data {
     let time_ms = when.start_ms;
     if instant {
         return match value {
@@ -257,29 +261,32 @@ impl Column {
 pub(crate) struct Evaluator<'a> {
     selected: &'a [Vec<Series>],
     /// Per-selector results that the leaves evaluated. Empty if the query was not pushed down.
-    stepped: &'a [Stepped],
+    stepped: &'a [MergedStepValues],
     lookback_ms: i64,
     limits: &'a Limits,
     budget: &'a ScanBudget,
     /// Memory reservation for the live intermediate values.
-    held: Holding<'a>,
-    notes: Notes,
+    reservation: MemoryReservation<'a>,
+    notes: Annotations,
 }
 
 impl Evaluator<'_> {
     pub(crate) fn node(&mut self, node: &Node, when: &Timeline) -> Result<Value, QueryError> {
         self.budget.spend(0, 0)?;
-        let held_before = self.held.bytes();
+        let held_before = self.reservation.bytes();
         let value = match node {
             Node::Number(number) => Value::Scalar(vec![*number; when.steps()]),
             Node::String(text) => Value::String(text.clone()),
             Node::Select { selector, shift } => {
                 let series = &self.selected[*selector];
-                Value::Vector(self.keep(select::instant(series, self.lookback_ms, *shift, when), when)?)
+                Value::Vector(
+                    self.collect_columns(select::instant(series, self.lookback_ms, *shift, when), when)?,
+                )
             }
             Node::SelectTimestamp { selector, shift } => {
                 let series = &self.selected[*selector];
-                let columns = self.keep(select::timestamps(series, self.lookback_ms, *shift, when), when)?;
+                let columns =
+                    self.collect_columns(select::timestamps(series, self.lookback_ms, *shift, when), when)?;
                 Value::Vector(without_names(columns)?)
             }
             Node::OverRange { function, range, args } => {
@@ -290,8 +297,10 @@ impl Evaluator<'_> {
             Node::Info { expr, selector, labels } => {
                 let base = self.vector(expr, when)?;
                 let now = Shift { at_ms: None, offset_ms: 0 };
-                let infos =
-                    self.keep(select::instant(&self.selected[*selector], self.lookback_ms, now, when), when)?;
+                let infos = self.collect_columns(
+                    select::instant(&self.selected[*selector], self.lookback_ms, now, when),
+                    when,
+                )?;
                 Value::Vector(info::enrich(base, &infos, labels, when)?)
             }
             Node::Negate(inner) => match self.node(inner, when)? {
@@ -304,28 +313,28 @@ impl Evaluator<'_> {
             Node::Binary { op, lhs, rhs, matching } => self.binary(*op, lhs, rhs, matching, when)?,
         };
         // The node's inputs have been dropped.
-        self.held.release(self.held.bytes() - held_before);
+        self.reservation.release(self.reservation.bytes() - held_before);
         if let Value::Vector(columns) = &value {
             check_limit("samples", columns.len().saturating_mul(when.steps()), self.limits.samples_max)?;
-            self.held.add(columns.iter().map(Column::bytes).sum())?;
+            self.reservation.add(columns.iter().map(Column::bytes).sum())?;
         }
         Ok(value)
     }
 
     /// Collects the non-empty series, checking the sample and memory limits after each one.
-    fn keep(
+    fn collect_columns(
         &mut self,
         columns: impl Iterator<Item = Column>,
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
         let mut kept = Vec::new();
         for column in columns {
-            self.keep_one(column, &mut kept, when)?;
+            self.push_column(column, &mut kept, when)?;
         }
         Ok(kept)
     }
 
-    fn keep_one(
+    fn push_column(
         &mut self,
         column: Column,
         kept: &mut Vec<Column>,
@@ -333,7 +342,7 @@ impl Evaluator<'_> {
     ) -> Result<(), QueryError> {
         self.budget.spend(0, 0)?;
         if !column.is_empty() {
-            self.held.add(column.bytes())?;
+            self.reservation.add(column.bytes())?;
             kept.push(column);
             check_limit("samples", kept.len().saturating_mul(when.steps()), self.limits.samples_max)?;
         }
@@ -414,7 +423,7 @@ pub(crate) fn without_names(mut columns: Vec<Column>) -> Result<Vec<Column>, Que
     for column in &mut columns {
         column.labels = column.labels.without_name();
     }
-    unite(columns)
+    merge_duplicates(columns)
 }
 
 pub(crate) fn drop_empty(mut columns: Vec<Column>) -> Vec<Column> {
@@ -423,7 +432,7 @@ pub(crate) fn drop_empty(mut columns: Vec<Column>) -> Vec<Column> {
 }
 
 /// Merges series with identical labels. Fails if two of them have a value at the same step.
-pub(crate) fn unite(columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
+pub(crate) fn merge_duplicates(columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
     let mut places: HashMap<Labels, usize> = HashMap::with_capacity(columns.len());
     let mut united: Vec<Column> = Vec::with_capacity(columns.len());
     for column in columns.into_iter().filter(|column| !column.is_empty()) {

@@ -8,7 +8,7 @@ use super::super::native::NativeHistogram;
 use super::increase::{Change, change, change_native};
 use super::select::{RangeSeries, Window};
 use super::sum::{self, Sum};
-use super::{Column, Evaluator, Notes, Sample, Timeline, native, unite};
+use super::{Annotations, Column, Evaluator, Sample, Timeline, merge_duplicates, native};
 use crate::QueryError;
 
 impl Evaluator<'_> {
@@ -31,9 +31,9 @@ impl Evaluator<'_> {
                 true => series.labels.into_owned(),
                 false => series.labels.without_name(),
             };
-            self.keep_one(Column::of(labels, values.into_iter()), &mut columns, when)?;
+            self.push_column(Column::of(labels, values.into_iter()), &mut columns, when)?;
         }
-        unite(columns)
+        merge_duplicates(columns)
     }
 
     pub(super) fn warn_of_quantiles(&mut self, quantiles: &[f64]) {
@@ -54,7 +54,7 @@ pub(super) fn over_series(
     (shift, range_ms): (Shift, i64),
     when: &Timeline,
     params: &[f64],
-    notes: &mut Notes,
+    notes: &mut Annotations,
 ) -> Vec<Option<Sample>> {
     let name = series.labels.get(METRIC_NAME);
     let native = !series.histograms.is_empty();
@@ -132,7 +132,7 @@ fn apply_native(
             let mut change = (**last).clone();
             let rate = function == RangeFunction::Irate;
             let restarted =
-                || last.is_reset_after(histograms[before]) || window.born_before(before + 1).is_some();
+                || last.is_reset_after(histograms[before]) || window.start_time_before(before + 1).is_some();
             if !rate || !restarted() {
                 change.add(histograms[before], -1.0);
             }

@@ -1,7 +1,7 @@
 //! `label_replace` and `label_join`.
 
 use super::super::ast::Node;
-use super::{Column, Evaluator, Timeline, text, unite};
+use super::{Column, Evaluator, Timeline, merge_duplicates, text};
 use crate::QueryError;
 use crate::regexp::whole;
 
@@ -25,7 +25,7 @@ impl Evaluator<'_> {
             drop(captures);
             column.labels.set(target, &value);
         }
-        unite(columns)
+        merge_duplicates(columns)
     }
 
     pub(super) fn label_join(&mut self, args: &[Node], when: &Timeline) -> Result<Vec<Column>, QueryError> {
@@ -38,7 +38,7 @@ impl Evaluator<'_> {
             let joined = values.join(separator);
             column.labels.set(target, &joined);
         }
-        unite(columns)
+        merge_duplicates(columns)
     }
 }
 

@@ -94,7 +94,7 @@ pub(super) struct Window<'a> {
     /// Whether the values are running totals of a delta-temporality series.
     pub(super) delta: bool,
     /// The last sample before the window, if one was fetched.
-    pub(super) before: Option<Before<'a>>,
+    pub(super) before: Option<PreviousSample<'a>>,
     /// Times within the window at which the counter started from zero.
     pub(super) births: &'a [i64],
     /// Indexes (into the series) of the window's samples that follow a counter reset, excluding its first
@@ -106,7 +106,7 @@ pub(super) struct Window<'a> {
 
 /// The last sample before a window.
 #[derive(Clone, Copy)]
-pub(super) struct Before<'a> {
+pub(super) struct PreviousSample<'a> {
     pub(super) time_ms: i64,
     pub(super) value: f64,
     pub(super) histogram: Option<&'a NativeHistogram>,
@@ -119,7 +119,7 @@ impl Window<'_> {
 
     /// Returns the counter start time that lies between sample `at` and the previous sample (or window
     /// start), if any.
-    pub(super) fn born_before(&self, at: usize) -> Option<i64> {
+    pub(super) fn start_time_before(&self, at: usize) -> Option<i64> {
         let after_ms = at.checked_sub(1).map(|before| self.times[before]);
         let between =
             |birth_ms: &&i64| after_ms.is_none_or(|ms| **birth_ms > ms) && **birth_ms < self.times[at];
@@ -181,7 +181,7 @@ impl<'a> RangeSeries<'a> {
                 return None;
             }
             let (times, values) = (&self.times[first..after], &self.values[first..after]);
-            let before = first.checked_sub(1).map(|before| Before {
+            let before = first.checked_sub(1).map(|before| PreviousSample {
                 time_ms: self.times[before],
                 value: self.values[before],
                 histogram: self.histograms.get(before).and_then(Option::as_deref),
@@ -265,7 +265,7 @@ impl<'a> Evaluator<'a> {
                 }
                 None
             });
-            self.held.add(samples.len() * size_of::<(i64, f64)>())?;
+            self.reservation.add(samples.len() * size_of::<(i64, f64)>())?;
             if !samples.is_empty() || !histograms.is_empty() {
                 matrix.push(MatrixSeries { labels: series.labels.into_owned(), samples, histograms });
             }

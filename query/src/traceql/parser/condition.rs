@@ -27,7 +27,7 @@ impl Parser {
     pub(super) fn condition(&mut self) -> Result<Expr, QueryError> {
         let at = self.at();
         let operand = self.conditions()?;
-        holds(operand, at)
+        into_predicate(operand, at)
     }
 
     /// Parses comparisons joined by `&&` and `||`. A single operand is returned unchanged, so any operand can
@@ -38,12 +38,12 @@ impl Parser {
         if !matches!(self.symbol(), Some("&&" | "||")) {
             return Ok(first);
         }
-        let mut left = holds(first, at)?;
+        let mut left = into_predicate(first, at)?;
         while let Some(symbol @ ("&&" | "||")) = self.symbol() {
             self.next += 1;
             let at = self.at();
             let right = self.comparison_or_unfinished()?;
-            let right = holds(right, at)?;
+            let right = into_predicate(right, at)?;
             left = match (symbol, left) {
                 ("&&", Expr::And(mut parts)) => {
                     parts.push(right);
@@ -66,7 +66,7 @@ impl Parser {
         let Some(before) = self.unfinished else { return comparison };
         // A bare attribute is more likely a partly typed name than a condition.
         let is_whole = matches!(comparison, Ok(Operand::Condition(_) | Operand::Unfinished));
-        if self.pass_over_condition() || !is_whole {
+        if self.skip_condition() || !is_whole {
             self.unfinished = Some(before + 1);
         }
         if is_whole { comparison } else { Ok(Operand::Unfinished) }
@@ -201,7 +201,7 @@ fn word_operand(word: &str, at: usize) -> Result<Operand, QueryError> {
 }
 
 /// Converts an operand to a predicate. Fails if it is not boolean.
-fn holds(operand: Operand, at: usize) -> Result<Expr, QueryError> {
+fn into_predicate(operand: Operand, at: usize) -> Result<Expr, QueryError> {
     match operand {
         Operand::Condition(expr) => Ok(expr),
         Operand::Unfinished => Ok(Expr::Const(true)),
@@ -214,7 +214,7 @@ fn holds(operand: Operand, at: usize) -> Result<Expr, QueryError> {
 fn not(operand: Operand, at: usize) -> Result<Operand, QueryError> {
     Ok(match operand {
         Operand::Truth(field, value) => Operand::Truth(field, !value),
-        operand => Operand::Condition(Expr::Not(Box::new(holds(operand, at)?))),
+        operand => Operand::Condition(Expr::Not(Box::new(into_predicate(operand, at)?))),
     })
 }
 
@@ -274,7 +274,7 @@ fn compare(left: Operand, op: Op, right: Operand, at: usize) -> Result<Expr, Que
 
 /// Recognizes `nestedSetParent` comparisons that select roots (`Some(true)`) or non-roots (`Some(false)`).
 /// These can be evaluated without loading the whole trace.
-fn asks_for_roots(op: Op, value: &Value) -> Option<bool> {
+fn selects_roots(op: Op, value: &Value) -> Option<bool> {
     match (op, value) {
         (Op::Lt, Value::Int(0)) | (Op::Eq | Op::Le, Value::Int(-1)) => Some(true),
         (Op::Ge, Value::Int(0)) | (Op::Ne | Op::Gt, Value::Int(-1)) => Some(false),
@@ -328,7 +328,7 @@ fn typed(field: Field, op: Op, value: Value, at: usize) -> Result<Expr, QueryErr
     if !fits {
         return Err(error_at(at, format!("{field} cannot be compared with {value}: their types differ")));
     }
-    if let (Field::NestedSetParent, Some(is_root)) = (&field, asks_for_roots(op, &value)) {
+    if let (Field::NestedSetParent, Some(is_root)) = (&field, selects_roots(op, &value)) {
         return Ok(Expr::Compare { field: Field::IsRoot, op: Op::Eq, value: Value::Bool(is_root) });
     }
     let digits = match &field {

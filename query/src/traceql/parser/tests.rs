@@ -127,15 +127,18 @@ fn values_are_computed_in_conditions() {
 fn structural_operators_bind_tighter_than_others() {
     let filter = |key: &str| Box::new(Spanset::Filter(eq(key, Value::Bool(true))));
     let related = |left, relation, choice, right| Spanset::Related { left, relation, choice, right };
-    let child = related(filter("a"), Relation::Child, Choice::Related, filter("b"));
+    let child = related(filter("a"), Relation::Child, StructuralMode::Related, filter("b"));
     let table = [
         ("{.a} > {.b}", child.clone()),
-        ("{.a} !>> {.b}", related(filter("a"), Relation::Descendant, Choice::Unrelated, filter("b"))),
-        ("{.a} &< {.b}", related(filter("a"), Relation::Parent, Choice::Both, filter("b"))),
-        ("{.a} << {.b}", related(filter("a"), Relation::Ancestor, Choice::Related, filter("b"))),
-        ("{.a} !~ {.b}", related(filter("a"), Relation::Sibling, Choice::Unrelated, filter("b"))),
+        ("{.a} !>> {.b}", related(filter("a"), Relation::Descendant, StructuralMode::Unrelated, filter("b"))),
+        ("{.a} &< {.b}", related(filter("a"), Relation::Parent, StructuralMode::Both, filter("b"))),
+        ("{.a} << {.b}", related(filter("a"), Relation::Ancestor, StructuralMode::Related, filter("b"))),
+        ("{.a} !~ {.b}", related(filter("a"), Relation::Sibling, StructuralMode::Unrelated, filter("b"))),
         ("{.c} || {.a} > {.b}", Spanset::Or(vec![*filter("c"), child.clone()])),
-        ("{.a} > {.b} ~ {.c}", related(Box::new(child), Relation::Sibling, Choice::Related, filter("c"))),
+        (
+            "{.a} > {.b} ~ {.c}",
+            related(Box::new(child), Relation::Sibling, StructuralMode::Related, filter("c")),
+        ),
     ];
     for (query, spanset) in table {
         assert_eq!(parse(query, LENGTH_MAX), Ok(spanset), "{query}");

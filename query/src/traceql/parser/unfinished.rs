@@ -14,7 +14,7 @@ pub fn parse_unfinished(text: &str, length_max: usize) -> Spanset {
     parser.unfinished = Some(0);
     let mut filters = Vec::new();
     let mut typed = None;
-    while parser.pass_to_filter() {
+    while parser.skip_to_filter() {
         let before = parser.unfinished;
         let is_empty = parser.take("}");
         let expr = if is_empty { Ok(Expr::Const(true)) } else { parser.condition() };
@@ -37,7 +37,7 @@ pub fn parse_unfinished(text: &str, length_max: usize) -> Spanset {
 
 impl Parser {
     /// Advances past the next `{`. Returns false if there is none.
-    fn pass_to_filter(&mut self) -> bool {
+    fn skip_to_filter(&mut self) -> bool {
         while self.peek().is_some() {
             if self.take("{") {
                 return true;
@@ -49,7 +49,7 @@ impl Parser {
 
     /// Skips to the `&&`, `||` or bracket that ends the current condition. Returns whether any tokens were
     /// skipped.
-    pub(super) fn pass_over_condition(&mut self) -> bool {
+    pub(super) fn skip_condition(&mut self) -> bool {
         let (start, mut open) = (self.next, 0);
         while let Some(token) = self.peek() {
             match token {

@@ -11,7 +11,7 @@ use super::{
 use crate::column::FormatError;
 
 /// A possible match within a template, as the (variable index, constraint) pairs that must all be satisfied.
-type Place<'w> = Vec<(usize, Part<'w>)>;
+type Candidate<'w> = Vec<(usize, Part<'w>)>;
 
 /// One token of the search string, and how it must match a token of the text: exactly, or as a prefix, suffix
 /// or substring.
@@ -63,7 +63,8 @@ impl Templates<'_> {
     /// Returns, for each of the `count` strings, whether it contains `word`. `word` must not be empty.
     pub(in super::super) fn find(self, word: &[u8], count: usize) -> Result<Vec<bool>, FormatError> {
         let parts = parts(word);
-        let places: Vec<Vec<Place<'_>>> = self.texts.iter().map(|text| places(text, &parts)).collect();
+        let places: Vec<Vec<Candidate<'_>>> =
+            self.texts.iter().map(|text| candidates(text, &parts)).collect();
         if places.iter().all(Vec::is_empty) {
             return Ok(vec![false; count]);
         }
@@ -73,7 +74,7 @@ impl Templates<'_> {
         let mut needed = Vec::new();
         for (template, places) in texts.templates.iter().zip(&places) {
             let variables = places.iter().flatten().map(|(variable, _)| template.variables[*variable]);
-            needed.extend(variables.filter(|of| of.kind != TEXT).map(|of| of.places(template.count)));
+            needed.extend(variables.filter(|of| of.kind != TEXT).map(|of| of.value_range(template.count)));
         }
         needed.retain(|range: &Range<usize>| !range.is_empty());
         needed.sort_unstable_by_key(|range| range.start);
@@ -96,12 +97,12 @@ impl Templates<'_> {
 
 impl Template {
     /// Removes candidate matches that the variable kinds rule out, such as letters in a decimal number.
-    fn possible<'w>(&self, mut places: Vec<Place<'w>>) -> Vec<Place<'w>> {
+    fn possible<'w>(&self, mut places: Vec<Candidate<'w>>) -> Vec<Candidate<'w>> {
         places.retain(|place| place.iter().all(|(variable, part)| part.fits(self.variables[*variable].kind)));
         places
     }
 
-    fn find(&self, places: &[Place<'_>], values: &Values<'_>) -> Vec<bool> {
+    fn find(&self, places: &[Candidate<'_>], values: &Values<'_>) -> Vec<bool> {
         let mut found = vec![false; self.count];
         for place in places {
             let mut holds = vec![true; self.count];
@@ -117,7 +118,7 @@ impl Template {
 impl Variable {
     /// Clears `holds[i]` if this variable's value in string `i` does not match `part`.
     fn narrow(self, part: Part<'_>, values: &Values<'_>, holds: &mut [bool]) {
-        let places = self.places(holds.len());
+        let places = self.value_range(holds.len());
         if self.kind == TEXT {
             let values = places.map(|place| values.others.get(place));
             holds.iter_mut().zip(values).for_each(|(holds, value)| *holds &= part.is_in(value));
@@ -159,20 +160,20 @@ fn parts(word: &[u8]) -> Vec<Part<'_>> {
 }
 
 /// Returns every possible match of the search tokens `parts` within `template`.
-fn places<'w>(template: &[u8], parts: &[Part<'w>]) -> Vec<Place<'w>> {
+fn candidates<'w>(template: &[u8], parts: &[Part<'w>]) -> Vec<Candidate<'w>> {
     let is_alike =
         |a: &u8, b: &u8| *a != HOLE && *b != HOLE && a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric();
     let mut holes = 0..;
     let runs = template.chunk_by(is_alike);
     let runs: Vec<(&[u8], Option<usize>)> =
         runs.map(|run| (run, if run == [HOLE] { holes.next() } else { None })).collect();
-    runs.windows(parts.len()).filter_map(|runs| place(runs, parts)).collect()
+    runs.windows(parts.len()).filter_map(|runs| candidate(runs, parts)).collect()
 }
 
 /// Returns the constraints on variables under which `parts` match the template tokens `runs`; `None` if they
 /// cannot match.
-fn place<'w>(runs: &[(&[u8], Option<usize>)], parts: &[Part<'w>]) -> Option<Place<'w>> {
-    let mut place = Place::new();
+fn candidate<'w>(runs: &[(&[u8], Option<usize>)], parts: &[Part<'w>]) -> Option<Candidate<'w>> {
+    let mut place = Candidate::new();
     for ((run, variable), part) in runs.iter().zip(parts) {
         match variable {
             None if part.is_in(run) => {}

@@ -24,9 +24,9 @@ use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 
 use super::receive::{io, open_verified, whole_path};
-use super::{SegmentOffer, damaged};
-use crate::compaction::merge::{self, Taken, Target};
-use crate::engine::queue::{Arrived, Command, Install};
+use super::{SegmentOffer, segment_read_error};
+use crate::compaction::merge::{self, ShardSelection, Target};
+use crate::engine::queue::{Command, Install, ReceivedSegments};
 use crate::engine::state::State;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
@@ -35,9 +35,9 @@ use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::Source;
 use crate::model::Shard;
 use crate::segment::SegmentMeta;
-use crate::segment::open::{OpenSegment, SegmentHome, Uncommitted};
+use crate::segment::open::{OpenSegment, PendingSegments, SegmentContext};
 use crate::segment::open::{empty_trash, local_path};
-use crate::segment::shelf::{Shelved, content_name};
+use crate::segment::staging::{StagedSegment, content_name};
 
 impl Engine {
     /// See [`crate::Store::install_received`].
@@ -49,7 +49,7 @@ impl Engine {
         source: Source,
     ) -> Result<Option<LogPosition>, StoreError> {
         // Verify and rewrite the files before taking the lock that appends may wait for.
-        let segments = self.name_all_received(offers, shards.clone(), compared).await?;
+        let segments = self.prepare_install(offers, shards.clone(), compared).await?;
         if segments.as_slice().is_empty() {
             return Ok(None);
         }
@@ -57,7 +57,7 @@ impl Engine {
         let loading = self.loading.clone().lock_owned().await;
         drop(self.state_as_compared(compared, &shards)?);
         let (reply, installed) = oneshot::channel();
-        let install = Install { arrived: Arrived { segments, source }, loading, reply };
+        let install = Install { arrived: ReceivedSegments { segments, source }, loading, reply };
         self.queue.send(Command::Install(install)).await.map_err(|_| StoreError::Closed)?;
         installed.await.map_err(|_| StoreError::Closed)?.map(Some)
     }
@@ -69,25 +69,25 @@ impl Engine {
         compared: &DroppedBefore,
         shards: &BTreeSet<Shard>,
     ) -> Result<MutexGuard<'_, State>, StoreError> {
-        self.is_not_closed()?;
+        self.check_open()?;
         let state = self.state.lock();
         compared.still_holds(&state.dropped, shards)?;
         Ok(state)
     }
 
-    async fn name_all_received(
+    async fn prepare_install(
         self: &Arc<Self>,
         offers: Vec<SegmentOffer>,
         shards: BTreeSet<Shard>,
         compared: &DroppedBefore,
-    ) -> Result<Uncommitted, StoreError> {
-        let naming = self.naming.clone().lock_owned().await;
+    ) -> Result<PendingSegments, StoreError> {
+        let naming = self.receiving.clone().lock_owned().await;
         let floors = self.state_as_compared(compared, &shards)?.floors.clone();
         let engine = self.clone();
         let name = move || {
             let _naming = naming;
-            engine.check_shelved(&offers)?;
-            let named = engine.name_all(offers, &shards, &floors);
+            engine.verify_staged(&offers)?;
+            let named = engine.prepare_segments(offers, &shards, &floors);
             if named.is_err() {
                 // Some files may already be renamed. If a crash restored their old names, they would count as
                 // received.
@@ -103,20 +103,20 @@ impl Engine {
     /// Moves received segments to their final paths, rewriting any that contain unrequested shards. Rewrites
     /// are slow and may run out of space, so they run first: after a failure, the received files need not be
     /// fetched again.
-    fn name_all(
+    fn prepare_segments(
         &self,
         offers: Vec<SegmentOffer>,
         shards: &BTreeSet<Shard>,
         floors: &Floors,
-    ) -> Result<Uncommitted, StoreError> {
-        let mut named = Uncommitted::default();
+    ) -> Result<PendingSegments, StoreError> {
+        let mut named = PendingSegments::default();
         let (mut whole, mut replaced) = (Vec::new(), Vec::new());
-        // Use a separate `SegmentHome` (trash, loss flag and cache): these files are neither published nor
+        // Use a separate `SegmentContext` (trash, loss flag and cache): these files are neither published nor
         // acknowledged.
         let (disk, objects) = (self.env.disk.clone(), self.home.objects.clone());
-        let home = SegmentHome::new(disk, self.options.segment_cache_bytes_max, objects);
-        for offer in each_file_once(offers) {
-            self.is_not_closed()?;
+        let home = SegmentContext::new(disk, self.options.segment_cache_bytes_max, objects);
+        for offer in dedup_offers(offers) {
+            self.check_open()?;
             let source = self.open_received(&offer, &home)?;
             let dropped: BTreeSet<Shard> = offer.dropped.into_iter().collect();
             let wanted = shards - &dropped;
@@ -124,7 +124,7 @@ impl Engine {
                 whole.push(source);
                 continue;
             }
-            if let Some(part) = part_of_shared(&source, &wanted) {
+            if let Some(part) = restrict_shared(&source, &wanted) {
                 whole.push(Arc::new(OpenSegment::new(part, source.path().to_owned(), home.clone())));
                 continue;
             }
@@ -136,8 +136,8 @@ impl Engine {
                 self.check_rewrite_space(&source)?;
             }
             let SegmentMeta { id, level, .. } = source.meta;
-            let taken = Taken { shards: Some(&wanted), dropped: &DroppedShards::default() };
-            let target = Target { id, level, taken };
+            let taken = ShardSelection { shards: Some(&wanted), dropped: &DroppedShards::default() };
+            let target = Target { id, level, selection: taken };
             replaced.push(source.clone());
             merge::write(self, &target, &[source], floors)?
                 .into_iter()
@@ -145,7 +145,7 @@ impl Engine {
         }
         self.check_space("install segments", self.options.min_free_bytes)?;
         for source in whole {
-            named.push(self.name_received(&source)?);
+            named.push(self.rename_received(&source)?);
         }
         self.remove_replaced(replaced)?;
         Ok(named)
@@ -160,8 +160,8 @@ impl Engine {
     fn remove_replaced(&self, copies: Vec<Arc<OpenSegment>>) -> Result<(), StoreError> {
         self.sync_segments_dir()?;
         let (staged, here): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.is_tiered());
-        self.discard_shelved(
-            staged.iter().filter_map(|copy| self.home.shelf.take(&copy.meta.info)).collect(),
+        self.discard_staged(
+            staged.iter().filter_map(|copy| self.home.staging.take(&copy.meta.info)).collect(),
         )?;
         let remove = |copy: &Arc<OpenSegment>| self.env.disk.remove_file(copy.path());
         here.iter().try_for_each(remove).map_err(io("remove a received segment"))
@@ -171,10 +171,10 @@ impl Engine {
     fn open_received(
         &self,
         offer: &SegmentOffer,
-        home: &SegmentHome,
+        home: &SegmentContext,
     ) -> Result<Arc<OpenSegment>, StoreError> {
-        let (received, tiered) = match self.home.shelf.get(&offer.info) {
-            Some(Shelved { path, tiered }) => (path, Some(tiered)),
+        let (received, tiered) = match self.home.staging.get(&offer.info) {
+            Some(StagedSegment { path, tiered }) => (path, Some(tiered)),
             None => {
                 let received = whole_path(&segments_dir(&self.options), &offer.info);
                 open_verified(&self.env.disk, &received, &offer.info)?;
@@ -187,7 +187,7 @@ impl Engine {
     }
 
     /// Renames a received segment to its final path and opens it.
-    fn name_received(&self, source: &OpenSegment) -> Result<Arc<OpenSegment>, StoreError> {
+    fn rename_received(&self, source: &OpenSegment) -> Result<Arc<OpenSegment>, StoreError> {
         let path = local_path(&segments_dir(&self.options), &source.meta);
         self.env.disk.rename(source.path(), &path).map_err(io("rename a received segment"))?;
         self.adopt(source.meta.clone(), &path)
@@ -196,7 +196,7 @@ impl Engine {
 
 /// Deduplicates offers of identical files, which a peer can have if it got the same part from two sources. A
 /// shard counts as dropped only if it is dropped in every duplicate.
-fn each_file_once(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
+fn dedup_offers(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
     let mut files: BTreeMap<String, SegmentOffer> = BTreeMap::new();
     for offer in offers {
         match files.entry(content_name(&offer.info)) {
@@ -211,7 +211,7 @@ fn each_file_once(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
 
 /// Returns the metadata of a shared segment restricted to `shards`, which needs no rewrite. Returns `None` if
 /// the segment is not shared.
-fn part_of_shared(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Option<SegmentMeta> {
+fn restrict_shared(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Option<SegmentMeta> {
     let mut part = segment.meta.clone();
     part.tiered.as_mut()?.shared_for.as_mut()?.retain(|shard| shards.contains(shard));
     Some(part)
@@ -219,7 +219,7 @@ fn part_of_shared(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Option<Seg
 
 /// Returns true if all rows and request ids in `segment` belong to `shards`.
 fn has_only(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Result<bool, StoreError> {
-    let ids = segment.ids().map_err(|error| damaged(segment, &error))?;
+    let ids = segment.ids().map_err(|error| segment_read_error(segment, &error))?;
     let mut all = segment.meta.info.shards.iter().chain(ids.iter().flat_map(|id| &id.shards));
     Ok(all.all(|shard| shards.contains(shard)))
 }

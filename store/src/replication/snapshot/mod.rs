@@ -5,10 +5,10 @@
 //! each segment's request ids and copies only segments with ids that it lacks and cannot pull. Id sets only
 //! grow, so replicas that install each other's segments converge.
 
-mod cut;
+mod export;
 mod receive;
 mod install;
-mod shelf;
+mod staging;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::compaction::merge::damaged;
+use crate::compaction::merge::segment_read_error;
 use crate::engine::Engine;
 use crate::engine::state::State;
 use crate::error::StoreError;
@@ -30,7 +30,7 @@ use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::segment::open::OpenSegment;
 use crate::segment::{AppliedId, SegmentInfo};
 
-pub use receive::Incoming;
+pub use receive::IncomingSegment;
 
 /// Describes a snapshot segment that a peer can copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ pub struct Snapshot {
     cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
     segments: Vec<Arc<OpenSegment>>,
     /// Temporary segments exported for the peer.
-    cuts: Mutex<Vec<Arc<OpenSegment>>>,
+    exports: Mutex<Vec<Arc<OpenSegment>>>,
     dropped: Arc<DroppedShards>,
     /// Parts logged after `covered`, which the peer pulls instead of copying. Excludes parts that span
     /// several windows: copying just one of their segments would mark them as stored, and the rest would
@@ -125,7 +125,7 @@ impl Snapshot {
             id: segment.meta.id,
             level: segment.meta.level,
             info: segment.meta.info.clone(),
-            tenants: segment.tenants().map_err(|error| damaged(segment, &error))?,
+            tenants: segment.tenants().map_err(|error| segment_read_error(segment, &error))?,
             dropped: dropped.into_iter().collect(),
             object: (segment.meta.tiered.as_ref())
                 .filter(|tiered| tiered.shared_for.is_some())
@@ -141,7 +141,7 @@ impl Snapshot {
     pub fn ids(&self, id: u64, shards: &BTreeSet<Shard>) -> Result<Vec<AppliedId>, StoreError> {
         let segment = self.segment(id)?;
         let signal = segment.meta.info.signal;
-        let ids = segment.ids().map_err(|error| damaged(&segment, &error))?;
+        let ids = segment.ids().map_err(|error| segment_read_error(&segment, &error))?;
         let lacked = self.dropped.ids(&segment.meta, ids).into_iter().filter_map(|mut id| {
             let key = |shard: &Shard| (signal, id.request, id.digest, *shard);
             id.shards = (id.shards.iter())
@@ -160,10 +160,10 @@ impl Snapshot {
     /// Fails if the segment is unreadable, corrupt or not in the snapshot.
     pub fn read(&self, id: u64, offset: u64, len: u64) -> Result<Vec<u8>, StoreError> {
         let segment = self.segment(id)?;
-        let bytes = segment.read_file(offset, len).map_err(|error| damaged(&segment, &error))?;
+        let bytes = segment.read_file(offset, len).map_err(|error| segment_read_error(&segment, &error))?;
         // The peer verifies its copy, but only the sender can tell that the original is corrupt.
         if offset.saturating_add(len) >= segment.meta.info.bytes {
-            segment.verify().map_err(|error| damaged(&segment, &error))?;
+            segment.verify().map_err(|error| segment_read_error(&segment, &error))?;
         }
         Ok(bytes)
     }
@@ -173,13 +173,13 @@ impl Snapshot {
     ///
     /// # Errors
     /// Fails on a disk error or if the segment is not in the snapshot.
-    pub fn read_end(&self, id: u64, offset: u64, len: u64) -> Result<Vec<u8>, StoreError> {
+    pub fn read_index(&self, id: u64, offset: u64, len: u64) -> Result<Vec<u8>, StoreError> {
         let segment = self.segment(id)?;
         segment.read_local(offset, len).map_err(receive::io("read a segment index"))
     }
 
     fn segment(&self, id: u64) -> Result<Arc<OpenSegment>, StoreError> {
-        let cuts = self.cuts.lock();
+        let cuts = self.exports.lock();
         let found = self.segments.iter().chain(cuts.iter()).find(|segment| segment.meta.id == id);
         found.cloned().ok_or(StoreError::NoSuchSegment(id))
     }
@@ -237,7 +237,7 @@ impl Engine {
                     published: own_prefix(state, state.position),
                     cursors: state.cursors.clone(),
                     segments: state.segments.0.clone(),
-                    cuts: Mutex::default(),
+                    exports: Mutex::default(),
                     dropped: state.dropped.clone(),
                     logged: HashSet::new(),
                 };
@@ -270,7 +270,7 @@ impl Engine {
         };
         let read = move || {
             for segment in segments {
-                let ids = segment.ids().map_err(|error| damaged(&segment, &error))?;
+                let ids = segment.ids().map_err(|error| segment_read_error(&segment, &error))?;
                 for id in dropped.ids(&segment.meta, ids) {
                     let asked = id.shards.iter().filter(|shard| shards.contains(shard));
                     held.extend(asked.map(|shard| (signal, id.request, id.digest, *shard)));

@@ -11,12 +11,12 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::model::{Signal, Window};
 use crate::segment::open::{PARTIAL, RECEIVED, is_received};
-use crate::segment::shelf::{content_name, content_name_start};
+use crate::segment::staging::{content_name, content_name_prefix};
 use crate::segment::{Segment, SegmentInfo};
 
 /// A segment file being received from a peer. If dropped unfinished, the transfer must start over.
 #[derive(Debug)]
-pub struct Incoming {
+pub struct IncomingSegment {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -24,7 +24,7 @@ pub struct Incoming {
     written: u64,
 }
 
-impl Incoming {
+impl IncomingSegment {
     /// Appends the next chunk to the file. Blocking.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Incoming {
         let end = self.written + bytes.len() as u64;
         if end > self.info.bytes {
             let reason = format!("received {end} bytes, expected {}", self.info.bytes);
-            return Err(StoreError::Damaged { what: "a received segment".to_owned(), reason });
+            return Err(StoreError::Corrupt { what: "a received segment".to_owned(), reason });
         }
         self.file.write_all_at(self.written, bytes).map_err(io("write a received segment"))?;
         self.written = end;
@@ -60,7 +60,7 @@ pub(super) fn open_verified(
     path: &Path,
     info: &SegmentInfo,
 ) -> Result<Segment, StoreError> {
-    let damaged = |reason: String| StoreError::Damaged { what: path.display().to_string(), reason };
+    let damaged = |reason: String| StoreError::Corrupt { what: path.display().to_string(), reason };
     let segment = Segment::open(disk.clone(), path).map_err(|error| damaged(error.to_string()))?;
     if segment.info() != info {
         return Err(damaged("it does not match the segment that the peer offered".to_owned()));
@@ -85,20 +85,23 @@ pub(super) fn io(what: &'static str) -> impl FnOnce(std::io::Error) -> StoreErro
 
 impl Engine {
     /// See [`crate::Store::receive`].
-    pub(crate) async fn receive(self: &Arc<Self>, info: SegmentInfo) -> Result<Option<Incoming>, StoreError> {
+    pub(crate) async fn receive(
+        self: &Arc<Self>,
+        info: SegmentInfo,
+    ) -> Result<Option<IncomingSegment>, StoreError> {
         let (disk, dir) = (self.env.disk.clone(), segments_dir(&self.options));
         let min_free_bytes = self.options.min_free_bytes;
         // A cancelled install may still be using the received files.
-        let naming = self.naming.clone().lock_owned().await;
-        self.is_not_closed()?;
+        let naming = self.receiving.clone().lock_owned().await;
+        self.check_open()?;
         let engine = self.clone();
         let open = move || {
             let _naming = naming;
-            if let Some(staged) = engine.home.shelf.get(&info) {
+            if let Some(staged) = engine.home.staging.get(&info) {
                 if disk.exists(&staged.path).map_err(io("check for a received segment"))? {
                     return Ok(None);
                 }
-                engine.home.shelf.take(&info);
+                engine.home.staging.take(&info);
             }
             let whole = whole_path(&dir, &info);
             if disk.exists(&whole).map_err(io("check for a received segment"))? {
@@ -120,13 +123,13 @@ impl Engine {
             let file: Arc<dyn DiskFile> =
                 disk.open(&partial, true).map_err(io("create a segment file"))?.into();
             file.set_len(0).map_err(io("truncate a segment file"))?;
-            Ok(Some(Incoming { disk, dir, file, info, written: 0 }))
+            Ok(Some(IncomingSegment { disk, dir, file, info, written: 0 }))
         };
         self.env.tasks.blocking(open).await
     }
 
     /// See [`crate::Store::retain_received`].
-    pub(crate) async fn keep_received(
+    pub(crate) async fn retain_received(
         self: &Arc<Self>,
         offered: &[SegmentInfo],
         later: &BTreeSet<(Signal, Window)>,
@@ -134,15 +137,15 @@ impl Engine {
         let (disk, dir) = (self.env.disk.clone(), segments_dir(&self.options));
         let offered: BTreeSet<String> = offered.iter().map(content_name).collect();
         let later: Vec<String> =
-            later.iter().map(|(signal, window)| content_name_start(*signal, *window)).collect();
+            later.iter().map(|(signal, window)| content_name_prefix(*signal, *window)).collect();
         let is_kept =
             move |name: &str| offered.contains(name) || later.iter().any(|start| name.starts_with(start));
-        let naming = self.naming.clone().lock_owned().await;
-        self.is_not_closed()?;
+        let naming = self.receiving.clone().lock_owned().await;
+        self.check_open()?;
         let engine = self.clone();
         let remove = move || {
             let _naming = naming;
-            engine.discard_shelved(engine.home.shelf.take_others(&is_kept))?;
+            engine.discard_staged(engine.home.staging.take_others(&is_kept))?;
             for file in disk.list(&dir).map_err(io("list received segments"))? {
                 let is_partial = file.extension().is_some_and(|extension| extension == PARTIAL);
                 let content = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();

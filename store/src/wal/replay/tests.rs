@@ -17,7 +17,7 @@ const REPLICA: ReplicaId = ReplicaId(5);
 #[derive(Default)]
 struct Groups(usize);
 
-impl Visit for Groups {
+impl ReplayVisitor for Groups {
     fn flushed(&mut self, _: WalFile, _: u64) -> io::Result<()> {
         Ok(())
     }

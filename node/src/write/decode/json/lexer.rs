@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 /// A syntax or type error in the JSON input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Problem {
+pub(super) struct ParseError {
     pub(super) message: Cow<'static, str>,
     /// Byte offset of the error in the input.
     pub(super) offset: usize,
@@ -41,12 +41,12 @@ impl<'a> Lexer<'a> {
     }
 
     /// Rewinds the lexer to an earlier byte offset.
-    pub(super) fn go_back(&mut self, position: usize) {
+    pub(super) fn rewind(&mut self, position: usize) {
         self.position = position;
     }
 
-    pub(super) fn problem<T>(&self, message: impl Into<Cow<'static, str>>) -> Result<T, Problem> {
-        Err(Problem { message: message.into(), offset: self.position })
+    pub(super) fn problem<T>(&self, message: impl Into<Cow<'static, str>>) -> Result<T, ParseError> {
+        Err(ParseError { message: message.into(), offset: self.position })
     }
 
     fn peek(&mut self) -> Option<u8> {
@@ -57,7 +57,7 @@ impl<'a> Lexer<'a> {
         bytes.get(self.position).copied()
     }
 
-    fn expect(&mut self, byte: u8) -> Result<(), Problem> {
+    fn expect(&mut self, byte: u8) -> Result<(), ParseError> {
         if self.peek() == Some(byte) {
             self.position += 1;
             return Ok(());
@@ -66,12 +66,12 @@ impl<'a> Lexer<'a> {
     }
 
     /// Fails if anything other than whitespace remains in the input.
-    pub(super) fn end(&mut self) -> Result<(), Problem> {
+    pub(super) fn end(&mut self) -> Result<(), ParseError> {
         if self.peek().is_none() { Ok(()) } else { self.problem("unexpected text after the request") }
     }
 
     /// Reads a scalar, or the opening bracket of an object or array.
-    pub(super) fn value(&mut self) -> Result<Token<'a>, Problem> {
+    pub(super) fn value(&mut self) -> Result<Token<'a>, ParseError> {
         match self.peek() {
             Some(b'{') => {
                 self.position += 1;
@@ -91,7 +91,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn word(&mut self, word: &str, token: Token<'a>) -> Result<Token<'a>, Problem> {
+    fn word(&mut self, word: &str, token: Token<'a>) -> Result<Token<'a>, ParseError> {
         if self.text.as_bytes()[self.position..].starts_with(word.as_bytes()) {
             self.position += word.len();
             return Ok(token);
@@ -101,7 +101,7 @@ impl<'a> Lexer<'a> {
 
     /// Reads the next key of an object; `None` at its end. `first` must be true right after the opening
     /// brace.
-    pub(super) fn name(&mut self, first: bool) -> Result<Option<Cow<'a, str>>, Problem> {
+    pub(super) fn name(&mut self, first: bool) -> Result<Option<Cow<'a, str>>, ParseError> {
         if !self.another(b'}', first)? {
             return Ok(None);
         }
@@ -114,11 +114,11 @@ impl<'a> Lexer<'a> {
     }
 
     /// True when the array has another element, which can be read next.
-    pub(super) fn element(&mut self, first: bool) -> Result<bool, Problem> {
+    pub(super) fn element(&mut self, first: bool) -> Result<bool, ParseError> {
         self.another(b']', first)
     }
 
-    fn another(&mut self, close: u8, first: bool) -> Result<bool, Problem> {
+    fn another(&mut self, close: u8, first: bool) -> Result<bool, ParseError> {
         match self.peek() {
             Some(byte) if byte == close => {
                 self.position += 1;
@@ -137,7 +137,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn number(&mut self) -> Result<&'a str, Problem> {
+    fn number(&mut self) -> Result<&'a str, ParseError> {
         let bytes = self.text.as_bytes();
         let start = self.position;
         let digits = |from: usize| bytes[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -166,7 +166,7 @@ impl<'a> Lexer<'a> {
         Ok(&self.text[start..end])
     }
 
-    fn string(&mut self) -> Result<Cow<'a, str>, Problem> {
+    fn string(&mut self) -> Result<Cow<'a, str>, ParseError> {
         self.position += 1;
         let mut built: Option<String> = None;
         loop {
@@ -194,7 +194,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn escape(&mut self) -> Result<char, Problem> {
+    fn escape(&mut self) -> Result<char, ParseError> {
         let code = self.text.as_bytes().get(self.position + 1).copied();
         let character = match code {
             Some(plain @ (b'"' | b'\\' | b'/')) => plain as char,
@@ -210,7 +210,7 @@ impl<'a> Lexer<'a> {
         Ok(character)
     }
 
-    fn unicode_escape(&mut self) -> Result<char, Problem> {
+    fn unicode_escape(&mut self) -> Result<char, ParseError> {
         let unit = |position: usize| {
             let bytes = self.text.as_bytes().get(position..position + 6)?;
             let hex = bytes.strip_prefix(b"\\u")?;
@@ -234,7 +234,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Skips the rest of the value that starts with `token`.
-    pub(super) fn skip(&mut self, token: Token<'a>) -> Result<(), Problem> {
+    pub(super) fn skip(&mut self, token: Token<'a>) -> Result<(), ParseError> {
         let mut open = Vec::new();
         let mut token = token;
         loop {
@@ -267,7 +267,7 @@ impl<'a> Lexer<'a> {
 mod tests {
     use super::*;
 
-    fn whole(text: &str) -> Result<(), Problem> {
+    fn whole(text: &str) -> Result<(), ParseError> {
         let mut lexer = Lexer::new(text);
         let token = lexer.value()?;
         lexer.skip(token)?;

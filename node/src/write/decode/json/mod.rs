@@ -16,7 +16,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use oteld_store::model::Signal;
 use thiserror::Error;
 
-use self::lexer::{Lexer, Problem, Token};
+use self::lexer::{Lexer, ParseError, Token};
 use self::schema::{FIELDS_MAX, Field, Message, Type};
 use super::DecodeError;
 use crate::write::admit::{AdmitError, Ticket};
@@ -36,14 +36,18 @@ pub struct JsonError {
 }
 
 /// A JSON request transcoded to protobuf.
-pub(super) struct Rewritten {
+pub(super) struct TranscodedRequest {
     pub(super) wire: Vec<u8>,
     /// The number of invalid items that were skipped, and the error of the first.
     pub(super) invalid: Option<(u64, JsonError)>,
 }
 
 /// Transcodes a JSON request to protobuf, charging the output's memory to `ticket`.
-pub(super) fn to_wire(signal: Signal, text: &[u8], ticket: &mut Ticket) -> Result<Rewritten, DecodeError> {
+pub(super) fn to_wire(
+    signal: Signal,
+    text: &[u8],
+    ticket: &mut Ticket,
+) -> Result<TranscodedRequest, DecodeError> {
     let text = std::str::from_utf8(text).map_err(|error| JsonError {
         path: String::new(),
         message: "the text is not UTF-8".to_owned(),
@@ -63,19 +67,19 @@ pub(super) fn to_wire(signal: Signal, text: &[u8], ticket: &mut Ticket) -> Resul
         ticket,
     };
     match writer.request(message) {
-        Ok(()) => Ok(Rewritten { wire: writer.wire, invalid: writer.invalid }),
+        Ok(()) => Ok(TranscodedRequest { wire: writer.wire, invalid: writer.invalid }),
         Err(Fault::Admit(error)) => Err(error.into()),
         Err(Fault::Problem(problem)) => Err(writer.error(problem).into()),
     }
 }
 
 enum Fault {
-    Problem(Problem),
+    Problem(ParseError),
     Admit(AdmitError),
 }
 
-impl From<Problem> for Fault {
-    fn from(problem: Problem) -> Self {
+impl From<ParseError> for Fault {
+    fn from(problem: ParseError) -> Self {
         Fault::Problem(problem)
     }
 }
@@ -102,7 +106,7 @@ struct Writer<'a, 't> {
 }
 
 /// The byte range in the protobuf output of each field of a message.
-type Written = [(usize, usize); FIELDS_MAX];
+type FieldRanges = [(usize, usize); FIELDS_MAX];
 
 impl<'a> Writer<'a, '_> {
     fn request(&mut self, message: &'static Message) -> Result<(), Fault> {
@@ -115,7 +119,7 @@ impl<'a> Writer<'a, '_> {
 
     /// Transcodes a JSON object whose opening brace has been consumed.
     fn message(&mut self, message: &'static Message, depth: usize) -> Result<(), Fault> {
-        let mut written: Written = [(0, 0); FIELDS_MAX];
+        let mut written: FieldRanges = [(0, 0); FIELDS_MAX];
         let mut first = true;
         while let Some(name) = self.lexer.name(first)? {
             first = false;
@@ -140,7 +144,7 @@ impl<'a> Writer<'a, '_> {
     }
 
     /// Removes the output of an earlier duplicate of a JSON key, so that the last value wins.
-    fn erase(&mut self, written: &mut Written, index: usize) {
+    fn erase(&mut self, written: &mut FieldRanges, index: usize) {
         let (start, end) = written[index];
         if start == end {
             return;
@@ -183,7 +187,7 @@ impl<'a> Writer<'a, '_> {
         let error = self.invalid.is_none().then(|| self.error(problem));
         self.path.truncate(steps);
         self.wire.truncate(length);
-        self.lexer.go_back(begin);
+        self.lexer.rewind(begin);
         let token = self.lexer.value()?;
         self.lexer.skip(token)?;
         match (&mut self.invalid, error) {
@@ -244,8 +248,8 @@ impl<'a> Writer<'a, '_> {
                 self.varint(field, u64::from(((value << 1) ^ (value >> 31)) as u32))
             }
             Type::Int64 { or_double } => match self.whole(&token)? {
-                Whole::Integer(value) => self.varint(field, value as u64),
-                Whole::Beyond(value) => self.fixed64(or_double, value.to_bits()),
+                JsonInteger::Integer(value) => self.varint(field, value as u64),
+                JsonInteger::Beyond(value) => self.fixed64(or_double, value.to_bits()),
             },
             Type::Uint32 => {
                 let value: u32 = self.integer(&token, "an unsigned 32-bit integer")?;
@@ -259,15 +263,15 @@ impl<'a> Writer<'a, '_> {
                 let value: u32 = self.integer(&token, "an unsigned 32-bit integer")?;
                 self.key(field.number, 5);
                 self.wire.extend_from_slice(&value.to_le_bytes());
-                self.pay()
+                self.charge_growth()
             }
             Type::Fixed64 => {
                 let value = self.integer(&token, "an unsigned 64-bit integer")?;
                 self.fixed64(field.number, value)
             }
             Type::Sfixed64 { or_double } => match self.whole(&token)? {
-                Whole::Integer(value) => self.fixed64(field.number, value as u64),
-                Whole::Beyond(value) => self.fixed64(or_double, value.to_bits()),
+                JsonInteger::Integer(value) => self.fixed64(field.number, value as u64),
+                JsonInteger::Beyond(value) => self.fixed64(or_double, value.to_bits()),
             },
         }
     }
@@ -295,7 +299,7 @@ impl<'a> Writer<'a, '_> {
             let more = if n + 1 < LENGTH_WIDTH { 0x80 } else { 0 };
             *byte = ((length >> (7 * n)) & 0x7f) as u8 | more;
         }
-        self.pay()
+        self.charge_growth()
     }
 
     fn int32(&mut self, field: &Field, token: &Token<'a>) -> Result<(), Fault> {
@@ -315,12 +319,12 @@ impl<'a> Writer<'a, '_> {
         }
     }
 
-    fn whole(&self, token: &Token<'a>) -> Result<Whole, Fault> {
+    fn whole(&self, token: &Token<'a>) -> Result<JsonInteger, Fault> {
         const BEYOND: f64 = (1_u64 << 63) as f64;
         let integer = self.integer(token, "a 64-bit integer");
         match double(token).filter(|value| value.is_finite() && value.abs() >= BEYOND) {
-            Some(value) if integer.is_err() => Ok(Whole::Beyond(value)),
-            _ => integer.map(Whole::Integer),
+            Some(value) if integer.is_err() => Ok(JsonInteger::Beyond(value)),
+            _ => integer.map(JsonInteger::Integer),
         }
     }
 
@@ -339,23 +343,23 @@ impl<'a> Writer<'a, '_> {
     fn varint(&mut self, field: &Field, value: u64) -> Result<(), Fault> {
         self.key(field.number, 0);
         self.raw_varint(value);
-        self.pay()
+        self.charge_growth()
     }
 
     fn fixed64(&mut self, number: u32, value: u64) -> Result<(), Fault> {
         self.key(number, 1);
         self.wire.extend_from_slice(&value.to_le_bytes());
-        self.pay()
+        self.charge_growth()
     }
 
     fn length_delimited(&mut self, field: &Field, bytes: &[u8]) -> Result<(), Fault> {
         self.key(field.number, 2);
         self.raw_varint(bytes.len() as u64);
         self.wire.extend_from_slice(bytes);
-        self.pay()
+        self.charge_growth()
     }
 
-    fn pay(&mut self) -> Result<(), Fault> {
+    fn charge_growth(&mut self) -> Result<(), Fault> {
         if let Some(grown) = self.wire.len().checked_sub(self.charged) {
             self.ticket.charge(grown)?;
             self.charged = self.wire.len();
@@ -371,7 +375,7 @@ impl<'a> Writer<'a, '_> {
         Ok(self.lexer.problem(message)?)
     }
 
-    fn error(&self, problem: Problem) -> JsonError {
+    fn error(&self, problem: ParseError) -> JsonError {
         JsonError { path: self.path_text(), message: problem.message.into_owned(), offset: problem.offset }
     }
 
@@ -420,7 +424,7 @@ fn integer(text: &str) -> Option<i128> {
 
 /// A parsed JSON integer. Values outside `i64` become the nearest double, which is what the same client sends
 /// in protobuf.
-enum Whole {
+enum JsonInteger {
     Integer(i64),
     Beyond(f64),
 }

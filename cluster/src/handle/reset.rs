@@ -1,0 +1,158 @@
+//! Resets a meta member's Raft state, either to force a new Raft group after a permanent loss of quorum, or
+//! to rejoin a group that no longer includes the member.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use oteld_proto::meta::{HeartbeatRequest, ReadRequest, RecoverRequest, read_reply};
+use tokio::time::timeout;
+
+use super::Inner;
+use crate::raft::MESSAGE_BYTES_MAX;
+use crate::state::{ClusterState, INDEXES_AHEAD, NodeState};
+
+/// Timeout for a member to become leader after it forces a new Raft group.
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A node whose last heartbeat is more recent than this is assumed to know the current leader.
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(3);
+
+/// Timeout for announcing the leader to one node.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How a meta member restarts after discarding its Raft state.
+#[derive(Clone, Debug)]
+pub(super) enum MemberReset {
+    /// Force a new single-member Raft group that starts from this metadata.
+    ForceNewGroup(Arc<ClusterState>),
+    /// Join the existing Raft group as a new member.
+    Rejoin,
+}
+
+impl Inner {
+    /// Requests that the local member leave its Raft group and reset. Does nothing if a reset is already
+    /// pending.
+    pub(super) fn request_reset(&self, how: MemberReset) {
+        self.pending_reset.send_if_modified(|waiting| {
+            let is_news = waiting.is_none();
+            *waiting = waiting.take().or(Some(how));
+            is_news
+        });
+    }
+
+    /// Waits until a reset of the local member is requested.
+    pub(super) async fn wait_for_reset(&self) -> MemberReset {
+        let mut orders = self.pending_reset.subscribe();
+        let order = orders.wait_for(Option::is_some).await.ok().and_then(|order| order.clone());
+        order.expect("the handle owns the sender")
+    }
+
+    /// Forces a new Raft group with this node as its only member and `state` as its metadata.
+    ///
+    /// # Errors
+    /// A message for the operator if recovery is refused or times out.
+    pub(super) async fn recover(&self, state: ClusterState) -> Result<(), String> {
+        let name = &self.my.name;
+        if !self.my.roles.meta {
+            return Err(format!(
+                "{name} does not have the `meta` role: restart it with that role, or choose another node"
+            ));
+        }
+        if let Some(why) = &*self.stopped.borrow() {
+            return Err(format!("the meta member of {name} has stopped: {why}"));
+        }
+        if self.has_confirmed_leader().await {
+            return Err("the meta group has a leader: there is nothing to recover from".to_owned());
+        }
+        let changed_at = state.changed_at;
+        tracing::warn!(
+            changed_at,
+            "the meta group has lost its quorum; forcing a new group with this node as its only member"
+        );
+        self.request_reset(MemberReset::ForceNewGroup(Arc::new(state)));
+        let mut states = self.state.subscribe();
+        let leads = async {
+            let _ = states.wait_for(|state| state.changed_at >= changed_at).await;
+            while !self.member().is_some_and(|member| member.is_leader()) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(LEADERSHIP_TIMEOUT, leads).await.map_err(|_| {
+            format!("{name} has not become the meta leader yet; check `otelctl cluster status` and its log")
+        })
+    }
+
+    /// Returns whether the group has a leader confirmed by a quorum. A linearizable read is needed because a
+    /// leader that lost its quorum still considers itself the leader.
+    async fn has_confirmed_leader(&self) -> bool {
+        let wait = self.options.timing.propose;
+        let Some(member) = self.member() else { return false };
+        if member.is_leader() {
+            return member.read(wait).await.is_ok();
+        }
+        let Some(leader) = member.other_leader() else { return false };
+        let Ok(mut client) = self.channels.client(&leader.address) else { return false };
+        let reply = timeout(wait, client.read(ReadRequest {})).await;
+        reply.is_ok_and(|reply| {
+            reply.is_ok_and(|reply| matches!(reply.into_inner().outcome, Some(read_reply::Outcome::State(_))))
+        })
+    }
+
+    /// Returns whether this member's Raft group was superseded by disaster recovery: another node reports a
+    /// log index, `heard_index`, too far ahead to come from the same group. False for a new member without
+    /// state.
+    pub(super) fn is_superseded(&self, heard_index: u64) -> bool {
+        let Some(member) = self.member() else { return false };
+        let own = member.watch().borrow().clone();
+        own.cluster.is_some() && heard_index > own.changed_at + INDEXES_AHEAD / 2
+    }
+}
+
+/// Sends the leader's address and log index to nodes that are not sending heartbeats. After disaster recovery
+/// they may not know the new leader, and a returning leader of the old group learns that it is superseded.
+pub(super) async fn announce_leader(inner: &Inner, time_unix_nano: u64) {
+    let state = inner.state.borrow().clone();
+    let mut addresses: BTreeSet<String> =
+        inner.options.members.iter().map(|founder| founder.address.clone()).collect();
+    {
+        let heartbeats = inner.heartbeats.lock();
+        for node in state.nodes.values().filter(|node| node.state != NodeState::Removed) {
+            let is_heard =
+                heartbeats.get(&node.name).is_some_and(|heard| heard.at.elapsed() < HEARTBEAT_AGE_MAX);
+            match is_heard {
+                true => addresses.remove(&node.address),
+                false => addresses.insert(node.address.clone()),
+            };
+        }
+    }
+    addresses.remove(&inner.my.address);
+    let tell = |address: String| {
+        let request = HeartbeatRequest {
+            name: inner.my.name.clone(),
+            time_unix_nano,
+            heard_index: state.changed_at,
+            leader_address: inner.my.address.clone(),
+            cluster: inner.cluster_bytes(),
+        };
+        async move {
+            let mut client = inner.channels.client(&address).ok()?;
+            timeout(ANNOUNCE_TIMEOUT, client.heartbeat(request)).await.ok()?.ok()
+        }
+    };
+    join_all(addresses.into_iter().map(tell)).await;
+}
+
+/// Tells the node at `address` to force a new Raft group from `state`; see
+/// [`MetaHandle::recover_at`](super::MetaHandle::recover_at).
+pub(super) async fn recover_at(inner: &Inner, address: &str, state: &ClusterState) -> Result<(), String> {
+    let client = inner.channels.client(address).map_err(|error| error.to_string())?;
+    let mut client = client.max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let request = RecoverRequest { state: state.encode().into(), cluster: inner.cluster_bytes() };
+    match timeout(LEADERSHIP_TIMEOUT * 2, client.recover(request)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(status)) => Err(status.message().to_owned()),
+        Err(_) => Err(format!("the recovery request to {address} timed out")),
+    }
+}

@@ -1,0 +1,105 @@
+//! RPC handlers for shard moves: fencing the old epoch, and reporting which shards have caught up
+//! (PROTOCOL, M2 and M3).
+
+use oteld_cluster::shard_map::{ShardConfig, majority};
+use oteld_ids::{LogPrefix, ReplicaId, Shard};
+use oteld_proto::node::{CaughtUpReply, CaughtUpRequest, FenceReply, FenceRequest, FencedShard, Refusal};
+use oteld_store::Store;
+
+use crate::peers::positions::{Positions, fenced_from_wire, to_wire};
+use crate::storage::fence::Fence;
+use crate::storage::replication::fetchers::Fetchers;
+use std::collections::BTreeSet;
+
+/// Adopts a move's joint configurations and returns the end of this store's WAL (PROTOCOL, M2). They are
+/// durable and in effect before the position is read, so no write of an earlier epoch can follow it.
+pub(super) async fn handle_fence(
+    store: &Store,
+    fence: &Fence,
+    request: FenceRequest,
+) -> Result<FenceReply, Refusal> {
+    let shards = fence.admit_all(&request.envelope.unwrap_or_default()).await?;
+    let position = Some(to_wire(store.published()));
+    let is_complete = |shard: &Shard| {
+        let entry = fence.shard_config(*shard);
+        entry.is_some_and(|entry| entry.old.iter().any(|member| member.replica == fence.me()))
+    };
+    let complete = shards.iter().filter(|shard| is_complete(shard)).map(|shard| shard.0).collect();
+    Ok(FenceReply { refusal: None, position, complete })
+}
+
+/// Returns the moving shards for which this store durably holds all writes from before the fence
+/// (PROTOCOL, M3).
+pub(super) async fn handle_caught_up(
+    store: &Store,
+    fence: &Fence,
+    fetchers: &Fetchers,
+    request: CaughtUpRequest,
+) -> Result<CaughtUpReply, Refusal> {
+    let admitted = fence.admit_all(&request.envelope.unwrap_or_default()).await?;
+    let holds = |fenced: &FencedShard| {
+        let shard = Shard(fenced.shard);
+        let entry = fence.shard_config(shard).filter(|_| admitted.contains(&shard));
+        let covers = |replica: ReplicaId, at: &LogPrefix| match replica == fence.me() {
+            true => store.has_published(at),
+            false => fetchers.is_caught_up(replica, &BTreeSet::from([shard]), at),
+        };
+        entry.is_some_and(|entry| holds_fenced(&entry, &fenced_from_wire(fenced), covers))
+    };
+    let caught_up = request.shards.iter().filter(|fenced| holds(fenced)).map(|fenced| fenced.shard).collect();
+    Ok(CaughtUpReply { refusal: None, caught_up })
+}
+
+/// Whether a store has replicated a majority of the old replicas up to their fence positions. Any majority
+/// works, because each contains every acknowledged write. `covers` tells whether the store has replicated a
+/// member's WAL up to a position.
+pub(super) fn holds_fenced(
+    entry: &ShardConfig,
+    positions: &Positions,
+    covers: impl Fn(ReplicaId, &LogPrefix) -> bool,
+) -> bool {
+    majority(&entry.old, |replica| positions.get(&replica).is_some_and(|position| covers(replica, position)))
+        || oteld_env::mutant("moved-before-catch-up")
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_cluster::shard_map::Member;
+    use oteld_ids::{Epoch, NodeId};
+
+    use super::*;
+
+    fn entry(old: &[u128]) -> ShardConfig {
+        let member = |&replica: &u128| Member {
+            node: NodeId(replica as u64),
+            replica: ReplicaId(replica),
+            since_epoch: Epoch(1),
+        };
+        ShardConfig { epoch: Epoch(7), old: old.iter().map(member).collect(), new: None, until: None }
+    }
+
+    /// Builds a distinct fence position for each of `replicas`.
+    fn fenced(replicas: &[u128]) -> Positions {
+        let position = |r: &u128| (ReplicaId(*r), LogPrefix { boot: 1, nonce: 2, sequence: *r as u64 });
+        replicas.iter().map(position).collect()
+    }
+
+    #[test]
+    fn catching_up_with_any_majority_of_the_old_set_is_enough() {
+        for (replicas, covered, holds) in [
+            (&[1, 2][..], &[1, 2][..], true),
+            (&[1, 2], &[1], false),
+            (&[1, 2, 3], &[2, 3], true),
+            (&[1, 2, 3], &[3], false),
+            (&[1, 2], &[1, 3], false),
+            (&[1, 2], &[], false),
+        ] {
+            let entry = entry(&[1, 2, 3]);
+            let covers = |replica: ReplicaId, position: &LogPrefix| {
+                assert_eq!(position.sequence, replica.0 as u64);
+                covered.contains(&replica.0)
+            };
+            assert_eq!(holds_fenced(&entry, &fenced(replicas), covers), holds, "{replicas:?} {covered:?}");
+        }
+    }
+}

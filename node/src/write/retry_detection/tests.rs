@@ -1,0 +1,386 @@
+//! Sends identical requests through several fronts, losing some responses. Each request must be stored once.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use oteld_proto::node::{ClaimReply, ClaimRequest};
+use parking_lot::Mutex;
+use proptest::prelude::*;
+use tokio::task::{LocalSet, yield_now};
+
+use super::table::CLIENT_TIMEOUT_MIN;
+use super::*;
+
+const BODY: RequestId = RequestId(7);
+
+/// A front, and whether it is dead.
+type Front = (RetryDetector, Arc<AtomicBool>);
+
+/// Simulated in-process fronts, with message latency determined by the seed.
+#[derive(Clone)]
+struct Fronts {
+    own: usize,
+    names: Vec<String>,
+    all: Arc<Mutex<Vec<Front>>>,
+    random: Random,
+    /// If set to N, one in N calls between fronts times out.
+    silent_one_in: Option<u64>,
+    is_dead: Arc<AtomicBool>,
+}
+
+#[async_trait]
+impl OtherFronts for Fronts {
+    fn own_name(&self) -> &str {
+        &self.names[self.own]
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.names.iter().filter(|name| *name != self.own_name()).cloned().collect()
+    }
+
+    async fn claim(&self, name: &str, request: ClaimRequest) -> Option<ClaimReply> {
+        pause(&self.random).await;
+        if self.is_dead.load(Ordering::Relaxed) {
+            return std::future::pending().await;
+        }
+        let place = self.names.iter().position(|known| known == name)?;
+        let front = self.get(place);
+        let reply = front.handle_claim(&request);
+        pause(&self.random).await;
+        let is_silent = self.silent_one_in.is_some_and(|one_in| self.random.in_range(0..one_in) == 0);
+        (!is_silent).then_some(reply)
+    }
+}
+
+/// Simulates random network latency, which can reorder messages.
+async fn pause(random: &Random) {
+    for _ in 0..random.in_range(0..4) {
+        yield_now().await;
+    }
+    if random.in_range(0..4) == 0 {
+        some_time(random).await;
+    }
+}
+
+async fn some_time(random: &Random) {
+    tokio::time::sleep(Duration::from_millis(random.in_range(0..30))).await;
+}
+
+impl Fronts {
+    /// Starts `count` simulated fronts.
+    fn start_all(count: usize, random: &Random, silent_one_in: Option<u64>) -> Self {
+        let names = (0..count).map(|place| format!("front-{place}")).collect();
+        let (all, random, is_dead) = (Arc::default(), random.clone(), Arc::default());
+        let fronts = Fronts { own: 0, names, all, random, silent_one_in, is_dead };
+        *fronts.all.lock() = (0..count).map(|own| fronts.start(own)).collect();
+        fronts
+    }
+
+    /// Starts the front with index `own`. Returns it with the flag that marks it as dead.
+    fn start(&self, own: usize) -> (RetryDetector, Arc<AtomicBool>) {
+        let is_dead = Arc::<AtomicBool>::default();
+        let others = Fronts { own, is_dead: is_dead.clone(), ..self.clone() };
+        (RetryDetector::new(Tasks::inline(), self.random.clone(), Some(Box::new(others))), is_dead)
+    }
+
+    fn restart(&self, place: usize) {
+        let started = self.start(place);
+        let (_, is_dead) = std::mem::replace(&mut self.all.lock()[place], started);
+        is_dead.store(true, Ordering::Relaxed);
+    }
+
+    fn get(&self, place: usize) -> RetryDetector {
+        self.all.lock()[place].0.clone()
+    }
+}
+
+fn fronts(count: usize, random: &Random) -> Vec<RetryDetector> {
+    let fronts = Fronts::start_all(count, random, None);
+    (0..count).map(|place| fronts.get(place)).collect()
+}
+
+/// Outcome of one attempt to send a request.
+enum Sent {
+    Acknowledged,
+    Lost,
+}
+
+/// Simulates one attempt. At each step, the client disconnects or the response is lost with probability
+/// `1 / fails_one_in`. The connection may also stay open, leaving delivery unconfirmed.
+async fn send(
+    front: &RetryDetector,
+    stored: &Mutex<HashSet<RequestId>>,
+    random: &Random,
+    fails_one_in: u64,
+) -> Sent {
+    let fails = |_: &str| random.in_range(0..fails_one_in) == 0;
+    let connection = Arc::new(ClientConnection::default());
+    let mut turn = front.begin(BODY, BODY, false, Some(&connection.request(false)), 1);
+    loop {
+        some_time(random).await;
+        if turn.resolve(false).await {
+            continue;
+        }
+        if fails("before it was written") {
+            return Sent::Lost;
+        }
+        some_time(random).await;
+        let was_there = !stored.lock().insert(turn.occurrence().id);
+        some_time(random).await;
+        if fails("before it was acknowledged") {
+            return Sent::Lost;
+        }
+        if !turn.is_owned_by_another_front(was_there).await {
+            break;
+        }
+    }
+    turn.acknowledge();
+    let is_lost = fails("on the way to the client");
+    if is_lost {
+        connection.broke()
+    } else if random.in_range(0..2) == 0 {
+        connection.ended()
+    }
+    if is_lost { Sent::Lost } else { Sent::Acknowledged }
+}
+
+/// Sends `requests` identical requests, retrying each until acknowledged. Returns how many were stored.
+fn stored_of(seed: u64, count: usize, requests: usize, fails_one_in: u64) -> usize {
+    let random = Random::from_seed(seed);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let stored = Rc::new(Mutex::new(HashSet::new()));
+    LocalSet::new().block_on(&runtime, async {
+        let fronts = Rc::new(fronts(count, &random));
+        let program = |_| {
+            let (fronts, stored, random) = (fronts.clone(), stored.clone(), random.clone());
+            async move {
+                some_time(&random).await;
+                loop {
+                    let front = &fronts[random.in_range(0..fronts.len() as u64) as usize];
+                    match send(front, &stored, &random, fails_one_in).await {
+                        Sent::Acknowledged => return,
+                        // Retry after the minimum backoff, or after a delay that may exceed the assumed
+                        // client timeout.
+                        Sent::Lost => {
+                            let longest = if random.in_range(0..2) == 0 { 120 } else { 6_000 };
+                            tokio::time::sleep(Duration::from_millis(random.in_range(100..longest))).await
+                        }
+                    }
+                }
+            }
+        };
+        futures_util::future::join_all((0..requests).map(program)).await;
+    });
+    stored.lock().len()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+    #[test]
+    fn one_front_stores_identical_requests_and_deduplicates_retries(
+        seed in any::<u64>(), requests in 1_usize..6, fails_one_in in 2_u64..12
+    ) {
+        prop_assert_eq!(stored_of(seed, 1, requests, fails_one_in), requests);
+    }
+}
+
+/// With several fronts, retry detection is not exact (PROTOCOL, F4 in detail): a retry may fail on a front
+/// that never saw the original, then move to a third front. The seeds are fixed.
+#[test]
+fn several_fronts_are_seldom_wrong() {
+    for (fails_one_in, wrong_max) in [(20, 2), (4, 30)] {
+        for (fronts, requests) in [(2, 2), (2, 5), (3, 2), (3, 5)] {
+            let is_wrong = |seed: &u64| stored_of(*seed, fronts, requests, fails_one_in) != requests;
+            let wrong = (0..1_000).filter(is_wrong).count();
+            assert!(wrong <= wrong_max, "{wrong} of 1000: {fronts} fronts, one in {fails_one_in} fails");
+        }
+    }
+}
+
+/// Identical requests fail together and are retried on another front after the minimum backoff, with latency
+/// between the fronts.
+#[test]
+fn requests_that_fail_together_are_told_apart_at_another_front() {
+    for seed in 0..200 {
+        let random = Random::from_seed(seed);
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let stored = runtime.block_on(async {
+            let fronts = fronts(2, &random);
+            let begin = |front: usize| fronts[front].begin(BODY, BODY, false, None, 1);
+            let mut failing = [begin(0), begin(0), begin(0)];
+            for turn in &mut failing {
+                turn.resolve(false).await;
+            }
+            let mut stored: HashSet<_> = failing.iter().map(|turn| turn.occurrence().id).collect();
+            drop(failing);
+            tokio::time::sleep(Duration::from_millis(101)).await;
+            let mut retries = [begin(1), begin(1), begin(1)];
+            for turn in &mut retries {
+                turn.resolve(false).await;
+            }
+            for turn in &mut retries {
+                while turn.is_owned_by_another_front(true).await {
+                    turn.resolve(false).await;
+                }
+                stored.insert(turn.occurrence().id);
+            }
+            stored
+        });
+        assert_eq!(stored.len(), 3, "seed {seed}");
+    }
+}
+
+/// Handles a request like the real receiver, with occasional long delays.
+async fn handle(
+    front: RetryDetector,
+    client: ConnectionRequest,
+    stored: Arc<Mutex<HashSet<RequestId>>>,
+    random: Random,
+) {
+    let some_time = async || {
+        let longest = if random.in_range(0..4) == 0 { 8_000 } else { 50 };
+        tokio::time::sleep(Duration::from_millis(random.in_range(0..longest))).await;
+    };
+    let mut turn = front.begin(BODY, BODY, false, Some(&client), 1);
+    loop {
+        some_time().await;
+        if turn.resolve(false).await {
+            continue;
+        }
+        some_time().await;
+        let was_there = !stored.lock().insert(turn.occurrence().id);
+        some_time().await;
+        if !turn.is_owned_by_another_front(was_there).await {
+            return turn.acknowledge();
+        }
+    }
+}
+
+/// Sends one unique request, retrying on each front in turn, and returns the ids it was stored under.
+/// Responses are delayed or lost; fronts restart, lose messages and are slow to notice client disconnects.
+fn stored_of_one(seed: u64, count: usize) -> HashSet<RequestId> {
+    let random = Random::from_seed(seed);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let stored = Arc::new(Mutex::new(HashSet::new()));
+    LocalSet::new().block_on(&runtime, async {
+        let fronts = Fronts::start_all(count, &random, Some(16));
+        let ms = |range| Duration::from_millis(random.in_range(range));
+        let mut left = Vec::new();
+        for place in (0..count).cycle() {
+            let client = Arc::new(ClientConnection::default());
+            let handled = handle(fronts.get(place), client.request(false), stored.clone(), random.clone());
+            let mut handled = tokio::task::spawn_local(handled);
+            let patience = ms(CLIENT_TIMEOUT_MIN.as_millis() as u64..6_000);
+            let is_answered = tokio::time::timeout(patience, &mut handled).await.is_ok();
+            match random.in_range(0..8) {
+                _ if is_answered => break,
+                0 => {
+                    fronts.restart(place);
+                    handled.abort();
+                    left.push(handled);
+                }
+                // The response races with the client's timeout; the connection is closed or broken.
+                end @ 1..3 if tokio::time::timeout(ms(0..100), &mut handled).await.is_ok() => {
+                    if end == 1 {
+                        client.ended()
+                    } else {
+                        client.broke()
+                    }
+                }
+                _ => {
+                    let notice = ms(0..300);
+                    left.push(tokio::task::spawn_local(async move {
+                        tokio::time::sleep(notice).await;
+                        handled.abort();
+                        let _ = handled.await;
+                    }));
+                }
+            }
+            tokio::time::sleep(ms(100..2_000)).await;
+        }
+        futures_util::future::join_all(left).await;
+    });
+    stored.lock().clone()
+}
+
+/// A single front never stores a retry twice. Several fronts that lose one in 16 responses to each other do
+/// so in at most one of 2000 runs (PROTOCOL, F4 in detail). The seeds are fixed.
+#[test]
+fn a_unique_request_is_stored_once_despite_front_failures() {
+    for (count, wrong_max) in [(1, 0), (2, 1), (3, 1)] {
+        let wrong: Vec<u64> = (0..2_000).filter(|seed| stored_of_one(*seed, count).len() != 1).collect();
+        assert!(wrong.len() <= wrong_max, "{count} fronts count it twice with the seeds {wrong:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unconfirmed_response_is_presumed_delivered_until_the_client_timeout() {
+    let front = RetryDetector::new(Tasks::inline(), Random::from_seed(1), None);
+    let connection = Arc::new(ClientConnection::default());
+    let id_of_next = async |client: &ConnectionRequest| {
+        let mut turn = front.begin(BODY, BODY, false, Some(client), 1);
+        turn.resolve(false).await;
+        let id = turn.occurrence().id;
+        turn.acknowledge();
+        id
+    };
+    let call = connection.request(true);
+    assert_eq!(id_of_next(&call).await, BODY);
+    let other = Arc::new(ClientConnection::default()).request(true);
+    assert_ne!(id_of_next(&other).await, BODY, "no client gives up so soon");
+    tokio::time::advance(Duration::from_secs(4)).await;
+    let is_new = id_of_next(&connection.request(true)).await;
+    assert_ne!(is_new, BODY, "it comes on the same connection, which still stands");
+    let another = Arc::new(ClientConnection::default()).request(true);
+    assert_eq!(id_of_next(&another).await, BODY, "it waited in vain");
+}
+
+#[tokio::test]
+async fn a_repeated_idempotency_key_is_always_a_retry() {
+    let front = RetryDetector::new(Tasks::inline(), Random::from_seed(1), None);
+    for _ in 0..3 {
+        let mut turn = front.begin(BODY, RequestId(8), true, None, 1);
+        assert!(!turn.resolve(false).await && !turn.is_owned_by_another_front(true).await);
+        assert_eq!(turn.occurrence().id, RequestId(8));
+        turn.acknowledge();
+    }
+    assert_eq!(front.counts(), IdenticalRequestCounts { retries: 2, ..IdenticalRequestCounts::default() });
+}
+
+#[tokio::test]
+async fn records_without_a_time_keep_that_of_their_first_arrival() {
+    let random = Random::from_seed(1);
+    let fronts = fronts(2, &random);
+    let mut turn = fronts[0].begin(BODY, BODY, false, None, 100);
+    assert!(turn.resolve(true).await, "the hash of its bytes does not say when it came");
+    let first = turn.occurrence();
+    assert!(first.id != BODY && first.arrived_unix_nano == 100 && !turn.resolve(true).await);
+    // The client disconnects and retries on the other front.
+    drop(turn);
+    let mut retry = fronts[1].begin(BODY, BODY, false, None, 200);
+    assert!(retry.resolve(true).await);
+    assert_eq!(retry.occurrence(), first);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_that_comes_while_the_first_attempt_is_in_flight_is_the_same_request() {
+    let fronts = fronts(2, &Random::from_seed(1));
+    // The client times out without the front noticing.
+    let client = Arc::new(ClientConnection::default()).request(false);
+    let mut first = fronts[0].begin(BODY, BODY, false, Some(&client), 1);
+    assert!(!first.resolve(false).await);
+    tokio::time::advance(Duration::from_secs(5)).await;
+    let mut retry = fronts[1].begin(BODY, BODY, false, None, 2);
+    assert!(!retry.resolve(false).await && !retry.is_owned_by_another_front(true).await);
+    retry.acknowledge();
+    assert!(!first.is_owned_by_another_front(true).await);
+    assert_eq!(first.occurrence().id, BODY);
+}

@@ -1,0 +1,83 @@
+//! Scalar samples (gauge and sum points) in columnar form.
+
+use crate::model::{Point, PointValue};
+
+/// The value of a point of a gauge or a sum.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Number {
+    /// The point was sent without a value.
+    None,
+    Int(i64),
+    Double(f64),
+}
+
+impl Number {
+    /// Converts a point value to a scalar; `None` for histograms and summaries.
+    pub(crate) fn of(value: &PointValue) -> Option<Self> {
+        match value {
+            PointValue::None => Some(Number::None),
+            PointValue::Int(value) => Some(Number::Int(*value)),
+            PointValue::Double(value) => Some(Number::Double(*value)),
+            _ => None,
+        }
+    }
+}
+
+/// Scalar samples as parallel columns: timestamps (Unix nanoseconds), start times (0 if unset), flags and
+/// values.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScalarSamples {
+    pub(crate) times: Vec<u64>,
+    pub(crate) start_times: Vec<u64>,
+    pub(crate) flags: Vec<u32>,
+    pub(crate) values: Vec<Number>,
+}
+
+impl ScalarSamples {
+    /// Memory usage per sample in bytes.
+    pub(crate) const POINT_BYTES: usize = 20 + size_of::<Number>();
+
+    /// The point at `row`, without exemplars.
+    pub(crate) fn point(&self, row: usize) -> Point {
+        Point {
+            time_unix_nano: self.times[row],
+            start_time_unix_nano: self.start_times[row],
+            flags: self.flags[row],
+            value: match self.values[row] {
+                Number::None => PointValue::None,
+                Number::Int(value) => PointValue::Int(value),
+                Number::Double(value) => PointValue::Double(value),
+            },
+            exemplars: Vec::new(),
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.times.clear();
+        self.start_times.clear();
+        self.flags.clear();
+        self.values.clear();
+    }
+
+    pub(crate) fn extend(&mut self, from: &ScalarSamples, rows: std::ops::Range<usize>) {
+        // What comes from memory comes a point at a time.
+        if rows.len() == 1 {
+            self.times.push(from.times[rows.start]);
+            self.start_times.push(from.start_times[rows.start]);
+            self.flags.push(from.flags[rows.start]);
+            self.values.push(from.values[rows.start]);
+            return;
+        }
+        self.times.extend_from_slice(&from.times[rows.clone()]);
+        self.start_times.extend_from_slice(&from.start_times[rows.clone()]);
+        self.flags.extend_from_slice(&from.flags[rows.clone()]);
+        self.values.extend_from_slice(&from.values[rows]);
+    }
+}
+
+/// The scalar samples of a page, each with the slot of its series in the scan result.
+#[derive(Debug, Default)]
+pub(crate) struct PageSamples {
+    pub(crate) slots: Vec<u32>,
+    pub(crate) samples: ScalarSamples,
+}

@@ -1,0 +1,192 @@
+//! Stages cold segments in the object store as they are received, before they are installed. A replacement
+//! replica may receive months of data while its disk holds only days.
+//!
+//! Each staged segment's index stays on disk, under a name derived from the segment's content and object
+//! name. Transfers are therefore not repeated after a restart, and installing is a rename.
+//!
+//! For shared objects, only the index is transferred.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use oteld_env::Object;
+
+use super::SegmentOffer;
+use super::receive::{self, partial_path, whole_path};
+use crate::engine::{Engine, segments_dir};
+use crate::error::StoreError;
+use crate::segment::location::SegmentLocation;
+use crate::segment::open::{OpenSegment, PartialFileGuard, SegmentContext};
+use crate::segment::staging::{StagedSegment, content_name};
+use crate::segment::{SegmentFile, SegmentInfo, SegmentMeta, TieredSegment};
+use crate::tiering::objects::{LIST_OBJECTS, UploadedSegment, failed};
+
+/// Number of objects sampled to determine whether a peer uses the same object store.
+const SAMPLED_OBJECTS: usize = 8;
+
+impl Engine {
+    /// See [`crate::Store::stage_received`].
+    pub(crate) async fn stage_received(self: &Arc<Self>, info: &SegmentInfo) -> Result<(), StoreError> {
+        let is_due = self.is_cold(info.window) && self.home.staging.get(info).is_none();
+        let Some((objects, folder)) = self.object_store().filter(|_| is_due) else { return Ok(()) };
+        self.verify_objects(&objects, &folder).await?;
+        let received = whole_path(&segments_dir(&self.options), info);
+        // The segment is not installed yet, so corruption in it is not a data loss of this store.
+        let home = SegmentContext::new(self.env.disk.clone(), self.options.segment_cache_bytes_max, None);
+        let meta = SegmentMeta::new(0, 0, info.clone(), 0);
+        let uploaded =
+            self.upload(Arc::new(OpenSegment::new(meta, received, home)), objects, &folder).await?;
+        let naming = self.receiving.clone().lock_owned().await;
+        self.check_open()?;
+        let engine = self.clone();
+        let stage = move || {
+            let _naming = naming;
+            engine.stage(uploaded)
+        };
+        self.env.tasks.blocking(stage).await
+    }
+
+    /// See [`crate::Store::shares_with`].
+    pub(crate) async fn shares_with(&self, offers: &[SegmentOffer]) -> Result<bool, StoreError> {
+        let Some(objects) = self.home.objects.clone() else { return Ok(false) };
+        // Newest first: retention may have deleted the oldest objects.
+        let names = offers.iter().rev().filter_map(|offer| offer.object.clone());
+        let names: Vec<String> = names.step_by(offers.len() / SAMPLED_OBJECTS + 1).collect();
+        let look = move || {
+            for name in names {
+                let folder = name.rsplit_once('/').map(|(folder, _)| folder).unwrap_or_default();
+                let found = objects.list(folder).map_err(|error| failed(LIST_OBJECTS, &error))?;
+                if found.iter().any(|object| object.name == name) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        self.env.tasks.blocking(look).await
+    }
+
+    /// See [`crate::Store::receive_shared`].
+    pub(crate) async fn receive_shared(
+        self: &Arc<Self>,
+        offer: SegmentOffer,
+        end: Vec<u8>,
+    ) -> Result<(), StoreError> {
+        let shared = offer.object.clone().zip(self.home.objects.clone());
+        let (name, objects) = shared.ok_or(StoreError::NoSuchSegment(offer.id))?;
+        let naming = self.receiving.clone().lock_owned().await;
+        self.check_open()?;
+        let engine = self.clone();
+        let keep = move || {
+            let _naming = naming;
+            let (disk, dir) = (&engine.env.disk, segments_dir(&engine.options));
+            // If the staged file has been renamed, it was installed or is about to be deleted.
+            if let Some(staged) = engine.home.staging.get(&offer.info)
+                && disk.exists(&staged.path).map_err(receive::io("check for a received segment"))?
+            {
+                return Ok(());
+            }
+            // This file is deleted at the next startup: fetching it again is cheaper than tracking it.
+            let path = dir.join(format!("{}.shared", content_name(&offer.info)));
+            let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
+            let write = || {
+                let file = disk.open(&path, true)?;
+                file.write_all_at(0, &end)?;
+                file.sync_data()
+            };
+            write().map_err(receive::io("write the index of a shared segment"))?;
+            let object = Object { name, bytes: offer.info.bytes };
+            let shared_for = Some(offer.info.shards.iter().copied().collect());
+            let file = engine.new_segment_id();
+            let tiered =
+                TieredSegment { shared_for, ..TieredSegment::with_index(object, file, end.len() as u64) };
+            let place = SegmentLocation::object(disk.clone(), &path, objects, tiered.clone());
+            let is_offered = |file: &SegmentFile| *file.info() == offer.info && file.ids().is_ok();
+            if !SegmentFile::open_at(&place).is_ok_and(|file| is_offered(&file)) {
+                let reason = "it does not match the segment that the peer offered".to_owned();
+                return Err(StoreError::Corrupt { what: "the index of a shared segment".to_owned(), reason });
+            }
+            unfinished.finish();
+            engine.home.staging.add(&offer.info, StagedSegment { path, tiered });
+            Ok(())
+        };
+        self.env.tasks.blocking(keep).await
+    }
+
+    fn stage(&self, uploaded: UploadedSegment) -> Result<(), StoreError> {
+        let UploadedSegment { segment, object, file, mut guard } = uploaded;
+        let (dir, info, disk) = (segments_dir(&self.options), &segment.meta.info, &self.env.disk);
+        let partial = partial_path(&dir, info);
+        let end_start =
+            segment.write_index(&partial).map_err(receive::io("write the index of a received segment"))?;
+        let path = StagedSegment::path_of(&dir, info, &object);
+        disk.rename(&partial, &path).map_err(receive::io("rename a received segment"))?;
+        disk.crash_point("shelf.named");
+        // From here on, a file that may survive a crash references the object.
+        guard.keep();
+        let tiered = TieredSegment { object, file, end_start, shared_for: None };
+        self.home.staging.add(info, StagedSegment { path, tiered });
+        self.sync_segments_dir()?;
+        disk.remove_file(segment.path()).map_err(receive::io("remove a received segment"))
+    }
+
+    /// Deletes the index files of staged segments and schedules their private objects for deletion. Skips
+    /// segments that an install has already renamed. The caller must hold the `receiving` lock.
+    pub(super) fn discard_staged(&self, staged: Vec<StagedSegment>) -> Result<(), StoreError> {
+        let mut objects = Vec::new();
+        for StagedSegment { path, tiered } in staged {
+            if self.env.disk.exists(&path).map_err(receive::io("check for a received segment"))? {
+                self.env.disk.remove_file(&path).map_err(receive::io("remove a received segment"))?;
+                if tiered.shared_for.is_none() {
+                    objects.push(tiered.object.name);
+                }
+            }
+        }
+        if !objects.is_empty() {
+            // Sync first, so that a crash cannot restore a file that references a deleted object.
+            self.sync_segments_dir()?;
+            self.home.object_trash.lock().extend(objects);
+        }
+        Ok(())
+    }
+
+    /// Verifies staged segments before an install. Discards any with a missing object or corrupt index, so
+    /// that they are fetched again. The caller must hold the `receiving` lock.
+    ///
+    /// # Errors
+    /// Fails if any staged segment is missing or corrupt.
+    pub(super) fn verify_staged(&self, offers: &[SegmentOffer]) -> Result<(), StoreError> {
+        let staged =
+            offers.iter().filter_map(|offer| Some((&offer.info, self.home.staging.get(&offer.info)?)));
+        let staged: Vec<_> = staged.collect();
+        let Some((objects, folder)) = self.object_store().filter(|_| !staged.is_empty()) else {
+            return Ok(());
+        };
+        // If the object store is unreachable, trust the earlier successful upload.
+        let found: Option<BTreeSet<String>> =
+            objects.list(&folder).ok().map(|found| found.into_iter().map(|object| object.name).collect());
+        let is_there = |staged: &StagedSegment| {
+            // Shared objects were checked just before.
+            staged.tiered.shared_for.is_some()
+                || found.as_ref().is_none_or(|found| found.contains(&staged.tiered.object.name))
+        };
+        if !staged.iter().any(|(_, staged)| is_there(staged)) {
+            let reason =
+                "all staged segments are missing: wrong object_store.url, or not mounted?".to_owned();
+            return Err(StoreError::Io { what: "use the object store".to_owned(), reason });
+        }
+        let is_whole = |info: &SegmentInfo, staged: &StagedSegment| {
+            let StagedSegment { path, tiered } = staged.clone();
+            let place = SegmentLocation::object(self.env.disk.clone(), &path, objects.clone(), tiered);
+            is_there(staged) && SegmentFile::open_at(&place).is_ok_and(|file| file.info() == info)
+        };
+        let lost: Vec<_> = staged.iter().filter(|(info, staged)| !is_whole(info, staged)).collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let what = format!("the staged data of {} received segments", lost.len());
+        self.discard_staged(lost.into_iter().filter_map(|(info, _)| self.home.staging.take(info)).collect())?;
+        let reason =
+            "an object is missing or an index is invalid; the segments will be fetched again".to_owned();
+        Err(StoreError::Corrupt { what, reason })
+    }
+}

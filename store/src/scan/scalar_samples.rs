@@ -1,0 +1,161 @@
+//! Collects scalar samples (gauge and sum points) in columnar form, without materializing points.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use super::pin_rows::{Gather, replaces};
+use super::{ScanBudget, ScanError, SeriesPoints};
+use crate::column::FormatError;
+use crate::model::Series;
+use crate::page::{Number, OpenPage, PageSamples, PointFilter, ScalarSamples, SlotRanges};
+
+/// Samples of one gauge or sum series as parallel slices, sorted and deduplicated by time, without exemplars.
+#[derive(Clone, Copy, Debug)]
+pub struct ScalarSeries<'a> {
+    pub series: &'a Arc<Series>,
+    /// Sample timestamps in nanoseconds since the Unix epoch.
+    pub times_unix_nano: &'a [u64],
+    /// Start of each sample's aggregation interval; 0 if unset.
+    pub start_times_unix_nano: &'a [u64],
+    pub flags: &'a [u32],
+    pub values: &'a [Number],
+}
+
+impl<'a> ScalarSeries<'a> {
+    fn new(series: &'a Arc<Series>, numbers: &'a ScalarSamples, rows: Range<usize>) -> Self {
+        ScalarSeries {
+            series,
+            times_unix_nano: &numbers.times[rows.clone()],
+            start_times_unix_nano: &numbers.start_times[rows.clone()],
+            flags: &numbers.flags[rows.clone()],
+            values: &numbers.values[rows],
+        }
+    }
+
+    /// Converts the points of a gauge or sum to columnar form and passes them to `visit`.
+    pub(super) fn visit_points<T>(points: &SeriesPoints, visit: impl FnOnce(ScalarSeries<'_>) -> T) -> T {
+        let points_of = &points.points;
+        let numbers = ScalarSamples {
+            times: points_of.iter().map(|point| point.time_unix_nano).collect(),
+            start_times: points_of.iter().map(|point| point.start_time_unix_nano).collect(),
+            flags: points_of.iter().map(|point| point.flags).collect(),
+            values: points_of.iter().map(|point| Number::of(&point.value).unwrap_or(Number::None)).collect(),
+        };
+        visit(ScalarSeries::new(&points.series, &numbers, 0..points_of.len()))
+    }
+}
+
+/// Consecutive rows of one page that belong to the same series.
+struct Run {
+    slot: u32,
+    page: u32,
+    rows: Range<u32>,
+}
+
+impl Run {
+    fn rows(&self) -> Range<usize> {
+        self.rows.start as usize..self.rows.end as usize
+    }
+}
+
+/// The scalar samples collected by a scan: decoded page columns, and the row ranges of each series.
+#[derive(Default)]
+pub(super) struct ScalarSampleSet {
+    pages: Vec<ScalarSamples>,
+    runs: Vec<Run>,
+    /// For each series slot, whether the series has at least one sample.
+    seen: Vec<bool>,
+    count: usize,
+    grown: usize,
+}
+
+impl Gather for ScalarSampleSet {
+    fn add_page(
+        &mut self,
+        page: &OpenPage<'_>,
+        placed: Option<&SlotRanges>,
+        choice: &PointFilter<'_>,
+    ) -> Result<(), FormatError> {
+        let PageSamples { slots: places, samples: numbers } = page.scalar_samples(placed, choice)?;
+        let (page, mut start) = (self.pages.len() as u32, 0);
+        let runs_before = self.runs.len();
+        for run in places.chunk_by(|a, b| a == b) {
+            let (place, end) = (run[0], start + run.len() as u32);
+            self.runs.push(Run { slot: place, page, rows: start..end });
+            start = end;
+            let place = place as usize;
+            if self.seen.len() <= place {
+                self.seen.resize(place + 1, false);
+            }
+            self.count += usize::from(!std::mem::replace(&mut self.seen[place], true));
+        }
+        if !places.is_empty() {
+            self.grown += places.len() * ScalarSamples::POINT_BYTES;
+            self.grown += (self.runs.len() - runs_before) * size_of::<Run>();
+            self.pages.push(numbers);
+        }
+        Ok(())
+    }
+
+    fn series_count(&self) -> usize {
+        self.count
+    }
+
+    fn take_grown(&mut self) -> usize {
+        std::mem::take(&mut self.grown)
+    }
+}
+
+impl ScalarSampleSet {
+    /// Visits the merged samples of each series. `series` is indexed by slot.
+    pub(super) fn each_series(
+        mut self,
+        series: &[Arc<Series>],
+        budget: &ScanBudget,
+        visit: &mut dyn FnMut(ScalarSeries<'_>) -> ControlFlow<()>,
+    ) -> Result<(), ScanError> {
+        let (pages, mut merged) = (&self.pages, ScalarSamples::default());
+        self.runs.sort_by_key(|run| run.slot);
+        for runs in self.runs.chunk_by_mut(|a, b| a.slot == b.slot) {
+            budget.check()?;
+            let series = &series[runs[0].slot as usize];
+            let found = match runs {
+                [run] if is_ascending(&pages[run.page as usize].times[run.rows()]) => {
+                    ScalarSeries::new(series, &pages[run.page as usize], run.rows())
+                }
+                runs => {
+                    merge(series, pages, runs, &mut merged);
+                    ScalarSeries::new(series, &merged, 0..merged.times.len())
+                }
+            };
+            if visit(found).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_ascending(times: &[u64]) -> bool {
+    times.is_sorted_by(|a, b| a < b)
+}
+
+/// Merges the runs of one series into `merged`, sorted and deduplicated by time.
+fn merge(series: &Arc<Series>, pages: &[ScalarSamples], runs: &mut [Run], merged: &mut ScalarSamples) {
+    runs.sort_by_key(|run| pages[run.page as usize].times[run.rows.start as usize]);
+    merged.clear();
+    runs.iter().for_each(|run| merged.extend(&pages[run.page as usize], run.rows()));
+    if is_ascending(&merged.times) {
+        return;
+    }
+    let all = std::mem::take(merged);
+    let mut rows: Vec<usize> = (0..all.times.len()).collect();
+    rows.sort_by_key(|row| all.times[*row]);
+    for same in rows.chunk_by(|a, b| all.times[*a] == all.times[*b]) {
+        let shown = same.iter().copied().reduce(|held, new| {
+            let (a, b) = (all.point(held), all.point(new));
+            if a != b && replaces(series, &a, &b) { new } else { held }
+        });
+        shown.into_iter().for_each(|row| merged.extend(&all, row..row + 1));
+    }
+}

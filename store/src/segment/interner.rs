@@ -1,0 +1,220 @@
+//! Interns series, streams and metrics across segments. Consecutive segments mostly reference the same ones.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, Weak};
+
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::model::{Metric, Series, SeriesId, Stream, StreamId, weight};
+
+/// Process-wide interner for the series of all loaded segments.
+static SERIES: LazyLock<Interner<SeriesId, Series>> =
+    LazyLock::new(|| Interner::new(|series| series.id, weight::of_series));
+static STREAMS: LazyLock<Interner<StreamId, Stream>> =
+    LazyLock::new(|| Interner::new(|stream| stream.id, |_| size_of::<Stream>() + ENTRY_BYTES));
+
+/// Process-wide interner for metric descriptors, keyed by name hash: a name rarely has several descriptors.
+static METRICS: LazyLock<Interner<u64, Metric>> =
+    LazyLock::new(|| Interner::new(|metric| xxh3_64(metric.name.as_bytes()), |_| 256));
+
+/// Estimated memory overhead per interned item, in bytes.
+const ENTRY_BYTES: usize = 64;
+
+/// Interns each series, replacing it with an existing equal instance if there is one.
+pub(super) fn intern_series(series: &mut [Arc<Series>]) {
+    SERIES.intern(series);
+}
+
+pub(super) fn intern_streams(streams: &mut [Arc<Stream>]) {
+    STREAMS.intern(streams);
+}
+
+/// Drops a segment's references to interned series and removes the entries that become unused.
+pub(super) fn release_series(series: &mut Vec<Arc<Series>>) {
+    SERIES.release(series);
+}
+
+pub(super) fn release_streams(streams: &mut Vec<Arc<Stream>>) {
+    STREAMS.release(streams);
+}
+
+/// Interns each metric, replacing it with an existing equal instance if there is one.
+pub(super) fn intern_metrics(metrics: &mut [Arc<Metric>]) {
+    METRICS.intern(metrics);
+}
+
+pub(super) fn release_metrics(metrics: &mut Vec<Arc<Metric>>) {
+    METRICS.release(metrics);
+}
+
+/// Removes entries of series that finished queries were the last to reference. Returns false if it skipped
+/// the sweep because there are too few candidates.
+pub(super) fn sweep_if_due() -> bool {
+    SERIES.sweep_if_due()
+}
+
+/// Adds `bytes` of auxiliary dictionary data, such as series ids, to the interner's memory usage.
+pub(super) fn charge_memory(bytes: usize) {
+    SERIES.bytes.fetch_add(bytes, Ordering::Relaxed);
+}
+
+pub(super) fn release_memory(bytes: usize) {
+    SERIES.bytes.fetch_sub(bytes, Ordering::Relaxed);
+}
+
+/// Returns the estimated memory usage of all interned series and streams in bytes.
+pub(super) fn memory_bytes() -> usize {
+    SERIES.bytes.load(Ordering::Relaxed) + STREAMS.bytes.load(Ordering::Relaxed)
+}
+
+struct Interner<I, T> {
+    table: Mutex<InternTable<I, T>>,
+    /// Estimated size in bytes of all interned items and of the segments' pointers to them.
+    bytes: AtomicUsize,
+    id: fn(&T) -> I,
+    weight: fn(&T) -> usize,
+}
+
+struct InternTable<I, T> {
+    /// Interned items by id, each with its estimated size in bytes.
+    items: HashMap<I, (Weak<T>, usize)>,
+    /// Entry count that triggers the next sweep of unreferenced items.
+    sweep_at: usize,
+    /// Number of items that were still referenced elsewhere when released, since the last sweep.
+    sweep_candidates: usize,
+}
+
+impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
+    fn new(id: fn(&T) -> I, weight: fn(&T) -> usize) -> Self {
+        let known = Mutex::new(InternTable { items: HashMap::new(), sweep_at: 1024, sweep_candidates: 0 });
+        Interner { table: known, bytes: AtomicUsize::new(0), id, weight }
+    }
+
+    fn intern(&self, items: &mut [Arc<T>]) {
+        self.bytes.fetch_add(size_of_val(items), Ordering::Relaxed);
+        let mut known = self.table.lock();
+        for item in items {
+            let id = (self.id)(item);
+            match known.items.get(&id).and_then(|(held, _)| held.upgrade()) {
+                // Items with the same id can differ, for example in their description.
+                Some(held) if held == *item => *item = held,
+                Some(_) => {}
+                None => {
+                    let weight = (self.weight)(item);
+                    self.bytes.fetch_add(weight, Ordering::Relaxed);
+                    let before = known.items.insert(id, (Arc::downgrade(item), weight));
+                    self.subtract_weight(before);
+                }
+            }
+        }
+        // Sweep items that a query kept alive after their segment was evicted.
+        if known.items.len() >= known.sweep_at {
+            self.sweep(&mut known);
+            known.sweep_at = 2 * known.items.len().max(512);
+        }
+    }
+
+    /// Sweeps unreferenced items if they may exceed a quarter of all entries. Returns whether it swept.
+    fn sweep_if_due(&self) -> bool {
+        let mut known = self.table.lock();
+        let is_due = known.sweep_candidates * 4 > known.items.len();
+        if is_due {
+            self.sweep(&mut known);
+        }
+        is_due
+    }
+
+    fn sweep(&self, known: &mut InternTable<I, T>) {
+        known.sweep_candidates = 0;
+        known.items.retain(|_, (item, weight)| {
+            let is_held = item.strong_count() > 0;
+            if !is_held {
+                self.bytes.fetch_sub(*weight, Ordering::Relaxed);
+            }
+            is_held
+        });
+    }
+
+    fn release(&self, items: &mut Vec<Arc<T>>) {
+        self.bytes.fetch_sub(size_of_val(&**items), Ordering::Relaxed);
+        // Drop under the lock, so that the second of two concurrent releases sees that it has the last
+        // reference.
+        let mut known = self.table.lock();
+        for item in items.drain(..) {
+            if Arc::strong_count(&item) > 1 {
+                known.sweep_candidates += 1;
+                continue;
+            }
+            let id = (self.id)(&item);
+            if known.items.get(&id).is_some_and(|(held, _)| std::ptr::eq(held.as_ptr(), &*item)) {
+                self.subtract_weight(known.items.remove(&id));
+            }
+        }
+    }
+
+    fn subtract_weight(&self, item: Option<(Weak<T>, usize)>) {
+        self.bytes.fetch_sub(item.map_or(0, |(_, weight)| weight), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Item = (u32, String);
+
+    fn shared() -> Interner<u32, Item> {
+        Interner::new(|item| item.0, |item| item.1.len())
+    }
+
+    fn intern(shared: &Interner<u32, Item>, id: u32, text: &str) -> Vec<Arc<Item>> {
+        let mut items = vec![Arc::new((id, text.to_owned()))];
+        shared.intern(&mut items);
+        items
+    }
+
+    #[test]
+    fn equal_items_are_interned_and_removed_with_the_last_reference() {
+        let shared = shared();
+        let first = intern(&shared, 1, "a");
+        let (again, other) = (intern(&shared, 1, "a"), intern(&shared, 1, "b"));
+        assert!(Arc::ptr_eq(&first[0], &again[0]) && !Arc::ptr_eq(&first[0], &other[0]));
+        assert_eq!(other[0].1, "b");
+        drop((first, again));
+        let new = intern(&shared, 1, "c");
+        assert!(Arc::ptr_eq(&new[0], &intern(&shared, 1, "c")[0]));
+        (0..5_000).for_each(|id| drop(intern(&shared, id, "gone")));
+        assert!(shared.table.lock().items.len() <= 1025);
+    }
+
+    #[test]
+    fn interned_items_are_counted_once() {
+        let shared = shared();
+        let pointers = std::cell::Cell::new(0);
+        let bytes = || shared.bytes.load(Ordering::Relaxed) - pointers.get() * size_of::<usize>();
+        let (mut first, mut again) = (intern(&shared, 1, "four"), intern(&shared, 1, "four"));
+        let mut other = intern(&shared, 2, "three");
+        pointers.set(3);
+        assert_eq!(bytes(), 9);
+        shared.release(&mut first);
+        pointers.set(2);
+        assert_eq!(bytes(), 9, "another segment references it");
+        shared.release(&mut again);
+        pointers.set(1);
+        assert_eq!(bytes(), 5);
+        let of_query = other[0].clone();
+        shared.release(&mut other);
+        pointers.set(0);
+        assert_eq!(bytes(), 5, "a query still has it");
+        drop(of_query);
+        let mut new = intern(&shared, 2, "ab");
+        pointers.set(1);
+        assert_eq!(bytes(), 2);
+        shared.release(&mut new);
+        pointers.set(0);
+        assert_eq!(bytes(), 0);
+    }
+}

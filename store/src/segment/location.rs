@@ -1,0 +1,208 @@
+//! Segment locations: a local file, or an object in the object store plus a local index file.
+//!
+//! The segment index consists of the request ids, the directory and the footer. Because it stays on local
+//! disk, appends, retention and page pruning do not access the object store, and queries fetch only the
+//! columns that they need.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use oteld_env::{Disk, DiskFile, Object, Objects};
+use oteld_ids::ReplicaId;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::directory::HEADER_LEN;
+use super::is_missing_or_truncated;
+use crate::model::{Shard, Signal, Window};
+
+/// Locates the object and the local index file of a segment that was tiered to the object store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TieredSegment {
+    pub object: Object,
+    /// File number of the local index file.
+    pub file: u64,
+    /// Byte offset of the segment index (request ids, directory, footer) within the segment.
+    pub end_start: u64,
+    /// For an object shared by all replicas, the shards that this store reads from it; `None` for a private
+    /// object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_for: Option<BTreeSet<Shard>>,
+}
+
+impl TieredSegment {
+    /// Describes a tiered segment whose local index file has the number `file` and is `end_bytes` long.
+    pub(crate) fn with_index(object: Object, file: u64, end_bytes: u64) -> Self {
+        let end_start = (HEADER_LEN + object.bytes).saturating_sub(end_bytes);
+        TieredSegment { object, file, end_start, shared_for: None }
+    }
+
+    /// Returns the size of the local index file in bytes.
+    pub(crate) fn local_bytes(&self) -> u64 {
+        HEADER_LEN + self.object.bytes - self.end_start
+    }
+}
+
+/// Returns the object store prefix of a replica's private objects.
+pub(crate) fn objects_folder(cluster: u128, replica: ReplicaId) -> String {
+    format!("{cluster:032x}/{replica}")
+}
+
+/// Derives the prefix of the cluster's shared objects from the prefix of one replica.
+pub(crate) fn shared_folder(of_replica: &str) -> String {
+    format!("{}/shared", of_replica.split('/').next().unwrap_or_default())
+}
+
+/// Parses the signal and window from the name of a shared object; `None` for other names.
+pub(crate) fn window_of(name: &str) -> Option<(Signal, Window)> {
+    let (signal, window) = name.split('/').nth(2)?.split_once('-')?;
+    let signal = Signal::ALL.into_iter().find(|known| known.name() == signal)?;
+    Some((signal, Window(window.parse().ok()?)))
+}
+
+/// The storage location of a segment: local disk or object store. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct SegmentLocation {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    tiered: Option<(Arc<dyn Objects>, TieredSegment)>,
+    /// False if the segment has no local file, so that its index is also read from the object store.
+    has_file: bool,
+}
+
+impl SegmentLocation {
+    pub(crate) fn file(disk: Arc<dyn Disk>, path: &Path) -> Self {
+        SegmentLocation { disk, path: path.to_owned(), tiered: None, has_file: true }
+    }
+
+    /// Creates the location of a tiered segment whose local index file is `path`.
+    pub(crate) fn object(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        objects: Arc<dyn Objects>,
+        tiered: TieredSegment,
+    ) -> Self {
+        SegmentLocation { disk, path: path.to_owned(), tiered: Some((objects, tiered)), has_file: true }
+    }
+
+    /// Creates the location of a segment that exists only in the object store, without a local index file.
+    pub(crate) fn whole_object(disk: Arc<dyn Disk>, objects: Arc<dyn Objects>, object: Object) -> Self {
+        let path = PathBuf::from(&object.name);
+        let tiered = TieredSegment { end_start: object.bytes, file: 0, shared_for: None, object };
+        SegmentLocation { disk, path, tiered: Some((objects, tiered)), has_file: false }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Prefetches a byte range from the object store. Does nothing for a local segment.
+    pub(super) fn prefetch(&self, part: Range<u64>) {
+        if let Some((objects, tiered)) = &self.tiered {
+            let end = part.end.min(tiered.end_start);
+            objects.prefetch(&tiered.object, part.start.min(end)..end);
+        }
+    }
+
+    /// Opens the segment for reading.
+    pub(super) fn open(&self) -> io::Result<Box<dyn DiskFile>> {
+        let file = self.has_file.then(|| self.disk.open(&self.path, false)).transpose()?;
+        Ok(match &self.tiered {
+            None => file.ok_or(io::ErrorKind::NotFound)?,
+            Some((objects, tiered)) => {
+                let (objects, tiered) = (objects.clone(), tiered.clone());
+                Box::new(TieredFile {
+                    index_file: file,
+                    objects,
+                    tiered,
+                    read_until: AtomicU64::new(0),
+                    readahead: AtomicU64::new(0),
+                })
+            }
+        })
+    }
+}
+
+/// Maximum gap in bytes between two reads that still count as sequential for readahead.
+const GAP_MAX: u64 = 1 << 20;
+const READAHEAD_MIN: u64 = 1 << 20;
+const READAHEAD_MAX: u64 = 7 << 20;
+
+/// Read error indicating that a segment's object is missing or truncated.
+#[derive(Debug, Error)]
+#[error("{0}")]
+pub(super) struct ObjectLost(String);
+
+/// Presents a tiered segment (object plus local index file) as a single read-only file.
+#[derive(Debug)]
+struct TieredFile {
+    index_file: Option<Box<dyn DiskFile>>,
+    objects: Arc<dyn Objects>,
+    tiered: TieredSegment,
+    /// End offset of the previous read, used to detect sequential access.
+    read_until: AtomicU64,
+    /// Current readahead size in bytes. Doubles with each sequential read.
+    readahead: AtomicU64,
+}
+
+impl TieredFile {
+    fn next_readahead(&self, offset: u64, len: u64) -> u64 {
+        let last = self.read_until.swap(offset + len, Ordering::Relaxed);
+        let is_sequential = last > 0 && (last..last + GAP_MAX).contains(&offset);
+        let before = self.readahead.load(Ordering::Relaxed);
+        let ahead = if is_sequential { (before * 2).clamp(READAHEAD_MIN, READAHEAD_MAX) } else { 0 };
+        self.readahead.store(ahead, Ordering::Relaxed);
+        ahead
+    }
+}
+
+impl DiskFile for TieredFile {
+    fn read_exact_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        let (end, end_start) = (offset + into.len() as u64, self.tiered.end_start);
+        match &self.index_file {
+            Some(file) if end <= HEADER_LEN => return file.read_exact_at(offset, into),
+            Some(file) if offset >= end_start => {
+                return file.read_exact_at(HEADER_LEN + offset - end_start, into);
+            }
+            _ => {}
+        }
+        let ahead = self.next_readahead(offset, into.len() as u64).min(end_start.saturating_sub(end));
+        let read = self.objects.read_exact_at(&self.tiered.object, offset, into, ahead);
+        // Hide the error kind: treating a missing object as local data loss would fail the whole replica.
+        let is_segment = self.index_file.is_some();
+        read.map_err(|error| match is_segment {
+            true if is_missing_or_truncated(&error) => io::Error::other(ObjectLost(error.to_string())),
+            true => io::Error::other(error.to_string()),
+            false => error,
+        })
+    }
+
+    fn write_all_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        let end = self.index_file.as_ref().map_or(Ok(HEADER_LEN), |file| file.len())?;
+        Ok((end + self.tiered.end_start).saturating_sub(HEADER_LEN))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn invalidate_cached(&self, offset: u64, len: u64) -> bool {
+        let is_cached = offset < self.tiered.end_start;
+        if is_cached {
+            self.objects.invalidate(&self.tiered.object, offset..offset + len);
+        }
+        is_cached
+    }
+}
