@@ -1,4 +1,4 @@
-# A cluster to look at: three storage nodes that are the meta group too, two fronts, an object store, Grafana.
+# A demo cluster: three storage nodes that also form the meta group, two fronts, an object store and Grafana.
 #   docker compose -f cluster.yml up
 #
 #   send OTLP        front-1: localhost:4317 (gRPC), localhost:4318 (HTTP); front-2: localhost:14317, localhost:14318
@@ -26,7 +26,7 @@ x-front: &front
   <<: *node
   depends_on: [storage-1, storage-2, storage-3]
 
-# Data of more than two days goes there.
+# Data older than two days is tiered to this bucket.
 x-history: &history
   OTELD_OBJECT_STORE_URL: s3://history
   AWS_ENDPOINT_URL: http://object-store:9000
@@ -71,8 +71,8 @@ services:
     volumes: ["./docker/config/front.yaml:/etc/oteld/node.yaml:ro", "front-2:/var/lib/oteld"]
     ports: ["14317:4317", "14318:4318", "18081:8081"]
 
-  # For old data, and for backups: docker compose -f cluster.yml exec storage-1 otelctl backup s3://backups
-  # MinIO's buckets are directories.
+  # Holds tiered data and backups: docker compose -f cluster.yml exec storage-1 otelctl backup s3://backups
+  # MinIO treats each directory as a bucket.
   object-store:
     image: minio/minio:RELEASE.2025-09-07T16-13-09Z
     entrypoint: ["sh", "-c", "mkdir -p /data/history /data/backups && exec minio server /data"]

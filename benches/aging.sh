@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Writes weeks of metrics, logs and traces into one node, day by day, with a tenth of the series new each day, and says what
-# the node takes as its history grows: memory, open files, time to start, and the time of queries. Writes nothing but to a
-# temporary directory.
+# Writes weeks of metrics, logs and traces to one node, with 10 % daily series churn, and reports memory, open files,
+# startup time and query latency as the data grows. Writes only to a temporary directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,9 +8,9 @@ usage() {
   cat <<'TEXT'
 Usage: benches/aging.sh [--days N] [--series N] [--object-store URL]
 
---days    of history (default 30); every sixth is measured, after a restart
---series  of metrics at a time, each with a point every two hours (default 100000)
---object-store  where data goes when it is two days old, such as file:///tmp/history or s3://bucket/folder
+--days          Write N days of data (default 30); restart and measure every sixth day
+--series        Write N active series, each with a point every two hours (default 100000)
+--object-store  Tier data older than two days to URL, such as file:///tmp/history or s3://bucket/folder
 
 Environment: BINARIES  directory of oteld and otelload, instead of building them
 TEXT
@@ -45,7 +44,7 @@ stop() {
 trap 'stop; rm -rf "$work"' EXIT
 
 query=http://127.0.0.1:28281 otlp=http://127.0.0.1:24518
-start() { # prints the milliseconds until it serves
+start() { # sets $started to the time until readiness, in milliseconds
   local begun
   begun=$(date +%s%3N)
   "$binaries/oteld" run --set node.name=aging --set "node.data_dir=$work/data" --set meta.replication_factor=1 \
@@ -61,7 +60,7 @@ start() { # prints the milliseconds until it serves
     kill -0 "$node" 2>/dev/null || break
     sleep 0.02
   done
-  echo "the node does not serve:" >&2
+  echo "the node did not become ready:" >&2
   tail -20 "$work/log" >&2
   exit 1
 }
@@ -72,14 +71,14 @@ load() { # signal, series, first series, items, days ago
 }
 resident() { awk '/^VmRSS/ { print int($2 / 1024) }' "/proc/$node/status"; }
 metric() { curl -fsS "$query/metrics" | awk -v name="$1" '$1 ~ "^" name "($|{)" { sum += $2 } END { print sum }'; }
-settle() { # until nothing is merged or moved any more
+settle() { # waits until compaction and tiering are idle
   local before= now
   while now="$(metric oteld_store_compactions_total) $(metric oteld_store_segments_tiered_total)" && [ "$now" != "$before" ]; do
     before=$now
     sleep 11
   done
 }
-ask() { # PromQL, seconds back; prints milliseconds and the number of series
+ask() { # PromQL, range in seconds; prints the latency in milliseconds
   local now answer
   now=$(date +%s)
   answer=$(curl -sS -m 300 -G -o "$work/answer" -w '%{http_code} %{time_total}' "$query/prometheus/api/v1/query_range" \
@@ -88,7 +87,7 @@ ask() { # PromQL, seconds back; prints milliseconds and the number of series
   jq -r --arg time "${answer#* }" '"\($time | tonumber * 1000 | round)"' "$work/answer"
 }
 
-echo "| days | ready after, ms | resident then, MiB | open files | segments | on disk / in objects, MiB | last day's rate, ms | one series over all days, first / second, ms | resident after, MiB |"
+echo "| days | startup, ms | RSS at startup, MiB | open files | segments | on disk / in objects, MiB | last day's rate, ms | one series over all days, first / second, ms | RSS after queries, MiB |"
 echo "|---:|---:|---:|---:|---:|---:|---:|---:|---:|"
 start
 for ((day = 1; day <= days; day++)); do
@@ -97,7 +96,7 @@ for ((day = 1; day <= days; day++)); do
   load logs 100 0 20000 "$ago"
   load traces 100 0 20000 "$ago"
   if [ $((day % 6)) = 0 ] || [ "$day" = "$days" ]; then
-    # A comparison of replicas begins with a flush of everything.
+    # Comparing replicas forces a flush.
     curl -fsS -m 300 "$query/api/v1/admin/shards/compare?shards=0" >/dev/null
     settle
     stop
@@ -105,7 +104,7 @@ for ((day = 1; day <= days; day++)); do
     first=$(resident)
     files=$(ls "/proc/$node/fd" | wc -l)
     recent=$(ask 'sum(rate(http_server_requests_total[6h]))' 86400)
-    # One resource that was there on all days but the first and the last few.
+    # Select one resource from the middle of the churned series range.
     instance=$(printf '%06d' $((days * series / 1000 / 2)))
     one="process_memory_usage_bytes{service_instance_id=~\".*-$instance\",http_route=\"/\"}"
     once=$(ask "$one" $((days * 86400)))

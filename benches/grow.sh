@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Grows a cluster from three storage nodes to five, drains one, loses another for good and restarts the rest, under steady
-# load and with queries, and says what writers and askers noticed of it. Exit status 1 where an acknowledged log record is
-# missing or there twice. Writes nothing but to a temporary directory.
+# Grows a cluster from three storage nodes to five, drains one, permanently kills another and restarts the rest, under
+# steady load. Reports write and query latency and errors per phase. Exits with 1 if acknowledged log records are
+# missing or duplicated. Writes only to a temporary directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,8 +9,8 @@ usage() {
   cat <<'TEXT'
 Usage: benches/grow.sh [--rate ITEMS_PER_SECOND] [--seconds N] [--image TAG]
 
---seconds  of load before and after, with which the changes are compared (default 20)
---image    run each node as a container of this image (docker/grow.sh does, and makes one)
+--seconds  Measure a baseline for N seconds before and after the changes (default 20)
+--image    Run each node in a container of this image (docker/grow.sh builds and passes one)
 
 Environment: BINARIES  directory of oteld, otelctl and otelload, instead of building them
 TEXT
@@ -44,7 +44,7 @@ stop_all() {
 }
 trap stop_all EXIT
 
-# Settings of a node that are the same as process and as container; node 9 is the front.
+# Node settings shared by the process and container modes; node 9 is the front.
 name() { if [ "$1" = 9 ]; then echo front; else echo "storage-$1"; fi; }
 roles() { case $1 in 9) echo front ;; [123]) echo storage,meta ;; *) echo storage ;; esac }
 if [ -z "$image" ]; then
@@ -66,7 +66,7 @@ if [ -z "$image" ]; then
 else
   project=oteld-grow
   members=storage-1=storage-1:7070,storage-2=storage-2:7070,storage-3=storage-3:7070
-  start() { # number; a container that was stopped goes on with its data
+  start() { # number; a stopped container restarts with its data
     local name
     name=$(name "$1")
     docker start "$project-$name" >/dev/null 2>&1 ||
@@ -93,14 +93,14 @@ until_so() { # what, command...
     "$@" >/dev/null 2>&1 && return
     sleep 0.2
   done
-  echo "not within 120 s: $what" >&2
+  echo "timed out after 120 s waiting until $what" >&2
   otelctl cluster status >&2
   exit 1
 }
 holds_shards() { otelctl node list -o json | jq -e --arg name "$1" '.[] | select(.name == $name) | .shards > 0'; }
 is_balanced() { otelctl shards rebalance --dry-run -o json | jq -e '.state == "idle" and all(.moves[]; .has_begun | not)'; }
 
-# Load and questions go on all the time; each result says in which phase it began.
+# Writes and queries run continuously; each result records the phase in which it started.
 phase() { echo "$1" >"$work/phase"; echo "$1 ..." >&2; }
 load() { # signal
   while [ ! -e "$work/stop" ]; do
@@ -126,7 +126,7 @@ ask() {
 for number in 1 2 3 9; do start $number; done
 echo "start" >"$work/phase"
 until_so "the cluster is healthy" otelctl cluster status
-phase "3 nodes, nothing moves"
+phase "3 nodes, steady state"
 for signal in metrics logs traces; do load $signal & loads+=($!); done
 ask & loads+=($!)
 sleep "$seconds"
@@ -134,9 +134,9 @@ sleep "$seconds"
 phase "2 nodes join"
 start 4
 start 5
-until_so "the newcomers hold shards" holds_shards storage-4
-until_so "the newcomers hold shards" holds_shards storage-5
-until_so "every shard is in its place" is_balanced
+until_so "the new nodes hold shards" holds_shards storage-4
+until_so "the new nodes hold shards" holds_shards storage-5
+until_so "the shards are balanced" is_balanced
 
 phase "1 node is drained"
 otelctl node drain storage-1 >&2
@@ -147,7 +147,7 @@ phase "1 node is lost (kill -9)"
 lose 4
 otelctl node remove storage-4 >&2
 
-phase "all restart in turn"
+phase "rolling restart"
 for number in 2 3 5; do
   stop $number
   start $number
@@ -163,9 +163,9 @@ loads=()
 jq -rs --slurpfile questions "$work/questions.json" '
   def quantile(q): sort | .[((length - 1) * q) | floor] // 0 | round;
   . as $loads
-  | "| | requests | not acknowledged | median of p99, ms | worst, ms | questions | failed | partial | median, ms | p99, ms |",
+  | "| | requests | not acknowledged | median of p99, ms | max, ms | queries | failed | partial | median, ms | p99, ms |",
     "|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|",
-    ("3 nodes, nothing moves", "2 nodes join", "1 node is drained", "1 node is lost (kill -9)", "all restart in turn",
+    ("3 nodes, steady state", "2 nodes join", "1 node is drained", "1 node is lost (kill -9)", "rolling restart",
      "3 nodes again")
   | if startswith("|") then . else
       . as $phase

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# A month of an idle `oteld dev`, in minutes: its clock goes on a day at a time, and each day gets as many points as the
-# cluster's own telemetry has in a day. Prints what the process takes as the month goes on, and what it takes when nothing
-# happens. Takes the number of days, and the seconds between two points of a series. Needs libfaketime (Debian: faketime). Writes nothing but to a temporary directory.
+# Simulates a month of an idle `oteld dev`: advances its clock one day at a time and writes a day's worth of
+# self-telemetry points. Reports memory, files, disk usage and idle CPU.
+# Needs libfaketime (Debian: faketime). Writes only to a temporary directory.
+#
+#   benches/idle.sh [DAYS [SAMPLE_INTERVAL_SECONDS]]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -25,15 +27,15 @@ stop() {
 trap 'stop; rm -rf "$work"' EXIT
 
 query=http://127.0.0.1:28281 otlp=127.0.0.1:24518
-# Only the time of day is another one: timers run as they do.
+# Fakes only the wall clock; monotonic timers run normally.
 in_time() {
   LD_PRELOAD=$clock FAKETIME_TIMESTAMP_FILE=$work/time FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 \
     exec "$@"
 }
-ask() { # PromQL over its own telemetry, with one number as the answer
+ask() { # prints the single value of a PromQL query
   curl -fsS -G "$query/prometheus/api/v1/query" --data-urlencode "query=$1" | jq -r '.data.result[0].value[1]'
 }
-settle() { # until nothing was merged for two minutes: a window ends a minute after its last points came
+settle() { # waits for two minutes without compactions; a window becomes idle a minute after its last write
   local before= now
   while now=$(ask 'sum(oteld_store_compactions_total)') && [ "$now" != "$before" ]; do
     before=$now
@@ -49,12 +51,12 @@ cluster=$!
 timeout 120 bash -c "until curl -fsS -m 2 $query/readyz >/dev/null 2>&1; do sleep 0.1; done" ||
   { tail -20 "$work/log" >&2; exit 1; }
 
-sleep 35 # two exports of its own telemetry
+sleep 35 # two self-telemetry exports
 series=$(ask 'count({__name__=~"oteld.+"})')
 points=$((86400 / interval))
 echo "$series series, a point every $interval s"
 echo
-echo "| days | resident, MiB | open files | files on disk | on disk, MiB | of one core when idle |"
+echo "| days | resident, MiB | open files | files on disk | on disk, MiB | idle CPU, of one core |"
 echo "|---:|---:|---:|---:|---:|---:|"
 for ((day = 0; day <= days; day++)); do
   if [ "$day" -gt 0 ]; then

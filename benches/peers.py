@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Puts the metrics of benches/aging.sh into Prometheus and VictoriaMetrics, restarts them, and says how long they take until
-they answer and what they have in memory then.
+"""Loads the metrics workload of benches/aging.sh into Prometheus and VictoriaMetrics, restarts them, and reports
+their startup time, memory and disk usage.
 
-As there: so many series at a time, a tenth of them new each day, a point every two hours. Both come with Debian, as
-`prometheus` and `victoria-metrics`. Writes nothing but to a temporary directory.
+The workload has a fixed number of active series, 10 % daily churn and a point every two hours. Needs the Debian packages
+`prometheus` and `victoria-metrics`. Writes only to a temporary directory.
 """
 
 import argparse
@@ -26,7 +26,7 @@ ROUTES = ("/", "/cart", "/checkout", "/items/{id}", "/search")
 
 
 def labels(number):
-    """Names and values of a series, in order."""
+    """Returns the label pairs of a series, sorted by name."""
     return (
         ("__name__", f"metric_{number % 100 // 10}"),
         ("http_request_method", ("GET", "POST")[number % 2]),
@@ -47,17 +47,17 @@ def varint(number):
 
 
 def field(number, content):
-    """A field of a protobuf message that has a length."""
+    """Encodes a length-delimited protobuf field."""
     return varint(number << 3 | 2) + varint(len(content)) + content
 
 
 def remote_write_series(number):
-    """The labels of prometheus.TimeSeries."""
+    """Encodes the labels of a prometheus.TimeSeries."""
     return b"".join(field(1, field(1, name.encode()) + field(2, value.encode())) for name, value in labels(number))
 
 
 def remote_write(series, value, millis):
-    """A prometheus.WriteRequest, in snappy's format as one literal."""
+    """Encodes a prometheus.WriteRequest as a single Snappy literal."""
     sample = field(2, b"\x09" + struct.pack("<d", value) + b"\x10" + varint(millis))
     body = b"".join(field(1, one + sample) for one in series)
     return varint(len(body)) + b"\xfc" + struct.pack("<I", len(body) - 1) + body
@@ -74,17 +74,17 @@ def text(series, value, millis):
 
 
 class Peer:
-    """A server, with its data in a directory of its own."""
+    """A server under test, with its own data directory."""
 
     def __init__(self, name, data, command, series, request, path, headers):
         self.name, self.data, self.command = name, data, command
-        # How it wants one series, and points of many.
+        # Encoders for a series' labels and for a write request.
         self.series, self.request = series, request
         self.url, self.headers = f"http://127.0.0.1:{PORT}{path}", headers
         self.process = None
 
     def start(self, log):
-        """Seconds until it answers a query."""
+        """Starts the server and returns the seconds until its first successful query."""
         begun = time.monotonic()
         self.process = subprocess.Popen(self.command, stdout=log, stderr=log)
         query = f"http://127.0.0.1:{PORT}/api/v1/query?query=count(metric_0)"
@@ -94,7 +94,7 @@ class Peer:
                 return time.monotonic() - begun
             except (urllib.error.URLError, ConnectionError):
                 if self.process.poll() is not None:
-                    sys.exit(f"{self.name} does not run: see {log.name}")
+                    sys.exit(f"{self.name} exited during startup: see {log.name}")
                 time.sleep(0.01)
 
     def stop(self):
@@ -107,7 +107,7 @@ class Peer:
             urllib.request.urlopen(urllib.request.Request(self.url, body, self.headers), timeout=300).read()
 
     def series_of(self, days):
-        """The number of series of a metric, to see that all is there."""
+        """Counts the series of one metric, to check for data loss."""
         query = urllib.parse.quote(f"count(last_over_time(metric_0[{days + 1}d]))")
         answer = urllib.request.urlopen(f"http://127.0.0.1:{PORT}/api/v1/query?query={query}", timeout=300)
         result = json.load(answer)["data"]["result"]
@@ -155,7 +155,7 @@ def peers(directory):
 
 
 def files(directory):
-    """Files with their lengths. What goes meanwhile is left out."""
+    """Returns file sizes by path, skipping files that are deleted during the walk."""
     found = {}
     for folder, _, names in os.walk(directory):
         for file in (pathlib.Path(folder, name) for name in names):
@@ -165,7 +165,7 @@ def files(directory):
 
 
 def settle(directory):
-    """Waits until nothing is merged any more; Prometheus looks once a minute whether something is due."""
+    """Waits until compaction is idle. Prometheus checks for pending compactions once per minute."""
     known, since = None, 0.0
     while known is None or time.monotonic() - since < 70:
         now = {file for file in files(directory) if "wal" not in file.parts}
@@ -188,15 +188,15 @@ def measure(peer, log, options):
     size = sum(files(peer.data).values()) >> 20
     print(f"| {peer.name} | {options.days} | {ready * 1000:.0f} | {peer.resident_mib()} | {size} |", flush=True)
     if peer.series_of(options.days) < options.series / 10:
-        sys.exit(f"{peer.name} lacks series that it took")
+        sys.exit(f"{peer.name} is missing acknowledged series")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--days", type=int, default=6)
-    parser.add_argument("--series", type=int, default=100_000, help="at a time")
+    parser.add_argument("--series", type=int, default=100_000, help="number of active series")
     options = parser.parse_args()
-    print("| | days | ready after, ms | resident then, MiB | on disk, MiB |\n|---|---:|---:|---:|---:|")
+    print("| | days | startup, ms | RSS at startup, MiB | on disk, MiB |\n|---|---:|---:|---:|---:|")
     with tempfile.TemporaryDirectory() as name:
         directory = pathlib.Path(name)
         for peer in peers(directory):

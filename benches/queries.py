@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Measures how fast `oteld dev` answers, beside another build of it: the same data and questions for each, in one run.
+"""Compares the query latency of oteld builds, using the same data and queries for each.
 
     cargo build --release --bins
     benches/queries.py target/release            # one build
     benches/queries.py /tmp/earlier target/release --items 1000000
-    benches/queries.py target/release --beside http://127.0.0.1:8081   # a running server, with the data that it has
+    benches/queries.py target/release --beside http://127.0.0.1:8081   # a running server, with its existing data
 
-Prints a table of medians in milliseconds, with the memory that was resident at most, as Markdown. Absolute numbers are this
-machine's; compare the ratios.
+Prints a Markdown table of median latencies in milliseconds and peak RSS. Absolute numbers depend on the
+machine; compare the ratios.
 """
 
 import argparse
@@ -25,7 +25,7 @@ import urllib.request
 SECOND = 1_000_000_000
 START_SECONDS = 60
 
-# What the load generator sends: words of a line, and names of metrics.
+# A metric that otelload generates.
 METRIC = "http_server_requests_total"
 
 
@@ -49,7 +49,7 @@ class Server:
         return statistics.median(once() for _ in range(times))
 
     def column(self, times):
-        """The median of each question; none for those that the server does not answer."""
+        """Returns the median latency of each query, omitting queries that fail."""
         column = {}
         for name, (path, parameters) in questions(self).items():
             try:
@@ -60,7 +60,7 @@ class Server:
 
 
 class Build(Server):
-    """A cluster of one node that runs the binaries of a directory."""
+    """A single-node cluster that runs the binaries in a directory."""
 
     def __init__(self, binaries, work, first_port):
         self.binaries = pathlib.Path(binaries)
@@ -90,7 +90,7 @@ class Build(Server):
             subprocess.run(command + (["--series", "33000"] if signal == "metrics" else []), check=True, capture_output=True)
 
     def flush(self):
-        """Has all data in segments: where flushes fall by themselves differs from run to run. Comparing replicas flushes."""
+        """Forces a flush by comparing replicas, because the timing of automatic flushes varies between runs."""
         self.get("/api/v1/admin/shards/compare", before_unix_nano=1)
 
     def peak_mib(self):
@@ -103,7 +103,7 @@ class Build(Server):
 
 
 def questions(build):
-    """What people ask all day, by name. One line, one trace and one series are taken from the data."""
+    """Returns typical queries by name, using a log line, a trace and a series sampled from the data."""
     now = int(time.time())
     logs = {"start": (now - 3600) * SECOND, "end": (now + 60) * SECOND}
     traces = {"start": now - 3600, "end": now + 60}
@@ -135,16 +135,16 @@ def questions(build):
         "logs: by level, each minute": (range_, {"query": f"sum by (detected_level) (count_over_time({everything}[1m]))", "step": 60, **logs}),
         "logs: count of a phrase": (instant, {"query": f'sum(count_over_time({everything} |= "answered 500" [1h]))', **count}),
         "logs: lines with a rare word": (range_, {"query": f'{everything} |= "{line.split("session ")[1].split()[0]}"', **lines}),
-        "logs: a word that is not there": (range_, {"query": f'{everything} |= "no such word"', **lines}),
-        "logs: of a trace": (range_, {"query": f'{everything} | trace_id="{record["stream"]["trace_id"]}"', **lines}),
-        "logs: an attribute with another value": (range_, {"query": f'{everything} | http_route="/nothing"', **lines}),
+        "logs: absent word": (range_, {"query": f'{everything} |= "no such word"', **lines}),
+        "logs: by trace id": (range_, {"query": f'{everything} | trace_id="{record["stream"]["trace_id"]}"', **lines}),
+        "logs: absent attribute value": (range_, {"query": f'{everything} | http_route="/nothing"', **lines}),
         "logs: errors by service, each minute": (range_, {"query": f'sum by (service_name) (count_over_time({everything} | detected_level="error" [1m]))', "step": 60, **logs}),
         "logs: the newest 100": (range_, {"query": everything, **lines}),
         "logs: the newest 100 errors": (range_, {"query": f'{everything} | severity_text="ERROR"', **lines}),
         "logs: labels": ("/loki/api/v1/labels", logs),
         "traces: by id": (f"/tempo/api/v2/traces/{trace}", {}),
         "traces: by service and attribute": spans(f'resource.service.name="{service}" && span.http.response.status_code=500'),
-        "traces: an attribute that is not there": spans('span.url.path="/nothing"'),
+        "traces: absent attribute value": spans('span.url.path="/nothing"'),
         "traces: by duration, none": spans("duration > 5h"),
         "traces: rate by service": ("/tempo/api/metrics/query_range", {"q": "{} | rate() by (resource.service.name)", "step": "60s", **traces}),
         "traces: services": ("/jaeger/api/services", {}),
@@ -154,10 +154,10 @@ def questions(build):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binaries", nargs="+", help="directories with oteld; otelload is taken from the last one")
-    parser.add_argument("--items", type=int, default=300_000, help="log records, spans and points each [default: %(default)s]")
-    parser.add_argument("--times", type=int, default=5, help="how often each question is asked [default: %(default)s]")
-    parser.add_argument("--in-memory", action="store_true", help="ask about what was just sent; otherwise it is on the disk")
-    parser.add_argument("--beside", metavar="URL", help="a running server with the same APIs, asked about its own data")
+    parser.add_argument("--items", type=int, default=300_000, help="load this many items per signal [default: %(default)s]")
+    parser.add_argument("--times", type=int, default=5, help="run each query this many times [default: %(default)s]")
+    parser.add_argument("--in-memory", action="store_true", help="skip the flush before querying")
+    parser.add_argument("--beside", metavar="URL", help="also query the existing data of a running server")
     options = parser.parse_args()
     otelload = pathlib.Path(options.binaries[-1]) / "otelload"
     columns = []
@@ -169,7 +169,7 @@ def main():
                 if not options.in_memory:
                     build.flush()
                 column = build.column(options.times)
-                column["resident at most, MiB"] = build.peak_mib()
+                column["peak RSS, MiB"] = build.peak_mib()
             finally:
                 build.stop()
         columns.append(column)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures `oteld dev` against the null server: the same load on both, in one run, on one machine.
-# Writes benches/results/<date>-<host kind>.md. Absolute numbers are this machine's; compare the ratios.
+# Writes benches/results/<date>-<host kind>.md. Absolute numbers depend on the machine; compare the ratios.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -36,7 +36,7 @@ done
 
 target=${CARGO_TARGET_DIR:-target}
 work=$(mktemp -d)
-# Not the default ports: a cluster that happens to run here is not disturbed and not measured.
+# Non-default ports avoid disturbing or measuring another cluster on this machine.
 grpc=127.0.0.1:24317 http=127.0.0.1:24318 query=127.0.0.1:28081
 oteld="oteld dev --no-self-telemetry --otlp-grpc $grpc --otlp-http $http --query $query --node-port 27070"
 pid=""
@@ -49,7 +49,7 @@ stop_server() {
 }
 trap 'stop_server; rm -rf "$work"' EXIT
 
-# User and system CPU seconds of a process. The command name in the line may hold spaces, so cut behind its ")".
+# User and system CPU seconds of a process. The command name may contain spaces, so parse after its closing ")".
 cpu_seconds() { sed 's/.*) //' "/proc/$1/stat" | awk -v hz="$(getconf CLK_TCK)" '{ printf "%.2f", ($12 + $13) / hz }'; }
 rss_max_mib() { awk '/^VmHWM/ { printf "%.0f", $2 / 1024 }' "/proc/$1/status"; }
 disk_bytes() { if [ -d "$1" ]; then du -s --block-size=1 "$1" | cut -f1; else echo 0; fi; }
@@ -61,8 +61,8 @@ await() { # description, command...
   shift
   until "$@" >/dev/null 2>&1; do
     tries=$((tries + 1))
-    if ! kill -0 "$pid" 2>/dev/null; then echo "$what: the server ended; its output:" >&2; cat "$work/server.log" >&2; exit 1; fi
-    if [ $tries -gt 600 ]; then echo "$what: not after 60 s" >&2; tail -50 "$work/server.log" >&2; exit 1; fi
+    if ! kill -0 "$pid" 2>/dev/null; then echo "$what: the server exited; its output:" >&2; cat "$work/server.log" >&2; exit 1; fi
+    if [ $tries -gt 600 ]; then echo "$what: timed out after 60 s" >&2; tail -50 "$work/server.log" >&2; exit 1; fi
     sleep 0.1
   done
 }
@@ -73,7 +73,7 @@ cargo build --release -p oteld-benches
 [ -n "${OTELD_COMMAND:-}" ] || cargo build --release -p oteld --bin oteld
 
 for port in 24317 24318 28081; do
-  if port_open $port; then echo "port $port is taken; stop what listens there" >&2; exit 1; fi
+  if port_open $port; then echo "port $port is in use; stop the process that listens on it" >&2; exit 1; fi
 done
 
 start_null() {
@@ -103,7 +103,7 @@ run_one() { # server, signal, protocol
   before=$(cpu_seconds $pid)
   report=$("$target/release/otelload" "$signal" --protocol "$protocol" --endpoint "http://${!protocol}" --items "$items" --batch "$batch" \
     --connections "$connections" -o json) || true
-  # Work that the load left behind (flush, merge) belongs to it.
+  # Include the flushes and compactions caused by the load.
   [ "$server" = null ] || sleep "$settle"
   after=$(cpu_seconds $pid)
   disk_load=$(disk_bytes "$work/data")
@@ -131,7 +131,7 @@ run_one() { # server, signal, protocol
   last_per_million=$per_million
   rows+="| $signal | $protocol | $server | $taken | $(calc %.0f "$(field items_per_second <<<"$report")") | $per_million | $ratio | $idle"
   rows+=" | $(calc %.1f "$(field p50_ms <<<"$report")") / $(calc %.1f "$(field p99_ms <<<"$report")") | $disk | $stopped | $rss | ${failed:-none} |"$'\n'
-  echo "$server $signal $protocol: $taken items, $per_million CPU s a million" >&2
+  echo "$server $signal $protocol: $taken items, $per_million CPU s per million" >&2
 }
 
 last_per_million=""
@@ -152,7 +152,7 @@ out=benches/results/$(date -u +%F)-$kind.md
   echo "Command: \`benches/run.sh${arguments:+ $arguments}\` at commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown). Server, load generator and everything else on one machine."
   [ -z "$note" ] || { echo; echo "$note"; }
   echo
-  echo "\`null\` decodes with prost and drops. \`oteld\` is \`${OTELD_COMMAND:-oteld dev --no-self-telemetry}\`: three storage nodes in one process, every item stored three times; its bytes on disk are those of all replicas together (WAL and segments, blocks as the file system counts them). CPU is that of the server process, until $settle s after the last request for oteld. The ratio is to null's CPU with the same signal and protocol. Idle is CPU seconds a second before the load."
+  echo "\`null\` decodes requests with prost and discards them. \`oteld\` is \`${OTELD_COMMAND:-oteld dev --no-self-telemetry}\`: three storage nodes in one process, every item stored three times; disk usage covers all replicas (allocated blocks of the WAL and segments). CPU time covers the server process, until $settle s after the last request for oteld. The ratio is relative to null's CPU with the same signal and protocol. Idle is CPU seconds per second before the load."
   echo
   echo "| signal | protocol | server | items | items/s | CPU s per million | ratio | idle | p50 / p99 ms | B on disk per item | after stop | peak RSS MiB | failed requests |"
   echo "|---|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---|"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs a cluster for long under mixed load, kills a storage node every minute, and compares what its processes hold in the
-# ten minutes around the tenth with what they hold in the last ten. Writes benches/results/soak-<date>.md; exit status 1
-# where open files, threads or resident memory grew by more than a tenth, and by more than two.
+# Detects resource leaks: runs a cluster under mixed load, kills a storage node every minute, and compares resource usage
+# in minutes 6 to 15 with the last ten minutes. Writes benches/results/soak-<date>.md. Exits with 1 if open files,
+# threads or resident MiB grew by more than 10 % and by more than two.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,8 +9,8 @@ usage() {
   cat <<'TEXT'
 Usage: benches/soak.sh [--minutes N] [--rate ITEMS_PER_SECOND]
 
-Three storage nodes and a front, a process each. storage-2 and storage-3 are killed in turn and started again; storage-1
-and the front live from the first minute to the last, and are what is compared.
+Runs three storage nodes and a front as separate processes. storage-2 and storage-3 are alternately killed and
+restarted; storage-1 and the front run throughout and are measured.
 
 Environment: BINARIES  directory of oteld and otelload, instead of building them
 TEXT
@@ -26,7 +26,7 @@ while [ $# -gt 0 ]; do
   esac
   shift 2
 done
-if [ "$minutes" -lt 25 ]; then echo "minutes 6 to 15 are compared with the last ten: --minutes 25 or more" >&2; exit 2; fi
+if [ "$minutes" -lt 25 ]; then echo "--minutes must be at least 25: minutes 6 to 15 are compared with the last ten" >&2; exit 2; fi
 
 binaries=${BINARIES:-}
 if [ -z "$binaries" ]; then
@@ -91,8 +91,8 @@ held() { # number: open files, threads, resident MiB
   local proc=/proc/${pids[$1]}
   echo "$(ls "$proc/fd" | wc -l) $(awk '/^Threads/ { print $2 }' "$proc/status") $(awk '/^VmRSS/ { printf "%.0f", $2 / 1024 }' "$proc/status")"
 }
-# Medians: a single look would compare a flush with a moment between two, and a single minute one query with another.
-median() { # held's lines on standard input
+# Medians smooth out the spikes caused by individual flushes and queries.
+median() { # reads the output of `held` from stdin
   local column lines
   lines=$(cat)
   for column in 1 2 3; do
@@ -122,13 +122,13 @@ for minute in $(seq 1 "$minutes"); do
 done
 
 compared="" grown=""
-compare() { # what, file of held's lines
+compare() { # node name, file with the output of `held`
   local names=("open files" threads "resident MiB") before after at
   read -ra before <<<"$(sed -n "$((5 * looks + 1)),$((15 * looks))p" "$2" | median)"
   read -ra after <<<"$(tail -$((10 * looks)) "$2" | median)"
   compared+="- $1: ${before[0]}, ${before[1]} and ${before[2]}, then ${after[0]}, ${after[1]} and ${after[2]}"$'\n'
   for at in 0 1 2; do
-    # Of five threads one more is a fifth more, and mostly one that waits for work.
+    # The absolute threshold ignores noise in small counts, such as one idle thread added to five.
     if [ $((after[at] * 10)) -gt $((before[at] * 11)) ] && [ "${after[at]}" -gt $((before[at] + 2)) ]; then
       grown+="$1: ${names[at]} from ${before[at]} to ${after[at]}. "
     fi
@@ -140,7 +140,7 @@ out=benches/results/soak-$(date -u +%F).md
 {
   echo "# Soak, $(date -u '+%F %H:%M') UTC, $(nproc) cores"
   echo
-  echo "\`benches/soak.sh --minutes $minutes --rate $rate\` at commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown): $rate items a second of all signals, three queries every two seconds, $kills kills of storage nodes. storage-1 and the front were never restarted. Each figure is the median of $looks in its minute."
+  echo "\`benches/soak.sh --minutes $minutes --rate $rate\` at commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown): $rate items per second across all signals, three queries every two seconds, $kills kills of storage nodes. storage-1 and the front were never restarted. Each value is the median of $looks samples in its minute."
   echo
   echo "| minute | storage-1: open files | threads | resident MiB | front: open files | threads | resident MiB | disk of storage-1, MiB |"
   echo "|---:|---:|---:|---:|---:|---:|---:|---:|"
@@ -150,7 +150,7 @@ out=benches/results/soak-$(date -u +%F).md
   echo
   printf '%s' "$compared"
   echo
-  echo "${grown:-Nothing grew by more than a tenth.}"
+  echo "${grown:-No resource grew by more than 10 %.}"
 } >"$out"
 cat "$out"
 [ -z "$grown" ]

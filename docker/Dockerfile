@@ -1,4 +1,4 @@
-# oteld and otelctl on a slim Debian, as a user without rights.
+# oteld and otelctl on Debian slim, running as an unprivileged user.
 #   docker build -f docker/Dockerfile -t oteld .
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
@@ -14,7 +14,7 @@ RUN groupadd --system --gid 65532 oteld \
     && useradd --system --uid 65532 --gid 65532 --home-dir /var/lib/oteld --shell /usr/sbin/nologin oteld \
     && install -d -o oteld -g oteld -m 0750 /var/lib/oteld
 COPY --from=build /out/ /usr/local/bin/
-# For backups to buckets.
+# CA certificates for HTTPS connections to object stores.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 USER 65532:65532
 WORKDIR /var/lib/oteld
@@ -22,5 +22,5 @@ VOLUME /var/lib/oteld
 EXPOSE 4317 4318 8081 7070
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s --retries=6 CMD ["oteld", "health"]
 ENTRYPOINT ["oteld"]
-# A whole cluster in one container, for a first look. One node of many: run --config FILE
+# By default, run a development cluster in one container. To run a single node: run --config FILE
 CMD ["dev", "--data-dir", "/var/lib/oteld", "--otlp-grpc", "0.0.0.0:4317", "--otlp-http", "0.0.0.0:4318", "--query", "0.0.0.0:8081"]

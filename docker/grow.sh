@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# benches/grow.sh with a container for each node, on a real Docker engine: three storage nodes become five, one is drained, one
-# killed, the rest restart, all under load. Takes the same options. Exit status: 0 passed, 1 failed, 77 no engine can be had.
+# Runs benches/grow.sh with one Docker container per node, and accepts the same options.
+# Exit status: 0 passed, 1 failed, 77 Docker is unavailable.
 #
 # Environment: BINARIES          directory of oteld, otelctl and otelload (default: built by cargo, release profile)
-#              DOCKER_INSTALL=0  do not install or start an engine, use one that runs or give up
+#              DOCKER_INSTALL=0  use a running engine only; never install or start one
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

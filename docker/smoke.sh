@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Starts cluster.yml's own services on a real Docker engine, sends OTLP to one front, reads it from the other, kills
-# containers, and sends and reads again. Exit status: 0 passed, 1 failed, 77 no engine can be had here.
+# Smoke test of cluster.yml on Docker: writes OTLP to one front, queries the other, kills containers and repeats.
+# Exit status: 0 passed, 1 failed, 77 Docker is unavailable.
 #
-# It needs no image from a registry: docker/image.sh makes it from binaries built here.
+# Needs no registry: docker/image.sh creates the image from local binaries.
 #
 # Environment: OTELD_BINARIES  directory with oteld and otelctl (default: built by cargo, dev profile)
-#              DOCKER_INSTALL=0 do not install or start an engine, use one that runs or give up
+#              DOCKER_INSTALL=0 use a running engine only; never install or start one
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -39,8 +39,8 @@ trap finish EXIT
 # --- sending and reading --------------------------------------------------------------------------------------------
 
 address() { compose port "$1" "$2" 2>/dev/null; }
-# Tries until the command succeeds, for at most so many seconds.
-within() { # seconds, what, command...
+# Retries a command until it succeeds or the timeout expires.
+within() { # timeout in seconds, failure message, command...
   local deadline=$((SECONDS + $1)) what=$2
   shift 2
   until "$@"; do
@@ -48,20 +48,20 @@ within() { # seconds, what, command...
     sleep 0.5
   done
 }
-# Waiting for what has ended already helps nobody.
+# Fails immediately if a container has exited.
 none_ended() {
-  [ -z "$(compose ps -a -q --status exited)" ] || { say "FAILED: a container ended by itself"; exit 1; }
+  [ -z "$(compose ps -a -q --status exited)" ] || { say "FAILED: a container exited unexpectedly"; exit 1; }
 }
 ready() { none_ended; curl -fsS -m 5 -o /dev/null "http://$(address "$1" 8081)/readyz" 2>/dev/null; }
 
 marker=$(od -An -N6 -tx1 /dev/urandom | tr -d ' \n')
-# The log holds the last failure, the server's own words included. Log requests have a key: without one, the same line sent
-# again after it was acknowledged is another one.
+# post.log holds the last error and response body. Without the idempotency key, a log record that is resent after
+# its acknowledgement would be stored twice.
 post() {
   curl -sS -m 15 --fail-with-body -H 'Content-Type: application/json' -H "Idempotency-Key: $marker-$2-$number" --data "$3" "http://$(address "$1" 4318)/v1/$2" >"$work/post.log" 2>&1
 }
 
-# Sends point, record and span number $2 to front $1. A request that is sent again must count once.
+# Sends the point, log record and span numbered $2 to front $1. A resent request must be deduplicated.
 send() { # front, number
   local front=$1 number=$2 now trace resource
   now=${times[$number]:=$(date +%s%N)}
@@ -73,7 +73,7 @@ send() { # front, number
 }
 
 count() { grep -o "$1" | wc -l; }
-# Succeeds when front $1 shows each of the numbers 1..$2 exactly once, in all three signals.
+# Succeeds if front $1 returns each of the numbers 1..$2 exactly once, in all three signals.
 shows() { # front, numbers
   local front=$1 expected=$2 base logs points number
   base=http://$(address "$front" 8081)
@@ -92,14 +92,14 @@ shows() { # front, numbers
 }
 must_show() { # front, numbers, situation
   seen=""
-  if ! within 30 "$1 does not show everything $3" shows "$1" "$2"; then
-    say "$1 shows: ${seen:-nothing}; $(cat "$work/read.log")"
+  if ! within 30 "$1 did not return all items $3" shows "$1" "$2"; then
+    say "$1 returned: ${seen:-nothing}; $(cat "$work/read.log")"
     return 1
   fi
-  say "$1 shows all $2 of each signal $3"
+  say "$1 returned all $2 items of each signal $3"
 }
 must_send() { # front, number
-  within 30 "$1 does not acknowledge item $2" send "$1" "$2" || { say "it says: $(cat "$work/post.log")"; return 1; }
+  within 30 "$1 did not acknowledge item $2" send "$1" "$2" || { say "last response: $(cat "$work/post.log")"; return 1; }
 }
 
 command -v curl >/dev/null || no_engine "curl is missing"
@@ -114,13 +114,13 @@ started=1
 compose down --volumes --timeout 5 >/dev/null 2>&1 || true
 compose up -d --no-build storage-1 storage-2 storage-3 front-1 front-2 >"$work/up.log" 2>&1 || { cat "$work/up.log" >&2; exit 1; }
 for front in front-1 front-2; do within 120 "$front is not ready" ready $front; done
-within 60 "otelctl in a container does not see a healthy cluster" compose exec -T front-1 otelctl cluster status >"$work/status.log" 2>&1 ||
+within 60 "otelctl in a container does not report a healthy cluster" compose exec -T front-1 otelctl cluster status >"$work/status.log" 2>&1 ||
   { cat "$work/status.log" >&2; exit 1; }
 say "the cluster is healthy"
 
 for number in 1 2 3; do must_send front-1 "$number"; done
 must_send front-2 1 # the same request again, through the other front
-must_show front-2 3 "that went to front-1"
+must_show front-2 3 "sent to front-1"
 
 say "killing storage-2"
 compose kill -s KILL storage-2 >/dev/null 2>&1
@@ -132,5 +132,5 @@ compose start storage-2 >/dev/null 2>&1
 within 60 "the restarted storage-2 is not ready" compose exec -T storage-2 oteld health >"$work/health.log" 2>&1 || { cat "$work/health.log" >&2; exit 1; }
 compose kill -s KILL storage-1 front-1 >/dev/null 2>&1
 must_send front-2 6
-must_show front-2 6 "after storage-2 came back and storage-1 died"
+must_show front-2 6 "after storage-2 restarted and storage-1 was killed"
 say "passed"

@@ -1,4 +1,4 @@
-# What docker/smoke.sh changes in cluster.yml: any free port of this machine, so that it runs beside other things.
+# Overrides of cluster.yml for docker/smoke.sh: ephemeral host ports to avoid conflicts, and no automatic restarts.
 services:
   front-1:
     ports: !override ["127.0.0.1::4318", "127.0.0.1::8081"]

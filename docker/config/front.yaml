@@ -1,4 +1,4 @@
-# A front: accepts OTLP and answers queries; keeps nothing but its copy of the cluster's metadata. Its name and
+# A front accepts OTLP and serves queries. It stores only a copy of the cluster metadata. Its name and
 # advertised address come from the environment (OTELD_NODE_NAME, OTELD_ADVERTISE).
 node:
   roles: [front]

@@ -1,4 +1,4 @@
-# A storage node that is a member of the meta group too. Its name, zone and advertised address come from the
+# A storage node that is also a meta group member. Its name, zone and advertised address come from the
 # environment (OTELD_NODE_NAME, OTELD_NODE_ZONE, OTELD_ADVERTISE).
 node:
   roles: [storage, meta]

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""A web page that sends with OpenTelemetry's SDK, in headless Chromium: from an origin that may, and from another.
+"""Tests CORS: a page in headless Chromium exports with the OpenTelemetry SDK from an allowed and a disallowed origin.
 
-Prints a line a page, then PASS or FAIL; exits with 0 or 1.
+Prints one line per check, then PASS or FAIL; exits with 0 or 1.
 """
 
 import argparse
@@ -19,16 +19,16 @@ from check_otlp import Checks, start
 
 PAGE = b'<!doctype html><meta charset="utf-8"><title>page</title><script src="/page.js"></script>'
 
-# Exporters try for 10 s before they give up.
+# Must exceed the exporters' 10 s timeout.
 ANSWER_SECONDS = 60
 
-# Nothing but the page: no updates, no telemetry of its own.
+# Disable Chromium's background traffic, such as updates and telemetry.
 QUIET = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]
 QUIET += ["--disable-background-networking", "--disable-component-update"]
 
 
 def site(script):
-    """Serves the page; returns its origin, and what the page told of itself."""
+    """Serves the page; returns its origin and a queue of the export results that it reports."""
     told = queue.Queue()
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -51,7 +51,7 @@ def site(script):
 
 
 def visit(browser, url, told):
-    """What the page at an address says of its exports."""
+    """Opens `url` in the browser and returns the export results that the page reports."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile:
         command = [browser, *QUIET, f"--user-data-dir={profile}", url]
         if os.geteuid() == 0:
@@ -61,7 +61,7 @@ def visit(browser, url, told):
         try:
             return told.get(timeout=ANSWER_SECONDS)
         except queue.Empty:
-            return f"nothing within {ANSWER_SECONDS} s"
+            return f"no result within {ANSWER_SECONDS} s"
         finally:
             process.kill()
             process.wait()
@@ -71,8 +71,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--oteld", required=True, help="the oteld binary")
     parser.add_argument("--data-dir", required=True, help="an empty directory for the cluster's data")
-    parser.add_argument("--browser", required=True, help="Chromium")
-    parser.add_argument("--script", required=True, type=pathlib.Path, help="page.js with its modules")
+    parser.add_argument("--browser", required=True, help="the Chromium binary")
+    parser.add_argument("--script", required=True, type=pathlib.Path, help="page.js, bundled with its dependencies")
     options = parser.parse_args()
     script = options.script.read_bytes()
     (allowed, told_allowed), (other, told_other) = site(script), site(script)
@@ -93,7 +93,7 @@ def main():
     if checks.failed:
         print(f"FAIL: {checks.failed} checks\n--- output of oteld dev\n{oteld.output()}")
         return 1
-    print("PASS: web pages of allowed origins can send, and no others")
+    print("PASS: only pages from allowed origins can export")
     return 0
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""`otelctl backup` to a server with the API of S3 (moto), and `otelctl restore` into another cluster.
+"""Tests `otelctl backup` to an S3-compatible server (moto) and `otelctl restore` into another cluster.
 
 Prints PASS or FAIL at the end; exits with 0 or 1.
 """

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Exporters with their own defaults against an oteld that is killed, stopped, full and busy in turn.
+"""Tests SDK exporters with default settings while oteld is killed, out of disk space, restarted and overloaded.
 
-What an exporter was told to be stored is there, and nothing is there twice. Prints for each exporter and signal how many
-items it sent, how many it gave up and how many of those are stored all the same; then PASS or FAIL. Exits with 0 or 1.
+Every acknowledged item must be stored, and no item duplicated. Prints the items sent, unacknowledged, and stored
+without acknowledgement for each exporter and signal, then PASS or FAIL. Exits with 0 or 1.
 """
 
 import argparse
@@ -20,10 +20,10 @@ from oteld import Oteld, Queries, free_ports
 
 HERE = pathlib.Path(__file__).resolve().parent
 
-# Small enough for otelload to fill; what exporters send here has a hundredth of it.
+# Ingest memory limit: small enough for otelload to exhaust, while the exporters need about 1 % of it.
 MEMORY_BYTES = 2 << 20
 
-# How long each fault lasts: less than the exporters' patience, which is some 6 s.
+# Each fault is shorter than the exporters' retry period of about 6 s.
 FAULT_SECONDS = 3
 CALM_SECONDS = 3
 END_SECONDS = 90
@@ -32,7 +32,7 @@ END_SECONDS = 90
 
 
 class Node:
-    """A cluster of one node, whose disk can fail."""
+    """A single-node cluster with disk fault injection."""
 
     def __init__(self, binary, work):
         self.grpc, self.http, query, node = (f"127.0.0.1:{port}" for port in free_ports(4))
@@ -59,7 +59,7 @@ class Node:
         self.oteld.wait("oteld is ready", lambda: self.queries.text("/readyz") is not None)
 
     def hurt(self, **command):
-        """One command of `--faults` (env/src/faults.rs)."""
+        """Sends a command to the `--faults` control socket (env/src/faults.rs)."""
         with socket.socket(socket.AF_UNIX) as control:
             control.connect(str(self.control))
             control.sendall(json.dumps(command).encode() + b"\n")
@@ -69,17 +69,17 @@ class Node:
         return answer
 
     def count(self, metric):
-        """The sum of a metric of /metrics."""
+        """Sums all series of a metric on /metrics."""
         lines = (self.queries.text("/metrics") or "").splitlines()
         return sum(float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith((f"{metric} ", f"{metric}{{")))
 
 
 class Exporter:
-    """A program that sends, and what it says of its exports."""
+    """An exporter process and the export results that it reports."""
 
     def __init__(self, name, command):
         self.name = name
-        # (signal, item): how often it was given to the exporter, and how often it was told to be stored.
+        # Number of exports and acknowledgements per (signal, item).
         self.sent, self.stored = collections.Counter(), collections.Counter()
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.reader = threading.Thread(target=self.read)
@@ -94,7 +94,7 @@ class Exporter:
                 self.stored.update(items)
 
     def finish(self):
-        """Lets it send what is left."""
+        """Closes stdin, which makes the exporter flush and exit."""
         self.process.stdin.close()
 
     def wait(self):
@@ -117,7 +117,7 @@ def exporters(node, options):
 
 
 def fill(node):
-    """No byte can be written."""
+    """Simulates a full disk; returns whether a write failed."""
     node.hurt(do="disk", fault="no_space", on="write", count=None)
     time.sleep(FAULT_SECONDS)
     node.hurt(do="heal")
@@ -125,7 +125,7 @@ def fill(node):
 
 
 def overload(node, otelload):
-    """More comes than a slow disk can take."""
+    """Overloads the node while its disk is slow; returns whether it rejected requests."""
     refused = node.count("oteld_receive_refused_total")
     node.hurt(do="disk", fault="slow", on="sync", ms=1000, count=None)
     load = [otelload, "logs", "--endpoint", f"http://{node.grpc}", "--connections", "8", "--in-flight", "8"]
@@ -138,7 +138,7 @@ def overload(node, otelload):
 
 
 def faults(node, options):
-    """Hurts the node in every way, and says whether each had an effect."""
+    """Injects each fault in turn, and fails if one has no effect."""
     def again(end):
         end()
         time.sleep(FAULT_SECONDS / 2)
@@ -155,12 +155,12 @@ def faults(node, options):
         time.sleep(CALM_SECONDS)
         print(f"--- {name}", flush=True)
         if not step():
-            raise SystemExit(f"FAIL: oteld was to be {name}, and nothing shows that it was")
+            raise SystemExit(f"FAIL: the fault '{name}' had no observable effect")
     time.sleep(CALM_SECONDS)
 
 
 def found(node, name):
-    """Everything of an exporter that the query APIs show."""
+    """Counts the items of an exporter that the query APIs return."""
     items = collections.Counter()
     last = {"start": int(time.time()) - 1800, "end": int(time.time()) + 60, "limit": 5000}
     body = node.queries.get("/loki/api/v1/query_range", query=f'{{service_name="{name}"}}', **last)
@@ -175,7 +175,7 @@ def found(node, name):
 
 
 def check(exporter, items):
-    """Prints a line a signal; the number of items that are wrong."""
+    """Prints one line per signal and returns the number of missing or duplicated items."""
     wrong = 0
     for signal in ("logs", "traces", "metrics"):
         of = lambda counter: {item: count for (kind, item), count in counter.items() if kind == signal}
@@ -184,18 +184,18 @@ def check(exporter, items):
         twice = [item for item, count in there.items() if count > sent.get(item, 0)]
         total, given_up = sum(sent.values()), sum(sent.values()) - sum(stored.values())
         late = sum(there.values()) - sum(stored.values())
-        text = f"{exporter.name:17} {signal:8} {total:5} sent, {given_up:4} given up, {late:4} of them stored"
-        print(text + (f"; MISSING {missing[:5]}" if missing else "") + (f"; TWICE {twice[:5]}" if twice else ""))
+        text = f"{exporter.name:17} {signal:8} {total:5} sent, {given_up:4} unacknowledged, {late:4} of them stored"
+        print(text + (f"; MISSING {missing[:5]}" if missing else "") + (f"; DUPLICATED {twice[:5]}" if twice else ""))
         wrong += len(missing) + len(twice) + (total == 0)
     return wrong
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--oteld", required=True, help="the oteld binary, of a dev build")
+    parser.add_argument("--oteld", required=True, help="a dev build of oteld")
     parser.add_argument("--otelload", required=True, help="the otelload binary")
     parser.add_argument("--rust", required=True, help="the example `exporter`")
-    parser.add_argument("--modules", required=True, type=pathlib.Path, help="where exporter.js and its modules are")
+    parser.add_argument("--modules", required=True, type=pathlib.Path, help="directory with exporter.js and node_modules")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as work:
         node = Node(options.oteld, pathlib.Path(work))
@@ -213,9 +213,9 @@ def main():
                 program.process.kill()
             status = node.oteld.stop()
         if wrong or status != 0:
-            print(f"FAIL: {wrong} items are wrong, oteld ended with {status}\n{node.oteld.output()[-20000:]}")
+            print(f"FAIL: {wrong} items are missing or duplicated, oteld exited with {status}\n{node.oteld.output()[-20000:]}")
             return 1
-    print("PASS: whatever an exporter was told to be stored is stored, and once")
+    print("PASS: every acknowledged item is stored exactly once")
     return 0
 
 

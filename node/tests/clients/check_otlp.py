@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Starts `oteld dev`, lets send_otlp.py send to it, and looks for everything through the query APIs.
+"""Starts `oteld dev`, writes to it with send_otlp.py, and verifies every item through the query APIs.
 
-Prints one line a check and PASS or FAIL at the end; exits with 0 or 1.
+Prints one line per check and PASS or FAIL at the end; exits with 0 or 1.
 """
 
 import argparse
@@ -15,7 +15,7 @@ from oteld import Oteld, Queries, free_ports
 
 HERE = pathlib.Path(__file__).resolve().parent
 
-# Names as Prometheus translates them: unit and type are suffixes.
+# OTLP metric names and their Prometheus translations, which add unit and type suffixes.
 SCALARS = {
     "send.counter": "send_counter_total",
     "send.up_down_counter": "send_up_down_counter",
@@ -39,7 +39,7 @@ class Checks:
 
 
 def start(binary, data_dir, *more):
-    """A development cluster, with the addresses of its OTLP receivers. `more` are arguments of `oteld dev`."""
+    """Starts `oteld dev` with extra arguments `more`; returns the process, a query client and the OTLP addresses."""
     ports = free_ports(7)
     grpc, http, query = (f"127.0.0.1:{port}" for port in ports[:3])
     oteld = Oteld(binary, f"{data_dir}.log")
@@ -135,11 +135,11 @@ def main():
             check_traces(checks, queries, sent[protocol])
     finally:
         status = oteld.stop()
-    checks.equal("oteld dev ends well at SIGTERM", status, 0)
+    checks.equal("oteld dev exits cleanly on SIGTERM", status, 0)
     if checks.failed:
         print(f"FAIL: {checks.failed} checks\n--- output of oteld dev\n{oteld.output()}")
         return 1
-    print("PASS: what the Python SDK sends over gRPC and HTTP is all there")
+    print("PASS: all items sent by the Python SDK over gRPC and HTTP are stored")
     return 0
 
 

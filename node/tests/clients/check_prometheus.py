@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""An unmodified Prometheus that scrapes itself and oteld, and writes all of it to oteld, which is killed meanwhile: both
-answer the same questions alike.
+"""Tests remote write: an unmodified Prometheus scrapes itself and oteld, and writes to oteld, which is killed and
+restarted midway. Both servers must return the same query results.
 
 Prints PASS or FAIL at the end; exits with 0 or 1.
 """
@@ -24,7 +24,7 @@ QUESTIONS = (
 
 
 def answer(queries, question, times):
-    """Samples by series, of all steps."""
+    """Runs a range query and returns its samples by series."""
     body = queries.get("/prometheus/api/v1/query_range", query=question, step=1, **times)
     if body.get("status") != "success" or body.get("warnings"):
         raise SystemExit(f"FAIL: {question}: {str(body)[:500]}")
@@ -70,7 +70,7 @@ def main():
     prometheus.start([*paths, f"--web.listen-address={own}", "--web.route-prefix=/prometheus"])
     prometheus.wait("Prometheus is ready", lambda: its.text("/prometheus/-/ready") is not None)
     prometheus.wait("Prometheus scrapes", lambda: its.instant("sum(up)") == ["2"])
-    # It writes what it scrapes from some time after its start on; no question looks back that far.
+    # Remote write starts with a delay, so queries must not reach back to the first scrapes.
     begin = int(time.time()) + 6
     while time.time() < begin + SECONDS / 2:
         its.text("/prometheus/metrics")
@@ -81,7 +81,7 @@ def main():
     end = max(begin + SECONDS, int(time.time()) + 2)
     while time.time() < end:
         time.sleep(0.1)
-    # The last samples arrive when what was sent before does: a queue keeps its order, of which there may be several.
+    # Poll until the results match: remote write may use several queues, and preserves order only within each.
     times = {"start": begin, "end": end}
     failed = []
     for question in QUESTIONS:

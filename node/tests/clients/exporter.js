@@ -1,10 +1,10 @@
 #!/usr/bin/env node
-// A program with OpenTelemetry's JavaScript SDK and its defaults: it logs, traces and counts until its input ends.
+// Emits logs, spans and a counter with the default OpenTelemetry JavaScript SDK until stdin closes.
 //
 //     exporter.js NAME http|proto|grpc http://host:port
 //
-// Prints what became of each export, as exporter.py does. First it logs one line twenty times in a loop, one record a
-// request: JavaScript's clock has whole milliseconds, so these requests are equal to the byte.
+// Prints each export's outcome in the format of exporter.py. Starts by logging one line twenty times, one record per
+// request: JavaScript's clock has millisecond resolution, so these requests are byte-identical.
 'use strict';
 
 const { SeverityNumber } = require('@opentelemetry/api-logs');
@@ -18,7 +18,7 @@ const EQUAL_LINES = 20;
 
 const [name, protocol, endpoint] = process.argv.slice(2);
 
-/** An exporter of the SDK that prints what became of each export. */
+/** Creates an SDK exporter that prints the outcome of each export. */
 function told(signal, kind, items) {
   const exporters = require(`@opentelemetry/exporter-${signal === 'traces' ? 'trace' : signal}-otlp-${protocol}`);
   const exporter = new exporters[kind]({ url: protocol === 'grpc' ? endpoint : `${endpoint}/v1/${signal}` });
@@ -58,7 +58,7 @@ async function main() {
   const traces = new TracerProvider({ resource, spanProcessors: [new BatchSpanProcessor({ exporter })] });
   const reader = new PeriodicExportingMetricReader({
     exporter: told('metrics', 'OTLPMetricExporter', pointTimes),
-    // A minute between two points would show little.
+    // The default interval of one minute would produce too few points.
     exportIntervalMillis: 1000,
     exportTimeoutMillis: 1000,
   });
@@ -76,7 +76,7 @@ async function main() {
   process.stdin.resume();
   process.stdin.on('end', async () => {
     clearInterval(timer);
-    // Refused batches are told above; the SDK rejects for them too.
+    // Ignore rejected promises: failed exports have already been printed.
     await Promise.allSettled([logs.shutdown(), traces.shutdown(), metrics.shutdown()]);
   });
 }

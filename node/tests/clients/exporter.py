@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""A program with OpenTelemetry's Python SDK and its defaults: it logs, traces and counts until its input ends.
+"""Emits logs, spans and a counter with the default OpenTelemetry Python SDK until stdin closes.
 
-Each line that it prints is one export: {"signal": "logs", "ok": true, "items": ["python-http 7", …]}. An item of the
-metrics is the time of a point in milliseconds.
+Prints one line per export: {"signal": "logs", "ok": true, "items": ["python-http 7", …]}. For metrics, an item
+is a point's timestamp in milliseconds.
 """
 
 import argparse
@@ -31,7 +31,7 @@ PAUSE_SECONDS = 0.05
 
 
 class Told:
-    """Passes exports on and prints what became of them."""
+    """Wraps an exporter and prints the outcome of each export."""
 
     printing = threading.Lock()
 
@@ -56,12 +56,12 @@ def point_times(data):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--name", required=True, help="service.name, with which every item begins")
+    parser.add_argument("--name", required=True, help="service.name, also the prefix of every item")
     to = parser.add_mutually_exclusive_group(required=True)
-    to.add_argument("--grpc", help="address of OTLP/gRPC, http://host:port")
-    to.add_argument("--http", help="the same of OTLP/HTTP")
+    to.add_argument("--grpc", help="OTLP/gRPC endpoint, http://host:port")
+    to.add_argument("--http", help="OTLP/HTTP endpoint, http://host:port")
     options = parser.parse_args()
-    # What the exporters say of refusals is no news here.
+    # Export failures are expected, so silence the SDK's logs.
     logging.disable(logging.CRITICAL)
     if options.grpc:
         exporters = [kind(endpoint=options.grpc, insecure=True) for kind in (GrpcLogs, GrpcSpans, GrpcMetrics)]
@@ -76,7 +76,7 @@ def main():
     log_provider, trace_provider = LoggerProvider(resource=resource), TracerProvider(resource=resource)
     log_provider.add_log_record_processor(BatchLogRecordProcessor(logs))
     trace_provider.add_span_processor(BatchSpanProcessor(spans))
-    # A minute between two points would show little.
+    # The default interval of one minute would produce too few points.
     reader = PeriodicExportingMetricReader(metrics, export_interval_millis=1000)
     metric_provider = MeterProvider(resource=resource, metric_readers=[reader])
     logger, tracer = log_provider.get_logger("exporter"), trace_provider.get_tracer("exporter")

@@ -1,4 +1,4 @@
-"""oteld as a process of its own, on free ports."""
+"""Runs oteld as a subprocess on free ports and queries it."""
 
 import json
 import os
@@ -17,7 +17,7 @@ STOP_SECONDS = 20
 
 
 class Oteld:
-    """A process of `binary`, whose arguments say where it listens."""
+    """A restartable process of `binary` whose output is appended to `log`."""
 
     def __init__(self, binary, log):
         self.binary, self.log = binary, pathlib.Path(log)
@@ -32,15 +32,15 @@ class Oteld:
             self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, env=environment)
 
     def output(self):
-        """What it printed since it was started last."""
+        """Returns the output since the latest start."""
         return self.log.read_bytes()[self.log_start :].decode(errors="replace")
 
     def wait(self, what, is_there):
-        """Waits until `is_there` says so."""
+        """Polls until `is_there` returns true; fails on a timeout or if the process exits."""
         deadline = time.monotonic() + START_SECONDS
         while not is_there():
             if self.process.poll() is not None or time.monotonic() > deadline:
-                raise SystemExit(f"FAIL: not within {START_SECONDS} s: {what}\n{self.output()}")
+                raise SystemExit(f"FAIL: process exited or {START_SECONDS} s elapsed while waiting until {what}\n{self.output()}")
             time.sleep(0.1)
 
     def kill(self):
@@ -48,22 +48,22 @@ class Oteld:
         self.process.wait()
 
     def stop(self):
-        """Its exit status after SIGTERM."""
+        """Sends SIGTERM and returns the exit status."""
         self.process.send_signal(signal.SIGTERM)
         try:
             return self.process.wait(STOP_SECONDS)
         except subprocess.TimeoutExpired:
             self.kill()
-            return f"did not end within {STOP_SECONDS} s"
+            return f"did not exit within {STOP_SECONDS} s"
 
 
 def start_s3(work, bucket):
-    """A server with the API of S3 (moto) that has `bucket`. Programs that are started from now on find it."""
+    """Starts an S3-compatible server (moto), creates `bucket`, and sets the AWS_* variables for later subprocesses."""
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
     server = Oteld(pathlib.Path(sys.executable).with_name("moto_server"), work / "moto.log")
     server.start(["-H", "127.0.0.1", "-p", str(port)])
-    server.wait("moto answers", lambda: Queries(address).text("/moto-api/") is not None)
+    server.wait("moto responds", lambda: Queries(address).text("/moto-api/") is not None)
     opener().open(urllib.request.Request(f"http://{address}/{bucket}", method="PUT")).close()
     os.environ |= {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
     os.environ["AWS_ENDPOINT_URL"] = f"http://{address}"
@@ -71,13 +71,13 @@ def start_s3(work, bucket):
 
 
 class Queries:
-    """The query APIs at an address."""
+    """A client for the query APIs."""
 
     def __init__(self, address):
         self.address = address
 
     def text(self, path):
-        """The body of a plain page; `None` where there is none."""
+        """Returns the response body of a GET request, or `None` if the request fails."""
         try:
             with opener().open(f"http://{self.address}{path}", timeout=30) as response:
                 return response.read().decode()
@@ -85,7 +85,7 @@ class Queries:
             return None
 
     def rows(self):
-        """Rows and their hash, by shard, of a single node."""
+        """Returns the row count and hash of each shard of a single-node cluster."""
         shards = self.get("/api/v1/admin/shards/compare", before_unix_nano=2**63)
         return [(shard["replicas"][0]["rows"], shard["replicas"][0]["hash"]) for shard in shards]
 
@@ -99,7 +99,7 @@ class Queries:
             return {"status": error.code, "body": error.read().decode(errors="replace")}
 
     def instant(self, query):
-        """Values of a PromQL query."""
+        """Returns the sample values of an instant PromQL query, or the error response."""
         body = self.get("/prometheus/api/v1/query", query=query)
         if body.get("status") != "success":
             return body
@@ -107,12 +107,12 @@ class Queries:
 
 
 def opener():
-    """Without a proxy: everything is on this machine."""
+    """Returns a URL opener that bypasses proxies, because all servers are local."""
     return urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def free_ports(count):
-    """Ports in a row: nodes of `oteld dev` take several."""
+    """Returns `count` consecutive free ports, as `oteld dev` needs for its nodes."""
     for first in range(20000 + os.getpid() % 5000, 32000, 10):
         sockets = []
         try:

@@ -1,5 +1,5 @@
-// A web page with OpenTelemetry's JavaScript SDK: sends a log record and a span to the `oteld` of its address, and tells
-// its own server what the exporters said.
+// Exports a log record and a span with the OpenTelemetry JavaScript SDK to the endpoint in the `oteld` URL parameter,
+// then reports the export results to the page's origin.
 import { SeverityNumber } from '@opentelemetry/api-logs';
 import { OTLPLogExporter } from '@opentelemetry/exporter-logs-otlp-http';
 import { OTLPTraceExporter } from '@opentelemetry/exporter-trace-otlp-http';
@@ -11,7 +11,7 @@ const address = new URLSearchParams(location.search).get('oteld');
 const name = new URLSearchParams(location.search).get('name');
 const told = {};
 
-/** An exporter whose results are kept. */
+/** Wraps an exporter to record its result. */
 function watched(signal, exporter) {
   const send = exporter.export.bind(exporter);
   exporter.export = (batch, done) => {

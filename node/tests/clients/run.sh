@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# The unmodified OpenTelemetry SDKs for Python, JavaScript and Rust against oteld: every kind of item arrives as it was
-# sent, nothing that was acknowledged is missing after oteld was killed, full and busy, and web pages can send. And a
-# backup, and old data, on a server with the API of S3. And Prometheus writes what it scrapes. Exit status: 0 passed, 1 failed.
+# Tests oteld with the unmodified OpenTelemetry SDKs for Python, JavaScript and Rust: round trips of every item type,
+# durability under faults, and exports from a browser. Also tests backup and tiering with an S3-compatible server, and
+# Prometheus remote write. Exit status: 0 passed, 1 failed.
 #
 # Environment: OTELD_BINARIES   directory with oteld, otelctl, otelload and examples/exporter (default: built by cargo, dev profile)
-#              PROMETHEUS       program that writes to oteld (default: that is left out)
-#              OTELD_TEST_VENV  virtual environment to use, made when it is not there (default: a temporary one)
+#              PROMETHEUS       Prometheus binary (default: skip the remote write test)
+#              OTELD_TEST_VENV  virtual environment to use, created if missing (default: a temporary one)
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
@@ -16,7 +16,7 @@ for program in python3 node npm; do
 done
 binaries=${OTELD_BINARIES:-}
 if [ -z "$binaries" ]; then
-  # The whole workspace, so that features and with them the dependencies are those of `cargo test --workspace`.
+  # Build the whole workspace, so that dependency features match `cargo test --workspace`.
   (cd "$here/../../.." && cargo build --workspace --bins --examples --locked)
   binaries=${CARGO_TARGET_DIR:-$here/../../../target}/debug
 fi
@@ -37,12 +37,12 @@ if [ -n "${PROMETHEUS:-}" ]; then
   "$venv/bin/python" "$here/check_prometheus.py" --oteld "$binaries/oteld" --prometheus "$PROMETHEUS" \
     --work "$work/prometheus"
 else
-  echo "skipped: Prometheus (PROMETHEUS does not name one)"
+  echo "skipped: Prometheus (PROMETHEUS is not set)"
 fi
 
 browser=$(command -v chromium || command -v chromium-browser || command -v google-chrome || true)
 if [ -z "$browser" ]; then
-  echo "skipped: web pages that send (no Chromium)"
+  echo "skipped: browser exports (Chromium is not installed)"
   exit 0
 fi
 (cd "$work/javascript" && node_modules/.bin/esbuild page.js --bundle --outfile=bundle.js --log-level=warning)

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Sends metrics of every instrument, logs and traces with the unmodified OpenTelemetry SDK.
 
-Each given endpoint gets the same kinds of items, gzip-compressed. What was sent is printed as JSON:
-one object a protocol, so that a test can look for exactly that. Exits with 1 when an export failed.
+Each given endpoint gets the same kinds of items, gzip-compressed. The sent items are printed as JSON:
+one object per protocol, for tests to compare against. Exits with 1 if an export fails.
 
     python -m venv venv && venv/bin/pip install -r requirements.txt
     venv/bin/python send_otlp.py --grpc http://127.0.0.1:4317 --http http://127.0.0.1:4318
@@ -37,7 +37,7 @@ SCOPE = ("send_otlp", "1.0")
 
 
 class Watched:
-    """Passes exports on and remembers the ones that failed."""
+    """Wraps an exporter and records failed exports."""
 
     def __init__(self, exporter, failures):
         self._exporter, self._failures = exporter, failures

@@ -1,4 +1,4 @@
-# Every dashboard in docker/grafana/dashboards.
+# Provisions every dashboard in docker/grafana/dashboards.
 apiVersion: 1
 providers:
   - name: oteld

@@ -1,4 +1,4 @@
-# The four APIs of one front, each under its own prefix.
+# Data sources for the Prometheus, Loki, Tempo and Jaeger APIs of front-1.
 apiVersion: 1
 datasources:
   - name: Metrics
