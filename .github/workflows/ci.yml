@@ -1,0 +1,38 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+env:
+  # Must match the compiler in query/examples/cost.txt, or instruction count regressions are ignored.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
+jobs:
+  checks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # .ci/faults rotates its sample by commit count
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
+      - uses: Swatinem/rust-cache@v2
+      - uses: mamba-org/setup-micromamba@v2
+      # The runner is not root, so .ci/run can neither install packages nor refresh the lists that .ci/clients needs.
+      - name: Install system packages
+        run: |
+          sudo apt-get update -q
+          sudo .ci/install build python javascript browser valgrind
+      - run: .ci/run
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: fault-history
+          path: target/faults/run
+          if-no-files-found: ignore
