@@ -15,10 +15,11 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("cache", &["env"]),
     ("proto", &[]),
     ("store", &["ids", "env"]),
+    ("ingest", &["store", "env"]),
     ("query", &["store", "env"]),
     ("cluster", &["ids", "proto", "env"]),
     ("client", &["proto"]),
-    ("node", &["ids", "env", "cache", "store", "query", "cluster", "proto", "client"]),
+    ("node", &["ids", "env", "cache", "store", "ingest", "query", "cluster", "proto", "client"]),
     ("jepsen-lite", &["ids", "client", "node", "env", "store", "cluster", "query"]),
     ("benches", &["ids", "client", "env"]),
 ];

@@ -14,11 +14,11 @@ use crate::read::http;
 use crate::read::leaf_client::ReadState;
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
-use crate::write::admit::{Admission, AdmitOptions};
 use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
 use crate::write::replicate::Replicator;
 use crate::write::restore::{self, Restore};
 use crate::write::retry_detection::{KnownFronts, RetryDetector};
+use oteld_ingest::admit::{Admission, AdmitOptions};
 
 /// The ingest, query and restore components of a node with the front role.
 pub(super) struct Front {

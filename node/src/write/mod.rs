@@ -1,12 +1,9 @@
 //! The write path of a front: receive → admit → decode → route → replicate. `retry_detection` distinguishes
-//! retries from separate requests with identical bodies.
+//! retries from separate requests with identical bodies. The three middle stages are in [`oteld_ingest`].
 
 pub mod receive;
-pub mod admit;
-pub mod decode;
 pub mod retry_detection;
 pub mod request;
-pub mod route;
 pub mod replicate;
 pub mod restore;
 

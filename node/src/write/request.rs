@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+pub use oteld_ingest::Rejection;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant};
 use thiserror::Error;
 
@@ -70,15 +71,6 @@ pub struct IngestOutcome {
     /// Number of accepted points, log records or spans.
     pub accepted: u64,
     pub rejection: Option<Rejection>,
-}
-
-/// The rejected items of an acknowledged request; OTLP's `partial_success`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
-    /// Number of rejected points, log records or spans. If 0, the message is a warning.
-    pub rejected: u64,
-    /// The rejection reasons, each with an item count and an example.
-    pub message: String,
 }
 
 impl IngestOutcome {

@@ -1,7 +1,7 @@
 //! Differential tests of the protobuf decoder against prost, on valid and invalid input.
 
-use oteld::write::admit::{Admission, AdmitError, AdmitOptions};
-use oteld::write::decode::{DecodeError, DecodedRequest, decode_protobuf};
+use oteld_ingest::admit::{Admission, AdmitError, AdmitOptions};
+use oteld_ingest::decode::{DecodeError, DecodedRequest, decode_protobuf};
 use oteld_store::model::{Rows, Signal, Tenant};
 use proptest::prelude::*;
 use prost::Message;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use oteld::write::admit::AdmitOptions;
 use oteld::write::receive::Protocol;
 use oteld::write::{WriteError, WriteRequest};
+use oteld_ingest::admit::AdmitOptions;
 use oteld_store::model::identity::{request_id_of, request_id_of_key};
 use oteld_store::model::{Rows, Signal, Tenant};
 use prost::Message;

@@ -3,9 +3,9 @@
 use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use oteld::write::admit::{Admission, AdmitOptions};
-use oteld::write::decode::{DecodeError, DecodedRequest, decode_json, decode_protobuf};
 use oteld::write::receive::Protocol;
+use oteld_ingest::admit::{Admission, AdmitOptions};
+use oteld_ingest::decode::{DecodeError, DecodedRequest, decode_json, decode_protobuf};
 use oteld_store::model::{AnyValue, PointValue, Rows, Signal, Tenant};
 use proptest::prelude::*;
 use prost::Message;

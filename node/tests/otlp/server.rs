@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use oteld::write::admit::{Admission, AdmitOptions};
 use oteld::write::receive::{ReceiveOptions, ReceiveState, grpc_routes, http_router, remote_write_router};
 use oteld::write::{Ingest, WriteError, WriteOutcome, WriteRequest};
 use oteld_env::Tasks;
+use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_store::model::{Signal, Tenant};
 use parking_lot::Mutex;
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Code;
 
 use super::failure::Failure;
-use crate::write::admit::Ticket;
+use oteld_ingest::admit::Ticket;
 
 /// The compression of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt, pb};
 
-use crate::write::admit::{AdmitError, RETRY_AFTER};
-use crate::write::decode::DecodeError;
 use crate::write::request::WriteError;
+use oteld_ingest::admit::{AdmitError, RETRY_AFTER};
+use oteld_ingest::decode::DecodeError;
 
 /// gRPC metadata key for a `google.rpc.RetryInfo`. The Python exporter reads this instead of the status
 /// details.

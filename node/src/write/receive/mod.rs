@@ -34,10 +34,10 @@ pub use self::remote_write::remote_write_router;
 use self::times::Clocks;
 pub use self::times::EventTimes;
 use crate::tenancy::RequestContext;
-use crate::write::admit::{Admission, Ticket};
-use crate::write::decode;
 use crate::write::request::{Ingest, IngestOutcome, WriteOutcome, WriteRequest};
 use crate::write::retry_detection::{AttemptGuard, ConnectionRequest, Occurrence, RetryDetector};
+use oteld_ingest::admit::{Admission, Ticket};
+use oteld_ingest::decode;
 
 /// HTTP header and gRPC metadata key for a client-chosen request id. Identical bodies with different keys are
 /// separate requests; reusing a key with a different body is a conflict.

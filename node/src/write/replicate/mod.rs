@@ -22,11 +22,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::request::{Ingest, WriteError, WriteOutcome, WriteRequest};
-use super::route::route;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 use crate::storage::service::StorageParts;
 use batch_queue::BatchQueues;
+use oteld_ingest::route::route;
 use replica_client::ReplicaClient;
 
 /// Replicates whole requests: the last step of a front's write path.

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+pub use oteld_ingest::Occurrence;
 use oteld_proto::node::Wait;
 use oteld_store::model::RequestId;
 use tokio::time::Instant;
@@ -19,14 +20,6 @@ const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// How long requests stay in the table, and the maximum number of requests in it.
 const ATTEMPT_TTL: Duration = Duration::from_secs(600);
 const ATTEMPTS_MAX: usize = 64 << 10;
-
-/// Identity of one logical request, shared by all its retries: the request id, and the arrival time assigned
-/// to log records without a timestamp.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Occurrence {
-    pub id: RequestId,
-    pub arrived_unix_nano: u64,
-}
 
 /// A logical request across its retries: its id, and when its first attempt arrived and failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

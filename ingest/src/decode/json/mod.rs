@@ -19,7 +19,7 @@ use thiserror::Error;
 use self::lexer::{Lexer, ParseError, Token};
 use self::schema::{FIELDS_MAX, Field, Message, Type};
 use super::DecodeError;
-use crate::write::admit::{AdmitError, Ticket};
+use crate::admit::{AdmitError, Ticket};
 
 /// Maximum nesting depth of messages, the same as in the protobuf decoder.
 const DEPTH_MAX: usize = 100;

@@ -38,9 +38,9 @@ use oteld_store::model::{Rows, Signal, Tenant};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::write::admit::{AdmitError, Ticket};
-use crate::write::request::Rejection;
-use crate::write::retry_detection::Occurrence;
+use crate::Occurrence;
+use crate::Rejection;
+use crate::admit::{AdmitError, Ticket};
 pub use json::JsonError;
 use json::TranscodedRequest;
 use rejects::{Reason, Rejects};

@@ -14,7 +14,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use super::DecodeError;
 use super::rejects::{Reason, Rejects};
 use super::wire::Reader;
-use crate::write::admit::Ticket;
+use crate::admit::Ticket;
 
 /// Bit pattern of the NaN that Prometheus uses as a staleness marker.
 const STALE_MARKER: u64 = 0x7ff0_0000_0000_0002;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use oteld_store::model::Signal;
 
-use crate::write::request::Rejection;
+use crate::Rejection;
 
 /// Maximum length of the example item name in a rejection message, in characters.
 const EXAMPLE_LENGTH_MAX: usize = 80;

@@ -1,0 +1,26 @@
+//! The per-row stages of the write path on a front: [`admit`], [`decode`] and [`route`]. Performs no I/O.
+//!
+//! This is a separate crate so that release builds optimize it for speed, and the server around it for compile time.
+
+pub mod admit;
+pub mod decode;
+pub mod route;
+
+use oteld_store::model::RequestId;
+
+/// Identity of one logical request, shared by all its retries: the request id, and the arrival time assigned
+/// to log records without a timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Occurrence {
+    pub id: RequestId,
+    pub arrived_unix_nano: u64,
+}
+
+/// The rejected items of an acknowledged request; OTLP's `partial_success`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejection {
+    /// Number of rejected points, log records or spans. If 0, the message is a warning.
+    pub rejected: u64,
+    /// The rejection reasons, each with an item count and an example.
+    pub message: String,
+}
