@@ -63,9 +63,9 @@ impl World {
     fn settle(&mut self) -> Cost {
         let mut cost = Cost::default();
         loop {
-            let (before, begun) = (self.state.clone(), Instant::now());
+            let (before, started) = (self.state.clone(), Instant::now());
             let copied = self.round();
-            cost.leader += begun.elapsed();
+            cost.leader += started.elapsed();
             if self.state.changed_at == before.changed_at {
                 return cost;
             }
@@ -121,10 +121,10 @@ fn step(shard: &ShardEntry) -> Option<Command> {
 }
 
 fn timed<T>(work: impl Fn() -> T) -> (T, f64) {
-    let begun = Instant::now();
+    let started = Instant::now();
     (0..9).for_each(|_| drop(std::hint::black_box(work())));
     let done = work();
-    (done, begun.elapsed().as_secs_f64() * 100.0)
+    (done, started.elapsed().as_secs_f64() * 100.0)
 }
 
 fn main() {

@@ -216,12 +216,12 @@ mod tests {
     async fn queued_work_is_delayed_and_survives_cancellation_of_its_caller() {
         let queue = WorkQueue::new(Duration::ZERO);
         let tasks = Tasks::queued(Random::from_seed(1), queue.clone());
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         assert_eq!(tasks.blocking(|| 7).await, 7);
-        assert_eq!((begun.elapsed(), queue.slowed()), (Duration::ZERO, 0));
+        assert_eq!((started.elapsed(), queue.slowed()), (Duration::ZERO, 0));
         queue.slow_by(Duration::from_millis(30));
         assert_eq!(tasks.blocking(|| 8).await, 8);
-        assert!((30..33).contains(&begun.elapsed().as_millis()), "{:?}", begun.elapsed());
+        assert!((30..33).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
         let (done, told) = tokio::sync::oneshot::channel();
         let asked = tasks.blocking(move || done.send(9));
         assert!(tokio::time::timeout(Duration::from_millis(1), asked).await.is_err());

@@ -348,11 +348,11 @@ mod tests {
     use super::*;
 
     fn admission() -> Arc<Admission> {
-        let room_wait_max = Duration::from_secs(2);
+        let memory_wait_max = Duration::from_secs(2);
         Admission::new(AdmitOptions {
             message_bytes_max: 100_000,
             memory_bytes_max: 1_000_000,
-            memory_wait_max: room_wait_max,
+            memory_wait_max,
         })
     }
 

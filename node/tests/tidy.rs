@@ -1,5 +1,5 @@
-//! The rules of the house that no compiler checks: which crate may know which, how files look, and that the
-//! documents speak of what is there.
+//! Enforces repository conventions: allowed dependencies, file layout, and valid references in the
+//! documentation.
 #![allow(clippy::disallowed_methods, reason = "reads the source tree, not telemetry")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 600;
 
-/// Which crates of the workspace each may depend on. Dependencies point one way.
+/// The workspace crates that each crate may depend on.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("env", &[]),
@@ -24,24 +24,24 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("benches", &["ids", "client", "env"]),
 ];
 
-/// Which modules at the top of a crate each may import. None imports another in a circle.
+/// The top-level modules that each top-level module may import, by crate. The graph is acyclic.
 const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
     (
         "store",
         &[
-            // Bytes and their meaning.
+            // Data model and encodings.
             ("model", ""),
             ("column", "model"),
             ("attributes", "model column"),
             ("entities", "model column attributes"),
             ("page", "model column attributes entities"),
             ("batch", "model column entities page"),
-            // On disk.
+            // On-disk formats.
             ("segment", "model column entities page"),
             ("error", "segment"),
             ("wal", "model batch error"),
             ("manifest", "model segment wal error"),
-            // The engine, and all that is done with it.
+            // The engine and its operations.
             ("options", "column"),
             ("memtable", "model batch"),
             ("engine", "model column batch wal segment manifest memtable options error"),
@@ -71,7 +71,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("tenancy", ""),
             ("cluster_view", ""),
             ("peers", "cluster_view"),
-            // Beside the data; fronts write to the store of their own node without a network.
+            // `write` imports `storage` because a front writes to its node's local store directly.
             ("storage", "config cluster_view peers"),
             ("write", "tenancy cluster_view peers storage"),
             ("read", "tenancy cluster_view peers"),
@@ -97,7 +97,7 @@ const ONLY_IN: &[(&str, &[&str], &str)] = &[
     ("promql-parser", &["query"], "one crate knows query languages"),
 ];
 
-/// Words that, in code, may stand in one folder only.
+/// Code fragments that may appear only under the given path.
 const WORDS_ONLY_IN: &[(&str, &str)] = &[
     ("openraft::", "cluster/src/raft"),
     ("sled::", "cluster/src/raft"),
@@ -120,7 +120,7 @@ fn members() -> Vec<String> {
     line.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// Names in the dependency tables (dev and build too) of a member.
+/// Returns the dependency names of a workspace member, including dev and build dependencies.
 fn dependencies(member: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut in_dependencies = false;
@@ -138,7 +138,7 @@ fn dependencies(member: &str) -> BTreeSet<String> {
     names
 }
 
-/// The member that a workspace package lives in.
+/// Returns the directory of a workspace package, or `None` for a third-party package.
 fn member_of(package: &str) -> Option<&str> {
     match package {
         "oteld" => Some("node"),
@@ -174,7 +174,8 @@ fn rust_files() -> Vec<PathBuf> {
     files
 }
 
-/// The documents at the root and below docs/, relative to the root. The changelog speaks of the past and is left out.
+/// Lists the Markdown files in the root and under `docs/`, except the changelog, which may mention removed
+/// files.
 fn documents() -> Vec<PathBuf> {
     let beside = fs::read_dir(root()).expect("the root").map(|entry| entry.expect("an entry").file_name());
     let mut files: Vec<PathBuf> = beside.map(PathBuf::from).collect();
@@ -207,10 +208,10 @@ fn dependencies_between_crates_point_one_way() {
             }
         }
     }
-    fail_with("a crate depends on one that it must not know", &findings);
+    fail_with("crate dependencies not allowed by MAY_DEPEND_ON", &findings);
 }
 
-/// Modules at the top of the crate that a line of code names, in a file that is `depth` modules below it.
+/// Returns the top-level modules referenced by a line of code in a file `depth` modules below the crate root.
 fn modules_named_in(line: &str, depth: usize) -> Vec<String> {
     let up = "super::".repeat(depth);
     let paths = line.split("crate::").skip(1).chain(line.split(&up).skip(1));
@@ -250,7 +251,7 @@ fn modules_import_one_way() {
             }
         }
     }
-    fail_with("a module imports one that it must not know", &findings);
+    fail_with("module imports not allowed by MAY_IMPORT", &findings);
 }
 
 #[test]
@@ -264,7 +265,7 @@ fn network_consensus_and_otlp_stay_in_their_crates() {
             }
         }
     }
-    fail_with("a dependency is in a crate that must not know it", &findings);
+    fail_with("third-party dependencies not allowed by ONLY_IN", &findings);
 }
 
 #[test]
@@ -292,7 +293,7 @@ fn files_are_short() {
         .filter(|(lines, _)| *lines > LINES_MAX)
         .map(|(lines, file)| format!("{}: {lines} lines", file.display()))
         .collect();
-    fail_with("split by decision what is over 600 lines", &findings);
+    fail_with("files exceed 600 lines; split them by responsibility", &findings);
 }
 
 #[test]
@@ -315,10 +316,10 @@ fn no_module_is_a_drawer() {
         })
         .map(|file| file.display().to_string())
         .collect();
-    fail_with("name a module after what it decides", &findings);
+    fail_with("name each module after its responsibility", &findings);
 }
 
-/// The mutants that a file asks for.
+/// Returns the names passed to `mutant` calls in the source text.
 fn mutants_planted_in(text: &str) -> impl Iterator<Item = &str> {
     text.split("mutant(\"").skip(1).filter_map(|rest| rest.split('"').next())
 }
@@ -332,7 +333,7 @@ fn every_mutant_of_the_table_is_planted_and_no_other() {
     let planted: BTreeSet<String> =
         texts.iter().flat_map(|text| mutants_planted_in(text)).map(str::to_owned).collect();
     let findings: Vec<String> = named.symmetric_difference(&planted).cloned().collect();
-    fail_with("in the table and nowhere planted, or the other way round", &findings);
+    fail_with("mutants missing from either the table or the code", &findings);
 }
 
 #[test]
@@ -354,7 +355,7 @@ fn commands_that_are_sent_are_no_drafts() {
     fail_with("take the command off the list of drafts: its encoding is a format from now on", &findings);
 }
 
-/// Paths in backticks: `node/src/write/`, `cluster.yml`, `docker/smoke.sh`.
+/// Extracts the repository paths that a document quotes in backticks, such as `docker/smoke.sh`.
 fn paths_named_in(document: &str) -> Vec<String> {
     const ENDINGS: &[&str] = &[".rs", ".md", ".toml", ".yml", ".yaml", ".sh", ".proto", "/"];
     let mut inside_fence = false;
@@ -401,10 +402,11 @@ fn documents_name_files_that_exist() {
         }
     }
     assert!(paths > 100 && links > 10, "the documents name {paths} paths and {links} links only");
-    fail_with("a document names what is not there", &findings);
+    fail_with("documents refer to missing files", &findings);
 }
 
-/// Names as sections, rules and failures of docs/protocol.md have them: `LOSS`, `M3`, `failure 14`.
+/// Extracts words that look like section, rule or failure ids of `docs/protocol.md`: `LOSS`, `M3`,
+/// `failure 14`.
 fn protocol_names_in(text: &str) -> Vec<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let (mut words, mut names) = (words.peekable(), Vec::new());
@@ -419,8 +421,8 @@ fn protocol_names_in(text: &str) -> Vec<String> {
     names
 }
 
-/// The names that docs/protocol.md has: a section's stands first in its heading, those of rules and failures each in
-/// the first cell of a row.
+/// Returns the ids defined in `docs/protocol.md`: sections from headings, and rules and failures from the
+/// first column of tables.
 fn protocol_anchors() -> BTreeSet<String> {
     let anchor = |line: &str| {
         let heading = line.strip_prefix("## ").and_then(|heading| heading.split(':').next());
@@ -433,8 +435,8 @@ fn protocol_anchors() -> BTreeSet<String> {
     anchors
 }
 
-/// Problems with how a line cites the protocol. The form is `PROTOCOL, M3 and failure 14`, on one line, so that a search
-/// for a name finds all that rests on it.
+/// Reports invalid protocol citations in a line. A citation has the form `PROTOCOL, M3 and failure 14`, on
+/// one line, so that searching for an id finds all code that depends on it.
 fn wrong_citations(line: &str, anchors: &BTreeSet<String>) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut pieces = line.split("PROTOCOL,");
@@ -471,13 +473,13 @@ fn the_protocol_is_cited_by_names_that_it_has() {
             findings.extend(wrong.map(|wrong| format!("{}:{}: {wrong}", file.display(), number + 1)));
         }
     }
-    // Planted bugs that break no rule of the protocol name their promise.
+    // A mutant that violates no protocol rule cites its guarantee instead.
     for mutant in oteld_env::mutant::ALL.iter().filter(|mutant| mutant.rule != mutant.guarantee) {
         if !anchors.contains(mutant.rule) {
             findings.push(format!("the mutant {}: docs/protocol.md has no {}", mutant.name, mutant.rule));
         }
     }
-    fail_with("a citation that leads nowhere", &findings);
+    fail_with("invalid protocol citations", &findings);
 }
 
 #[test]

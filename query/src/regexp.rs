@@ -246,9 +246,9 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         // Go's word boundaries are ASCII-only.
-        let places = [(r"\A", r"\A"), (r"\z", r"\z"), (r"\b", r"(?-u:\b)"), (r"\B", r"(?-u:\B)")];
-        if let Some((place, written)) = places.iter().find(|(place, _)| self.rest.starts_with(place)) {
-            self.take(place.len());
+        let slots = [(r"\A", r"\A"), (r"\z", r"\z"), (r"\b", r"(?-u:\b)"), (r"\B", r"(?-u:\B)")];
+        if let Some((slot, written)) = slots.iter().find(|(slot, _)| self.rest.starts_with(slot)) {
+            self.take(slot.len());
             self.out.push_str(written);
             return Ok(());
         }

@@ -88,14 +88,14 @@ pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiv
 /// Runs the background tiering loop until `stop` is set or the store has failed or closed.
 pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
-    let mut sharing = TieringState::default();
+    let mut tiering_state = TieringState::default();
     loop {
         let mut is_more = false;
         let moved = async {
             let shared = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => None,
-                shared = engine.tier_next(&mut sharing) => shared?,
+                shared = engine.tier_next(&mut tiering_state) => shared?,
             };
             is_more = shared.is_some();
             match shared {
@@ -107,8 +107,8 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
         if back_off_on_error(&engine, "tiering", outcome, &mut failures, &mut stop).await {
             return;
         }
-        let pause = if is_more { Duration::ZERO } else { TICK };
-        if tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok()
+        let delay = if is_more { Duration::ZERO } else { TICK };
+        if tokio::time::timeout(delay, stop.wait_for(|stop| *stop)).await.is_ok()
             || engine.check_writable().is_err()
         {
             return;
@@ -149,11 +149,11 @@ async fn back_off_on_error(
     if *stop.borrow() {
         return true;
     }
-    let (pause, is_news) = failures.add(&error, Instant::now(), &engine.env.random);
-    if is_news {
+    let (delay, should_log) = failures.add(&error, Instant::now(), &engine.env.random);
+    if should_log {
         tracing::warn!(task, error, "background task failed; retrying");
     }
-    tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok()
+    tokio::time::timeout(delay, stop.wait_for(|stop| *stop)).await.is_ok()
 }
 
 /// Tracks a task's consecutive failures, for backoff and log rate limiting.
@@ -168,15 +168,15 @@ struct Failures {
 impl Failures {
     /// Records a failure. Returns the backoff before the next attempt and whether to log the error.
     fn add(&mut self, error: &str, now: Instant, random: &Random) -> (Duration, bool) {
-        let pause = self.backoff.get_or_insert(BACKOFF).next_delay(random);
+        let delay = self.backoff.get_or_insert(BACKOFF).next_delay(random);
         // Ignore digits: byte counts and file names differ between attempts.
         let gist: String = error.chars().filter(|c| !c.is_ascii_digit()).collect();
-        let is_news =
-            self.last_logged.as_ref().is_none_or(|(said, at)| *said != gist || now - *at >= LOG_INTERVAL);
-        if is_news {
+        let should_log =
+            self.last_logged.as_ref().is_none_or(|(logged, at)| *logged != gist || now - *at >= LOG_INTERVAL);
+        if should_log {
             self.last_logged = Some((gist, now));
         }
-        (pause, is_news)
+        (delay, should_log)
     }
 
     /// Resets the failure count. Returns true if there were failures.
@@ -197,16 +197,16 @@ mod tests {
         let end = now + Duration::from_secs(3600);
         let (mut attempts, mut lines) = (0, 0);
         while now < end {
-            let (pause, is_news) = failures.add(&format!("{attempts} bytes are free"), now, &random);
+            let (delay, should_log) = failures.add(&format!("{attempts} bytes are free"), now, &random);
             attempts += 1;
-            lines += u32::from(is_news);
-            now += pause;
+            lines += u32::from(should_log);
+            now += delay;
         }
         assert!(attempts < 3600 / 15 + 10, "{attempts} attempts in an hour");
         assert_eq!(lines, 6, "one every ten minutes");
         assert!(failures.add("another reason", now, &random).1, "a different error is logged immediately");
         assert!(failures.reset() && !failures.reset());
-        let (pause, is_news) = failures.add("another reason", now, &random);
-        assert!(pause <= BACKOFF.peek() && is_news, "a success resets the backoff");
+        let (delay, should_log) = failures.add("another reason", now, &random);
+        assert!(delay <= BACKOFF.peek() && should_log, "a success resets the backoff");
     }
 }

@@ -22,9 +22,9 @@ pub struct StoreOptions {
     /// Maximum total bytes of the batches queued for the WAL.
     pub wal_queue_bytes_max: u64,
     /// Maximum bytes of flushed WAL files retained so that lagging peers can tail the log.
-    pub wal_keep_bytes: u64,
+    pub wal_retention_bytes: u64,
     /// Maximum number of flushed WAL files retained. Every flush starts a new file, however small.
-    pub wal_keep_files: usize,
+    pub wal_retention_files: usize,
     /// Size in bytes above which the active memtable is flushed. Appends are rejected when all memtables
     /// together exceed twice this size.
     pub memtable_bytes_max: u64,
@@ -52,7 +52,7 @@ pub struct StoreOptions {
     /// Maximum size in bytes of a segment produced by compaction.
     pub compact_bytes_max: u64,
     /// Time without new rows after which a window is idle and is compacted into one segment.
-    pub settled_after: Duration,
+    pub full_compaction_after: Duration,
     /// Object store tiering for cold data; `None` keeps all segments on local disk.
     pub tiering: Option<Tiering>,
     /// Format of new segments, until [`crate::Store::set_table_format`] sets another.
@@ -92,8 +92,8 @@ impl Default for StoreOptions {
             wal_group_bytes_max: 512 << 10,
             wal_queue_max: 1024,
             wal_queue_bytes_max: 64 << 20,
-            wal_keep_bytes: 256 << 20,
-            wal_keep_files: 256,
+            wal_retention_bytes: 256 << 20,
+            wal_retention_files: 256,
             memtable_bytes_max: 64 << 20,
             memtable_windows_max: 1024,
             memtable_parts_max: 1 << 16,
@@ -104,7 +104,7 @@ impl Default for StoreOptions {
             segment_cache_bytes_max: 256 << 20,
             compact_fan_in: 4,
             compact_bytes_max: 512 << 20,
-            settled_after: Duration::from_secs(3600),
+            full_compaction_after: Duration::from_secs(3600),
             tiering: None,
             table_format: TableFormat::default(),
             may_share: true,

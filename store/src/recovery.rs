@@ -96,7 +96,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         .map_err(OpenError::io("cannot create a WAL file"))?;
     rebuild.log.start_file(wal.current(0));
     rebuild.log.recover(current.gaps.clone(), current.wal_kept);
-    let set_aside =
+    let quarantined =
         quarantine::count(&**disk, options).map_err(OpenError::io("cannot list quarantined batches"))?;
     let mut next = current;
     end_boots(&mut next, &replayed.ends)?;
@@ -128,7 +128,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         writes: watch::Sender::new(WriteState::Open),
         wal_end: wal.end(),
         wal_floor: next.wal_floor,
-        counters: Counters { torn_bytes: replayed.torn_bytes, quarantined: set_aside, ..Counters::default() },
+        counters: Counters { torn_bytes: replayed.torn_bytes, quarantined, ..Counters::default() },
     };
     let rows: u64 = state.memtable.rows().values().sum();
     let took = env.clock.now_unix_nanos().saturating_sub(begun_unix_nano);

@@ -87,9 +87,9 @@ async fn reset_member(inner: &Inner, how: MemberReset) -> Result<Directory, Dire
         let env = env.clone();
         move || Directory::reset(&env, &dir, &log, &my, &how)
     };
-    let begun = env.tasks.blocking(begin).await;
+    let started = env.tasks.blocking(begin).await;
     inner.pending_reset.send_replace(None);
-    begun?;
+    started?;
     open_directory(env, &inner.dir, &inner.options.log).await
 }
 

@@ -36,9 +36,9 @@ impl Inner {
     /// pending.
     pub(super) fn request_reset(&self, how: MemberReset) {
         self.pending_reset.send_if_modified(|waiting| {
-            let is_news = waiting.is_none();
+            let should_log = waiting.is_none();
             *waiting = waiting.take().or(Some(how));
-            is_news
+            should_log
         });
     }
 

@@ -133,11 +133,11 @@ pub(super) async fn fetch(inner: &Inner) -> Option<Status> {
 /// Logs every change of the meta leader seen by this node, until the handle is closed.
 pub(super) async fn log_leader_changes(inner: Arc<Inner>) {
     let mut members = inner.member.subscribe();
-    let mut said = None;
+    let mut logged = None;
     loop {
         let metrics = members.borrow_and_update().as_ref().map(|member| member.metrics());
         if let Some(metrics) = metrics {
-            log_member_leader_changes(metrics, &mut said).await;
+            log_member_leader_changes(metrics, &mut logged).await;
         }
         if members.changed().await.is_err() {
             return;
@@ -146,7 +146,7 @@ pub(super) async fn log_leader_changes(inner: Arc<Inner>) {
 }
 
 /// Logs leader changes from one member's Raft metrics until that member stops.
-async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, said: &mut Option<MetaId>) {
+async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, logged: &mut Option<MetaId>) {
     loop {
         let (leader, term, name) = {
             let now = metrics.borrow_and_update();
@@ -155,17 +155,17 @@ async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, said: 
             (now.current_leader, now.current_term, name)
         };
         // A joining member learns the leader's id before it receives the membership that holds the leader's name.
-        if let Some(name) = name.filter(|_| leader != *said) {
+        if let Some(name) = name.filter(|_| leader != *logged) {
             tracing::info!(leader = name, term, "the meta group has a leader");
-            *said = leader;
+            *logged = leader;
         }
-        let changed = match leader.is_none() && said.is_some() {
+        let changed = match leader.is_none() && logged.is_some() {
             false => metrics.changed().await,
             true => match timeout(LEADERLESS, metrics.wait_for(|now| now.current_leader.is_some())).await {
                 Ok(found) => found.map(drop),
                 Err(_) => {
                     tracing::warn!(term, "the meta group has no leader: topology changes are blocked");
-                    *said = None;
+                    *logged = None;
                     Ok(())
                 }
             },

@@ -34,8 +34,8 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    pub(crate) fn new(backend: Arc<dyn LogBackend>, promise: VoteFile, tasks: Tasks) -> Self {
-        LogStore { backend, vote_file: promise, tasks }
+    pub(crate) fn new(backend: Arc<dyn LogBackend>, vote_file: VoteFile, tasks: Tasks) -> Self {
+        LogStore { backend, vote_file, tasks }
     }
 
     /// Runs `work` on the blocking thread pool and converts its error to an openraft storage error.

@@ -36,8 +36,8 @@ pub(super) async fn aged(shared: Rc<Shared>) {
     let mut records = Vec::new();
     let mut number = 0;
     while shared.phase() == Phase::Work {
-        let pause = shared.env.random.in_range(PAUSE_MS);
-        shared.sleep_in_work(Duration::from_millis(pause)).await;
+        let delay = shared.env.random.in_range(PAUSE_MS);
+        shared.sleep_in_work(Duration::from_millis(delay)).await;
         if shared.one_in(3) {
             check_retention(&shared, &records).await;
         } else {

@@ -301,12 +301,12 @@ impl Shared {
         Duration::from_micros(self.env.random.in_range(mean_us / 2..mean_us * 3 / 2 + 1))
     }
 
-    /// Sleeps for `pause`, or until the workload phase ends.
-    async fn sleep_in_work(&self, pause: Duration) {
+    /// Sleeps for `delay`, or until the workload phase ends.
+    async fn sleep_in_work(&self, delay: Duration) {
         let mut phase = self.phase.clone();
         tokio::select! {
             biased;
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             // An error means that the driver is gone; the work is then over as well.
             _ = phase.wait_for(|phase| *phase != Phase::Work) => {}
         }

@@ -26,8 +26,8 @@ type Store = (NodeId, ReplicaId);
 pub(super) async fn mover(shared: Rc<Shared>) {
     let client = MetaClient::new(shared.env.net);
     while shared.phase() == Phase::Work {
-        let pause = Duration::from_millis(shared.env.random.in_range(shared.plan.move_pause_ms.clone()));
-        shared.sleep_in_work(pause).await;
+        let delay = Duration::from_millis(shared.env.random.in_range(shared.plan.move_pause_ms.clone()));
+        shared.sleep_in_work(delay).await;
         for member in &shared.targets.meta {
             let Ok(MetaResponse::Done(read)) = timeout(WAIT, client.read(member)).await else { continue };
             for command in moves(&shared, &read.state) {

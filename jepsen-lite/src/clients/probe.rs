@@ -52,8 +52,8 @@ pub(super) async fn prober(shared: Rc<Shared>) {
     let mut keys = Vec::new();
     let mut taken = Vec::new();
     while shared.phase() == Phase::Work {
-        let pause = Duration::from_millis(shared.env.random.in_range(PAUSE_MS));
-        shared.sleep_in_work(pause).await;
+        let delay = Duration::from_millis(shared.env.random.in_range(PAUSE_MS));
+        shared.sleep_in_work(delay).await;
         match turn % 4 {
             3 if (turn + 1).checked_rem(shared.plan.burst_every) == Some(0) => burst(&shared).await,
             1 => keys.extend(use_key(&shared, turn).await),

@@ -21,8 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// same query repeats while its rows are flushed, compacted and moved.
 pub(super) async fn reader(shared: Rc<Shared>, session: u32) {
     while shared.phase() == Phase::Work {
-        let pause = shared.env.random.in_range(shared.plan.read_pause_ms.clone());
-        shared.sleep_in_work(Duration::from_millis(pause)).await;
+        let delay = shared.env.random.in_range(shared.plan.read_pause_ms.clone());
+        shared.sleep_in_work(Duration::from_millis(delay)).await;
         let signal = Signal::ALL[shared.env.random.in_range(0..3) as usize];
         let Some(scope) = some_cell(&shared, signal) else { continue };
         let invoked_us = shared.timeline.now_us();

@@ -227,16 +227,16 @@ mod tests {
         let pair = pair().await;
         let (mut near, mut far) = pair.connect().await;
         pair.mesh.impose(1, &[link("a", "b")], Rule { delay_ms: 80, ..Rule::default() });
-        let begun = Instant::now();
+        let started = Instant::now();
         near.write_all(b"late").await.unwrap();
         assert_eq!(read(&mut far, 4).await, b"late");
-        assert!(begun.elapsed() >= Duration::from_millis(80));
+        assert!(started.elapsed() >= Duration::from_millis(80));
         pair.mesh.lift(1);
         pair.mesh.impose(2, &[link("a", "b")], Rule { bytes_per_second: Some(1000), ..Rule::default() });
-        let begun = Instant::now();
+        let started = Instant::now();
         near.write_all(&[7; 200]).await.unwrap();
         assert_eq!(read(&mut far, 200).await, [7; 200]);
-        assert!(begun.elapsed() >= Duration::from_millis(100));
+        assert!(started.elapsed() >= Duration::from_millis(100));
         pair.counted("a", "b", |counts| counts.delayed == 204).await;
     }
 

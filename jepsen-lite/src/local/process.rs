@@ -137,12 +137,12 @@ mod tests {
     }
 
     fn until<T>(mut ask: impl FnMut() -> Option<T>) -> T {
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         loop {
             if let Some(answer) = ask() {
                 return answer;
             }
-            assert!(begun.elapsed().as_secs() < 20, "timed out waiting for the condition");
+            assert!(started.elapsed().as_secs() < 20, "timed out waiting for the condition");
             std::thread::yield_now();
         }
     }

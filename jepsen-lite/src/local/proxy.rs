@@ -77,11 +77,11 @@ async fn carry(mut near: TcpStream, target: SocketAddr, forth: Arc<LinkState>, b
     };
     // Nagle's algorithm would add unscheduled delays.
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
-    let begun = Instant::now();
+    let started = Instant::now();
     let (near_read, near_write) = near.split();
     let (far_read, far_write) = far.split();
-    let there = pump(near_read, far_write, &forth, begun);
-    let and_back = pump(far_read, near_write, &back, begun);
+    let there = pump(near_read, far_write, &forth, started);
+    let and_back = pump(far_read, near_write, &back, started);
     if tokio::try_join!(there, and_back).is_err() {
         reset(&near);
         reset(&far);

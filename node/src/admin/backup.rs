@@ -62,10 +62,10 @@ impl Gatherer {
         })
     }
 
-    pub(super) async fn take_snapshot(&self, asked: TakeSnapshot) -> Result<StoreSnapshot, AdminError> {
-        let shards: BTreeSet<Shard> = asked.shards.into_iter().map(Shard).collect();
+    pub(super) async fn take_snapshot(&self, requested: TakeSnapshot) -> Result<StoreSnapshot, AdminError> {
+        let shards: BTreeSet<Shard> = requested.shards.into_iter().map(Shard).collect();
         let backup = Bytes::copy_from_slice(&self.env.random.next_u128().to_be_bytes());
-        let (mut client, replica, envelope) = self.store(&asked.node, &shards)?;
+        let (mut client, replica, envelope) = self.store(&requested.node, &shards)?;
         let request = SnapshotRequest { envelope: Some(envelope), backup: backup.clone() };
         let taken = async {
             let mut replies = client.snapshot(request).await?.into_inner();
@@ -81,7 +81,7 @@ impl Gatherer {
             }
             Ok::<_, Status>(Ok((id, segments)))
         };
-        let unavailable = |why: &str| AdminError::NoResponse(format!("{}: {why}", asked.node));
+        let unavailable = |why: &str| AdminError::NoResponse(format!("{}: {why}", requested.node));
         let taken =
             timeout(SNAPSHOT_TIMEOUT, taken).await.map_err(|_| unavailable("timed out taking a snapshot"))?;
         let taken = taken.map_err(|status| unavailable(status.message()))?;

@@ -45,23 +45,23 @@ impl Gatherer {
         let mut stores: BTreeMap<ReplicaId, DigestTarget<'_>> = BTreeMap::new();
         for (shard, entry) in &chosen {
             for member in &entry.old {
-                let asked = stores.entry(member.replica).or_default();
-                asked.name = node(member).map(|node| node.name.as_str()).unwrap_or_default();
-                asked.address = node(member).map(|node| node.address.as_str()).unwrap_or_default();
-                asked.entries.push((*shard, *entry));
+                let requested = stores.entry(member.replica).or_default();
+                requested.name = node(member).map(|node| node.name.as_str()).unwrap_or_default();
+                requested.address = node(member).map(|node| node.address.as_str()).unwrap_or_default();
+                requested.entries.push((*shard, *entry));
             }
         }
         let mut answers: BTreeMap<ReplicaId, Result<Digests, String>> = BTreeMap::new();
         let mut failed = None;
         // Go one store at a time and stop at the first failure: a store that finds a corrupt page is
         // quarantined, and a second store must not be lost before the first is replaced.
-        for (replica, asked) in &stores {
+        for (replica, requested) in &stores {
             let answer = match &failed {
-                None => self.digests(cluster, *replica, asked, before_unix_nano).await,
+                None => self.digests(cluster, *replica, requested, before_unix_nano).await,
                 Some(name) => Err(format!("skipped because the comparison failed on {name}")),
             };
             if answer.is_err() && failed.is_none() {
-                failed = Some(asked.name.to_owned());
+                failed = Some(requested.name.to_owned());
             }
             answers.insert(*replica, answer);
         }
@@ -91,12 +91,13 @@ impl Gatherer {
         &self,
         cluster: ClusterId,
         replica: ReplicaId,
-        asked: &DigestTarget<'_>,
+        requested: &DigestTarget<'_>,
         before_unix_nano: u64,
     ) -> Result<Digests, String> {
-        let shards = asked.entries.iter().map(|(shard, entry)| epoch_with_config(*shard, entry)).collect();
+        let shards =
+            requested.entries.iter().map(|(shard, entry)| epoch_with_config(*shard, entry)).collect();
         let envelope = Some(envelope(cluster, None, replica, shards));
-        let mut client = self.peers.client(asked.address);
+        let mut client = self.peers.client(requested.address);
         let answer = timeout(DIGEST_TIMEOUT, client.digests(DigestsRequest { envelope, before_unix_nano }));
         let reply = answer.await.map_err(|_| "timed out computing shard digests".to_owned())?;
         let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();

@@ -156,9 +156,9 @@ async fn accept_loss(
 
 async fn recover_meta(
     State(gatherer): State<Gatherer>,
-    Json(asked): Json<RecoverMeta>,
+    Json(requested): Json<RecoverMeta>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.recover_meta(asked).await)
+    respond(gatherer.recover_meta(requested).await)
 }
 
 #[derive(Deserialize)]
@@ -176,9 +176,9 @@ async fn backup_sources(
 
 async fn take_snapshot(
     State(gatherer): State<Gatherer>,
-    Json(asked): Json<TakeSnapshot>,
+    Json(requested): Json<TakeSnapshot>,
 ) -> ApiResult<StoreSnapshot> {
-    respond(gatherer.take_snapshot(asked).await)
+    respond(gatherer.take_snapshot(requested).await)
 }
 
 async fn segment_file(

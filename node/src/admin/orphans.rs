@@ -58,10 +58,10 @@ impl Gatherer {
 
     async fn find_orphans(&self) -> Result<OrphansByReplica, AdminError> {
         let state = self.meta.state();
-        let asked =
+        let requested =
             storage_nodes(&state).map(|(id, node)| async { (*id, self.objects_at(&state, node, &[]).await) });
         let (mut found, mut silent) = (OrphansByReplica::new(), None);
-        let answers = join_all(asked).await;
+        let answers = join_all(requested).await;
         let all_failed = answers.iter().all(|(_, answer)| answer.is_err());
         for (id, answer) in answers {
             match answer {

@@ -30,7 +30,7 @@ type Copies = BTreeMap<NodeId, MetadataCopy>;
 
 impl Gatherer {
     /// Forces a new single-member meta group. An unconfirmed request only returns the plan.
-    pub(super) async fn recover_meta(&self, asked: RecoverMeta) -> Result<ChangeResponse, AdminError> {
+    pub(super) async fn recover_meta(&self, requested: RecoverMeta) -> Result<ChangeResponse, AdminError> {
         if self.meta.state().cluster.is_none() {
             return Err(AdminError::Conflict(
                 "this node has no cluster metadata; send the request to an existing node of the cluster"
@@ -45,22 +45,23 @@ impl Gatherer {
         let copies = self.copies().await;
         let known: Vec<ClusterState> = copies.values().map(|copy| copy.state.clone()).collect();
         let unix_seconds = self.env.clock.now_unix_nanos() / 1_000_000_000;
-        let mut begun = ClusterState::recovered(&known, unix_seconds).ok_or_else(|| {
+        let mut started = ClusterState::recovered(&known, unix_seconds).ok_or_else(|| {
             AdminError::NoResponse("cannot recover: no node returned its cluster metadata".to_owned())
         })?;
-        let (name, address) = recovery_node(&begun, asked.node.as_deref(), &copies)?;
-        let lost = asked.lost.iter().map(|name| Ok(find(&begun, name)?.0));
+        let (name, address) = recovery_node(&started, requested.node.as_deref(), &copies)?;
+        let lost = requested.lost.iter().map(|name| Ok(find(&started, name)?.0));
         let lost = lost.collect::<Result<BTreeSet<NodeId>, AdminError>>()?;
         if let Some(id) = lost.iter().find(|id| copies.contains_key(id)) {
             return Err(AdminError::Conflict(format!(
                 "cannot declare {} lost: it is reachable",
-                name_of(&begun, *id)
+                name_of(&started, *id)
             )));
         }
-        let names =
-            |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name_of(&begun, *id)).collect::<Vec<_>>().join(", ");
+        let names = |ids: &BTreeSet<NodeId>| {
+            ids.iter().map(|id| name_of(&started, *id)).collect::<Vec<_>>().join(", ")
+        };
         let needed: BTreeSet<NodeId> =
-            possibly_newer_nodes(&begun, &copies).difference(&lost).copied().collect();
+            possibly_newer_nodes(&started, &copies).difference(&lost).copied().collect();
         if !needed.is_empty() {
             let names = names(&needed);
             return Err(AdminError::Conflict(format!(
@@ -70,13 +71,13 @@ impl Gatherer {
             )));
         }
         let is_silent = |(id, node): &(&NodeId, &Node)| is_registered(node) && !copies.contains_key(id);
-        let silent: BTreeSet<NodeId> = begun.nodes.iter().filter(is_silent).map(|(id, _)| *id).collect();
+        let silent: BTreeSet<NodeId> = started.nodes.iter().filter(is_silent).map(|(id, _)| *id).collect();
         let silent = if silent.is_empty() {
             "all nodes returned their metadata".to_owned()
         } else {
             format!("no metadata from {}", names(&silent))
         };
-        if !asked.is_confirmed {
+        if !requested.is_confirmed {
             let message = format!(
                 "the meta group has no majority ({silent}). Nothing was changed. If possible, restart its members \
                  instead. With --yes, {name} starts a new single-member group from the metadata of {} nodes",
@@ -85,9 +86,9 @@ impl Gatherer {
             return Ok(ChangeResponse { message });
         }
         for id in &lost {
-            begun.nodes.get_mut(id).expect("it was found by its name").state = NodeState::Down;
+            started.nodes.get_mut(id).expect("it was found by its name").state = NodeState::Down;
         }
-        self.meta.recover_at(&address, &begun).await.map_err(AdminError::Conflict)?;
+        self.meta.recover_at(&address, &started).await.map_err(AdminError::Conflict)?;
         Ok(ChangeResponse {
             message: format!(
                 "{name} leads a new meta group as its only member ({silent}). Returning members and new meta nodes \
@@ -99,16 +100,16 @@ impl Gatherer {
     /// Fetches the metadata copy of every reachable node, including nodes discovered through those copies.
     async fn copies(&self) -> Copies {
         let mut state = (*self.meta.state()).clone();
-        let (mut copies, mut asked) = (Copies::new(), BTreeSet::new());
+        let (mut copies, mut requested) = (Copies::new(), BTreeSet::new());
         loop {
             let next: Vec<(NodeId, Node)> = (state.nodes.iter())
-                .filter(|(id, node)| is_registered(node) && !asked.contains(*id))
+                .filter(|(id, node)| is_registered(node) && !requested.contains(*id))
                 .map(|(id, node)| (*id, node.clone()))
                 .collect();
             if next.is_empty() {
                 return copies;
             }
-            asked.extend(next.iter().map(|(id, _)| *id));
+            requested.extend(next.iter().map(|(id, _)| *id));
             let cluster = state.cluster;
             let answers = join_all(next.iter().map(|(id, node)| self.copy_of(*id, node))).await;
             copies.extend(answers.into_iter().flatten().filter(|(_, copy)| copy.state.cluster == cluster));
@@ -159,10 +160,10 @@ fn possibly_newer_nodes(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeI
 /// Returns the name and address of the node that will start the new meta group.
 fn recovery_node(
     state: &ClusterState,
-    asked: Option<&str>,
+    requested: Option<&str>,
     copies: &Copies,
 ) -> Result<(String, String), AdminError> {
-    let named = match asked {
+    let named = match requested {
         // A node that never joined can only be identified by its address.
         Some(address) if address.contains(':') => return Ok((address.to_owned(), address.to_owned())),
         Some(name) => Some(find(state, name)?.1),

@@ -317,7 +317,7 @@ pub(super) fn rebalance_status(gathered: &ClusterReport) -> RebalanceStatus {
         to: to.into_iter().map(|node| name_of(state, node)).collect(),
         has_begun,
     };
-    let begun = state.shards.iter().filter_map(|shard| {
+    let started = state.shards.iter().filter_map(|shard| {
         let new = shard.entry.new.as_ref()?;
         Some(show(shard, new.iter().map(|member| member.node).collect(), true))
     });
@@ -326,7 +326,7 @@ pub(super) fn rebalance_status(gathered: &ClusterReport) -> RebalanceStatus {
         let to = planned.new.iter().map(|(node, _)| *node).collect();
         Some(show(state.shard(planned.shard)?, to, false))
     });
-    let moves: Vec<PlannedMove> = begun.chain(next).collect();
+    let moves: Vec<PlannedMove> = started.chain(next).collect();
     RebalanceStatus {
         state: match Rebalance::of(state) {
             Rebalance::Idle => RebalanceState::Idle,

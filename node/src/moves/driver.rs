@@ -146,7 +146,7 @@ impl Driver {
     /// Sends each store its batched move requests, and groups the responses by shard.
     async fn poll_stores(&self, state: &ClusterState) -> BTreeMap<Shard, MoveResponses> {
         let questions = requests_by_store(state);
-        let asked =
+        let requested =
             questions.into_iter().map(|(member, StoreRequests { fence, holds, fenced })| async move {
                 let is_fenced =
                     async { if fence.is_empty() { None } else { self.client.fence(member, fence).await } };
@@ -160,7 +160,7 @@ impl Driver {
                 (member, tokio::join!(is_fenced, is_held))
             });
         let mut answers: BTreeMap<Shard, MoveResponses> = BTreeMap::new();
-        for (member, (fenced, holds)) in join_all(asked).await {
+        for (member, (fenced, holds)) in join_all(requested).await {
             if let Some((shards, position)) = fenced {
                 for shard in shards {
                     answers.entry(shard).or_default().fenced.insert(member.replica, position);
@@ -211,9 +211,9 @@ fn requests_by_store(state: &ClusterState) -> BTreeMap<Member, StoreRequests> {
             questions.entry(store(member)).or_default().fence.insert(id, shard.entry.clone());
         }
         for member in holds.iter().filter(|member| exists(member)) {
-            let asked = questions.entry(store(member)).or_default();
-            asked.holds.insert(id, shard.entry.clone());
-            asked.fenced.insert(id, positions.clone());
+            let requested = questions.entry(store(member)).or_default();
+            requested.holds.insert(id, shard.entry.clone());
+            requested.fenced.insert(id, positions.clone());
         }
     }
     questions

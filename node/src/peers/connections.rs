@@ -131,13 +131,13 @@ mod tests {
             queued.push(connected.unwrap());
         }
         let peers = Peers::new(Env::real());
-        let begun = Instant::now();
+        let started = Instant::now();
         let call = |_| {
             let mut client = peers.client(&address);
             async move { client.status(StatusRequest::default()).await.unwrap_err() }
         };
         let errors = join_all((0..5).map(call)).await;
-        assert!(begun.elapsed() < CONNECT_TIMEOUT * 2, "{:?}", begun.elapsed());
+        assert!(started.elapsed() < CONNECT_TIMEOUT * 2, "{:?}", started.elapsed());
         let texts = errors.iter().map(|error| format!("{error:?}"));
         texts.for_each(|text| assert!(text.contains("timed out after 2 s"), "{text}"));
     }

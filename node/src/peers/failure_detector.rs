@@ -118,7 +118,7 @@ impl FailureDetector {
             let unreachable: Unreachable =
                 nodes.into_iter().filter(|(name, _)| is_unreachable(name)).collect();
             self.unreachable
-                .send_if_modified(|said| std::mem::replace(said, unreachable.clone()) != unreachable);
+                .send_if_modified(|logged| std::mem::replace(logged, unreachable.clone()) != unreachable);
             let is_quiet = known.values().all(|node| node.failures == 0);
             sleep(if is_quiet { HEALTHY_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
         }

@@ -225,9 +225,9 @@ impl FanOut {
         let request = WireRequest { eventual: true, may_lack: true, ..request.clone() };
         let carried = exhausted.iter().copied().collect();
         let budget = answer.budget.clone();
-        let mut asked = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
+        let mut requested = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
         let mut partial = 0;
-        while let Some((member, shards, part)) = time.wait(asked.next()).await? {
+        while let Some((member, shards, part)) = time.wait(requested.next()).await? {
             match part {
                 Ok(part) => {
                     partial += shards.len();
@@ -367,8 +367,8 @@ impl LeafClient for FanOut {
             let carried = pending.carried.clone();
             let complete_ms_max = pending.complete_wait.as_millis() as u64;
             let request = WireRequest { complete_ms_max, ..wire.clone() };
-            let mut asked = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
-            while let Some((member, shards, part)) = time.wait(asked.next()).await? {
+            let mut requested = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
+            while let Some((member, shards, part)) = time.wait(requested.next()).await? {
                 match part {
                     Ok(part) => {
                         shards.iter().for_each(|(shard, _)| {

@@ -99,7 +99,7 @@ impl Connections {
 
     /// Returns true if the connection limit was reached recently.
     pub(super) fn is_full(&self) -> bool {
-        self.last_warning.lock().is_some_and(|said| said.elapsed() < WARN_INTERVAL * 2)
+        self.last_warning.lock().is_some_and(|logged| logged.elapsed() < WARN_INTERVAL * 2)
     }
 
     /// Returns a permit for a new connection, evicting an idle one at the limit; `None` if all have requests
@@ -127,11 +127,11 @@ impl Connections {
     }
 
     fn warn_at_limit(&self, has_room: bool) {
-        let mut said = self.last_warning.lock();
-        if said.is_some_and(|said| said.elapsed() < WARN_INTERVAL) {
+        let mut logged = self.last_warning.lock();
+        if logged.is_some_and(|logged| logged.elapsed() < WARN_INTERVAL) {
             return;
         }
-        *said = Some(Instant::now());
+        *logged = Some(Instant::now());
         let done = if has_room { "closing idle connections" } else { "rejecting new connections" };
         warn!(
             socket = self.what,

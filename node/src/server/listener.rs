@@ -75,10 +75,10 @@ pub async fn serve(
 /// Serves a connection until it closes, times out or is evicted, or the node stops.
 async fn serve_connection(conn: Conn, router: Router, place: ConnectionPermit, stop: CancellationToken) {
     let place = Arc::new(place);
-    let (begun, client) = (place.clone(), Arc::new(ClientConnection::default()));
+    let (started, client) = (place.clone(), Arc::new(ClientConnection::default()));
     let answered = client.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (mut router, guard) = (router.clone(), begun.request());
+        let (mut router, guard) = (router.clone(), started.request());
         let on_connection = client.request(request.version() == Version::HTTP_2);
         request.extensions_mut().insert(on_connection);
         async move {

@@ -117,10 +117,10 @@ impl Inner {
     /// Returns the segment statistics, cached: peers poll every second, and computing them visits every segment.
     fn segment_stats(&self) -> SegmentStats {
         let Some(store) = &self.store else { return SegmentStats::default() };
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut cached = self.segment_stats.lock();
         if let Some((until, segment_stats)) = &*cached
-            && begun < *until
+            && started < *until
         {
             return segment_stats.clone();
         }
@@ -130,7 +130,7 @@ impl Inner {
             shared_bytes: pin.shared_bytes(),
             stored: store.stored(self.env.clock.now_unix_nanos()),
         };
-        *cached = Some((begun + begun.elapsed() * STATS_TTL_FACTOR, segment_stats.clone()));
+        *cached = Some((started + started.elapsed() * STATS_TTL_FACTOR, segment_stats.clone()));
         segment_stats
     }
 

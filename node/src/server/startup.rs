@@ -168,14 +168,14 @@ impl Startup {
     async fn wait_for_placement(&self) -> Option<()> {
         let mut changes = self.view.changes();
         let is_alone = self.config.meta.members.len() <= 1;
-        let mut said = None;
+        let mut logged = None;
         loop {
             let waits_for = placement_blocker(&changes.borrow_and_update(), is_alone);
             let Some(reason) = waits_for else { return Some(()) };
-            if said.as_ref() != Some(&reason) {
+            if logged.as_ref() != Some(&reason) {
                 info!(reason, "not ready yet");
                 self.set_readiness(Err(reason.clone()));
-                said = Some(reason);
+                logged = Some(reason);
             }
             changes.changed().await.ok()?;
         }

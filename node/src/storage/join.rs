@@ -61,10 +61,10 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             dir: current.clone(),
             memtable_bytes_max: config.memtable_bytes_max,
             min_free_bytes: config.min_free_bytes,
-            wal_keep_bytes: config.wal_retention_bytes,
+            wal_retention_bytes: config.wal_retention_bytes,
             query_memory_bytes_max: config.query_memory_bytes_max,
             segment_cache_bytes_max: usize::try_from(config.segment_cache_bytes_max).unwrap_or(usize::MAX),
-            settled_after: config.full_compaction_after,
+            full_compaction_after: config.full_compaction_after,
             tiering: tiering.clone(),
             // Use the oldest format until the metadata shows that all peers support a newer one.
             table_format: TableFormat::Positional,

@@ -71,11 +71,11 @@ impl Leaf {
     /// # Errors
     /// Returns the refusal to send to the caller, which may wrap a query error.
     pub async fn execute(&self, request: LeafRequest) -> Result<LeafResult, Refusal> {
-        let begun = Instant::now();
-        let deadline = begun + Duration::from_millis(request.timeout_ms);
+        let started = Instant::now();
+        let deadline = started + Duration::from_millis(request.timeout_ms);
         let complete_by = match request.complete_ms_max {
             0 => deadline,
-            wait_ms => deadline.min(begun + Duration::from_millis(wait_ms)),
+            wait_ms => deadline.min(started + Duration::from_millis(wait_ms)),
         };
         let envelope = request.envelope.unwrap_or_default();
         let shards = self.barrier.fence.admit_all(&envelope).await?;

@@ -107,7 +107,7 @@ impl QuarantineCleaner {
     /// Deletes quarantined data once its space is needed and deletion is safe. Returns when none is left.
     pub(super) async fn run(self) {
         let mut safe_since: Option<Instant> = None;
-        let mut said: Option<String> = None;
+        let mut logged: Option<String> = None;
         loop {
             let (disk, data_dir) = (self.env.disk.clone(), self.data_dir.clone());
             let left = self.env.tasks.blocking(move || quarantined_files(&*disk, &data_dir)).await;
@@ -125,13 +125,13 @@ impl QuarantineCleaner {
             match (is_needed, needed_for) {
                 (false, _) => safe_since = None,
                 (true, Some(why)) => {
-                    if said.as_ref() != Some(&why) {
+                    if logged.as_ref() != Some(&why) {
                         warn!(
                             bytes,
                             why,
                             "the disk is too full to rebuild the replica, and quarantined stores cannot be deleted safely"
                         );
-                        said = Some(why);
+                        logged = Some(why);
                     }
                     safe_since = None;
                 }
@@ -180,8 +180,8 @@ impl QuarantineCleaner {
         }
         let is_other = |node: &&Node| node.roles.storage && node.replica != Some(self.store.replica());
         for node in state.nodes.values().filter(is_other).filter(|node| node.state != NodeState::Removed) {
-            let asked = timeout(STATUS_TIMEOUT, self.peers.status(&node.address)).await;
-            match asked.ok().flatten() {
+            let requested = timeout(STATUS_TIMEOUT, self.peers.status(&node.address)).await;
+            match requested.ok().flatten() {
                 Some(OwnStatus { lost: None, replica, .. }) if replica == node.replica => {}
                 Some(_) => return Some(format!("the store of {} lost data too", node.name)),
                 None => return Some(format!("{} does not answer", node.name)),

@@ -84,11 +84,11 @@ impl NodeService {
         env: Env,
         parts: Arc<OnceLock<StorageParts>>,
         own_status: OwnStatusSource,
-        answer_claim: Option<ClaimHandler>,
+        claim_handler: Option<ClaimHandler>,
         view: ClusterView,
         stop: CancellationToken,
     ) -> Self {
-        NodeService { env, parts, own_status, claim_handler: answer_claim, view, stop }
+        NodeService { env, parts, own_status, claim_handler, view, stop }
     }
 
     fn parts(&self) -> Result<&StorageParts, Refusal> {

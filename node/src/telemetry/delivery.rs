@@ -75,7 +75,7 @@ mod tests {
     fn an_outage_is_logged_when_it_begins_and_when_it_ends() {
         let mut failures = Failures::default();
         let outcomes = [true, false, true, false, false, false, false, true, true, false];
-        let said: Vec<bool> = outcomes.into_iter().map(|delivered| failures.add(delivered)).collect();
-        assert_eq!(said, [false, false, false, false, true, false, false, true, false, false]);
+        let logged: Vec<bool> = outcomes.into_iter().map(|delivered| failures.add(delivered)).collect();
+        assert_eq!(logged, [false, false, false, false, true, false, false, true, false, false]);
     }
 }

@@ -1,6 +1,7 @@
-//! A program with OpenTelemetry's Rust SDK and its defaults: it logs, traces and counts until its input ends.
+//! Emits logs, spans and a counter with the default OpenTelemetry Rust SDK until stdin closes.
 //!
-//! `exporter NAME http://host:port` sends over gRPC, and prints what became of each export, as `exporter.py` does.
+//! `exporter NAME http://host:port` exports over gRPC and prints each export's outcome in the format of
+//! `exporter.py`.
 #![allow(clippy::disallowed_methods, reason = "a program as users write it, on the real clock and network")]
 
 use std::io::Read;
@@ -23,7 +24,7 @@ use serde_json::json;
 
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Passes exports on and prints what became of them.
+/// Wraps an exporter and prints the outcome of each export.
 #[derive(Debug)]
 struct Told<E>(E);
 
@@ -113,7 +114,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let logs = SdkLoggerProvider::builder().with_resource(resource.clone()).with_batch_exporter(logs).build();
     let traces =
         SdkTracerProvider::builder().with_resource(resource.clone()).with_batch_exporter(spans).build();
-    // A minute between two points would show little.
+    // The default interval of one minute would produce too few points.
     let reader = PeriodicReader::builder(points).with_interval(Duration::from_secs(1)).build();
     let metrics = SdkMeterProvider::builder().with_resource(resource).with_reader(reader).build();
 
@@ -137,7 +138,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         counter.add(1, &[]);
         tokio::time::sleep(PAUSE).await;
     }
-    // What could not be sent was told above.
+    // Failed exports have already been printed.
     let _ =
         tokio::task::spawn_blocking(move || (logs.shutdown(), traces.shutdown(), metrics.shutdown())).await;
     Ok(())

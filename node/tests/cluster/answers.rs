@@ -1,4 +1,4 @@
-//! The table of answers: `node/tests/answers/*.yaml`, sent and asked through the APIs that users have.
+//! Runs the query conformance cases in `node/tests/answers/*.yaml` through the public ingest and query APIs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,12 +12,12 @@ use crate::dev::{Ports, terminate, until_ready};
 use crate::process::{PATIENCE, Process};
 use crate::send::{Front, now, post};
 
-/// One input with what is asked of it; `node/tests/answers/README.md` has the words.
+/// A test case: input data and queries over it. `node/tests/answers/README.md` documents the syntax.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Case {
     name: String,
-    /// Where the rule stands: a specification, or a server with its version.
+    /// The reference for the expected behaviour: a specification, or a server and its version.
     source: String,
     #[serde(default)]
     logs: Vec<Map<String, Json>>,
@@ -35,12 +35,12 @@ struct Question {
     logql: Option<String>,
     traceql: Option<String>,
     get: Option<String>,
-    /// Seconds ago: from, to; and the step in seconds.
+    /// Start and end of a range query in seconds before now, and its step in seconds.
     range: Option<(f64, f64, f64)>,
-    /// Further parameters of the URL.
+    /// Additional URL query parameters.
     #[serde(default)]
     with: BTreeMap<String, Json>,
-    // What is wanted: exactly one of these.
+    // The expected result: exactly one of the following fields is set.
     is: Option<Json>,
     lines: Option<Vec<String>>,
     labels: Option<Vec<BTreeMap<String, String>>>,
@@ -77,7 +77,7 @@ async fn every_answer_of_the_table_is_right() {
     assert!(wrong.is_empty(), "wrong answers:\n{wrong}");
 }
 
-/// The cases by the name of their file.
+/// Loads all test cases, keyed by file stem.
 fn files() -> BTreeMap<String, Vec<Case>> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
     let files = std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
@@ -90,7 +90,7 @@ fn files() -> BTreeMap<String, Vec<Case>> {
     tables.map(read).collect()
 }
 
-/// The tenant of one case, and the time that its `ago` counts from.
+/// The context of one test case: its tenant, and the reference time for its `ago` fields.
 struct World {
     front: Front,
     tenant: String,
@@ -106,7 +106,7 @@ impl World {
         self.send("metrics", "Metrics", "metrics", &case.metrics, |item| self.metric(item)).await;
     }
 
-    /// One request; items that follow each other with the same resource and scope share them.
+    /// Sends `items` in one OTLP request, grouping consecutive items with the same resource and scope.
     async fn send(
         &self,
         path: &str,
@@ -146,7 +146,8 @@ impl World {
         json!(self.now.saturating_add_signed(-nanos).to_string())
     }
 
-    /// Log records, spans, points and events: the short words are written out, all others are OTLP/JSON's own.
+    /// Converts a log record, span, point or event to OTLP/JSON: expands shorthand keys and copies all other
+    /// keys.
     fn item(&self, item: Map<String, Json>) -> Json {
         let mut written = Map::new();
         let is_span = item.contains_key("trace");
@@ -206,8 +207,10 @@ impl World {
 }
 
 impl World {
+    /// Runs a query and checks its result.
+    ///
     /// # Errors
-    /// What was got and what was wanted, where they differ.
+    /// Describes the actual and expected results if they differ.
     async fn expect(&self, question: &Question) -> Result<(), String> {
         let (path, asked, parameters) = self.url(question);
         let url = format!("{}{path}", self.front.query);
@@ -232,7 +235,7 @@ impl World {
         } else if let Some(wanted) = &question.lines {
             (entries(&body).iter().map(|(line, _)| json!(line)).collect(), json!(wanted))
         } else if let Some(wanted) = &question.labels {
-            // Only the labels that are asked about; one that is not there is empty.
+            // Compare only the expected labels; a missing label counts as empty.
             let found = entries(&body);
             let of = |(at, (_, labels)): (usize, &(String, Json))| -> Json {
                 let names = wanted.get(at).into_iter().flat_map(BTreeMap::keys);
@@ -258,7 +261,7 @@ impl World {
         }
     }
 
-    /// Path, what is asked as text, and parameters.
+    /// Returns the URL path, query text and URL parameters of a query.
     fn url<'a>(&self, question: &'a Question) -> (String, &'a str, Vec<(String, String)>) {
         let at = |ago: f64| format!("{:.3}", self.now as f64 / 1e9 - ago);
         let mut parameters = BTreeMap::new();
@@ -270,7 +273,7 @@ impl World {
             parameters.entry("time").or_insert_with(|| at(0.0));
             (format!("/prometheus/api/v1/{kind}"), query)
         } else if let Some(query) = &question.logql {
-            // Lines are asked for over a range; a metric that has none is asked for now.
+            // Log queries need a range; a metric query without a range is an instant query.
             if question.lines.is_some() || question.labels.is_some() {
                 parameters.entry("start").or_insert_with(|| at(3600.0));
                 parameters.entry("end").or_insert_with(|| at(-60.0));
@@ -304,13 +307,13 @@ impl World {
     }
 }
 
-/// Attributes as OTLP/JSON lists them.
+/// Converts a JSON object to an OTLP/JSON attribute list.
 fn attributes(of: &Json) -> Json {
     let attributes = of.as_object().expect("attributes are a map").iter();
     attributes.map(|(key, value)| json!({"key": key, "value": any(value)})).collect()
 }
 
-/// A value as OTLP's `AnyValue`.
+/// Converts a JSON value to an OTLP `AnyValue`.
 fn any(value: &Json) -> Json {
     match value {
         Json::Null => json!({}),
@@ -323,7 +326,7 @@ fn any(value: &Json) -> Json {
     }
 }
 
-/// Lines with their labels, stream by stream as the answer has them.
+/// Extracts the log lines and their stream labels from a Loki response, in response order.
 fn entries(answer: &Json) -> Vec<(String, Json)> {
     let streams = answer["data"]["result"].as_array().expect("streams").iter();
     let entries = streams.flat_map(|stream| {
@@ -333,7 +336,8 @@ fn entries(answer: &Json) -> Vec<(String, Json)> {
     entries.collect()
 }
 
-/// A scalar, or each series as `a=b,c=d` (without its name) with its value, or the list of its values.
+/// Reduces a metric query result to a scalar, or to a map from labels (`a=b,c=d`, without `__name__`) to
+/// sample values.
 fn values(data: &Json) -> Json {
     let number = |pair: &Json| {
         let text = pair[1].as_str().unwrap_or("a histogram");
@@ -361,7 +365,7 @@ fn values(data: &Json) -> Json {
     series.collect()
 }
 
-/// Equal but for the last digits of numbers.
+/// Compares JSON values, with a relative tolerance of 1e-9 for numbers.
 fn is_same(a: &Json, b: &Json) -> bool {
     match (a, b) {
         (Json::Number(a), Json::Number(b)) => {

@@ -1,4 +1,4 @@
-//! Backups by `otelctl`, restored into a cluster of another size.
+//! Tests `otelctl backup` and restoring into a cluster of a different size.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -16,7 +16,7 @@ async fn start(ports: &Ports, nodes: &str, data: &Path) -> Process {
     until_ready(Process::start(&arguments, &data.with_extension("log"))).await
 }
 
-/// Some items of each signal at a time.
+/// Writes logs, metrics and spans over every transport, with timestamps just after `time` (Unix nanoseconds).
 async fn store(front: &Front, time: u64) {
     for (number, way) in (1..).zip(WAYS) {
         let at = |n: u64| time + number * 1000 + n;
@@ -26,7 +26,7 @@ async fn store(front: &Front, time: u64) {
     }
 }
 
-/// Number and hash of all rows, wherever they are.
+/// Returns the cluster's row count and a hash of its rows that is independent of shard placement.
 async fn digest(front: &Front) -> (u64, u128) {
     let all = [("before_unix_nano", "9000000000000000000")];
     let compared = front.ask("/api/v1/admin/shards/compare", &all).await.unwrap();
@@ -71,10 +71,10 @@ async fn a_backup_comes_back_in_a_cluster_of_another_size() {
     assert_eq!(done(&front, &["backup", "--list"]).lines().count(), 1);
     let held = digest(&front).await;
     assert_eq!(held.0, 2 * 3 * (50 + 20 + 8));
-    // To the cluster itself it brings nothing.
+    // Restoring into the source cluster adds no rows.
     done(&front, &["restore"]);
     assert_eq!(digest(&front).await, held);
-    // What came later is not in it.
+    // A write after the backup must not appear in the restored cluster.
     front.store(&logs("shop", [(now(), "too late".to_owned())]), Way::Grpc).await;
     first.kill();
 

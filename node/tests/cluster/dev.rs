@@ -1,4 +1,4 @@
-//! `oteld dev`: one process, its own telemetry in it, a clean end, and its data after a restart.
+//! Tests `oteld dev`: self-telemetry, graceful shutdown and persistence across restarts.
 
 use std::path::Path;
 
@@ -10,12 +10,12 @@ use crate::ports::free_ports;
 use crate::process::{Process, until};
 use crate::send::{Front, Way, logs, now};
 
-/// Where one development cluster listens.
+/// The listening ports of a development cluster.
 pub(crate) struct Ports {
     pub(crate) query: u16,
     pub(crate) grpc: u16,
     pub(crate) http: u16,
-    /// The first of four in a row: three storage nodes and the front, among themselves.
+    /// The first of four consecutive inter-node ports, for three storage nodes and the front.
     node: u16,
 }
 
@@ -34,13 +34,13 @@ impl Ports {
         Front::at(self.query, self.grpc, self.http)
     }
 
-    /// Starts `oteld dev` on `data`.
+    /// Spawns `oteld dev` with the data directory `data`, without waiting for readiness.
     fn begin(&self, data: &Path, log: &Path) -> Process {
         let arguments = self.arguments(data);
         Process::start(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), log)
     }
 
-    /// The arguments of `oteld` for a cluster on `data`.
+    /// Returns the `oteld dev` command line for these ports and the data directory `data`.
     pub(crate) fn arguments(&self, data: &Path) -> Vec<String> {
         let local = |port: u16| format!("127.0.0.1:{port}");
         let (query, grpc, http) = (local(self.query), local(self.grpc), local(self.http));
@@ -49,7 +49,7 @@ impl Ports {
         [&["dev", "--data-dir", data], &listen[..]].concat().into_iter().map(str::to_owned).collect()
     }
 
-    /// Starts it and waits until it says that it is ready.
+    /// Starts `oteld dev` and waits until it reports readiness.
     async fn start(&self, data: &Path, log: &Path) -> Process {
         until_ready(self.begin(data, log)).await
     }
@@ -67,13 +67,13 @@ pub(crate) async fn until_ready(mut process: Process) -> Process {
     process
 }
 
-/// SIGTERM, and what it printed when it has ended well.
+/// Sends SIGTERM, asserts a successful exit within 15 s, and returns the process output.
 pub(crate) async fn terminate(mut process: Process) -> String {
-    let begun = Instant::now();
+    let started = Instant::now();
     process.terminate();
     let status = until("oteld dev ends", async || process.ended().ok_or_else(|| process.output())).await;
     assert!(status.success(), "{status}: {}", process.output());
-    assert!(begun.elapsed().as_secs() < 15, "it took {:?} to stop", begun.elapsed());
+    assert!(started.elapsed().as_secs() < 15, "it took {:?} to stop", started.elapsed());
     process.output()
 }
 
@@ -87,14 +87,14 @@ async fn a_development_cluster_shows_itself_stops_cleanly_and_finds_its_data() {
     front.store(&logs("shop", [(time, "hello".to_owned())]), Way::Grpc).await;
     assert_eq!(front.lines("shop", time..time + 1).await.unwrap().len(), 1);
 
-    // What does not speak gRPC must not take its 200 for a success.
+    // A gRPC port must not return 200 to a plain HTTP client, which would treat it as an acknowledgement.
     for (port, path) in [(ports.grpc, "v1/logs"), (ports.node, "api/v1/write")] {
         let sent = client().post(format!("http://127.0.0.1:{port}/{path}")).body("{}").send().await.unwrap();
         assert_eq!(sent.status(), 415, "{path}");
         assert!(sent.text().await.unwrap().contains("accepts only gRPC"));
     }
 
-    // A second process keeps its hands off the directory, and says why.
+    // A second process refuses to use the locked data directory and reports why.
     let mut second = Ports::free().begin(&data, &dir.path().join("second.log"));
     let status =
         until("the second process ends", async || second.ended().ok_or_else(|| second.output())).await;

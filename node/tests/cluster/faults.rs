@@ -1,4 +1,4 @@
-//! SIGKILL of storage nodes, under load and without.
+//! Tests recovery after storage nodes are killed with SIGKILL, with and without load.
 
 use std::collections::BTreeMap;
 
@@ -43,9 +43,9 @@ async fn a_node_that_was_down_catches_up() {
     }
     cluster.storage[2].start();
     cluster.storage_ready(2).await;
-    // Healthy is what no node that is catching up is.
+    // The cluster is healthy only once catch-up has finished.
     cluster.verdict(Verdict::Healthy).await;
-    // Half of the replicas that acknowledged are gone with this one: what the other lacks only the third can give.
+    // Kill one of the two replicas that acknowledged, so that every quorum includes the restarted node.
     cluster.storage[0].kill();
     let mut expected: BTreeMap<String, usize> = (1..=100).map(|n| (format!("away {n}"), 1)).collect();
     expected.insert("before".to_owned(), 1);

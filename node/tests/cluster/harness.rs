@@ -1,5 +1,5 @@
-//! A cluster of processes: three storage nodes with the meta role and two fronts, each with its configuration,
-//! ports and directory.
+//! A test cluster of real processes: three storage nodes with the meta role and two fronts, each with its own
+//! configuration, ports and directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::process::{Process, oteld, until};
 use crate::send::Front;
 
 pub(crate) const STORAGE_NODES: usize = 3;
-/// How long a front tries to write.
+/// The ingest timeout of the fronts, in milliseconds.
 pub(crate) const INGEST_TIMEOUT_MS: u64 = 10_000;
 const FRONTS: usize = 2;
 
@@ -20,13 +20,13 @@ pub(crate) struct Cluster {
     pub(crate) storage: Vec<Node>,
     fronts: Vec<Node>,
     http: reqwest::Client,
-    /// The meta members, as all configurations name them.
+    /// The `meta.members` setting shared by all nodes.
     members: Vec<String>,
-    // Last, so that the processes are gone when the directory is removed.
+    // Declared last, so that the processes are killed before the directory is removed.
     dir: TempDir,
 }
 
-/// A place in the cluster; its process may run or not.
+/// A node of the test cluster, running or stopped.
 pub(crate) struct Node {
     name: String,
     config: PathBuf,
@@ -61,12 +61,12 @@ impl Node {
         self.process = Some(Process::start_binary(&self.binary, &arguments, &self.log));
     }
 
-    /// Sets the binary of the next start.
+    /// Sets the binary to run at the node's next start.
     pub(crate) fn set_binary(&mut self, binary: &Path) {
         self.binary = binary.to_owned();
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the node to exit successfully.
     pub(crate) async fn stop(&mut self) {
         let mut process = self.process.take().unwrap_or_else(|| panic!("{} does not run", self.name));
         process.terminate();
@@ -78,7 +78,7 @@ impl Node {
         .await;
     }
 
-    /// SIGKILL; its directory stays.
+    /// Kills the node with SIGKILL and keeps its data directory.
     pub(crate) fn kill(&mut self) {
         self.process.take().unwrap_or_else(|| panic!("{} does not run", self.name)).kill();
     }
@@ -87,29 +87,29 @@ impl Node {
         &self.name
     }
 
-    /// Removes all that it has on disk.
+    /// Deletes the stopped node's data directory.
     pub(crate) fn wipe(&self) {
         assert!(self.process.is_none(), "{} runs", self.name);
         std::fs::remove_dir_all(&self.data).unwrap();
     }
 
-    /// Removes its store, and leaves it its part of the metadata.
+    /// Deletes the stopped node's store but keeps its cluster metadata.
     pub(crate) fn wipe_store(&self) {
         assert!(self.process.is_none(), "{} runs", self.name);
         std::fs::remove_dir_all(self.data.join("store")).unwrap();
     }
 
-    /// What it printed since it was started last.
+    /// Returns the node's output since its latest start.
     pub(crate) fn output(&self) -> String {
         self.process.as_ref().map(Process::output).unwrap_or_default()
     }
 
-    /// The file of all that it ever printed.
+    /// Returns the path of the node's log file, which spans restarts.
     pub(crate) fn log(&self) -> PathBuf {
         self.log.clone()
     }
 
-    /// Waits until it does all that its roles promise.
+    /// Waits until the node's `/readyz` returns 200.
     pub(crate) async fn ready(&mut self, http: &reqwest::Client) {
         let url = format!("{}/readyz", self.address.query);
         let process = self.process.as_mut().unwrap();
@@ -136,7 +136,7 @@ impl Cluster {
         cluster
     }
 
-    /// All nodes, none of them started.
+    /// Configures all nodes without starting them.
     pub(crate) fn prepare() -> Cluster {
         let dir = TempDir::new().unwrap();
         let node_ports: [u16; STORAGE_NODES + FRONTS] = free_ports();
@@ -176,14 +176,14 @@ impl Cluster {
         .await;
     }
 
-    /// Sends a change to front 1's admin API; the status and what it says.
+    /// Posts `body` to front 1's admin API and returns the HTTP status and response body.
     pub(crate) async fn change(&self, path: &str, body: serde_json::Value) -> (u16, String) {
         let url = format!("{}/api/v1/admin/{path}", self.front(1).query);
         let answer = self.http.post(url).json(&body).send().await.unwrap();
         (answer.status().as_u16(), answer.text().await.unwrap())
     }
 
-    /// Where to send to and ask; `number` counts from 1.
+    /// Returns a client for the front with the 1-based index `number`.
     pub(crate) fn front(&self, number: usize) -> &Front {
         &self.fronts[number - 1].address
     }
@@ -201,7 +201,7 @@ impl Cluster {
         self.fronts.iter_mut().for_each(Node::kill);
     }
 
-    /// Waits until the fronts answer, ready or not.
+    /// Waits until every front responds to `/healthz`, even if it is not ready.
     pub(crate) async fn fronts_answer(&self) {
         for front in &self.fronts {
             let url = format!("{}/healthz", front.address.query);
@@ -213,7 +213,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a front is not ready for a reason that contains `text`; `number` counts from 1.
+    /// Waits until `/readyz` of front `number` (1-based) returns 503 with a reason that contains `text`.
     pub(crate) async fn front_says(&self, number: usize, text: &str) {
         let url = format!("{}/readyz", self.front(number).query);
         until("the front says why it is not ready", async || {
@@ -235,12 +235,12 @@ impl Cluster {
         self.storage[index].ready(&self.http).await;
     }
 
-    /// Waits until front 1 gives this verdict on the cluster.
+    /// Waits until front 1 reports the cluster health `wanted`.
     pub(crate) async fn verdict(&self, wanted: Verdict) -> ClusterStatus {
         self.status_until(&format!("the cluster is {wanted:?}"), |status| status.verdict == wanted).await
     }
 
-    /// Waits until front 1 shows a status that `is_so`.
+    /// Waits until the cluster status reported by front 1 satisfies the predicate.
     pub(crate) async fn status_until(
         &self,
         what: &str,
@@ -259,7 +259,7 @@ impl Cluster {
         .await
     }
 
-    /// Lines of all logs that speak of a warning, an error or a panic.
+    /// Returns the warnings, errors and panics logged by all running nodes.
     pub(crate) fn complaints(&self) -> Vec<String> {
         let nodes = self.storage.iter().chain(&self.fronts);
         nodes
@@ -286,7 +286,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Lines of a log that speak of a warning, an error or a panic.
+/// Returns the lines of `log` that report a warning, an error or a panic.
 pub(crate) fn complaints(log: &str) -> Vec<String> {
     let complains = |line: &&str| ["ERROR", "WARN", "panicked"].iter().any(|word| line.contains(word));
     log.lines().filter(complains).map(str::to_owned).collect()

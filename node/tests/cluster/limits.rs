@@ -1,4 +1,4 @@
-//! Few file descriptors, many connections: what ends a process that takes one of each and never gives it back.
+//! Detects file descriptor leaks by running many flushes and connections under a low descriptor limit.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::send::{WAYS, Way, logs, now};
 const FLUSHES: u64 = 40;
 const CONNECTIONS: usize = 2_000;
 
-/// Starts `oteld dev`, which may have 256 files open.
+/// Starts `oteld dev` with a limit of 256 open files.
 async fn start(ports: &Ports, data: &Path, log: &Path) -> Process {
     let limited = ["-c", "ulimit -n 256 && exec \"$0\" \"$@\""].map(str::to_owned);
     let binary = oteld().to_str().unwrap().to_owned();
@@ -28,11 +28,11 @@ async fn flushes_a_storm_of_connections_and_a_restart_need_few_file_descriptors(
     assert!(own_files > CONNECTIONS as u64 + 100, "this test needs more open files: ulimit -n");
     let dir = TempDir::new().unwrap();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
-    let (ports, begun) = (Ports::free(), now());
+    let (ports, started) = (Ports::free(), now());
     let process = start(&ports, &data, &log).await;
     for number in 0..FLUSHES {
         let front = ports.front();
-        front.store(&logs("shop", [(begun + number, format!("{number}"))]), Way::HttpProtobuf).await;
+        front.store(&logs("shop", [(started + number, format!("{number}"))]), Way::HttpProtobuf).await;
         // Comparing replicas flushes all stores.
         let compared = front.ask("/api/v1/admin/shards/compare", &[("before_unix_nano", "1")]).await.unwrap();
         assert!(compared.as_array().is_some_and(|shards| !shards.is_empty()), "{compared}");
@@ -44,10 +44,10 @@ async fn flushes_a_storm_of_connections_and_a_restart_need_few_file_descriptors(
         silent.push(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
     }
     for (number, way) in (FLUSHES..).zip(WAYS) {
-        ports.front().store(&logs("shop", [(begun + number, format!("{number}"))]), way).await;
+        ports.front().store(&logs("shop", [(started + number, format!("{number}"))]), way).await;
     }
     let all = FLUSHES as usize + WAYS.len();
-    let lines = async || ports.front().lines("shop", begun..begun + all as u64).await;
+    let lines = async || ports.front().lines("shop", started..started + all as u64).await;
     assert_eq!(lines().await.unwrap().len(), all, "during the storm");
     until("the bound is named", async || {
         let status = ports.front().ask("/api/v1/admin/cluster/status", &[]).await?.to_string();

@@ -1,5 +1,5 @@
-//! A load of numbered items of all signals, each request repeated until some front acknowledges it, and the proof
-//! that exactly these items are stored.
+//! A workload that writes numbered items of every signal, retries each request until it is acknowledged, and
+//! verifies that every item is stored exactly once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use tokio::time::Instant;
 use crate::process::{PATIENCE, until};
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
 
-/// Items of one request. They have consecutive numbers, one a millisecond.
+/// Number of items per request. Items are numbered consecutively and are one millisecond apart.
 const ITEMS: u64 = 5;
 
-/// Writers of each signal.
+/// Number of concurrent writers per signal.
 const WRITERS: u64 = 2;
 
-/// One of so many requests goes to two fronts at once.
+/// One in this many requests is sent to two fronts concurrently.
 const TWICE: usize = 5;
 
 const MILLI: u64 = 1_000_000;
 
-/// Spans of one trace.
+/// Number of spans per trace.
 const TRACE_SPANS: u64 = 200;
 
 pub(crate) struct Load {
@@ -32,7 +32,7 @@ pub(crate) struct Load {
     acknowledged: Arc<AtomicU64>,
     retries: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
-    /// Each gives its signal, its number, and how many items it wrote.
+    /// The writer tasks. Each returns its signal, its index and the number of items written.
     writers: JoinSet<(Signal, u64, u64)>,
 }
 
@@ -48,7 +48,7 @@ impl Signal {
         format!("load-{writer}")
     }
 
-    /// The request with the items from `first` on.
+    /// Builds the export request whose items are numbered from `first`.
     fn export(self, start: u64, writer: u64, first: u64) -> Export {
         let numbers = first..first + ITEMS;
         let time = |n: u64| start + n * MILLI;
@@ -68,7 +68,7 @@ fn trace(writer: u64, number: u64) -> u128 {
 impl Load {
     pub(crate) fn start(fronts: &[&Front]) -> Load {
         let fronts: Vec<Front> = fronts.iter().map(|front| (*front).clone()).collect();
-        // A whole millisecond, as Prometheus has them; early enough that no item is of the future.
+        // Align to Prometheus's millisecond resolution, and start early enough to avoid future timestamps.
         let start = (now() / MILLI - 120_000) * MILLI;
         let mut load = Load {
             fronts,
@@ -91,7 +91,8 @@ impl Load {
                         retries.fetch_add(tries - 1, Ordering::Relaxed);
                         acknowledged.fetch_add(1, Ordering::Relaxed);
                         first += ITEMS;
-                        // A few hundred items a second and signal: enough to be in the middle of something always.
+                        // A few hundred items per second and signal ensure that a fault hits in-flight
+                        // requests.
                         tokio::time::sleep(Duration::from_millis(5)).await;
                     }
                     (signal, writer, first)
@@ -101,7 +102,7 @@ impl Load {
         load
     }
 
-    /// Waits until so many more requests are acknowledged.
+    /// Waits until `more` additional requests are acknowledged.
     pub(crate) async fn acknowledges(&self, more: u64, when: &str) {
         let from = self.acknowledged.load(Ordering::Relaxed);
         until(&format!("{more} acknowledgements {when}"), async || {
@@ -111,12 +112,12 @@ impl Load {
         .await;
     }
 
-    /// Ends the writers after their last acknowledgement and compares what `front` shows with what they wrote.
+    /// Stops the writers and asserts that queries to `front` return exactly the written items.
     pub(crate) async fn finish(self, front: &Front) {
         self.stop().await.compare(front).await;
     }
 
-    /// Ends the writers after their last acknowledgement.
+    /// Stops the writers once their in-flight requests are acknowledged.
     pub(crate) async fn stop(mut self) -> Written {
         self.stop.store(true, Ordering::Relaxed);
         let mut writers = Vec::new();
@@ -130,15 +131,15 @@ impl Load {
     }
 }
 
-/// What a load has written.
+/// A summary of the items written by a finished workload.
 pub(crate) struct Written {
     start: u64,
-    /// As of [`Load::writers`].
+    /// The signal, index and item count of each writer.
     writers: Vec<(Signal, u64, u64)>,
 }
 
 impl Written {
-    /// Compares what `front` shows with what was written.
+    /// Asserts that queries to `front` return each written item exactly once.
     pub(crate) async fn compare(&self, front: &Front) {
         for (signal, writer, items) in &self.writers {
             match signal {
@@ -178,8 +179,9 @@ impl Written {
     }
 }
 
-/// Sends until a front acknowledges, to one after the other beginning with `first`; some requests go to two fronts
-/// at once, as if a client had given up on the first too early. Gives the number of times that it was sent.
+/// Sends `export` to the fronts in round-robin order, starting at `first`, until one acknowledges it. Some
+/// requests go to two fronts concurrently to simulate a premature client timeout. Returns the number of
+/// attempts.
 async fn write(fronts: &[Front], export: &Export, first: usize) -> u64 {
     let deadline = Instant::now() + PATIENCE;
     let mut sent = 0;
@@ -190,7 +192,7 @@ async fn write(fronts: &[Front], export: &Export, first: usize) -> u64 {
         let outcome = if first.is_multiple_of(TWICE) {
             sent += 1;
             let two = front(first + sent as usize);
-            // Log records of two requests would be two: the client says that it is one.
+            // Without an idempotency key, both copies of the log records would be stored.
             let (a, b) = tokio::join!(one.send_named(export), two.send_named(export));
             a.or(b)
         } else {

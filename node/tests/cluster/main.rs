@@ -1,4 +1,4 @@
-//! The binaries end to end: real processes, sockets and disks, with SIGKILL for faults.
+//! End-to-end tests with real processes, sockets and disks, using SIGKILL to inject faults.
 
 #![allow(clippy::disallowed_methods, reason = "drives real processes from outside")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that fails says where")]

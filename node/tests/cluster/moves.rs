@@ -1,5 +1,4 @@
-//! Shards that move under load: to the stores that nodes come back with after they lost all, to a node that joins, and
-//! away from one that leaves.
+//! Tests shard moves under load: to a wiped node, to a joining node and away from a draining node.
 
 use oteld_client::admin::{ClusterStatus, Verdict};
 use serde_json::json;
@@ -22,7 +21,7 @@ async fn a_wiped_storage_node_is_healed_under_load_without_an_operator() {
     let status = cluster.verdict(Verdict::Healthy).await;
     assert_eq!((status.shards.moving, status.shards.under_replicated), (0, 0));
     assert_ne!(replica(status), before, "the wiped store came back under its identity");
-    // From here on every quorum needs the one that was healed.
+    // From now on, every quorum includes the repaired node.
     cluster.storage[0].kill();
     load.acknowledges(60, "with the healed node in every quorum").await;
     load.finish(cluster.front(2)).await;
@@ -68,7 +67,7 @@ async fn a_node_joins_and_another_one_leaves_under_load() {
     let (status, said) = cluster.change("nodes/storage-1", drain.clone()).await;
     assert!(status == 409 && said.contains("only 2 other storage nodes"), "{status} {said}");
 
-    // Its zone has one other node, which shares its replicas with it.
+    // The new node takes over replicas from the only other node in its zone.
     cluster.join("a");
     let is_shared = |status: &ClusterStatus| {
         let shares = [shards_of(status, "storage-1"), shards_of(status, "storage-4")];
@@ -104,7 +103,7 @@ async fn a_node_can_be_given_up_as_soon_as_it_is_gone() {
         status.shards.moving == 0 && shards_of(status, "storage-4").is_some_and(|share| share >= 16)
     };
     cluster.status_until("the newcomer has its share", has_share).await;
-    // Its last heartbeat is younger than this change.
+    // The node's last heartbeat is still recent when the removal is requested.
     cluster.storage[3].kill();
     let (status, said) = cluster.change("nodes/storage-4", json!({ "change": "remove" })).await;
     assert_eq!(status, 200, "{said}");
@@ -139,7 +138,7 @@ async fn what_two_of_three_replicas_had_alone_can_be_given_up() {
     let load = Load::start(&[cluster.front(1)]);
     load.acknowledges(60, "before the loss").await;
     let written = load.stop().await;
-    // Everything is on all three, so that nothing is missing afterwards.
+    // Wait until all three replicas have every row, so that the survivor is complete.
     cluster.equal_replicas().await;
     for lost in [0, 1] {
         cluster.storage[lost].kill();

@@ -1,4 +1,4 @@
-//! A node that runs with faults (`--faults`) and loses its power: SIGKILL takes what it had not synced.
+//! Tests power loss and fsync failures with `--faults`, under which SIGKILL discards unsynced writes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -19,7 +19,7 @@ fn say(control: &std::path::Path, line: &str) -> FaultReply {
     serde_json::from_str(&reply).unwrap_or_else(|error| panic!("{reply}: {error}"))
 }
 
-/// A node by itself, which runs with faults that a test commands.
+/// A single-node cluster whose faults are injected through a control socket.
 struct Alone {
     dir: tempfile::TempDir,
     front: Front,
@@ -46,7 +46,7 @@ impl Alone {
         Alone { dir, front: Front::at(query, grpc, http), arguments }
     }
 
-    /// Starts it, and waits until it is ready.
+    /// Starts the node and waits until it is ready.
     async fn start(&self) -> Process {
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
         let process = Process::start(&arguments, &self.dir.path().join("log"));
@@ -95,7 +95,7 @@ async fn a_node_whose_sync_failed_starts_its_store_again_by_itself() {
     let (mut process, front, time) = (alone.start().await, &alone.front, now());
     let record = |body: &str| logs("kept", [(time, body.to_owned())]);
     front.store(&record("before"), Way::HttpProtobuf).await;
-    // The next sync can be that of another file, such as the copy of the metadata.
+    // Retry, because the fault may hit the fsync of another file, such as the cached metadata.
     until("a sync of the WAL fails", async || {
         alone.say(r#"{"do":"disk","fault":"eio","on":"sync"}"#);
         let sent = front.send(&record("meanwhile"), Way::HttpProtobuf).await;

@@ -1,4 +1,4 @@
-//! One process of the binaries under test: its ports, its log, and its end.
+//! Spawns and stops the processes under test and captures their output.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long anything may take that a busy machine does in a second or two.
+/// Timeout for operations that normally take a second or two, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks again and again until there is an answer.
+/// Polls the closure until it returns `Ok`.
 ///
 /// # Panics
-/// When there is none within [`PATIENCE`], naming `what` and what was seen last.
+/// After [`PATIENCE`], with a message that contains `what` and the last error.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -27,14 +27,14 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T,
     }
 }
 
-/// Where the binaries are: `OTELD_BINARIES`, or where cargo built them.
+/// Returns the path of `oteld`: in `OTELD_BINARIES` if set, otherwise the binary built by Cargo.
 pub(crate) fn oteld() -> PathBuf {
     let built = Path::new(env!("CARGO_BIN_EXE_oteld"));
     let directory = std::env::var_os("OTELD_BINARIES");
     directory.map_or_else(|| built.to_owned(), |directory| Path::new(&directory).join("oteld"))
 }
 
-/// otelctl lies beside oteld when the workspace was built; a test of this package alone does not build it.
+/// Returns the path of `otelctl`, or `None` if it is not built, as when only this package is tested.
 pub(crate) fn otelctl() -> Option<PathBuf> {
     Some(oteld().with_file_name("otelctl")).filter(|path| path.exists())
 }
@@ -43,7 +43,7 @@ pub(crate) fn otelctl() -> Option<PathBuf> {
 pub(crate) struct Process {
     child: Child,
     log: PathBuf,
-    /// Where in the log this run begins.
+    /// Byte offset in the log file at which this process's output starts.
     log_start: u64,
 }
 
@@ -53,7 +53,7 @@ impl Process {
         Process::start_binary(&oteld(), arguments, log)
     }
 
-    /// Runs a certain oteld, such as one of an earlier version.
+    /// Runs the given binary, such as an earlier oteld version, with its output appended to `log`.
     pub(crate) fn start_binary(binary: &Path, arguments: &[&str], log: &Path) -> Process {
         let output = OpenOptions::new().create(true).append(true).open(log).unwrap();
         let log_start = output.metadata().unwrap().len();
@@ -68,24 +68,24 @@ impl Process {
         Process { child, log: log.to_owned(), log_start }
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM without waiting for the process to exit.
     pub(crate) fn terminate(&self) {
         let sent = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status().unwrap();
         assert!(sent.success());
     }
 
-    /// `None` while it runs.
+    /// Returns the exit status, or `None` if the process is still running.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    /// What this run printed so far.
+    /// Returns the process's stdout and stderr so far.
     pub(crate) fn output(&self) -> String {
         let mut file = File::open(&self.log).unwrap();
         file.seek(SeekFrom::Start(self.log_start)).unwrap();
@@ -97,7 +97,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Fails only when it has ended already.
+        // Fails only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

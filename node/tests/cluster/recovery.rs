@@ -1,4 +1,4 @@
-//! What is left of a cluster goes on, after most of it is lost for good.
+//! Tests disaster recovery after a majority of the nodes is permanently lost.
 
 use oteld_client::admin::{ClusterStatus, Verdict};
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! A retry counts once, whichever front it comes to; equal requests that are none count each, and so do equal records of
-//! different requests.
+//! Tests retry detection: a retry through any front is deduplicated, while identical requests that are not
+//! retries and identical records in different requests are all stored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Export, Front, WAYS, Way, logs, metrics, now, post, spans};
 
-/// Connections that a front has for OTLP over HTTP.
+/// Returns the `/metrics` line that reports the front's open OTLP/HTTP connections.
 async fn connections(front: &Front) -> String {
     let metrics =
         front.http.get(format!("{}/metrics", front.query)).send().await.unwrap().text().await.unwrap();
@@ -20,7 +20,8 @@ async fn connections(front: &Front) -> String {
     lines.find(|line| line.contains("OTLP/HTTP")).expect("each socket has one").to_owned()
 }
 
-/// Sends a request, and breaks the connection over its answer: the client does not know that it was a success.
+/// Sends a request and resets the connection without reading the 200 response, to simulate a lost
+/// acknowledgement.
 async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]) {
     let before = connections(front).await;
     let address = front.otlp_http.strip_prefix("http://").unwrap();
@@ -39,7 +40,7 @@ async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]
         }
     })
     .await;
-    // What was not read is refused.
+    // A zero linger time makes the close send a TCP reset.
     SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
     drop(stream);
     until("the front notices", async || {
@@ -57,20 +58,20 @@ async fn a_request_sent_again_to_another_front_counts_once() {
     let times = |n: u64| time + n * 1_000_000;
     let records: Vec<_> = (0..40).map(|n| (times(n), format!("record {n}"))).collect();
     let points: Vec<_> = (0..40).map(|n| (times(n), n as f64)).collect();
-    // Points and spans are the same whoever sends them, and why.
+    // Points and spans are deduplicated by identity, regardless of the request.
     let exports = [
         metrics("retried", "retried.requests", true, points),
         spans("retried", 7, (1..=40).map(|n| (n, times(n)))),
     ];
     for export in &exports {
-        // Both at once, then each again; gRPC carries the same bytes as HTTP, and so is the same request.
+        // Send to both fronts concurrently, then to each again. gRPC and HTTP carry the same request bytes.
         let (first, second) =
             tokio::join!(one.send(export, Way::HttpProtobuf), two.send(export, Way::HttpProtobuf));
         first.and(second).unwrap();
         two.store(export, Way::Grpc).await;
         one.store(export, Way::HttpProtobuf).await;
     }
-    // Log records are told apart by the request that brought them.
+    // A log record's identity includes the request that delivered it.
     let export = logs("retried", records);
     for front in [one, two, two, one] {
         send_in_vain(front, "/v1/logs", "application/x-protobuf", &export.to_bytes()).await;
@@ -89,7 +90,7 @@ async fn a_request_sent_again_to_another_front_counts_once() {
         assert_eq!(front.jaeger_spans(7).await.unwrap(), expected);
     }
 
-    // Records without a time are at that of their arrival, and a retry does not bring another one.
+    // A record without a timestamp gets its arrival time; a later retry must not duplicate it.
     let before = now();
     let timeless = br#"{"resourceLogs":[{"resource":{"attributes":[{"key":"service.name","value":{"stringValue":"timeless"}}]},
         "scopeLogs":[{"logRecords":[{"body":{"stringValue":"beat"}}]}]}]}"#;
@@ -104,7 +105,7 @@ async fn equal_requests_that_were_answered_count_each() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
     let time = now();
-    // A program that logs the same line again and again in one millisecond, one record a request.
+    // Simulates a program that logs the same line repeatedly within one millisecond, one record per request.
     let export = logs("loop", [(time, "again".to_owned())]);
     let fronts = [one, two];
     let at_once = (0..20).map(|n| fronts[n % 2].store(&export, Way::HttpProtobuf));
@@ -122,7 +123,7 @@ async fn equal_requests_that_were_answered_count_each() {
 async fn equal_records_of_different_requests_are_all_kept() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
-    // The same record in requests that differ: by what else is in them, and by an idempotency key.
+    // Send the same record in requests that differ in their other records or idempotency key.
     let time = now();
     let twin = || (time, "twin".to_owned());
     for way in WAYS {
@@ -140,11 +141,12 @@ async fn equal_records_of_different_requests_are_all_kept() {
         assert_eq!(answer.status(), 200, "{}", answer.text().await.unwrap());
     }
     let lines = two.lines("twins", time..time + 1).await.unwrap();
-    // Three by the ways that they came, one beside another, and one with a key, which is always the same request.
+    // One per transport (three), one sent with another record, and one for all requests with the idempotency
+    // key.
     assert_eq!(lines, BTreeMap::from([("twin".to_owned(), 5), ("another".to_owned(), 1)]));
 }
 
-/// Requests that wait for the same replicas share a batch, and nothing but that.
+/// Requests that are batched together still succeed or fail independently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_many_requests_at_once_only_the_one_with_a_used_key_is_refused() {
     let cluster = Cluster::start().await;
@@ -188,7 +190,7 @@ async fn a_record_far_from_now_costs_no_other_and_a_retry_that_a_later_clock_jud
     );
     let Export::Logs(export) = export else { unreachable!() };
     let rejected = async |front: &Front, items: u32| {
-        // The client says that it is always the same request.
+        // The idempotency key marks every attempt as the same request.
         let request =
             front.http.post(format!("{}/v1/logs", front.otlp_http)).header("idempotency-key", "one");
         let answer = post(request.json(&export)).await;

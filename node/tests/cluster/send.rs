@@ -1,4 +1,4 @@
-//! OTLP requests, and the ways to send them to a front.
+//! Builds OTLP requests and sends them to a front over each transport.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::harness::client;
 use crate::process::PATIENCE;
 
-/// A front's ports.
+/// A test client for a front's query and OTLP endpoints.
 #[derive(Clone)]
 pub(crate) struct Front {
     pub(crate) http: reqwest::Client,
@@ -33,7 +33,7 @@ pub(crate) struct Front {
     pub(crate) otlp_http: String,
 }
 
-/// One export request.
+/// An OTLP export request for any signal.
 #[derive(Clone)]
 pub(crate) enum Export {
     Metrics(ExportMetricsServiceRequest),
@@ -42,7 +42,7 @@ pub(crate) enum Export {
 }
 
 impl Export {
-    /// As protobuf.
+    /// Encodes the request as protobuf.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {
             Export::Metrics(message) => message.encode_to_vec(),
@@ -52,7 +52,7 @@ impl Export {
     }
 }
 
-/// How a request travels.
+/// The transport and encoding of an OTLP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     HttpProtobuf,
@@ -68,7 +68,7 @@ fn resource(service: &str) -> Option<Resource> {
     Some(Resource { attributes: vec![name], ..Resource::default() })
 }
 
-/// Log records of (nanoseconds, body).
+/// Builds a logs request from (Unix nanoseconds, body) pairs.
 pub(crate) fn logs(service: &str, records: impl IntoIterator<Item = (u64, String)>) -> Export {
     let record = |(time_unix_nano, body)| LogRecord {
         time_unix_nano,
@@ -82,7 +82,8 @@ pub(crate) fn logs(service: &str, records: impl IntoIterator<Item = (u64, String
     Export::Logs(ExportLogsServiceRequest { resource_logs })
 }
 
-/// Points of one series, of (nanoseconds, value): a gauge, or a cumulative sum where `sum`.
+/// Builds a request for one series from (Unix nanoseconds, value) pairs: a cumulative sum if `sum` is true,
+/// otherwise a gauge.
 pub(crate) fn metrics(
     service: &str,
     name: &str,
@@ -107,7 +108,8 @@ pub(crate) fn metrics(
     Export::Metrics(ExportMetricsServiceRequest { resource_metrics })
 }
 
-/// Spans of one trace, of (span id, start in nanoseconds), each a millisecond long and called `span N`.
+/// Builds a request for one trace from (span id, start in Unix nanoseconds) pairs. Each span lasts 1 ms and
+/// is named `span N`.
 pub(crate) fn spans(service: &str, trace: u128, spans: impl IntoIterator<Item = (u64, u64)>) -> Export {
     let span = |(id, start): (u64, u64)| Span {
         trace_id: trace.to_be_bytes().to_vec(),
@@ -124,13 +126,12 @@ pub(crate) fn spans(service: &str, trace: u128, spans: impl IntoIterator<Item = 
     Export::Traces(ExportTraceServiceRequest { resource_spans })
 }
 
-/// Nanoseconds since the Unix epoch, now.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub(crate) fn now() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64
 }
 
-/// Sends a request, and again while the answer is that the cluster is busy, as exporters do: a machine whose disk stalls for
-/// seconds is no failure.
+/// Sends a request and retries on 503, as exporters do, so that a disk stall does not fail the test.
 pub(crate) async fn post(request: reqwest::RequestBuilder) -> reqwest::Response {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -142,11 +143,12 @@ pub(crate) async fn post(request: reqwest::RequestBuilder) -> reqwest::Response 
     }
 }
 
-/// The pause after a busy answer.
+/// Backoff before retrying after a 503 or UNAVAILABLE response.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Front {
-    /// Sends a request until it is acknowledged; only a busy cluster may refuse it before.
+    /// Retries a request until it is acknowledged. Panics on a timeout or any error other than 503 or
+    /// UNAVAILABLE.
     pub(crate) async fn store(&self, export: &Export, way: Way) {
         let deadline = Instant::now() + PATIENCE;
         while let Err(error) = self.send(export, way).await {
@@ -161,8 +163,10 @@ impl Front {
         Front { http: client(), query: url(query), otlp_grpc: url(grpc), otlp_http: url(http) }
     }
 
+    /// Sends an export request once.
+    ///
     /// # Errors
-    /// What the front answered when it was no acknowledgement of all items.
+    /// Returns the transport error or the response unless all items were acknowledged.
     pub(crate) async fn send(&self, export: &Export, way: Way) -> Result<(), String> {
         match way {
             Way::Grpc => self.send_grpc(export.clone()).await,
@@ -181,7 +185,7 @@ impl Front {
                 let response = response.map_err(|error| error.to_string())?;
                 let status = response.status();
                 let answer = response.bytes().await.map_err(|error| error.to_string())?;
-                // A success that says nothing more: what is rejected would be told here.
+                // A non-empty response would report rejected items.
                 let is_bare = answer.is_empty() || &answer[..] == b"{}";
                 if status == 200 && is_bare {
                     Ok(())
@@ -192,10 +196,10 @@ impl Front {
         }
     }
 
-    /// Sends protobuf over HTTP under an idempotency key, the same for the same bytes.
+    /// Sends protobuf over HTTP with an idempotency key derived from the body.
     ///
     /// # Errors
-    /// As [`Front::send`].
+    /// Returns the transport error, or the response if its status is not 200.
     pub(crate) async fn send_named(&self, export: &Export) -> Result<(), String> {
         let path = match export {
             Export::Metrics(_) => "metrics",

@@ -1,4 +1,4 @@
-//! What a front shows, by each of its query APIs. Every answer must be complete: a partial one is a failure.
+//! Reads data back through a front's query APIs. Partial responses count as errors.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,12 +7,14 @@ use serde_json::Value;
 
 use crate::send::Front;
 
-/// Log lines that a query may give at most.
+/// Maximum number of log lines per query.
 const LINES_MAX: usize = 5_000;
 
 impl Front {
+    /// Sends a GET request to the query port and parses the JSON response.
+    ///
     /// # Errors
-    /// The status and body of an answer that is not a complete 200.
+    /// Fails if the status is not 200 or the response is partial.
     pub(crate) async fn ask(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Value, String> {
         let request = self.http.get(format!("{}{path}", self.query)).query(parameters);
         let response = request.header("accept", "application/json").send().await;
@@ -31,7 +33,8 @@ impl Front {
         }
     }
 
-    /// Log lines of a service in a range of nanoseconds, by Loki's API, with how often each is there.
+    /// Counts the occurrences of each log line of `service` within `time` (Unix nanoseconds), using the Loki
+    /// API.
     pub(crate) async fn lines(
         &self,
         service: &str,
@@ -52,20 +55,20 @@ impl Front {
         Ok(lines)
     }
 
-    /// The value of a Loki metric query that gives one sample; zero where it gives none.
+    /// Returns the single sample of a LogQL metric query, or zero if the result is empty.
     pub(crate) async fn log_count(&self, query: &str) -> Result<f64, String> {
         let body = self.ask("/loki/api/v1/query", &[("query", query)]).await?;
         Ok(number(&body["data"]["result"][0]["value"][1]))
     }
 
-    /// The value of a PromQL query that gives one sample; zero where it gives none.
+    /// Returns the single sample of a PromQL query, or zero if the result is empty.
     pub(crate) async fn prometheus_value(&self, query: &str) -> Result<f64, String> {
         let body = self.ask("/prometheus/api/v1/query", &[("query", query)]).await?;
         assert!(body["data"]["result"].as_array().unwrap().len() <= 1, "{body}");
         Ok(number(&body["data"]["result"][0]["value"][1]))
     }
 
-    /// All samples of the one series that a range selector picks: (milliseconds, value).
+    /// Returns the (Unix milliseconds, value) samples of the single series that matches a range selector.
     pub(crate) async fn samples(&self, selector: &str) -> Result<Vec<(u64, f64)>, String> {
         let body = self.ask("/prometheus/api/v1/query", &[("query", selector)]).await?;
         let series = body["data"]["result"].as_array().unwrap();
@@ -74,7 +77,7 @@ impl Front {
         Ok(values.map(|v| ((v[0].as_f64().unwrap() * 1000.0).round() as u64, number(&v[1]))).collect())
     }
 
-    /// Names of the spans of a trace by Jaeger's API, with how often each is there.
+    /// Counts the spans of a trace by name, using the Jaeger API.
     pub(crate) async fn jaeger_spans(&self, trace: u128) -> Result<BTreeMap<String, usize>, String> {
         let body = self.ask(&format!("/jaeger/api/traces/{trace:032x}"), &[]).await?;
         assert_eq!(body["data"].as_array().unwrap().len(), 1, "{body}");
@@ -85,7 +88,7 @@ impl Front {
         Ok(names)
     }
 
-    /// The same by Tempo's API.
+    /// Counts the spans of a trace by name, using the Tempo API.
     pub(crate) async fn tempo_spans(&self, trace: u128) -> Result<BTreeMap<String, usize>, String> {
         let body = self.ask(&format!("/tempo/api/v2/traces/{trace:032x}"), &[]).await?;
         let list = |value: &Value, key: &str| value[key].as_array().cloned().unwrap_or_default();

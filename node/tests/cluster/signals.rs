@@ -1,4 +1,4 @@
-//! What goes in at one front is seen at another.
+//! Tests that every signal written through one front can be queried through another.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ async fn a_cluster_takes_all_three_signals_and_any_front_shows_them() {
     for (number, way) in WAYS.into_iter().enumerate() {
         let time = now();
         let (service, trace) = (format!("shop-{number}"), 0xabc0 + number as u128);
-        // Each is asked for as soon as it is acknowledged.
+        // Query each item immediately after its acknowledgement.
         sender.store(&logs(&service, [(time, format!("hello {way:?}"))]), way).await;
         let lines = reader.lines(&service, time..time + 1).await.unwrap();
         assert_eq!(lines, BTreeMap::from([(format!("hello {way:?}"), 1)]), "{way:?}");
@@ -37,7 +37,7 @@ async fn a_cluster_takes_all_three_signals_and_any_front_shows_them() {
     let found = reader.ask("/tempo/api/search", &[("tags", "service.name=shop-1")]).await.unwrap();
     assert_eq!(found["traces"][0]["rootServiceName"], "shop-1", "{found}");
 
-    // One tenant does not see another's.
+    // A tenant cannot read another tenant's data.
     let other = sender.http.post(format!("{}/v1/logs", sender.otlp_http)).header("x-scope-orgid", "other");
     let body = br#"{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"body":{"stringValue":"theirs"}}]}]}]}"#;
     let answer = post(other.header("content-type", "application/json").body(&body[..])).await;

@@ -1,4 +1,4 @@
-//! What the admin API and otelctl say of a cluster that loses nodes.
+//! Tests the cluster status reported by the admin API and `otelctl` as nodes fail.
 
 use std::process::{Command, Output};
 
@@ -19,7 +19,7 @@ fn cluster_status(endpoint: &str) -> Option<Output> {
 async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
     let mut cluster = Cluster::start().await;
     let endpoint = cluster.front(1).query.clone();
-    // otelctl's exit status is the verdict's; without the binary the admin API has to do.
+    // The exit status of otelctl reflects cluster health. If it is not built, only the admin API is checked.
     let expect = |word: &str, code: i32| {
         let Some(output) = cluster_status(&endpoint) else { return };
         let text = String::from_utf8_lossy(&output.stdout);
@@ -46,7 +46,7 @@ async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
     assert_eq!(status.reasons[0], "64 of 64 shards have no majority of replicas");
     expect("UNAVAILABLE", 2);
 
-    // The log of a node that is there all the time names each event once.
+    // The surviving node logs each event exactly once.
     let log = cluster.storage[2].log();
     let lines = |texts: &[&str]| {
         let log = std::fs::read_to_string(&log).unwrap();

@@ -1,4 +1,4 @@
-//! A live tail of logs, over a real WebSocket.
+//! Tests live log tailing over a real WebSocket.
 
 use serde_json::json;
 use tempfile::TempDir;

@@ -1,4 +1,4 @@
-//! Nodes of two versions in one cluster: a rolling upgrade under load refuses, loses and doubles nothing.
+//! Tests that a rolling upgrade under load stays available and neither loses nor duplicates data.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::harness::{Cluster, STORAGE_NODES, client};
 use crate::load::Load;
 use crate::process::{oteld, until};
 
-/// Requests acknowledged before each restart and after it.
+/// Number of acknowledged requests to wait for between restarts.
 const BETWEEN: u64 = 300;
 
 /// The binary of an earlier version; `.ci/long` builds one.
@@ -18,7 +18,7 @@ fn older() -> PathBuf {
     PathBuf::from(binary)
 }
 
-/// Restarts one node after the other with this version, in this order, under load.
+/// Upgrades the nodes to the current version one at a time, in the given order, under load.
 async fn upgrade(order: impl Iterator<Item = usize>) {
     let mut cluster = Cluster::prepare();
     cluster.nodes_mut().for_each(|node| {
@@ -38,16 +38,16 @@ async fn upgrade(order: impl Iterator<Item = usize>) {
         println!("{} is upgraded", node.name());
         cluster.verdict(Verdict::Healthy).await;
     }
-    // Every node knows the new formats now, and has written them.
+    // Every node now supports and writes the new formats.
     load.acknowledges(BETWEEN, "after the last restart").await;
     is_refused(&mut cluster, 0).await;
     is_refused(&mut cluster, STORAGE_NODES + 1).await;
     load.finish(cluster.front(1)).await;
 }
 
-/// A node that is started with the earlier version says why it cannot be one, and is whole again with this one.
+/// Asserts that a downgraded node reports its incompatibility, and recovers when upgraded again.
 async fn is_refused(cluster: &mut Cluster, index: usize) {
-    // The first is a store's that has files of the new formats already.
+    // The first message comes from a store that already has files in the new formats.
     let reasons = ["cannot be read by this version", "its binary knows feature level"];
     let node = cluster.nodes_mut().nth(index).unwrap();
     node.stop().await;

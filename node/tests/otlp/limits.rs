@@ -18,13 +18,9 @@ use crate::server::{Server, deflate, gzip, zstd};
 const LIMIT: usize = 1 << 20;
 
 async fn small_server() -> Server {
-    let room_wait_max = Duration::from_millis(100);
-    Server::with(AdmitOptions {
-        message_bytes_max: LIMIT,
-        memory_bytes_max: 4 * LIMIT,
-        memory_wait_max: room_wait_max,
-    })
-    .await
+    let memory_wait_max = Duration::from_millis(100);
+    Server::with(AdmitOptions { message_bytes_max: LIMIT, memory_bytes_max: 4 * LIMIT, memory_wait_max })
+        .await
 }
 
 /// Builds a valid one-span request, padded to about `bytes` bytes with an unknown field.
@@ -111,12 +107,8 @@ async fn a_used_up_budget_is_503_with_a_delay_until_memory_is_free_again() {
 
 #[tokio::test]
 async fn a_waiting_request_is_admitted_when_memory_is_released() {
-    let room_wait_max = Duration::from_secs(600);
-    let options = AdmitOptions {
-        message_bytes_max: LIMIT,
-        memory_bytes_max: 4 * LIMIT,
-        memory_wait_max: room_wait_max,
-    };
+    let memory_wait_max = Duration::from_secs(600);
+    let options = AdmitOptions { message_bytes_max: LIMIT, memory_bytes_max: 4 * LIMIT, memory_wait_max };
     let server = Server::with(options).await;
     let mut others = server.state.admission.ticket();
     others.charge(3 * LIMIT).unwrap();

@@ -1,16 +1,16 @@
-//! Ports for nodes that stop and start again.
+//! Allocates ports that test nodes can reuse across restarts.
 
 use std::net::TcpListener;
 use std::sync::Mutex;
 
-/// Ports of the loopback interface that nobody listens on. Below the range from which the kernel takes ports for
-/// connections, so that a node that is down finds its port free when it comes back.
+/// Returns `N` unused loopback ports. They are below the kernel's ephemeral range, so that an outgoing
+/// connection cannot take the port of a stopped node.
 pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
     static NEXT: Mutex<u32> = Mutex::new(0);
     let mut next = NEXT.lock().unwrap();
     let range = 12_000..32_000;
     if *next == 0 {
-        // Test processes that run side by side begin at different places.
+        // Concurrent test processes start at different offsets.
         *next = std::process::id().wrapping_mul(97);
     }
     std::array::from_fn(|_| {

@@ -1,4 +1,4 @@
-//! Labels, series, metadata, and what oteld says of itself.
+//! Tests the label, series, metadata and build information endpoints.
 
 use http::StatusCode;
 use oteld_env::Env;
@@ -72,7 +72,7 @@ async fn series_are_listed_with_their_buckets() {
 
 #[tokio::test]
 async fn metadata_are_of_what_reported_lately() {
-    // The rows of this world are years old.
+    // The fixture's rows are years old, so only the point added here is recent.
     let mut world = world();
     let now = Point { time_unix_nano: Env::real().clock.now_unix_nanos(), ..point(0, PointValue::Int(1)) };
     world.add("calls", "By", COUNTER, &[], vec![now]);

@@ -1,4 +1,4 @@
-//! The Prometheus HTTP API through its router, over rows in memory.
+//! Tests the Prometheus HTTP API router against in-memory rows.
 
 mod catalog;
 mod query;

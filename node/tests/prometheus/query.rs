@@ -1,4 +1,4 @@
-//! Queries: shapes, errors and limits.
+//! Tests the response formats, errors and limits of the query endpoints.
 
 use axum::body::Body;
 use http::{Request, StatusCode};
@@ -220,7 +220,7 @@ async fn exemplars_are_found_by_the_series_of_a_query() {
     let points =
         (0..2).map(|i| Point { exemplars: vec![exemplar.clone()], ..point(10 * i, PointValue::Int(1)) });
     world.add("calls", "", COUNTER, &[], points.collect());
-    // Grafana's probe sends milliseconds for seconds.
+    // Grafana's probe sends milliseconds instead of seconds.
     assert_eq!(world.data("query_exemplars?query=test&start=1700000000000&end=1700003600000").await, "[]");
     assert_eq!(
         world
@@ -245,7 +245,7 @@ async fn a_query_is_laid_out() {
     );
 }
 
-/// Ten series that have a value at each of 11,000 steps: 110,000 samples.
+/// Returns a fixture and a range query that yields 110,000 samples: ten series with 11,000 steps each.
 fn long() -> (World, String) {
     let mut world = World::default();
     for path in 0..10 {
@@ -271,6 +271,6 @@ async fn a_query_that_needs_too_much_memory_names_the_limit() {
     let (status, body) = world.get(&query).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{body}");
     assert!(body.contains("1048576 bytes of memory") && body.contains("query.memory_bytes_max"), "{body}");
-    // The same series at few steps fit.
+    // The same query with fewer steps fits within the limit.
     world.data(&query.replace("step=1", "step=100")).await;
 }

@@ -1,4 +1,4 @@
-//! A router whose cluster is a row set.
+//! Test fixture: a Prometheus API router backed by an in-memory row set instead of a cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt;
 
-/// Seconds since the Unix epoch at which tests' time begins.
+/// Start time of the test data, in seconds since the Unix epoch.
 pub(crate) const START: u64 = 1_700_000_000;
 
 pub(crate) const COUNTER: MetricKind =
     MetricKind::Sum { monotonic: true, temporality: Temporality::Cumulative };
 
-/// How the cluster answers.
+/// How the stub cluster responds to queries.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Mood {
     #[default]
@@ -66,7 +66,7 @@ impl LeafClient for Cluster {
             Mood::Failing(error) => return Err(error.clone()),
             Mood::Unreachable => std::future::pending().await,
         };
-        // As between nodes: over the wire and back.
+        // Round-trip the request and response through the inter-node serialization.
         let reply = carried(&leaf(&context, &carried(&request))?);
         let memory = QueryMemory::new("query.memory_bytes_max", self.0.limits.memory_bytes_max);
         let budget = Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(memory)));
@@ -129,7 +129,7 @@ impl World {
         self.send(Request::get(uri).body(Body::empty()).expect("a request")).await
     }
 
-    /// The `data` of a success, as text.
+    /// Asserts that a GET request succeeds and returns the response's `data` field as JSON text.
     pub(crate) async fn data(&self, path_and_query: &str) -> String {
         let (status, body) = self.get(path_and_query).await;
         assert_eq!(status, StatusCode::OK, "{path_and_query}: {body}");

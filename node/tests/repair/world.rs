@@ -360,10 +360,10 @@ pub(crate) async fn wait_until_at_once(what: &str, is_so: impl AsyncFn() -> bool
     wait(what, Duration::from_millis(1), is_so).await;
 }
 
-async fn wait(what: &str, pause: Duration, is_so: impl AsyncFn() -> bool) {
+async fn wait(what: &str, delay: Duration, is_so: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !is_so().await {
         assert!(Instant::now() < deadline, "waited too long until {what}");
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }

@@ -13,15 +13,15 @@ use world::{Cluster, HOUR_NANOS, now};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_windows_go_on_all_replicas_and_stay_gone() {
     let mut cluster = Cluster::start("4h").await;
-    let begun = now();
-    let (old, young) = (begun - 3 * HOUR_NANOS, begun + 2 * HOUR_NANOS);
+    let started = now();
+    let (old, young) = (started - 3 * HOUR_NANOS, started + 2 * HOUR_NANOS);
     let both = ["old", "young"].map(str::to_owned).into();
     for (time, text) in [(old, "old"), (young, "young")] {
         assert_eq!(cluster.write(time, text).await, None);
     }
     assert_eq!(cluster.lines().await, both);
     let before = cluster.floors();
-    assert!(before.iter().all(|floor| *floor <= begun - 4 * HOUR_NANOS), "{before:?}");
+    assert!(before.iter().all(|floor| *floor <= started - 4 * HOUR_NANOS), "{before:?}");
 
     // A single fast clock, even the leader's, has no effect: the retention floor follows the majority.
     cluster.clocks[0].set_offset_nanos(1000 * 24 * HOUR_NANOS as i64);

@@ -1,4 +1,4 @@
-//! Jaeger's API.
+//! Tests the Jaeger query API.
 
 use serde_json::{Value as Json, json};
 
@@ -90,7 +90,7 @@ async fn a_trace_has_jaegers_exact_shape() {
         "warnings": null,
     }]);
     assert_eq!(data(&format!("/jaeger/api/traces/{GET_TRACE}")).await, expected);
-    // A search gives whole traces in the same shape, and a short id is enough for the other one.
+    // A search returns whole traces in the same format, and a trace id may omit leading zeros.
     let search = format!("/jaeger/api/traces?service=db&start={micros}&end={}", micros + 250_000);
     assert_eq!(data(&search).await, expected);
     let short = data("/jaeger/api/traces/abc").await;
@@ -98,7 +98,7 @@ async fn a_trace_has_jaegers_exact_shape() {
     assert_eq!(short[0]["processes"]["p1"]["serviceName"], "OTLPResourceNoServiceName");
 }
 
-/// The names of the first spans of what a search finds.
+/// Runs a search and returns the name of the first span of each matching trace.
 async fn found(parameters: &str) -> Vec<String> {
     let micros = T0 * 1_000_000;
     let end = micros + 3_600_000_000;
@@ -146,12 +146,12 @@ async fn a_range_restricts_a_search_and_a_trace() {
     let between = |start, end| format!("/jaeger/api/traces?service=shop&start={start}&end={end}");
     assert_eq!(data(&between(at(11), at(15))).await, json!([]));
     assert_eq!(data(&between(at(10), at(10))).await[0]["spans"].as_array().map(Vec::len), Some(2));
-    // By id, in Grafana's milliseconds and Jaeger's microseconds.
+    // A lookup by id accepts ranges in milliseconds (Grafana) and microseconds (Jaeger).
     for (start, end) in [(T0 * 1000, (T0 + 10) * 1000), (at(0), at(10))] {
         let trace = data(&format!("/jaeger/api/traces/{GET_TRACE}?start={start}&end={end}")).await;
         assert_eq!(trace[0]["spans"].as_array().map(Vec::len), Some(1), "{start}");
     }
-    // The default range ends now and is two days long; a lookback from the shop's time is given its end.
+    // The default range is the last two days, so a lookback into the fixture needs an explicit end.
     let lookback = format!("/jaeger/api/traces?service=shop&end={}&lookback=20s", at(15));
     assert_eq!(data(&lookback).await.as_array().map(Vec::len), Some(1));
     let lookback = format!("/jaeger/api/traces?service=shop&end={}&lookback=2s", at(15));
@@ -236,6 +236,6 @@ async fn a_partial_result_says_so_and_is_not_kept() {
         assert_eq!(reply.json()["errors"], json!([{"msg": "shard 3 was not reached"}]), "{uri}");
         assert_eq!(reply.headers["cache-control"], "no-store", "{uri}");
     }
-    // That a trace does not exist cannot be known then.
+    // A partial result cannot prove that a trace does not exist.
     assert_eq!(partial.get("/jaeger/api/traces/77").await.status, 503);
 }

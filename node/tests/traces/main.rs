@@ -1,4 +1,4 @@
-//! The APIs of Jaeger and Tempo through their routers, over rows in memory.
+//! Tests the Jaeger and Tempo API routers against in-memory rows.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 

@@ -1,4 +1,4 @@
-//! Rows to ask about, and an `LeafClient` that answers from them.
+//! Test fixture: traces of an example shop, and a `LeafClient` that serves them.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use oteld_store::scan::{RowSet, ScanBudget};
 use serde_json::Value as Json;
 use tower::ServiceExt;
 
-/// When the shop's traces begin: 2026-01-01T00:00:00Z.
+/// Base time of the fixture's traces in Unix seconds: 2026-01-01T00:00:00Z.
 pub(crate) const T0: u64 = 1_767_225_600;
 const SECOND: u64 = 1_000_000_000;
 
 pub(crate) const GET_TRACE: &str = "000102030405060708090a0b0c0d0e0f";
 pub(crate) const BUY_TRACE: &str = "00000000000000000000000000000abc";
 
-/// Two leaves with a shard each.
+/// A stub cluster of two query leaves with one shard each.
 struct Leaves {
     rows: RowSet,
     incomplete: Vec<String>,
@@ -40,7 +40,7 @@ impl LeafClient for Leaves {
         request: LeafRequest,
         _: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
-        // Requests and replies travel as the cluster sends them.
+        // Round-trip requests and responses through the inter-node serialization.
         let request: LeafRequest = rmp_serde::from_slice(&rmp_serde::to_vec(&request).unwrap()).unwrap();
         let budget = ScanBudget::unlimited();
         let reply = |shard| {
@@ -66,7 +66,7 @@ impl LeafClient for Leaves {
     }
 }
 
-/// An answer as it came over HTTP.
+/// A buffered HTTP response.
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
@@ -85,7 +85,7 @@ impl Reply {
 
 pub(crate) struct Api {
     pub(crate) router: Router<ReadState>,
-    /// What the cluster says is missing.
+    /// Partial-result warnings that the stub cluster adds to every response.
     pub(crate) incomplete: Vec<String>,
 }
 
@@ -128,8 +128,8 @@ pub(crate) fn bytes_of(trace_id: &str) -> [u8; 16] {
     u128::from_str_radix(trace_id, 16).unwrap().to_be_bytes()
 }
 
-/// A shop's page view with a failing query (10.000 s to 10.250 s after [`T0`]), and a purchase that names no
-/// service (20 s to 21 s).
+/// Builds two traces: a page view with a failed database query (10.000 s to 10.250 s after [`T0`]), and a
+/// purchase without a service name (20 s to 21 s).
 fn shop() -> RowSet {
     let mut rows = RowSet::default();
     let tenant = Tenant::default();

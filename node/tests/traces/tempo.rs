@@ -1,4 +1,4 @@
-//! Tempo's API.
+//! Tests the Tempo query API.
 
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, TracesData};
 use prost::Message;
@@ -89,7 +89,7 @@ async fn a_trace_in_json_has_tempos_exact_shape() {
     assert_eq!(v1, json!({"batches": expected_spans()}));
     let v2 = body(&format!("/tempo/api/v2/traces/{GET_TRACE}")).await;
     assert_eq!(v2, json!({"trace": {"resourceSpans": expected_spans()}, "metrics": {}}));
-    // Leading zeros may be left out, as Tempo's own search results do.
+    // Leading zeros may be omitted, as in Tempo's own search results.
     let trimmed = body(&format!("/tempo/api/traces/{}", &GET_TRACE[3..])).await;
     assert_eq!(trimmed, v1);
 }
@@ -122,7 +122,7 @@ async fn an_unknown_trace_is_not_found() {
     for version in ["", "v2/"] {
         assert_eq!(api().get(&format!("/tempo/api/{version}traces/77")).await.status, 404);
         assert_eq!(api().get(&format!("/tempo/api/{version}traces/xyz")).await.status, 400);
-        // Unless not all that could know it were asked.
+        // A partial result cannot prove that the trace does not exist.
         assert_eq!(partial().get(&format!("/tempo/api/{version}traces/77")).await.status, 503);
     }
     let other = [("x-scope-orgid", "other")];
@@ -150,7 +150,7 @@ async fn a_partial_result_says_so_in_the_way_of_its_endpoint() {
         assert_eq!(reply.headers["warning"], said);
         assert_eq!(reply.headers["cache-control"], "no-store");
     }
-    // Whether there are traces is not known: none found is an error, which Grafana shows.
+    // An empty partial result is inconclusive, so it is returned as an error, which Grafana displays.
     let none = "/tempo/api/search?q=%7Bname%3D%22nothing%22%7D";
     let reply = partial().get(none).await;
     assert_eq!(
@@ -194,7 +194,7 @@ async fn a_search_has_the_exact_fields_of_tempos_message() {
     let q = "%7Bstatus%3Derror%20%26%26%20resource.host.cpus%3D8%7D";
     assert_eq!(body(&format!("/tempo/api/search?q={q}")).await, expected);
 
-    // A search by tags has no span sets, and nothing found is an empty list.
+    // A tag search returns no span sets, and a search without matches returns an empty list.
     let by_tags = body("/tempo/api/search?tags=service.name%3Dsho").await;
     assert_eq!(by_tags["traces"][0].get("spanSets"), None);
     assert_eq!(by_tags["traces"][0].get("spanSet"), None);

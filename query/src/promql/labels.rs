@@ -175,8 +175,8 @@ impl Matchers {
 
     /// Returns whether `labels` match, considering only matchers on the labels in `names`.
     pub fn matches_on(&self, labels: &Labels, names: &[&str]) -> bool {
-        let asked = self.0.iter().filter(|(name, _)| names.contains(&name.as_str()));
-        asked.into_iter().all(|(name, condition)| condition.matches(labels.get(name)))
+        let requested = self.0.iter().filter(|(name, _)| names.contains(&name.as_str()));
+        requested.into_iter().all(|(name, condition)| condition.matches(labels.get(name)))
     }
 
     /// Returns the labels that a series must have in order to match, excluding `__name__`, `le` and

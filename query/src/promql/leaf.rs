@@ -100,17 +100,17 @@ struct Sources {
 impl Sources {
     fn intern(&mut self, series: &Series) -> u32 {
         let address = (Arc::as_ptr(&series.resource) as usize, Arc::as_ptr(&series.scope) as usize);
-        if let Some((_, _, place)) = self.by_address.get(&address) {
-            return *place;
+        if let Some((_, _, slot)) = self.by_address.get(&address) {
+            return *slot;
         }
         let labels = source_labels(&series.resource, &series.scope);
         let next = self.labels.len() as u32;
-        let place = *self.indexes.entry(labels.clone()).or_insert(next);
-        if place == next {
+        let slot = *self.indexes.entry(labels.clone()).or_insert(next);
+        if slot == next {
             self.labels.push(labels);
         }
-        self.by_address.insert(address, (series.resource.clone(), series.scope.clone(), place));
-        place
+        self.by_address.insert(address, (series.resource.clone(), series.scope.clone(), slot));
+        slot
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn merge(
 ) -> Result<MergedReplies, QueryError> {
     let mut all: Vec<Vec<LeafSeries>> = vec![Vec::new(); selectors.len()];
     let mut warnings = BTreeSet::new();
-    let mut places: BTreeMap<Labels, u32> = BTreeMap::new();
+    let mut slots: BTreeMap<Labels, u32> = BTreeMap::new();
     let mut samples = 0_usize;
     for reply in replies {
         let LeafReply::Samples { selected, warnings: more, mut sources, .. } = reply else {
@@ -87,11 +87,11 @@ pub(crate) fn merge(
         if sources.is_empty() {
             sources.push(Labels::default());
         }
-        let mut place = |labels: Labels| {
-            let next = places.len() as u32;
-            *places.entry(labels).or_insert(next)
+        let mut slot = |labels: Labels| {
+            let next = slots.len() as u32;
+            *slots.entry(labels).or_insert(next)
         };
-        let sources: Vec<u32> = sources.into_iter().map(&mut place).collect();
+        let sources: Vec<u32> = sources.into_iter().map(&mut slot).collect();
         for (all, series) in all.iter_mut().zip(selected) {
             for mut one in series {
                 one.unpack();
@@ -108,8 +108,8 @@ pub(crate) fn merge(
         check_limit("samples", samples, limits.samples_max)?;
         check_limit("series", all.iter().map(Vec::len).sum(), limits.series_max)?;
     }
-    let mut sources = vec![Labels::default(); places.len()];
-    places.into_iter().for_each(|(labels, place)| sources[place as usize] = labels);
+    let mut sources = vec![Labels::default(); slots.len()];
+    slots.into_iter().for_each(|(labels, slot)| sources[slot as usize] = labels);
     identity::disambiguate(selectors, &mut all, &sources)?;
     let mut merged = Vec::with_capacity(all.len());
     for (selector, series) in selectors.iter().zip(all) {

@@ -267,8 +267,8 @@ impl fmt::Display for NativeHistogram {
 /// Converts dense OpenTelemetry buckets to sparse ones. OpenTelemetry index `i` is Prometheus index `i + 1`.
 fn buckets_of(dense: &ExponentialBuckets, scale_down: u32) -> Buckets {
     let mut buckets = Buckets::new();
-    for (place, count) in dense.bucket_counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-        let index = i64::from(dense.offset) + place as i64;
+    for (slot, count) in dense.bucket_counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+        let index = i64::from(dense.offset) + slot as i64;
         // Clamping is harmless: buckets beyond these indexes have zero or infinite bounds.
         let index = (index >> scale_down).clamp(i64::from(i32::MIN / 2), i64::from(i32::MAX / 2));
         *buckets.entry(index as i32 + 1).or_default() += *count as f64;

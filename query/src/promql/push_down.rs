@@ -167,8 +167,8 @@ pub(crate) struct StepEvaluator<'a> {
 
 impl<'a> StepEvaluator<'a> {
     pub(crate) fn new(pushed: &'a PushedDown) -> Self {
-        let (groups, known, series, histograms, notes) = Default::default();
-        StepEvaluator { pushed, groups, group_indexes: known, series, count: 0, histograms, notes }
+        let (groups, group_indexes, series, histograms, notes) = Default::default();
+        StepEvaluator { pushed, groups, group_indexes, series, count: 0, histograms, notes }
     }
 
     /// Evaluates and appends a series, returning the bytes used. A series without values is still added,
@@ -308,7 +308,7 @@ impl MergedStepValues {
             shown +=
                 series.clone().filter(has_value).count() + values.histograms.len().div_ceil(steps.max(1));
             check_limit("samples", shown.saturating_mul(steps), limits.samples_max)?;
-            order.extend(series.enumerate().map(|(place, one)| (number(one), part as u32, place as u32)));
+            order.extend(series.enumerate().map(|(slot, one)| (number(one), part as u32, slot as u32)));
             check_limit("series", order.len(), limits.series_max)?;
             notes.warnings.append(&mut values.notes.warnings);
             notes.infos.append(&mut values.notes.infos);
@@ -320,28 +320,26 @@ impl MergedStepValues {
 
     /// Groups the series by `grouping`. The map keys hold the group labels; the series themselves have none.
     pub(crate) fn groups(&self, grouping: &Grouping) -> BTreeMap<Labels, Vec<Column>> {
-        let mut places: BTreeMap<Labels, usize> = BTreeMap::new();
-        let mut place = |labels: &Labels| {
-            let next = places.len();
-            *places.entry(grouping.key(labels)).or_insert(next)
+        let mut slots: BTreeMap<Labels, usize> = BTreeMap::new();
+        let mut slot = |labels: &Labels| {
+            let next = slots.len();
+            *slots.entry(grouping.key(labels)).or_insert(next)
         };
         let of_parts: Vec<Vec<usize>> =
-            self.parts.iter().map(|part| part.groups.iter().map(&mut place).collect()).collect();
+            self.parts.iter().map(|part| part.groups.iter().map(&mut slot).collect()).collect();
         let histograms = self.parts.iter().zip(0_u32..).flat_map(|(part, number)| {
-            part.histograms
-                .iter()
-                .map(move |(place, step, found)| ((number, *place), (*step as usize, found)))
+            part.histograms.iter().map(move |(slot, step, found)| ((number, *slot), (*step as usize, found)))
         });
         let mut histograms_of: HashMap<(u32, u32), Vec<_>> = HashMap::new();
         histograms.for_each(|(series, found)| histograms_of.entry(series).or_default().push(found));
-        let mut columns: Vec<Vec<Column>> = places.iter().map(|_| Vec::new()).collect();
-        for (_, part, place) in &self.order {
-            let start = *place as usize * self.size;
+        let mut columns: Vec<Vec<Column>> = slots.iter().map(|_| Vec::new()).collect();
+        for (_, part, slot) in &self.order {
+            let start = *slot as usize * self.size;
             let series = &self.parts[*part as usize].series[start..start + self.size];
             let value = |bits: u64| (bits != STALE).then(|| f64::from_bits(bits));
             let values = series[HEAD_BYTES..].chunks_exact(8).map(|bytes| value(number(bytes))).collect();
             let mut column = Column::floats(Labels::default(), values);
-            for (step, histogram) in histograms_of.remove(&(*part, *place)).into_iter().flatten() {
+            for (step, histogram) in histograms_of.remove(&(*part, *slot)).into_iter().flatten() {
                 if step < column.values.len() {
                     column.set(step, Some(Sample::Histogram(histogram.clone())));
                 }
@@ -350,7 +348,7 @@ impl MergedStepValues {
                 columns[of_parts[*part as usize][group_of(series)]].push(column);
             }
         }
-        let groups = places.into_iter().map(|(labels, place)| (labels, std::mem::take(&mut columns[place])));
+        let groups = slots.into_iter().map(|(labels, slot)| (labels, std::mem::take(&mut columns[slot])));
         groups.filter(|(_, columns)| !columns.is_empty()).collect()
     }
 }

@@ -271,7 +271,7 @@ pub(crate) fn extract(
             });
         }
     }
-    let series = parts.indexes.into_values().filter_map(|place| parts.series[place].take());
+    let series = parts.indexes.into_values().filter_map(|slot| parts.series[slot].take());
     series.filter(|series| !series.times.is_empty()).collect()
 }
 
@@ -295,21 +295,21 @@ impl Parts {
         nth: &mut usize,
         make: impl FnOnce() -> Option<LeafSeries>,
     ) -> &mut Option<LeafSeries> {
-        let place = match self.last.get(*nth) {
-            Some((last, place)) if *last == part => *place,
+        let slot = match self.last.get(*nth) {
+            Some((last, slot)) if *last == part => *slot,
             _ => {
                 let series = &mut self.series;
-                let place = *self.indexes.entry(part).or_insert_with(|| {
+                let slot = *self.indexes.entry(part).or_insert_with(|| {
                     series.push(make());
                     series.len() - 1
                 });
                 self.last.truncate(*nth);
-                self.last.push((part, place));
-                place
+                self.last.push((part, slot));
+                slot
             }
         };
         *nth += 1;
-        &mut self.series[place]
+        &mut self.series[slot]
     }
 }
 

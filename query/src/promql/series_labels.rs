@@ -58,9 +58,9 @@ impl Shape {
         labels.sort_by(|a, b| a.0.cmp(&b.0));
         let is_joined = labels.windows(2).any(|pair| pair[0].0 == pair[1].0);
         let has_instance = labels.iter().any(|(name, _)| &**name == INSTANCE);
-        let mut set = |name: &str, place: LabelSource| {
+        let mut set = |name: &str, slot: LabelSource| {
             labels.retain(|(known, _)| &**known != name);
-            labels.push((name.into(), place));
+            labels.push((name.into(), slot));
         };
         if target.job.is_some() {
             set(JOB, LabelSource::Job);
@@ -71,12 +71,12 @@ impl Shape {
         }
         labels.retain(|(name, _)| &**name != METRIC_NAME);
         labels.sort_by(|a, b| a.0.cmp(&b.0));
-        let place = |name: &str| labels.iter().find(|(known, _)| &**known == name).map(|(_, place)| *place);
-        let demanded: Option<Vec<LabelSource>> = matchers.required_labels().map(place).collect();
+        let slot = |name: &str| labels.iter().find(|(known, _)| &**known == name).map(|(_, slot)| *slot);
+        let demanded: Option<Vec<LabelSource>> = matchers.required_labels().map(slot).collect();
         Shape {
             keys: series.attributes.0.iter().map(|(key, _)| key.clone()).collect(),
             target: shape_of(target),
-            matched: matchers.predicates().iter().map(|(name, _)| place(name)).collect(),
+            matched: matchers.predicates().iter().map(|(name, _)| slot(name)).collect(),
             must_materialize: is_joined || demanded.is_none(),
             required: demanded.unwrap_or_default(),
             labels,
@@ -97,8 +97,8 @@ pub(crate) enum SeriesLabels<'a> {
     Materialized(Labels),
 }
 
-fn text<'a>(place: LabelSource, target: &'a Target, series: &'a Series) -> Cow<'a, str> {
-    match place {
+fn text<'a>(slot: LabelSource, target: &'a Target, series: &'a Series) -> Cow<'a, str> {
+    match slot {
         LabelSource::Attribute(index) => value_text(&series.attributes.0[index].1),
         LabelSource::Job => Cow::Borrowed(target.job.as_deref().unwrap_or_default()),
         LabelSource::Instance => Cow::Borrowed(target.instance.as_deref().unwrap_or_default()),
@@ -110,8 +110,8 @@ impl SeriesLabels<'_> {
     pub(crate) fn each(&self, mut visit: impl FnMut(&str, &str)) {
         match self {
             SeriesLabels::Borrowed { shape, target, series } => {
-                for (name, place) in &shape.labels {
-                    let value = text(*place, target, series);
+                for (name, slot) in &shape.labels {
+                    let value = text(*slot, target, series);
                     if !value.is_empty() {
                         visit(name, &value);
                     }
@@ -155,7 +155,7 @@ impl SeriesLabels<'_> {
     pub(crate) fn materialize(&self) -> Labels {
         match self {
             SeriesLabels::Borrowed { shape, target, series } => {
-                let value = |place: &LabelSource| match place {
+                let value = |slot: &LabelSource| match slot {
                     LabelSource::Attribute(index) => match &series.attributes.0[*index].1 {
                         AnyValue::String(text) => text.clone(),
                         other => value_text(other).into(),
@@ -163,7 +163,7 @@ impl SeriesLabels<'_> {
                     LabelSource::Job => target.job.clone().unwrap_or_default(),
                     LabelSource::Instance => target.instance.clone().unwrap_or_default(),
                 };
-                Labels::from_sorted(shape.labels.iter().map(|(name, place)| (name.clone(), value(place))))
+                Labels::from_sorted(shape.labels.iter().map(|(name, slot)| (name.clone(), value(slot))))
             }
             SeriesLabels::Materialized(labels) => labels.clone(),
         }
@@ -203,8 +203,7 @@ impl<'m> LabelReader<'m> {
             let mut hasher = FixedState::default().build_hasher();
             series.attributes.0.iter().for_each(|(key, _)| key.hash(&mut hasher));
             let alike = self.by_keys.entry(hasher.finish()).or_default();
-            let known =
-                alike.iter().copied().find(|place| self.shapes[*place].is_of(series, shape_of_target));
+            let known = alike.iter().copied().find(|slot| self.shapes[*slot].is_of(series, shape_of_target));
             self.last = known.unwrap_or_else(|| {
                 self.shapes.push(Shape::new(series, target, self.matchers));
                 alike.push(self.shapes.len() - 1);
@@ -212,7 +211,7 @@ impl<'m> LabelReader<'m> {
             });
         }
         let shape = &self.shapes[self.last];
-        if shape.must_materialize || shape.required.iter().any(|place| is_blank(*place, target, series)) {
+        if shape.must_materialize || shape.required.iter().any(|slot| is_blank(*slot, target, series)) {
             return SeriesLabels::Materialized(labels_for(series, self.matchers));
         }
         SeriesLabels::Borrowed { shape, target, series }
@@ -226,12 +225,12 @@ impl<'m> LabelReader<'m> {
             if parts_are_open { &[METRIC_NAME, PART_LABELS[0], PART_LABELS[1]][..] } else { &[METRIC_NAME] };
         match self.of(series) {
             SeriesLabels::Borrowed { shape, target, series } => {
-                let value = |place: Option<LabelSource>| {
-                    place.map_or(Cow::Borrowed(""), |place| text(place, target, series))
+                let value = |slot: Option<LabelSource>| {
+                    slot.map_or(Cow::Borrowed(""), |slot| text(slot, target, series))
                 };
                 let mut matched = shape.matched.iter().zip(matchers.predicates());
-                matched.all(|(place, (name, condition))| {
-                    open.contains(&name.as_str()) || condition.matches(&value(*place))
+                matched.all(|(slot, (name, condition))| {
+                    open.contains(&name.as_str()) || condition.matches(&value(*slot))
                 })
             }
             SeriesLabels::Materialized(labels) => matchers.matches_ignoring(&labels, open),
@@ -240,13 +239,13 @@ impl<'m> LabelReader<'m> {
 }
 
 /// Returns whether a label's value is empty, without formatting numbers or booleans.
-fn is_blank(place: LabelSource, target: &Target, series: &Series) -> bool {
-    match place {
+fn is_blank(slot: LabelSource, target: &Target, series: &Series) -> bool {
+    match slot {
         LabelSource::Attribute(index) => match &series.attributes.0[index].1 {
             AnyValue::Bool(_) | AnyValue::Int(_) | AnyValue::Double(_) => false,
             value => value_text(value).is_empty(),
         },
-        LabelSource::Job | LabelSource::Instance => text(place, target, series).is_empty(),
+        LabelSource::Job | LabelSource::Instance => text(slot, target, series).is_empty(),
     }
 }
 

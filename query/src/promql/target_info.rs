@@ -87,21 +87,21 @@ pub(crate) fn keep_newest(selected: &mut [Series]) {
         // For equal timestamps the greatest label set wins, regardless of reply order.
         resources.sort_by(|a, b| a.labels.cmp(&b.labels));
         let mut newest: BTreeMap<i64, usize> = BTreeMap::new();
-        for (place, series) in resources.iter().enumerate() {
-            newest.extend(series.times.iter().map(|time_ms| (*time_ms, place)));
+        for (slot, series) in resources.iter().enumerate() {
+            newest.extend(series.times.iter().map(|time_ms| (*time_ms, slot)));
         }
         for series in &mut resources {
             series.times.clear();
             series.values.clear();
         }
         let mut last = None;
-        for (time_ms, place) in newest {
-            if let Some(before) = last.replace(place).filter(|before| *before != place) {
+        for (time_ms, slot) in newest {
+            if let Some(before) = last.replace(slot).filter(|before| *before != slot) {
                 resources[before].times.push(time_ms);
                 resources[before].values.push(f64::from_bits(STALE));
             }
-            resources[place].times.push(time_ms);
-            resources[place].values.push(1.0);
+            resources[slot].times.push(time_ms);
+            resources[slot].values.push(1.0);
         }
     }
 }

@@ -361,9 +361,10 @@ mod tests {
 
     #[test]
     fn original_names_are_normalized_in_queries() {
-        for (asked, known) in [("http.method", "http_method"), ("_p", "_p"), ("地域", "地域"), ("a:b", "a:b")]
+        for (requested, known) in
+            [("http.method", "http_method"), ("_p", "_p"), ("地域", "地域"), ("a:b", "a:b")]
         {
-            assert_eq!(normalize_name(asked), known);
+            assert_eq!(normalize_name(requested), known);
         }
     }
 

@@ -65,7 +65,7 @@ impl<'a> Subject<'a> {
 
     fn number(self, field: &Field) -> Option<Item<'static>> {
         let duration = |nanos: u64| Some(Item::Duration(i128::from(nanos)));
-        let place = || self.facts.map(|facts| facts.tree().position(self.index));
+        let slot = || self.facts.map(|facts| facts.tree().position(self.index));
         match field {
             Field::Duration => duration(duration_nanos(self.row)),
             Field::TraceDuration => duration(self.facts?.duration_nanos()),
@@ -73,10 +73,10 @@ impl<'a> Subject<'a> {
                 let (event, start) = (self.event?.time_unix_nano, self.row.span.start_time_unix_nano);
                 Some(Item::Duration(i128::from(event) - i128::from(start)))
             }
-            Field::ChildCount => Some(Item::Int(place()?.child_count)),
-            Field::NestedSetLeft => Some(Item::Int(place()?.left)),
-            Field::NestedSetRight => Some(Item::Int(place()?.right)),
-            Field::NestedSetParent => Some(Item::Int(place()?.parent)),
+            Field::ChildCount => Some(Item::Int(slot()?.child_count)),
+            Field::NestedSetLeft => Some(Item::Int(slot()?.left)),
+            Field::NestedSetRight => Some(Item::Int(slot()?.right)),
+            Field::NestedSetParent => Some(Item::Int(slot()?.parent)),
             _ => None,
         }
     }

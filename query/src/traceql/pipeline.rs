@@ -93,7 +93,7 @@ fn by(name: &str, value: &SpanValue, set: SpanSelection, facts: &TraceFacts<'_>)
     let parts = Parts::of_value(value);
     let mut groups: Vec<SpanSelection> = Vec::new();
     // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    let mut slots: BTreeMap<String, usize> = BTreeMap::new();
     for index in set.spans {
         let mut first = (String::new(), AnyValue::from(NIL));
         let _ = parts.each(Subject::of_trace(facts, index), &mut |subject| {
@@ -105,13 +105,13 @@ fn by(name: &str, value: &SpanValue, set: SpanSelection, facts: &TraceFacts<'_>)
             if first.0.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         let (key, value) = first;
-        let place = *places.entry(key).or_insert_with(|| {
+        let slot = *slots.entry(key).or_insert_with(|| {
             let own = std::iter::once((name.to_owned(), value));
             let attributes = set.attributes.iter().cloned().chain(own).collect();
             groups.push(SpanSelection { spans: Vec::new(), attributes });
             groups.len() - 1
         });
-        groups[place].spans.push(index);
+        groups[slot].spans.push(index);
     }
     groups
 }

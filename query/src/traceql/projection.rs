@@ -40,8 +40,8 @@ impl SpanProjection {
         let events = self.events;
         match &self.keys {
             Some(keys) => {
-                let takes = |key: &str| keys.contains(key);
-                read(&Projection { body, fields, attributes: Some(&takes), events })
+                let matches = |key: &str| keys.contains(key);
+                read(&Projection { body, fields, attributes: Some(&matches), events })
             }
             None => read(&Projection { body, fields, attributes: None, events }),
         }

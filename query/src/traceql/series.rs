@@ -157,15 +157,15 @@ impl GroupAggregates<'_> {
 /// At each timestamp, keeps the `count` samples with the lowest `rank`. Ties are broken by series order.
 fn keep_first(all: &mut [Series], count: usize, rank: impl Fn(f64) -> f64) {
     let mut times: BTreeMap<u64, Vec<(f64, usize)>> = BTreeMap::new();
-    for (place, one) in all.iter().enumerate() {
+    for (slot, one) in all.iter().enumerate() {
         for (time, number) in &one.samples {
-            times.entry(*time).or_default().push((rank(*number), place));
+            times.entry(*time).or_default().push((rank(*number), slot));
         }
     }
     for (time, mut ranked) in times {
         ranked.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
-        for (_, place) in ranked.into_iter().skip(count) {
-            all[place].samples.remove(&time);
+        for (_, slot) in ranked.into_iter().skip(count) {
+            all[slot].samples.remove(&time);
         }
     }
 }

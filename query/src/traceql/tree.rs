@@ -45,14 +45,14 @@ impl Tree {
             (0..spans.len()).map(|index| parent_of(spans, &by_id, index)).collect();
         let order = in_order(&mut parents);
         let mut numbers = BTreeMap::new();
-        let families = parents.iter().zip(spans).map(|(parent, row)| {
+        let sibling_groups = parents.iter().zip(spans).map(|(parent, row)| {
             let missing = parent.is_none().then_some(row.span.parent_span_id);
             let next = numbers.len();
             (missing != Some([0; 8])).then(|| *numbers.entry((*parent, missing)).or_insert(next))
         });
-        let families = families.collect();
-        let places = positions(&parents, &order);
-        Tree { parents, order, sibling_groups: families, positions: places }
+        let sibling_groups = sibling_groups.collect();
+        let slots = positions(&parents, &order);
+        Tree { parents, order, sibling_groups, positions: slots }
     }
 
     pub(super) fn parent(&self, index: usize) -> Option<usize> {
@@ -69,11 +69,11 @@ impl Tree {
         &self,
         left: &[usize],
         relation: Relation,
-        choice: StructuralMode,
+        filter: StructuralMode,
         right: &[usize],
     ) -> Vec<usize> {
         let is_related = self.related(left, relation);
-        match choice {
+        match filter {
             StructuralMode::Related => right.iter().copied().filter(|index| is_related(*index)).collect(),
             StructuralMode::Unrelated => right.iter().copied().filter(|index| !is_related(*index)).collect(),
             StructuralMode::Both => {
@@ -226,12 +226,12 @@ pub fn distinct_ids(spans: &[SpanRow]) -> Vec<([u8; 8], [u8; 8])> {
 }
 
 fn positions(parents: &[Option<usize>], order: &[usize]) -> Vec<TreePosition> {
-    let mut places = vec![TreePosition { parent: -1, ..TreePosition::default() }; parents.len()];
+    let mut slots = vec![TreePosition { parent: -1, ..TreePosition::default() }; parents.len()];
     let mut sizes = vec![1_i64; parents.len()];
     for index in order.iter().rev() {
         if let Some(parent) = parents[*index] {
             sizes[parent] += sizes[*index];
-            places[parent].child_count += 1;
+            slots[parent].child_count += 1;
         }
     }
     let mut next_root = 1;
@@ -239,17 +239,17 @@ fn positions(parents: &[Option<usize>], order: &[usize]) -> Vec<TreePosition> {
     for index in order {
         let next = match parents[*index] {
             Some(parent) => {
-                places[*index].parent = places[parent].left;
+                slots[*index].parent = slots[parent].left;
                 &mut next_child[parent]
             }
             None => &mut next_root,
         };
         let left = *next;
         *next += 2 * sizes[*index];
-        (places[*index].left, places[*index].right) = (left, left + 2 * sizes[*index] - 1);
+        (slots[*index].left, slots[*index].right) = (left, left + 2 * sizes[*index] - 1);
         next_child[*index] = left + 1;
     }
-    places
+    slots
 }
 
 #[cfg(test)]
@@ -310,11 +310,11 @@ mod tests {
             (&[3], Ancestor, Both, &[0, 1, 3]),
             (&[1], Sibling, Both, &[1, 2]),
         ];
-        for (left, relation, choice, expected) in table {
+        for (left, relation, filter, expected) in table {
             assert_eq!(
-                tree.select(left, relation, choice, &all),
+                tree.select(left, relation, filter, &all),
                 expected,
-                "{relation:?} {choice:?} of {left:?}"
+                "{relation:?} {filter:?} of {left:?}"
             );
         }
     }
@@ -328,17 +328,11 @@ mod tests {
             (4, 2, 1, "a"),
             (5, 0, 1, "a"),
         ]));
-        let places: Vec<_> = (0..5).map(|index| tree.position(index)).collect();
-        let place = |left, right, parent, child_count| TreePosition { left, right, parent, child_count };
+        let slots: Vec<_> = (0..5).map(|index| tree.position(index)).collect();
+        let slot = |left, right, parent, child_count| TreePosition { left, right, parent, child_count };
         assert_eq!(
-            places,
-            [
-                place(1, 8, -1, 2),
-                place(2, 5, 1, 1),
-                place(6, 7, 1, 0),
-                place(3, 4, 2, 0),
-                place(9, 10, -1, 0)
-            ]
+            slots,
+            [slot(1, 8, -1, 2), slot(2, 5, 1, 1), slot(6, 7, 1, 0), slot(3, 4, 2, 0), slot(9, 10, -1, 0)]
         );
     }
 

@@ -66,9 +66,9 @@ impl World {
         let id = series_id(&tenant, &resource, &scope, &metric, &attributes);
         let series = Arc::new(Series { id, resource, scope, metric, attributes });
         let rows = points.into_iter().map(|point| MetricRow { series: series.clone(), point }).collect();
-        let place = self.series % 2;
+        let slot = self.series % 2;
         self.series += 1;
-        self.leaves[place].add(&tenant, Shard(place as u32), Rows::Metrics(rows));
+        self.leaves[slot].add(&tenant, Shard(slot as u32), Rows::Metrics(rows));
     }
 
     /// Adds a series with one sample of `values` every `step` seconds, starting at [`START`].
@@ -104,11 +104,11 @@ impl World {
     fn evaluate(&self, plan: &Plan, request: &LeafRequest) -> Result<Option<QueryOutput>, QueryError> {
         let budget = ScanBudget::unlimited();
         let mut replies = Vec::new();
-        for (place, rows) in self.leaves.iter().enumerate() {
+        for (slot, rows) in self.leaves.iter().enumerate() {
             let context = LeafContext {
                 scan: rows,
                 tenant: Tenant::default(),
-                shards: Arc::new(BTreeSet::from([Shard(place as u32)])),
+                shards: Arc::new(BTreeSet::from([Shard(slot as u32)])),
                 budget: &budget,
                 limits: &self.limits,
             };

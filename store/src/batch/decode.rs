@@ -31,7 +31,7 @@ pub(super) fn open(
     ranges: impl IntoIterator<Item = Range<usize>>,
 ) -> Result<OpenPage<'_>, FormatError> {
     let names = cached_dictionary(batch)?;
-    let named = match &names.items {
+    let dictionary = match &names.items {
         Items::Series(series, _) => PageDictionary::Series(series),
         Items::Streams(streams) => PageDictionary::Streams(streams),
     };
@@ -44,7 +44,7 @@ pub(super) fn open(
         keys: None,
         runs: None,
         times: None,
-        dictionary: named,
+        dictionary,
         rows: Selection::of(count, ranges),
     })
 }

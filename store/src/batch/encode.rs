@@ -126,16 +126,16 @@ impl Encoder {
             });
             lists[list].1.push(index as u32);
         }
-        let mut place = vec![0; series.items.len()];
+        let mut slot = vec![0; series.items.len()];
         for (owner, mut list) in lists {
             list.sort_by_key(|index| series.items[*index as usize].0.id);
             let items: Vec<&Series> = list.iter().map(|index| &*series.items[*index as usize].0).collect();
             let start = self.define_list(owner, &items);
             for (index, name) in list.into_iter().zip(start..) {
-                place[index as usize] = name;
+                slot[index as usize] = name;
             }
         }
-        names.extend(of_rows.into_iter().map(|index| place[index as usize]));
+        names.extend(of_rows.into_iter().map(|index| slot[index as usize]));
     }
 
     /// Adds a series list unless an identical one exists, and returns the index of its first series.
@@ -165,16 +165,16 @@ impl Encoder {
         for (_, owner) in &streams {
             self.define_owner(*owner);
         }
-        let mut place = vec![0; self.definitions.len()];
+        let mut slot = vec![0; self.definitions.len()];
         for subject in [Subject::Resource, Subject::Scope] {
             let of_kind = self.definitions.iter().enumerate().filter(|(_, of)| of.kind.subject == subject);
             for (number, (index, _)) in of_kind.enumerate() {
-                place[index] = number as u32;
+                slot[index] = number as u32;
             }
         }
         let owner = |owner: &Owner| Owner {
-            resource: place[self.resources[&owner.resource] as usize],
-            scope: place[self.scopes[&owner.scope] as usize],
+            resource: slot[self.resources[&owner.resource] as usize],
+            scope: slot[self.scopes[&owner.scope] as usize],
             metric: 0,
         };
         let table: Vec<(&Stream, Owner)> =

@@ -53,11 +53,11 @@ fn carried(batch: &Batch) -> Vec<Range<usize>> {
     let lengths: Vec<usize> =
         batch.0.layout.definitions.iter().filter_map(|reference| reference.len).collect();
     let mut at = batch.0.body.start - lengths.iter().sum::<usize>();
-    let place = |len| {
+    let slot = |len| {
         at += len;
         at - len..at
     };
-    lengths.into_iter().map(place).collect()
+    lengths.into_iter().map(slot).collect()
 }
 
 fn decode_all(batch: &Batch) -> Result<Rows, FormatError> {
@@ -109,10 +109,10 @@ proptest! {
         for signal in Signal::ALL {
             let bytes = Batch::encode(signal, parts(seed, signal, &[3, 4])).bytes().clone();
             for _ in 0..200 {
-                let mut damaged = bytes.to_vec();
-                let at = random.in_range(0..damaged.len() as u64) as usize;
-                damaged[at] ^= random.in_range(1..256) as u8;
-                prop_assert!(Batch::parse(damaged.into()).is_err(), "byte {}", at);
+                let mut corrupt = bytes.to_vec();
+                let at = random.in_range(0..corrupt.len() as u64) as usize;
+                corrupt[at] ^= random.in_range(1..256) as u8;
+                prop_assert!(Batch::parse(corrupt.into()).is_err(), "byte {}", at);
             }
             let cut = random.in_range(0..bytes.len() as u64) as usize;
             prop_assert!(Batch::parse(bytes.slice(..cut)).is_err());

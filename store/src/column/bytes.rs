@@ -308,17 +308,17 @@ impl<'a> Texts<'a> {
         let all = Selection::all(count);
         let StringColumn { bytes, lengths, rows } = StringColumn::read_strings(reader, &all)?;
         let mut end = 0;
-        let places = lengths.into_iter().map(|len| {
+        let slots = lengths.into_iter().map(|len| {
             let start = end;
             end += len;
             start..end
         });
-        let places: Vec<Range<usize>> = places.collect();
-        let places = match rows {
-            Rows::Plain(_) => places,
-            Rows::Entries(entries) => entries.into_iter().map(|entry| places[entry].clone()).collect(),
+        let slots: Vec<Range<usize>> = slots.collect();
+        let slots = match rows {
+            Rows::Plain(_) => slots,
+            Rows::Entries(entries) => entries.into_iter().map(|entry| slots[entry].clone()).collect(),
         };
-        Ok(Texts { bytes, ranges: places })
+        Ok(Texts { bytes, ranges: slots })
     }
 
     /// Returns the string in row `index`.
@@ -357,19 +357,19 @@ pub fn decode_with<T: Clone>(
 pub fn find(
     reader: &mut Reader<'_>,
     selection: &Selection,
-    choice: TextFilter<'_>,
+    filter: TextFilter<'_>,
 ) -> Result<Vec<bool>, FormatError> {
     if selection.count() == 0 {
         return Ok(Vec::new());
     }
     if let Some(stored) = by_templates(reader)? {
-        return find_by_templates(&stored, selection, choice);
+        return find_by_templates(&stored, selection, filter);
     }
     let Some(decoded) = StringColumn::read_selected(reader, selection)? else { return Ok(Vec::new()) };
     let text = std::str::from_utf8(&decoded.bytes).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;
-    let takes = |start: usize, end: usize| {
+    let matches = |start: usize, end: usize| {
         let text = text.get(start..end).ok_or(FormatError::Invalid { what: "UTF-8" })?;
-        Ok((choice.matches)(text))
+        Ok((filter.matches)(text))
     };
     let mut found = vec![false; decoded.lengths.len()];
     let mut at = (0, 0);
@@ -383,14 +383,14 @@ pub fn find(
         at = (string, start);
         at
     };
-    match choice.needle.filter(|needle| !needle.needle().is_empty()) {
+    match filter.needle.filter(|needle| !needle.needle().is_empty()) {
         Some(needle) => {
             let mut from = 0;
             while let Some(next) = needle.find(&decoded.bytes[from..]) {
                 let (string, start) = string_at(from + next);
                 let end = start + decoded.lengths[string];
                 if from + next + needle.needle().len() <= end {
-                    found[string] = takes(start, end)?;
+                    found[string] = matches(start, end)?;
                     from = end;
                 } else {
                     // The match crosses a string boundary.
@@ -401,7 +401,7 @@ pub fn find(
         None => {
             let mut start = 0;
             for (found, len) in found.iter_mut().zip(&decoded.lengths) {
-                *found = takes(start, start + len)?;
+                *found = matches(start, start + len)?;
                 start += len;
             }
         }
@@ -416,15 +416,15 @@ pub fn find(
 fn find_by_templates(
     stored: &Reader<'_>,
     selection: &Selection,
-    choice: TextFilter<'_>,
+    filter: TextFilter<'_>,
 ) -> Result<Vec<bool>, FormatError> {
     let read = || Templates::read(stored.clone());
-    let needle = choice.needle.map(Finder::needle).filter(|needle| !needle.is_empty());
+    let needle = filter.needle.map(Finder::needle).filter(|needle| !needle.is_empty());
     let mut found = match needle {
         Some(needle) => selection.take(read()?.find(needle, selection.count())?),
         None => vec![true; selection.len()],
     };
-    if needle.is_some() && choice.needle_decides {
+    if needle.is_some() && filter.needle_decides {
         return Ok(found);
     }
     let left = selection.narrow(|text| found[text]);
@@ -432,7 +432,7 @@ fn find_by_templates(
     let mut start = 0;
     for (found, len) in found.iter_mut().filter(|found| **found).zip(lengths) {
         let text = std::str::from_utf8(&bytes[start..start + len]);
-        *found = (choice.matches)(text.map_err(|_| FormatError::Invalid { what: "UTF-8" })?);
+        *found = (filter.matches)(text.map_err(|_| FormatError::Invalid { what: "UTF-8" })?);
         start += len;
     }
     Ok(found)

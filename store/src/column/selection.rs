@@ -88,15 +88,15 @@ impl Selection {
     #[must_use]
     pub fn narrow(&self, mut keep: impl FnMut(usize) -> bool) -> Self {
         let mut kept = Selection { count: self.count, ranges: Vec::new(), len: 0 };
-        let mut place = 0;
+        let mut slot = 0;
         for range in &self.ranges {
             let mut start = range.start;
             for value in range.clone() {
-                if !keep(place) {
+                if !keep(slot) {
                     kept.push(start..value);
                     start = value + 1;
                 }
-                place += 1;
+                slot += 1;
             }
             kept.push(start..range.end);
         }
@@ -223,7 +223,7 @@ mod tests {
         fn a_selection_is_narrowed_by_index((selection, wanted) in any_selection(), every in 1_usize..5) {
             let numbers: Vec<usize> = (0..wanted.len()).collect();
             let expected: Vec<usize> = selection.take(numbers.clone()).into_iter().step_by(every).collect();
-            prop_assert_eq!(selection.narrow(|place| place % every == 0).take(numbers), expected);
+            prop_assert_eq!(selection.narrow(|slot| slot % every == 0).take(numbers), expected);
         }
 
         #[test]

@@ -170,12 +170,12 @@ pub(crate) fn column_ranges(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, Fo
         columns.push((id, reader.varint()? as usize));
     }
     let mut at = bytes.len() - reader.remaining();
-    let place = |(id, len): (u32, usize)| {
+    let slot = |(id, len): (u32, usize)| {
         let start = at;
         at = start.saturating_add(len);
         (id, start..at)
     };
-    Ok(columns.into_iter().map(place).collect())
+    Ok(columns.into_iter().map(slot).collect())
 }
 
 /// Loads the columns of a table lazily, each on first access.
@@ -213,8 +213,8 @@ enum ColumnBytes<'a> {
 impl<'a> ColumnBytes<'a> {
     /// Returns a reader over the column's unread bytes, loading the column if needed.
     fn reader(&mut self) -> Result<&mut Reader<'a>, FormatError> {
-        if let ColumnBytes::Lazy(source, place) = self {
-            *self = ColumnBytes::Loaded(Reader::new(source.bytes(*place)?, "column"));
+        if let ColumnBytes::Lazy(source, slot) = self {
+            *self = ColumnBytes::Loaded(Reader::new(source.bytes(*slot)?, "column"));
         }
         match self {
             ColumnBytes::Loaded(reader) => Ok(reader),
@@ -251,7 +251,7 @@ impl<'r, 'a> Table<'r, 'a> {
     /// Creates a table that loads columns from `source` on demand. `what` describes it in error messages.
     pub(crate) fn lazy(source: &'a dyn ColumnSource, what: &'static str) -> Self {
         let columns = source.ids().iter().enumerate();
-        let columns = columns.map(|(place, id)| (*id, ColumnBytes::Lazy(source, place))).collect();
+        let columns = columns.map(|(slot, id)| (*id, ColumnBytes::Lazy(source, slot))).collect();
         Table { columns: Columns::ById(columns), rest: 0, what: FormatError::Invalid { what } }
     }
 

@@ -45,7 +45,7 @@ struct Group<'a> {
 
 /// Template-encodes `texts`; `None` if they need too many templates or contain a zero byte.
 pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
-    let mut places: HashMap<Vec<u8>, usize> = HashMap::new();
+    let mut slots: HashMap<Vec<u8>, usize> = HashMap::new();
     let mut groups: Vec<Group<'_>> = Vec::new();
     let mut of_texts = Vec::with_capacity(texts.len());
     let mut template = Vec::new();
@@ -54,10 +54,10 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
         template.clear();
         values.clear();
         split(text, &mut template, &mut values)?;
-        let place = match places.get(&template) {
-            Some(place) => *place,
+        let slot = match slots.get(&template) {
+            Some(slot) => *slot,
             None => {
-                places.insert(template.clone(), groups.len());
+                slots.insert(template.clone(), groups.len());
                 groups.push(Group::default());
                 groups.len() - 1
             }
@@ -65,12 +65,12 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
         if groups.len() > TEMPLATES_MIN + number / TEXTS_PER_TEMPLATE {
             return None;
         }
-        groups[place].texts += 1;
-        groups[place].values.extend_from_slice(&values);
-        of_texts.push(place as i64);
+        groups[slot].texts += 1;
+        groups[slot].values.extend_from_slice(&values);
+        of_texts.push(slot as i64);
     }
     let mut templates = vec![&[][..]; groups.len()];
-    places.iter().for_each(|(template, place)| templates[*place] = template);
+    slots.iter().for_each(|(template, slot)| templates[*slot] = template);
     let (mut kinds, mut numbers, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for group in &groups {
         let variables = group.values.len() / group.texts;
@@ -148,7 +148,7 @@ fn write(kind: u8, number: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(itoa::Buffer::new().format(number as u64).as_bytes());
         return;
     }
-    let digit = |place: u8| b"0123456789abcdef"[(number as u64 >> (4 * place)) as usize & 15];
+    let digit = |slot: u8| b"0123456789abcdef"[(number as u64 >> (4 * slot)) as usize & 15];
     out.extend((0..kind - NUMBER).rev().map(digit));
 }
 
@@ -284,7 +284,7 @@ impl<'a> TemplateColumn<'a> {
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> Result<(), FormatError> {
-        let (template, place) = self.texts[text];
+        let (template, slot) = self.texts[text];
         let template = &self.templates[template as usize];
         let mut variables = template.variables.iter();
         for part in template.text.split_inclusive(|byte| *byte == HOLE) {
@@ -298,10 +298,10 @@ impl<'a> TemplateColumn<'a> {
             out.extend_from_slice(literal);
             match variables.next() {
                 Some(Variable { kind: TEXT, start }) => {
-                    out.extend_from_slice(values.others.get(start + place as usize));
+                    out.extend_from_slice(values.others.get(start + slot as usize));
                 }
                 Some(Variable { kind, start }) => {
-                    write(*kind, values.numbers[start + place as usize], out);
+                    write(*kind, values.numbers[start + slot as usize], out);
                 }
                 None => {}
             }

@@ -174,15 +174,15 @@ pub struct TextFilter<'a> {
 pub fn decode_texts(
     reader: &mut Reader<'_>,
     selection: &Selection,
-    choice: TextFilter<'_>,
+    filter: TextFilter<'_>,
 ) -> Result<Vec<bool>, FormatError> {
     let codes: Vec<u8> = integers::decode_as(reader, &Selection::all(selection.count()))?;
     if codes.iter().all(|code| *code == TEXT) {
-        return byte_column::find(reader, selection, choice);
+        return byte_column::find(reader, selection, filter);
     }
     // Skip the column of empty values, which precedes the strings.
     decode(reader, 0, &selection.nested_equal(&codes, 0))?;
-    let texts = byte_column::find(reader, &selection.nested_equal(&codes, TEXT), choice)?;
+    let texts = byte_column::find(reader, &selection.nested_equal(&codes, TEXT), filter)?;
     reader.take(reader.remaining())?;
     let mut texts = texts.into_iter();
     let answers = selection.take(codes).into_iter();

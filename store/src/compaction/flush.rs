@@ -179,7 +179,7 @@ impl Engine {
     fn apply_wal_retention(&self, state: &State, manifest: &mut Manifest) -> bool {
         let (bytes, files) = match state.is_exhausted() {
             true => (0, 0),
-            false => (self.options.wal_keep_bytes, self.options.wal_keep_files),
+            false => (self.options.wal_retention_bytes, self.options.wal_retention_files),
         };
         let (kept, gaps) = state.log.without_flushed(manifest.wal_floor, bytes, files);
         let is_more = kept > manifest.wal_kept;

@@ -181,13 +181,13 @@ fn write_file(
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
     let (signal, window) = inputs.first().expect("a merge has inputs").key();
-    let is_settled = engine.is_idle(inputs);
+    let is_idle = engine.is_idle(inputs);
     let inputs = read_all(inputs)?;
     let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
     let mut writer = SegmentWriter::create(&*engine.env.disk, path, format, signal, window)
         .map_err(|error| write_error(&error))?;
     // Compressed data stays compressed when it is merged with late data.
-    if is_settled || inputs.iter().any(|input| input.is_compressed()) {
+    if is_idle || inputs.iter().any(|input| input.is_compressed()) {
         writer.enable_compression();
     }
     let mut count = 0_u64;

@@ -187,14 +187,14 @@ impl Engine {
     /// Returns true if a window has received no rows recently, so that a full compaction is unlikely to be
     /// repeated.
     pub(crate) fn is_idle(&self, window: &[Arc<OpenSegment>]) -> bool {
-        self.is_idle_for(window, self.options.settled_after)
+        self.is_idle_for(window, self.options.full_compaction_after)
     }
 
     pub(crate) fn is_idle_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
-        let settled_after = time.as_nanos() as u64;
+        let full_compaction_after = time.as_nanos() as u64;
         let now = self.env.clock.now_unix_nanos();
         // `abs_diff`, because a timestamp far in the future came from a wrong clock.
-        window.iter().all(|segment| now.abs_diff(segment.meta.added_unix_nano) >= settled_after)
+        window.iter().all(|segment| now.abs_diff(segment.meta.added_unix_nano) >= full_compaction_after)
     }
 
     /// Checks that the disk can hold an output as large as `inputs`, on top of the space reserved for

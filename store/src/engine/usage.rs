@@ -45,7 +45,7 @@ impl Engine {
             let start = info.window.start_unix_nano();
             let days = now_unix_nano.saturating_sub(info.window.end_unix_nano()) / DAY_NANOS;
             let age = AGES.partition_point(|age| *age <= days);
-            let tenants = segment.meta.outline.as_ref().and_then(|outline| outline.tenants.as_ref());
+            let tenants = segment.meta.outline.as_ref().and_then(|summary| summary.tenants.as_ref());
             let mut add = |tenant, rows: u64, bytes: u64| {
                 let [rows, bytes] = [rows, bytes].map(|all| (all as f64 * share) as u64);
                 let of = stored.entry((info.signal, tenant, is_shared)).or_insert_with(|| SegmentUsage {

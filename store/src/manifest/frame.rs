@@ -48,17 +48,17 @@ pub(crate) fn encode(seq: u64, manifest: &Manifest) -> Vec<u8> {
 
 /// Decodes the file of manifest `seq`.
 pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
-    let damaged = |what: &str| FrameError::Corrupt(what.to_owned());
+    let corrupt = |what: &str| FrameError::Corrupt(what.to_owned());
     if bytes.len() < HEADER_BYTES + CHECKSUM_BYTES {
-        return Err(damaged("the file is truncated"));
+        return Err(corrupt("the file is truncated"));
     }
     let (framed, mut checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
     let (mut header, payload) = framed.split_at(HEADER_BYTES);
     if !header.starts_with(MAGIC) {
-        return Err(damaged("bad magic number"));
+        return Err(corrupt("bad magic number"));
     }
     if checksum.get_u64_le() != xxh3_64(framed) {
-        return Err(damaged("checksum mismatch"));
+        return Err(corrupt("checksum mismatch"));
     }
     header.advance(MAGIC.len());
     let version = header.get_u32_le();
@@ -67,7 +67,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     }
     header.advance(4);
     if header.get_u64_le() != seq || header.get_u64_le() != payload.len() as u64 {
-        return Err(damaged("the header does not match the file name or length"));
+        return Err(corrupt("the header does not match the file name or length"));
     }
     rmp_serde::from_slice(payload).map_err(|error| FrameError::Corrupt(error.to_string()))
 }
@@ -118,9 +118,9 @@ mod tests {
         let bytes = encode(6, &manifest());
         assert!(decode(7, &bytes).is_err());
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            assert!(decode(6, &damaged).is_err(), "byte {at}");
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 1;
+            assert!(decode(6, &corrupt).is_err(), "byte {at}");
             assert!(decode(6, &bytes[..at]).is_err(), "length {at}");
         }
     }

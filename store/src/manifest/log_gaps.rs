@@ -88,12 +88,12 @@ impl LogGaps {
     ) -> Vec<InstallRecord> {
         let passed =
             self.installs.iter().filter(|install| after < install.position && install.position <= to);
-        let asked = passed.map(|install| {
-            let mut asked = install.clone();
-            asked.source.shards.retain(|shard, _| shards.contains(shard));
-            asked
+        let requested = passed.map(|install| {
+            let mut requested = install.clone();
+            requested.source.shards.retain(|shard, _| shards.contains(shard));
+            requested
         });
-        asked.filter(|install| !install.source.shards.is_empty()).collect()
+        requested.filter(|install| !install.source.shards.is_empty()).collect()
     }
 
     /// Records a truncation up to `end` that removed entries of `shards`.

@@ -58,36 +58,36 @@ impl RowFilter<'_> {
 
 impl OpenPage<'_> {
     /// Returns the selection of rows that match the filter.
-    pub(crate) fn select(&self, choice: &mut RowFilter<'_>) -> Result<Selection, FormatError> {
+    pub(crate) fn select(&self, filter: &mut RowFilter<'_>) -> Result<Selection, FormatError> {
         if self.format == TableFormat::Positional {
             return Ok(self.rows.clone());
         }
-        self.table(|table| self.select_in(table, choice))
+        self.table(|table| self.select_in(table, filter))
     }
 
     fn select_in(
         &self,
         table: &mut Table<'_, '_>,
-        choice: &mut RowFilter<'_>,
+        filter: &mut RowFilter<'_>,
     ) -> Result<Selection, FormatError> {
         let (signal, named) = (self.signal, self.dictionary);
         let mut selection = self.rows.clone();
         match &self.runs {
-            _ if matches!(choice.streams, StreamFilter::All) => {}
+            _ if matches!(filter.streams, StreamFilter::All) => {}
             Some(runs) => {
                 let mut end = 0;
                 let wanted = runs.iter().map(|(name, rows)| {
                     let start = end;
                     end += rows;
-                    if choice.matches(named, *name) { start..end } else { end..end }
+                    if filter.matches(named, *name) { start..end } else { end..end }
                 });
                 selection = Selection::of(selection.count(), wanted.collect::<Vec<_>>());
             }
             None => {
                 let names = self.references(table, &selection)?;
-                let mut asked = MatchCache::of(&names);
+                let mut requested = MatchCache::of(&names);
                 selection = selection
-                    .narrow(|row| asked.matches(names[row], &mut |index| choice.matches(named, index)));
+                    .narrow(|row| requested.matches(names[row], &mut |index| filter.matches(named, index)));
             }
         }
         let (time, other_time, trace_id) = match signal {
@@ -97,12 +97,12 @@ impl OpenPage<'_> {
         };
         // Spans end at their start or later.
         let all_in_time = self.times.as_ref().is_some_and(|times| {
-            choice.end_min_unix_nano <= *times.start()
-                && choice.time_unix_nano.contains(times.start())
-                && choice.time_unix_nano.contains(times.end())
+            filter.end_min_unix_nano <= *times.start()
+                && filter.time_unix_nano.contains(times.start())
+                && filter.time_unix_nano.contains(times.end())
         });
-        let may_be_over = signal == Signal::Traces && choice.end_min_unix_nano > 0;
-        let are_all = all_in_time || choice.time_unix_nano == (0..u64::MAX) && !may_be_over;
+        let may_be_over = signal == Signal::Traces && filter.end_min_unix_nano > 0;
+        let are_all = all_in_time || filter.time_unix_nano == (0..u64::MAX) && !may_be_over;
         if !are_all && !selection.is_empty() {
             let times = times(table, &selection, time, other_time)?;
             let durations = match may_be_over {
@@ -111,11 +111,11 @@ impl OpenPage<'_> {
             };
             selection = selection.narrow(|row| {
                 let last = || times[row].max(times[row].wrapping_add(durations[row]));
-                choice.time_unix_nano.contains(&times[row])
-                    && (!may_be_over || last() >= choice.end_min_unix_nano)
+                filter.time_unix_nano.contains(&times[row])
+                    && (!may_be_over || last() >= filter.end_min_unix_nano)
             });
         }
-        if let (Some(wanted), Some(column)) = (choice.trace_ids, trace_id)
+        if let (Some(wanted), Some(column)) = (filter.trace_ids, trace_id)
             && !selection.is_empty()
         {
             // Spans of one trace stand side by side.
@@ -132,15 +132,15 @@ impl OpenPage<'_> {
             })?;
             selection = selection.narrow(|row| is_wanted[row]);
         }
-        if !matches!(choice.predicate, Predicate::True) && !selection.is_empty() {
-            let holds = choice.predicate.evaluate(self, &selection)?;
+        if !matches!(filter.predicate, Predicate::True) && !selection.is_empty() {
+            let holds = filter.predicate.evaluate(self, &selection)?;
             selection = selection.narrow(|row| holds[row]);
         }
-        if let (Some(takes), Signal::Logs) = (choice.line, signal)
+        if let (Some(matches), Signal::Logs) = (filter.line, signal)
             && !selection.is_empty()
         {
             let is_wanted = table.read_required(logs::BODY, &selection, |reader, selection| {
-                values::decode_texts(reader, selection, takes)
+                values::decode_texts(reader, selection, matches)
             })?;
             selection = selection.narrow(|row| is_wanted[row]);
         }
@@ -170,12 +170,12 @@ impl OpenPage<'_> {
     /// format.
     pub(crate) fn selected_references(
         &self,
-        choice: &mut RowFilter<'_>,
+        filter: &mut RowFilter<'_>,
     ) -> Result<Option<BTreeSet<usize>>, FormatError> {
         if self.format == TableFormat::Positional {
             return Ok(None);
         }
-        let selection = self.select(choice)?;
+        let selection = self.select(filter)?;
         let mut names = self.table(|table| self.references(table, &selection))?;
         names.dedup();
         Ok(Some(names.into_iter().collect()))

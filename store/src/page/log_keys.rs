@@ -30,8 +30,8 @@ pub(crate) struct LogKeys {
 impl LogKeys {
     /// Returns an empty result. `rows` must be an empty selection.
     fn none(rows: Selection) -> Self {
-        let (names, times, severities, are_texts, ids) = Default::default();
-        LogKeys { rows, stream_indices: names, times, severities, are_texts, ids }
+        let (stream_indices, times, severities, are_texts, ids) = Default::default();
+        LogKeys { rows, stream_indices, times, severities, are_texts, ids }
     }
 }
 
@@ -40,7 +40,7 @@ impl OpenPage<'_> {
     /// instead.
     pub(crate) fn log_keys(
         &self,
-        choice: &mut RowFilter<'_>,
+        filter: &mut RowFilter<'_>,
         keys: &LogKeysProjection<'_>,
     ) -> Result<Option<LogKeys>, FormatError> {
         if self.format == TableFormat::Positional {
@@ -51,7 +51,7 @@ impl OpenPage<'_> {
         {
             return Ok(None);
         }
-        let rows = self.select(choice)?;
+        let rows = self.select(filter)?;
         if rows.is_empty() {
             return Ok(Some(LogKeys::none(rows)));
         }
@@ -60,7 +60,7 @@ impl OpenPage<'_> {
                 true => table.read(logs::SEVERITY_NUMBER, &rows, integers::decode_as)?,
                 false => Vec::new(),
             };
-            let are_texts = match choice.line {
+            let are_texts = match filter.line {
                 Some(_) => table.read(logs::BODY, &rows, values::decode_are_texts)?,
                 None => Vec::new(),
             };

@@ -73,14 +73,14 @@ impl OpenPage<'_> {
     pub(crate) fn each_point(
         &self,
         placed: Option<&SlotRanges>,
-        choice: &PointFilter<'_>,
+        filter: &PointFilter<'_>,
         visit: &mut dyn FnMut(u32, Point),
     ) -> Result<(), FormatError> {
         self.table(|table| {
-            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, choice)?;
+            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, filter)?;
             if !rows.is_empty() {
-                let points = decode_points(table, &rows, times, choice.exemplars)?;
-                places.into_iter().zip(points).for_each(|(place, point)| visit(place, point));
+                let points = decode_points(table, &rows, times, filter.exemplars)?;
+                places.into_iter().zip(points).for_each(|(slot, point)| visit(slot, point));
             }
             Ok(())
         })
@@ -91,10 +91,10 @@ impl OpenPage<'_> {
     pub(crate) fn scalar_samples(
         &self,
         placed: Option<&SlotRanges>,
-        choice: &PointFilter<'_>,
+        filter: &PointFilter<'_>,
     ) -> Result<PageSamples, FormatError> {
         self.table(|table| {
-            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, choice)?;
+            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, filter)?;
             if rows.is_empty() {
                 return Ok(PageSamples::default());
             }
@@ -116,48 +116,48 @@ fn select_rows(
     table: &mut Table<'_, '_>,
     all: &Selection,
     placed: Option<&SlotRanges>,
-    choice: &PointFilter<'_>,
+    filter: &PointFilter<'_>,
 ) -> Result<SelectedRows, FormatError> {
-    let (mut rows, mut places) = match placed {
+    let (mut rows, mut slots) = match placed {
         Some(placed) => {
             if placed.last().is_some_and(|(rows, _)| rows.end > all.count()) {
                 return Err(table.invalid());
             }
             let rows = Selection::of(all.count(), placed.iter().map(|(rows, _)| rows.clone()));
-            let places = placed.iter().flat_map(|(rows, place)| std::iter::repeat_n(*place, rows.len()));
-            (rows, places.collect())
+            let slots = placed.iter().flat_map(|(rows, slot)| std::iter::repeat_n(*slot, rows.len()));
+            (rows, slots.collect())
         }
-        None => select_by_series(table, all, choice)?,
+        None => select_by_series(table, all, filter)?,
     };
     if rows.is_empty() {
-        return Ok(SelectedRows { rows, slots: places, times: Vec::new() });
+        return Ok(SelectedRows { rows, slots, times: Vec::new() });
     }
     let mut times = table.read(TIME, &rows, integers::decode_u64)?;
-    let in_time: Vec<bool> = times.iter().map(|time| choice.time_unix_nano.contains(time)).collect();
+    let in_time: Vec<bool> = times.iter().map(|time| filter.time_unix_nano.contains(time)).collect();
     if in_time.contains(&false) {
         rows = rows.narrow(|row| in_time[row]);
-        retain_by_mask(&mut places, &in_time);
+        retain_by_mask(&mut slots, &in_time);
         retain_by_mask(&mut times, &in_time);
     }
-    Ok(SelectedRows { rows, slots: places, times })
+    Ok(SelectedRows { rows, slots, times })
 }
 
 /// Returns the rows that reference a selected series, and the series slot of each row.
 fn select_by_series(
     table: &mut Table<'_, '_>,
     rows: &Selection,
-    choice: &PointFilter<'_>,
+    filter: &PointFilter<'_>,
 ) -> Result<(Selection, Vec<u32>), FormatError> {
     let names = table.read_required(REFERENCE, rows, |reader, rows| {
-        integers::decode_indices(reader, rows, choice.slots.len())
+        integers::decode_indices(reader, rows, filter.slots.len())
     })?;
-    let mut places: Vec<u32> = names.into_iter().map(|name| choice.slots[name]).collect();
-    if !places.contains(&UNSELECTED) {
-        return Ok((rows.clone(), places));
+    let mut slots: Vec<u32> = names.into_iter().map(|name| filter.slots[name]).collect();
+    if !slots.contains(&UNSELECTED) {
+        return Ok((rows.clone(), slots));
     }
-    let rows = rows.narrow(|row| places[row] != UNSELECTED);
-    places.retain(|place| *place != UNSELECTED);
-    Ok((rows, places))
+    let rows = rows.narrow(|row| slots[row] != UNSELECTED);
+    slots.retain(|slot| *slot != UNSELECTED);
+    Ok((rows, slots))
 }
 
 fn decode_points(

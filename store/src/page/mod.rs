@@ -86,8 +86,8 @@ pub(crate) fn attribute_keys(
     page: &[u8],
 ) -> Result<Vec<Arc<str>>, FormatError> {
     let column = attributes_of(signal).and_then(|column| columns.iter().find(|(id, _)| *id == column.id()));
-    let Some((_, place)) = column else { return Ok(Vec::new()) };
-    let mut keys = attributes::keys(&mut Reader::new(&page[place.clone()], "attributes"))?;
+    let Some((_, slot)) = column else { return Ok(Vec::new()) };
+    let mut keys = attributes::keys(&mut Reader::new(&page[slot.clone()], "attributes"))?;
     keys.sort_unstable();
     keys.dedup();
     Ok(keys)

@@ -107,34 +107,40 @@ impl Predicate<'_> {
             Predicate::True | Predicate::And(_) | Predicate::Or(_) => {
                 unreachable!("constant and compound predicates are handled by the caller")
             }
-            Predicate::Stream(takes) => {
+            Predicate::Stream(matches) => {
                 let PageDictionary::Streams(streams) = page.dictionary else { return Err(table.invalid()) };
                 let names = page.references(table, rows)?;
                 let mut known: Vec<Option<bool>> = vec![None; streams.len()];
-                let takes = |name: usize| *known[name].get_or_insert_with(|| takes(&streams[name]));
-                Ok(names.into_iter().map(takes).collect())
+                let matches = |name: usize| *known[name].get_or_insert_with(|| matches(&streams[name]));
+                Ok(names.into_iter().map(matches).collect())
             }
-            Predicate::Attribute { keys, needle, matches: takes } => {
+            Predicate::Attribute { keys, needle, matches } => {
                 let column = attributes_of(page.signal).ok_or_else(|| table.invalid())?;
                 table.read(column, rows, |reader, rows| {
-                    attributes::any_matches(reader, rows, &**keys, needle.map(Finder::new).as_ref(), &**takes)
+                    attributes::any_matches(
+                        reader,
+                        rows,
+                        &**keys,
+                        needle.map(Finder::new).as_ref(),
+                        &**matches,
+                    )
                 })
             }
-            Predicate::TraceId(takes) => table.read(logs::TRACE_ID, rows, |reader, rows| {
+            Predicate::TraceId(matches) => table.read(logs::TRACE_ID, rows, |reader, rows| {
                 bytes::decode_with(reader, rows, |id| {
-                    id.try_into().map(takes).map_err(|_| FormatError::Invalid { what: "trace id" })
+                    id.try_into().map(matches).map_err(|_| FormatError::Invalid { what: "trace id" })
                 })
             }),
-            Predicate::SeverityNumber(takes) => {
-                numbers(table, logs::SEVERITY_NUMBER, rows, |number| takes(number as u8))
+            Predicate::SeverityNumber(matches) => {
+                numbers(table, logs::SEVERITY_NUMBER, rows, |number| matches(number as u8))
             }
-            Predicate::SeverityText(takes) => texts(table, logs::SEVERITY_TEXT, rows, takes),
-            Predicate::Name(takes) => texts(table, spans::NAME, rows, takes),
-            Predicate::Kind(takes) => numbers(table, spans::KIND, rows, |code| takes(code as u8)),
-            Predicate::StatusCode(takes) => {
-                numbers(table, spans::STATUS_CODE, rows, |code| takes(code as u8))
+            Predicate::SeverityText(matches) => texts(table, logs::SEVERITY_TEXT, rows, matches),
+            Predicate::Name(matches) => texts(table, spans::NAME, rows, matches),
+            Predicate::Kind(matches) => numbers(table, spans::KIND, rows, |code| matches(code as u8)),
+            Predicate::StatusCode(matches) => {
+                numbers(table, spans::STATUS_CODE, rows, |code| matches(code as u8))
             }
-            Predicate::Duration(takes) => numbers(table, spans::DURATION, rows, takes),
+            Predicate::Duration(matches) => numbers(table, spans::DURATION, rows, matches),
         }
     }
 }
@@ -143,20 +149,20 @@ fn numbers(
     table: &mut Table<'_, '_>,
     column: Column,
     rows: &Selection,
-    takes: impl Fn(u64) -> bool,
+    matches: impl Fn(u64) -> bool,
 ) -> Result<Vec<bool>, FormatError> {
-    Ok(table.read(column, rows, integers::decode_u64)?.into_iter().map(takes).collect())
+    Ok(table.read(column, rows, integers::decode_u64)?.into_iter().map(matches).collect())
 }
 
 fn texts(
     table: &mut Table<'_, '_>,
     column: Column,
     rows: &Selection,
-    takes: impl Fn(&str) -> bool,
+    matches: impl Fn(&str) -> bool,
 ) -> Result<Vec<bool>, FormatError> {
     table.read(column, rows, |reader, rows| {
         bytes::decode_with(reader, rows, |text| {
-            std::str::from_utf8(text).map(&takes).map_err(|_| FormatError::Invalid { what: "UTF-8" })
+            std::str::from_utf8(text).map(&matches).map_err(|_| FormatError::Invalid { what: "UTF-8" })
         })
     })
 }

@@ -38,15 +38,15 @@ impl OpenPage<'_> {
     /// Reads the columns of the spans that pass the filter; `None` for the positional format.
     pub(crate) fn span_columns(
         &self,
-        choice: &mut RowFilter<'_>,
+        filter: &mut RowFilter<'_>,
         condition: &Predicate<'_>,
     ) -> Result<Option<SpanCandidates<'_>>, FormatError> {
         let PageDictionary::Streams(streams) = self.dictionary else { return Ok(None) };
         if self.format == TableFormat::Positional {
             return Ok(None);
         }
-        let rows = self.select(choice)?;
-        let is_wanted = condition.evaluate(self, &rows)?;
+        let rows = self.select(filter)?;
+        let is_match = condition.evaluate(self, &rows)?;
         let columns = |table: &mut Table<'_, '_>| {
             let trace_ids = table.read(spans::TRACE_ID, &rows, bytes::decode_arrays::<16>)?;
             let columns = SpanColumns {
@@ -73,7 +73,7 @@ impl OpenPage<'_> {
             (xxh3_64(&key), columns.hash(row))
         });
         let hashes = hashes.collect();
-        Ok(Some(SpanCandidates { columns, hashes, is_match: is_wanted }))
+        Ok(Some(SpanCandidates { columns, hashes, is_match }))
     }
 }
 

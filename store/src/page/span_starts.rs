@@ -33,14 +33,14 @@ impl OpenPage<'_> {
     /// Visits the trace id and start time of each span that matches the filter.
     pub(crate) fn each_span(
         &self,
-        choice: &mut RowFilter<'_>,
+        filter: &mut RowFilter<'_>,
         visit: &mut dyn FnMut(SpanStart),
     ) -> Result<(), FormatError> {
         if self.format == TableFormat::Positional {
-            self.starts_from_rows(choice)?.into_iter().for_each(visit);
+            self.starts_from_rows(filter)?.into_iter().for_each(visit);
             return Ok(());
         }
-        let rows = self.select(choice)?;
+        let rows = self.select(filter)?;
         let (starts, trace_ids) = self.table(|table| {
             let starts = table.read(spans::START_TIME, &rows, integers::decode_u64)?;
             Ok((starts, table.read(spans::TRACE_ID, &rows, bytes::decode_arrays)?))
@@ -53,9 +53,9 @@ impl OpenPage<'_> {
 
     /// Fallback for the positional format: decodes full rows to get the trace id and start of each span in
     /// the time range.
-    fn starts_from_rows(&self, choice: &RowFilter<'_>) -> Result<Vec<SpanStart>, FormatError> {
+    fn starts_from_rows(&self, filter: &RowFilter<'_>) -> Result<Vec<SpanStart>, FormatError> {
         let Rows::Traces(found) = self.read(&self.rows, &Projection::ALL)? else { return Ok(Vec::new()) };
-        let chosen = found.into_iter().map(|row| row.span).filter(|span| choice.matches_span(span));
+        let chosen = found.into_iter().map(|row| row.span).filter(|span| filter.matches_span(span));
         let seen = |span: Span| SpanStart {
             trace_id: span.trace_id,
             start_time_unix_nano: span.start_time_unix_nano,

@@ -83,9 +83,9 @@ type SpanId = [u8; 8];
 fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
     let mut orphans: Vec<&SpanRow> = rows.iter().collect();
     if table.is_compressed() {
-        let places: HashMap<SpanId, usize> = rows.iter().map(|row| row.span.span_id).zip(0..).collect();
-        let distance = |(place, row): (usize, &SpanRow)| {
-            places.get(&row.span.parent_span_id).map_or(0, |parent| place as i64 - *parent as i64)
+        let slots: HashMap<SpanId, usize> = rows.iter().map(|row| row.span.span_id).zip(0..).collect();
+        let distance = |(slot, row): (usize, &SpanRow)| {
+            slots.get(&row.span.parent_span_id).map_or(0, |parent| slot as i64 - *parent as i64)
         };
         let distances: Vec<i64> = rows.iter().enumerate().map(distance).collect();
         orphans =

@@ -234,8 +234,8 @@ fn read_parts(disk: &dyn Disk, location: &LogLocation, mut parts: Vec<usize>) ->
     let mut bytes = vec![0; location.batch_len as usize];
     let file = disk.open(&location.wal.path, false).map_err(io)?;
     file.read_exact_at(location.batch_offset, &mut bytes).map_err(io)?;
-    let damaged = |reason: String| StoreError::Corrupt { what: what(), reason };
-    let batch = Batch::parse(bytes.into()).map_err(|error| damaged(error.to_string()))?;
+    let corrupt = |reason: String| StoreError::Corrupt { what: what(), reason };
+    let batch = Batch::parse(bytes.into()).map_err(|error| corrupt(error.to_string()))?;
     let mut failed = None;
     let batch = batch.resolve(|hash, carried| {
         let read = || match location.wal.definitions.read(&*file, hash) {
@@ -247,11 +247,11 @@ fn read_parts(disk: &dyn Disk, location: &LogLocation, mut parts: Vec<usize>) ->
         };
         carried.cloned().or_else(read)
     });
-    let batch = batch.map_err(|error| damaged(failed.unwrap_or_else(|| error.to_string())))?;
+    let batch = batch.map_err(|error| corrupt(failed.unwrap_or_else(|| error.to_string())))?;
     parts.sort_unstable();
     parts.dedup();
     let selected = catch_unwind(AssertUnwindSafe(|| batch.select(&parts)));
     selected
-        .map_err(|_| damaged("the decoder panicked".to_owned()))?
-        .map_err(|error| damaged(error.to_string()))
+        .map_err(|_| corrupt("the decoder panicked".to_owned()))?
+        .map_err(|error| corrupt(error.to_string()))
 }

@@ -39,18 +39,18 @@ const SEVERITIES: RangeInclusive<u8> = 1..=24;
 /// Visits the matching log records of all sources as runs, deduplicated and in unspecified order.
 pub(super) fn each_run(
     sources: &Sources<'_>,
-    pieces: Vec<ScanChunk<'_>>,
-    choice: &mut LogFilter<'_>,
+    chunks: Vec<ScanChunk<'_>>,
+    filter: &mut LogFilter<'_>,
     by: RunsBy<'_>,
     visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     let overlaps = sources.overlaps();
     let mut seen = DedupSet::default();
-    for piece in with_prefetch(pieces) {
-        if let Some(counts) = counts_of_page(sources, &overlaps, &piece, choice, by) {
+    for chunk in with_prefetch(chunks) {
+        if let Some(counts) = counts_of_page(sources, &overlaps, &chunk, filter, by) {
             sources.check()?;
-            let (unix_nano, _) = piece.times();
-            let mut chosen = counts.into_iter().filter(|(stream, _)| (choice.streams)(stream));
+            let (unix_nano, _) = chunk.times();
+            let mut chosen = counts.into_iter().filter(|(stream, _)| (filter.streams)(stream));
             let counted =
                 chosen.try_for_each(|(stream, rows)| visit(LogRun::Alike { stream, unix_nano, rows }));
             if counted.is_break() {
@@ -58,32 +58,32 @@ pub(super) fn each_run(
             }
             continue;
         }
-        let (first, last) = piece.times();
+        let (first, last) = chunk.times();
         let keys = LogKeysProjection {
             severity: by.severity,
             unless_key: by.unless_key,
             ids: overlaps.touch(first..=last),
         };
-        let page = sources.open(&piece)?;
+        let page = sources.open(&chunk)?;
         let mut chosen = RowFilter {
-            streams: StreamFilter::Streams(&mut *choice.streams),
-            line: choice.line,
-            predicate: choice.predicate,
+            streams: StreamFilter::Streams(&mut *filter.streams),
+            line: filter.line,
+            predicate: filter.predicate,
             ..sources.in_time()
         };
         let mut is_new = |time: u64, id: (RequestId, u32)| !overlaps.has(time) || seen.insert(id.0, id.1);
-        let goes_on = match page.log_keys(&mut chosen, &keys).map_err(piece.corrupt())? {
+        let goes_on = match page.log_keys(&mut chosen, &keys).map_err(chunk.corrupt())? {
             Some(found) => {
                 let found = dedup_keys(found, &mut is_new);
-                visit_runs(&page, &found, by, choice, visit).map_err(piece.corrupt())?
+                visit_runs(&page, &found, by, filter, visit).map_err(chunk.corrupt())?
             }
             None => {
-                let rows = page.select(&mut chosen).and_then(|rows| page.read(&rows, &choice.projection));
-                let Rows::Logs(rows) = rows.map_err(piece.corrupt())? else { continue };
+                let rows = page.select(&mut chosen).and_then(|rows| page.read(&rows, &filter.projection));
+                let Rows::Logs(rows) = rows.map_err(chunk.corrupt())? else { continue };
                 // Of pages in older formats all rows are there.
                 let mut rows = rows.into_iter().filter(|row| {
                     let time = row.record.effective_time_unix_nano();
-                    let is_chosen = sources.times().has(time) && (choice.streams)(&row.stream);
+                    let is_chosen = sources.times().has(time) && (filter.streams)(&row.stream);
                     is_chosen && is_new(time, (row.request, row.ordinal))
                 });
                 rows.try_for_each(|row| visit(LogRun::Row(row)))
@@ -101,16 +101,16 @@ pub(super) fn each_run(
 fn counts_of_page<'p>(
     sources: &Sources<'_>,
     overlaps: &Overlaps,
-    piece: &'p ScanChunk<'_>,
-    choice: &LogFilter<'_>,
+    chunk: &'p ScanChunk<'_>,
+    filter: &LogFilter<'_>,
     by: RunsBy<'_>,
 ) -> Option<Vec<(&'p Arc<Stream>, u64)>> {
-    let ScanChunk::Page(page) = piece else { return None };
+    let ScanChunk::Page(page) = chunk else { return None };
     let times = &page.time_unix_nano;
     let is_by_stream = !by.severity
         && by.unless_key.is_none()
-        && choice.line.is_none()
-        && matches!(choice.predicate, Predicate::True);
+        && filter.line.is_none()
+        && matches!(filter.predicate, Predicate::True);
     let all_count = is_by_stream
         && sources.times().have_all(times.clone())
         && !overlaps.touch(times.clone())
@@ -143,7 +143,7 @@ fn visit_runs(
     page: &OpenPage<'_>,
     found: &LogKeys,
     by: RunsBy<'_>,
-    choice: &LogFilter<'_>,
+    filter: &LogFilter<'_>,
     visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, FormatError> {
     let PageDictionary::Streams(streams) = page.dictionary else { return Ok(ControlFlow::Continue(())) };
@@ -171,7 +171,7 @@ fn visit_runs(
         return Ok(ControlFlow::Continue(()));
     }
     let rows: Selection = found.rows.narrow(needs_row);
-    let Rows::Logs(rows) = page.read(&rows, &choice.projection)? else {
+    let Rows::Logs(rows) = page.read(&rows, &filter.projection)? else {
         return Ok(ControlFlow::Continue(()));
     };
     Ok(rows.into_iter().try_for_each(|row| visit(LogRun::Row(row))))

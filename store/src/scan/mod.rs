@@ -206,7 +206,7 @@ pub trait Scan: Send + Sync {
         scope: &ScanScope,
         budget: &ScanBudget,
         order: Order,
-        choice: &mut LogFilter<'_>,
+        filter: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
 
@@ -216,10 +216,10 @@ pub trait Scan: Send + Sync {
         scope: &ScanScope,
         budget: &ScanBudget,
         _by: RunsBy<'_>,
-        choice: &mut LogFilter<'_>,
+        filter: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        self.logs(scope, budget, Order::Any, choice, &mut |row| visit(LogRun::Row(row)))
+        self.logs(scope, budget, Order::Any, filter, &mut |row| visit(LogRun::Row(row)))
     }
 
     /// Returns the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are

@@ -122,9 +122,9 @@ impl Scan for Pin {
         budget: &ScanBudget,
         select: &mut dyn SelectSeries,
     ) -> Result<Vec<Arc<Series>>, ScanError> {
-        let mut choice = SeriesFilter::new(select);
-        self.sources(Signal::Metrics, scope, budget).filter_series(&mut choice)?;
-        let mut found = choice.into_selected();
+        let mut filter = SeriesFilter::new(select);
+        self.sources(Signal::Metrics, scope, budget).filter_series(&mut filter)?;
+        let mut found = filter.into_selected();
         found.sort_unstable_by_key(|series| series.id);
         Ok(found)
     }
@@ -137,12 +137,12 @@ impl Scan for Pin {
         select: &mut dyn SelectSeries,
         visit: &mut dyn FnMut(SeriesPoints) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut choice = SeriesFilter::new(select);
+        let mut filter = SeriesFilter::new(select);
         let mut points = PointSet::default();
         let mut held = budget.reservation();
         let sources = self.sources(Signal::Metrics, scope, budget);
-        sources.add_points(&mut choice, exemplars, &mut points, &mut held)?;
-        for series in points.into_series(choice.into_selected()) {
+        sources.add_points(&mut filter, exemplars, &mut points, &mut held)?;
+        for series in points.into_series(filter.into_selected()) {
             budget.check()?;
             if visit(series).is_break() {
                 break;
@@ -159,12 +159,12 @@ impl Scan for Pin {
         visit: &mut dyn FnMut(ScalarSeries<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let mut select = OnlyScalars(select);
-        let mut choice = SeriesFilter::new(&mut select);
+        let mut filter = SeriesFilter::new(&mut select);
         let mut numbers = ScalarSampleSet::default();
         let mut held = budget.reservation();
         let sources = self.sources(Signal::Metrics, scope, budget);
-        sources.add_points(&mut choice, Exemplars::Skip, &mut numbers, &mut held)?;
-        numbers.each_series(&choice.into_selected(), budget, visit)
+        sources.add_points(&mut filter, Exemplars::Skip, &mut numbers, &mut held)?;
+        numbers.each_series(&filter.into_selected(), budget, visit)
     }
 
     fn streams(
@@ -188,36 +188,36 @@ impl Scan for Pin {
         scope: &ScanScope,
         budget: &ScanBudget,
         order: Order,
-        choice: &mut LogFilter<'_>,
+        filter: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let sources = self.sources(Signal::Logs, scope, budget);
-        let first = choice.first.filter(|_| order != Order::Any);
-        let LogFilter { streams, line, predicate: condition, projection: parts, .. } = choice;
+        let first = filter.first.filter(|_| order != Order::Any);
+        let LogFilter { streams, line, predicate: condition, projection, .. } = filter;
         let mut taken = CachedFilter::new(|stream: &Stream| streams(stream));
         let mut pieces = log_chunks(&sources, &mut taken)?;
-        let read = |piece: &ScanChunk<'_>, taken: &mut CachedFilter<_, _>| {
-            let mut takes = |stream: &Stream| taken.matches(stream.id, stream);
-            let names = StreamFilter::Streams(&mut takes);
-            let page = sources.open(piece)?;
-            let mut choice =
+        let read = |chunk: &ScanChunk<'_>, taken: &mut CachedFilter<_, _>| {
+            let mut matches = |stream: &Stream| taken.matches(stream.id, stream);
+            let names = StreamFilter::Streams(&mut matches);
+            let page = sources.open(chunk)?;
+            let mut filter =
                 RowFilter { streams: names, line: *line, predicate: condition, ..sources.in_time() };
-            let rows = page.select(&mut choice).and_then(|rows| match first {
+            let rows = page.select(&mut filter).and_then(|rows| match first {
                 // What is not among the first of its page is not among the first of all.
                 Some(first) => page.first_in_time(rows, first, order == Order::NewestFirst),
                 None => Ok(rows),
             });
-            rows.and_then(|rows| page.read(&rows, parts)).map_err(piece.corrupt())
+            rows.and_then(|rows| page.read(&rows, projection)).map_err(chunk.corrupt())
         };
         if order == Order::Any {
             return dedup_logs(&sources, pieces, &mut taken, read, visit);
         }
         // Pieces are read when their first row may be next, so that a reader who stops early reads little.
-        let first_rank = |piece: &ScanChunk<'_>| {
-            let (min, max) = piece.times();
+        let first_rank = |chunk: &ScanChunk<'_>| {
+            let (min, max) = chunk.times();
             rank(order, if order == Order::OldestFirst { min } else { max })
         };
-        pieces.sort_by_key(|piece| Reverse(first_rank(piece)));
+        pieces.sort_by_key(|chunk| Reverse(first_rank(chunk)));
         let mut rows = LogSet::new(order);
         let mut held = budget.reservation();
         loop {
@@ -229,8 +229,8 @@ impl Scan for Pin {
                     return Ok(());
                 }
             }
-            let Some(piece) = pieces.pop() else { return Ok(()) };
-            let Rows::Logs(found) = read(&piece, &mut taken)? else { continue };
+            let Some(chunk) = pieces.pop() else { return Ok(()) };
+            let Rows::Logs(found) = read(&chunk, &mut taken)? else { continue };
             for row in found {
                 let in_scope = sources.times().has(row.record.effective_time_unix_nano());
                 if in_scope && taken.matches(row.stream.id, &row.stream) {
@@ -246,21 +246,21 @@ impl Scan for Pin {
         scope: &ScanScope,
         budget: &ScanBudget,
         by: RunsBy<'_>,
-        choice: &mut LogFilter<'_>,
+        filter: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let LogFilter { streams, line, predicate: condition, projection: parts, .. } = choice;
+        let LogFilter { streams, line, predicate: condition, projection: parts, .. } = filter;
         let mut taken = CachedFilter::new(|stream: &Stream| streams(stream));
         let sources = self.sources(Signal::Logs, scope, budget);
-        let pieces = log_chunks(&sources, &mut taken)?;
-        let mut takes = |stream: &Stream| taken.matches(stream.id, stream);
-        let mut choice = LogFilter {
+        let chunks = log_chunks(&sources, &mut taken)?;
+        let mut matches = |stream: &Stream| taken.matches(stream.id, stream);
+        let mut filter = LogFilter {
             line: *line,
             predicate: condition,
             projection: *parts,
-            ..LogFilter::streams(&mut takes)
+            ..LogFilter::streams(&mut matches)
         };
-        each_run(&sources, pieces, &mut choice, by, visit)
+        each_run(&sources, chunks, &mut filter, by, visit)
     }
 
     fn traces_by_id(
@@ -319,9 +319,9 @@ impl Scan for Pin {
         // The values of the spans so far, by their keys: one request can have a span twice, and so can a segment where its
         // starts differ.
         let mut values: HashMap<u64, u64> = HashMap::new();
-        for piece in with_prefetch(sources.chunks(&mut |_, _| Ok(true))?) {
-            let page = sources.open(&piece)?;
-            let found = page.span_columns(&mut sources.in_time(), condition).map_err(piece.corrupt())?;
+        for chunk in with_prefetch(sources.chunks(&mut |_, _| Ok(true))?) {
+            let page = sources.open(&chunk)?;
+            let found = page.span_columns(&mut sources.in_time(), condition).map_err(chunk.corrupt())?;
             let Some(SpanCandidates { mut columns, hashes, is_match: mut is_kept }) = found else {
                 return Ok(false);
             };
@@ -410,15 +410,15 @@ fn log_chunks<'a, F: FnMut(&Stream) -> bool>(
 /// Visits the matching log rows of all chunks, deduplicated and in unspecified order.
 fn dedup_logs<F: FnMut(&Stream) -> bool>(
     sources: &Sources<'_>,
-    pieces: Vec<ScanChunk<'_>>,
+    chunks: Vec<ScanChunk<'_>>,
     taken: &mut CachedFilter<StreamId, F>,
     read: impl Fn(&ScanChunk<'_>, &mut CachedFilter<StreamId, F>) -> Result<Rows, ScanError>,
     visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     let overlaps = sources.overlaps();
     let mut seen = DedupSet::default();
-    for piece in with_prefetch(pieces) {
-        let Rows::Logs(rows) = read(&piece, taken)? else { continue };
+    for chunk in with_prefetch(chunks) {
+        let Rows::Logs(rows) = read(&chunk, taken)? else { continue };
         for row in rows {
             let time = row.record.effective_time_unix_nano();
             // Of pages in older formats all rows are there.

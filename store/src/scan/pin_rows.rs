@@ -45,9 +45,9 @@ impl Gather for PointSet {
         &mut self,
         page: &OpenPage<'_>,
         placed: Option<&SlotRanges>,
-        choice: &PointFilter<'_>,
+        filter: &PointFilter<'_>,
     ) -> Result<(), FormatError> {
-        page.each_point(placed, choice, &mut |place, point| self.add(place, point))
+        page.each_point(placed, filter, &mut |place, point| self.add(place, point))
     }
 
     fn series_count(&self) -> usize {

@@ -159,18 +159,18 @@ impl<'a> Sources<'a> {
 
     /// Returns the pages that may contain rows in scope and that `may_hold` accepts.
     fn pages(&'a self, may_hold: MayHold<'_>) -> Result<Vec<ScanChunk<'a>>, ScanError> {
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         for segment in &self.segments {
             self.budget.check()?;
             let directory = segment.directory().map_err(in_segment(segment))?;
             for (index, page) in directory.pages_of(&self.scope.tenant, self.shards(segment)) {
                 let is_in_time = self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano);
                 if is_in_time && may_hold(segment, page)? {
-                    pieces.push(ScanChunk::Page(PageRef::new(segment, index, page)));
+                    chunks.push(ScanChunk::Page(PageRef::new(segment, index, page)));
                 }
             }
         }
-        Ok(pieces)
+        Ok(chunks)
     }
 
     /// Returns a row filter that applies only the scan's time bounds.
@@ -199,22 +199,22 @@ impl<'a> Sources<'a> {
     }
 
     /// Opens a chunk and charges its rows and bytes to the scan budget.
-    pub(super) fn open<'p>(&self, piece: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
-        match piece {
+    pub(super) fn open<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
+        match chunk {
             ScanChunk::Parts(parts) => {
                 self.rows_read.fetch_add(parts.row_count(), Ordering::Relaxed);
                 self.budget.spend(parts.row_count(), parts.byte_count())?;
             }
             ScanChunk::Page(page) => self.budget.spend(page.rows, page.bytes)?,
         }
-        self.open_again(piece)
+        self.open_again(chunk)
     }
 
     /// Opens a chunk that has already been charged to the scan budget.
-    pub(super) fn open_again<'p>(&self, piece: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
+    pub(super) fn open_again<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
         self.budget.check()?;
-        match piece {
-            ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(piece.corrupt()),
+        match chunk {
+            ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(chunk.corrupt()),
             ScanChunk::Page(page) => {
                 let segment = self.load_segment(page)?;
                 let (id, mut file) = (segment.open.meta.id, self.file.borrow_mut());
@@ -251,12 +251,12 @@ impl<'a> Sources<'a> {
     /// Materializes the rows of a chunk that match the filter. Legacy positional pages return all rows.
     pub(super) fn read(
         &self,
-        piece: &ScanChunk<'_>,
-        choice: &mut RowFilter<'_>,
+        chunk: &ScanChunk<'_>,
+        filter: &mut RowFilter<'_>,
         row_parts: &Projection<'_>,
     ) -> Result<Rows, ScanError> {
-        let page = self.open(piece)?;
-        page.select(choice).and_then(|rows| page.read(&rows, row_parts)).map_err(piece.corrupt())
+        let page = self.open(chunk)?;
+        page.select(filter).and_then(|rows| page.read(&rows, row_parts)).map_err(chunk.corrupt())
     }
 
     /// Returns the ids of the traces with an in-scope span that may match the predicate.
@@ -272,15 +272,15 @@ impl<'a> Sources<'a> {
     /// Visits the series or streams that have an in-scope row in the given chunks, as (dictionary, index).
     fn each_reference<'p>(
         &self,
-        pieces: impl IntoIterator<Item = ScanChunk<'p>>,
+        chunks: impl IntoIterator<Item = ScanChunk<'p>>,
         visit: &mut dyn FnMut(PageDictionary<'_>, usize),
     ) -> Result<(), ScanError> {
-        for piece in pieces {
-            let page = self.open(&piece)?;
-            match page.selected_references(&mut self.in_time()).map_err(piece.corrupt())? {
+        for chunk in chunks {
+            let page = self.open(&chunk)?;
+            match page.selected_references(&mut self.in_time()).map_err(chunk.corrupt())? {
                 Some(names) => names.into_iter().for_each(|name| visit(page.dictionary, name)),
                 None => {
-                    let rows = page.read(&page.rows, &Projection::ALL).map_err(piece.corrupt())?;
+                    let rows = page.read(&page.rows, &Projection::ALL).map_err(chunk.corrupt())?;
                     self.each_reference_in_rows(&rows, visit);
                 }
             }
@@ -318,11 +318,11 @@ impl<'a> Sources<'a> {
         let exemplars = exemplars == Exemplars::Read;
         let mut places = Vec::new();
         for parts in &self.parts {
-            let piece = ScanChunk::Parts(parts);
-            if series.of_lists(parts.batch.series_lists().map_err(piece.corrupt())?, &mut places) {
-                let choice =
+            let chunk = ScanChunk::Parts(parts);
+            if series.of_lists(parts.batch.series_lists().map_err(chunk.corrupt())?, &mut places) {
+                let filter =
                     PointFilter { slots: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
-                points.add_page(&self.open(&piece)?, None, &choice).map_err(piece.corrupt())?;
+                points.add_page(&self.open(&chunk)?, None, &filter).map_err(chunk.corrupt())?;
                 self.budget.check_series_limit(points.series_count())?;
                 held.add(points.take_grown())?;
             }
@@ -342,11 +342,11 @@ impl<'a> Sources<'a> {
             let read = segment.read_points().map_err(in_segment(segment))?;
             let groups = || read.groups_of(&self.scope.tenant, self.shards(segment));
             let places = series.of_segment(&read, groups()).map_err(in_segment(segment))?;
-            let choice = PointFilter { slots: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
+            let filter = PointFilter { slots: &places, time_unix_nano: time_unix_nano.clone(), exemplars };
             for group in
                 groups().filter(|group| places[group.entries.clone()].iter().any(|at| *at != UNSELECTED))
             {
-                self.add_points_of(&read, group, &choice, points, held)?;
+                self.add_points_of(&read, group, &filter, points, held)?;
             }
         }
         Ok(())
@@ -356,11 +356,11 @@ impl<'a> Sources<'a> {
         &self,
         segment: &LoadedSegment<'_>,
         group: &Group,
-        choice: &PointFilter<'_>,
+        filter: &PointFilter<'_>,
         points: &mut impl Gather,
         held: &mut MemoryReservation<'_>,
     ) -> Result<(), ScanError> {
-        let placed = slot_ranges(segment, group, choice.slots);
+        let placed = slot_ranges(segment, group, filter.slots);
         for index in group.pages.clone() {
             let page = &segment.pages()[index];
             let rows = page.first_row as usize..page.first_row.saturating_add(page.rows) as usize;
@@ -368,13 +368,13 @@ impl<'a> Sources<'a> {
             let has_series = match &placed {
                 Some(placed) => !placed.is_empty(),
                 None => group.entries.clone().any(|name| {
-                    choice.slots[name] != UNSELECTED && page.ids.contains(&segment.all_series()[name].id.0)
+                    filter.slots[name] != UNSELECTED && page.ids.contains(&segment.all_series()[name].id.0)
                 }),
             };
             if has_series && self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano) {
                 let of_page = PageRef::new(segment.open, index, page);
-                let piece = ScanChunk::Page(PageRef { loaded: segment.clone().into(), ..of_page });
-                points.add_page(&self.open(&piece)?, placed.as_ref(), choice).map_err(piece.corrupt())?;
+                let chunk = ScanChunk::Page(PageRef { loaded: segment.clone().into(), ..of_page });
+                points.add_page(&self.open(&chunk)?, placed.as_ref(), filter).map_err(chunk.corrupt())?;
                 self.budget.check_series_limit(points.series_count())?;
                 held.add(points.take_grown())?;
             }
@@ -459,22 +459,22 @@ fn start_prefetch<'a>(
 }
 
 /// Iterates over the chunks in order while prefetching the segments of upcoming chunks.
-pub(super) fn with_prefetch(pieces: Vec<ScanChunk<'_>>) -> impl Iterator<Item = ScanChunk<'_>> {
-    let segment_of = |piece: &ScanChunk<'_>| match piece {
+pub(super) fn with_prefetch(chunks: Vec<ScanChunk<'_>>) -> impl Iterator<Item = ScanChunk<'_>> {
+    let segment_of = |chunk: &ScanChunk<'_>| match chunk {
         ScanChunk::Page(page) => Some(page.segment.meta.id),
         ScanChunk::Parts(_) => None,
     };
     let mut segments: Vec<&OpenSegment> = Vec::new();
-    for piece in &pieces {
-        if let ScanChunk::Page(page) = piece
+    for chunk in &chunks {
+        if let ScanChunk::Page(page) = chunk
             && segments.last().is_none_or(|last| last.meta.id != page.segment.meta.id)
         {
             segments.push(page.segment);
         }
     }
     let (mut prefetch, mut last) = (start_prefetch(segments.into_iter()), None);
-    pieces.into_iter().inspect(move |piece| {
-        let segment = segment_of(piece);
+    chunks.into_iter().inspect(move |chunk| {
+        let segment = segment_of(chunk);
         if segment != last {
             last = segment;
             prefetch.next();

@@ -128,20 +128,20 @@ impl Scan for RowSet {
         scope: &ScanScope,
         _: &ScanBudget,
         order: Order,
-        choice: &mut LogFilter<'_>,
+        filter: &mut LogFilter<'_>,
         visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let mut taken: BTreeMap<_, bool> = BTreeMap::new();
         let mut rows = BTreeMap::new();
         for row in self.records(scope) {
-            let is_line_wanted = match (choice.line, &row.record.body) {
+            let is_line_wanted = match (filter.line, &row.record.body) {
                 (Some(line), AnyValue::String(text)) => {
                     (line.matches)(text)
                         && line.needle.is_none_or(|needle| needle.find(text.as_bytes()).is_some())
                 }
                 _ => true,
             };
-            if *taken.entry(row.stream.id).or_insert_with(|| (choice.streams)(&row.stream)) && is_line_wanted
+            if *taken.entry(row.stream.id).or_insert_with(|| (filter.streams)(&row.stream)) && is_line_wanted
             {
                 rows.insert((row.record.effective_time_unix_nano(), row.request, row.ordinal), row);
             }

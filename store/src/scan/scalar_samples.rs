@@ -74,23 +74,23 @@ impl Gather for ScalarSampleSet {
         &mut self,
         page: &OpenPage<'_>,
         placed: Option<&SlotRanges>,
-        choice: &PointFilter<'_>,
+        filter: &PointFilter<'_>,
     ) -> Result<(), FormatError> {
-        let PageSamples { slots: places, samples: numbers } = page.scalar_samples(placed, choice)?;
+        let PageSamples { slots, samples: numbers } = page.scalar_samples(placed, filter)?;
         let (page, mut start) = (self.pages.len() as u32, 0);
         let runs_before = self.runs.len();
-        for run in places.chunk_by(|a, b| a == b) {
-            let (place, end) = (run[0], start + run.len() as u32);
-            self.runs.push(Run { slot: place, page, rows: start..end });
+        for run in slots.chunk_by(|a, b| a == b) {
+            let (slot, end) = (run[0], start + run.len() as u32);
+            self.runs.push(Run { slot, page, rows: start..end });
             start = end;
-            let place = place as usize;
-            if self.seen.len() <= place {
-                self.seen.resize(place + 1, false);
+            let slot = slot as usize;
+            if self.seen.len() <= slot {
+                self.seen.resize(slot + 1, false);
             }
-            self.count += usize::from(!std::mem::replace(&mut self.seen[place], true));
+            self.count += usize::from(!std::mem::replace(&mut self.seen[slot], true));
         }
-        if !places.is_empty() {
-            self.grown += places.len() * ScalarSamples::POINT_BYTES;
+        if !slots.is_empty() {
+            self.grown += slots.len() * ScalarSamples::POINT_BYTES;
             self.grown += (self.runs.len() - runs_before) * size_of::<Run>();
             self.pages.push(numbers);
         }

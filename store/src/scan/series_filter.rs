@@ -30,8 +30,8 @@ type ListSlots = Option<Box<[u32]>>;
 
 impl<'a> SeriesFilter<'a> {
     pub(super) fn new(select: &'a mut dyn SelectSeries) -> Self {
-        let (places, lists) = (HashMap::new(), HashMap::new());
-        SeriesFilter { select, last_metric: None, selected: Vec::new(), slots: places, lists }
+        let (slots, lists) = (HashMap::new(), HashMap::new());
+        SeriesFilter { select, last_metric: None, selected: Vec::new(), slots, lists }
     }
 
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
@@ -102,8 +102,8 @@ impl<'a> SeriesFilter<'a> {
         groups: impl Iterator<Item = &'s Group>,
     ) -> Result<Vec<u32>, SegmentError> {
         let names: Vec<Range<usize>> = groups.map(|group| group.entries.clone()).collect();
-        let places = vec![UNSELECTED; segment.dictionary_len()];
-        let mut of_segment = OfSegment { filter: self, slots: places };
+        let slots = vec![UNSELECTED; segment.dictionary_len()];
+        let mut of_segment = OfSegment { filter: self, slots };
         segment.each_series(&names, &mut of_segment)?;
         Ok(of_segment.slots)
     }

@@ -84,10 +84,10 @@ impl SegmentCache {
         self.insert(key, segment.info().window, bytes, CachedMetadata::Segment(segment.clone()));
     }
 
-    fn insert(&self, key: u64, window: Window, bytes: usize, kept: CachedMetadata) {
+    fn insert(&self, key: u64, window: Window, bytes: usize, metadata: CachedMetadata) {
         let mut held = self.state.lock();
         held.insertions += 1;
-        let entry = Entry { metadata: kept, bytes, window, accessed_at: held.insertions };
+        let entry = Entry { metadata, bytes, window, accessed_at: held.insertions };
         held.bytes += bytes;
         let replaced = held.segments.insert(key, entry);
         held.bytes -= replaced.as_ref().map_or(0, |replaced| replaced.bytes);

@@ -149,9 +149,10 @@ impl Directory {
         let window = Window(reader.u64()?);
         let definitions = Section { len: reader.u64()?, checksum: reader.u64()? };
         let ids = Section { len: reader.u64()?, checksum: reader.u64()? };
-        let packed = if format >= TableFormat::Compressed { reader.varint()?.checked_sub(1) } else { None };
+        let compressed =
+            if format >= TableFormat::Compressed { reader.varint()?.checked_sub(1) } else { None };
         let id_count = reader.varint()?;
-        let (mut groups, name_rows) = decode_groups(&mut reader, format)?;
+        let (mut groups, entry_rows) = decode_groups(&mut reader, format)?;
         let mut pages = decode_pages(&mut reader, signal, format)?;
         reader.finish()?;
         for (number, group) in groups.iter_mut().enumerate() {
@@ -163,26 +164,16 @@ impl Directory {
             }
         }
         let fits = |group: &Group| {
-            let rows = name_rows.get(group.entries.clone()).unwrap_or_default();
+            let rows = entry_rows.get(group.entries.clone()).unwrap_or_default();
             rows.iter().map(|rows| u64::from(*rows)).sum::<u64>() == group.rows
         };
-        if !name_rows.is_empty() && !groups.iter().all(fits) {
+        if !entry_rows.is_empty() && !groups.iter().all(fits) {
             return Err(FormatError::Invalid { what: "series or stream row counts" });
         }
         if groups.last().map_or(0, |group| group.pages.end) != pages.len() {
             return Err(FormatError::Invalid { what: "page range" });
         }
-        Ok(Directory {
-            signal,
-            window,
-            definitions,
-            compressed: packed,
-            ids,
-            id_count,
-            groups,
-            pages,
-            entry_rows: name_rows,
-        })
+        Ok(Directory { signal, window, definitions, compressed, ids, id_count, groups, pages, entry_rows })
     }
 }
 

@@ -63,25 +63,25 @@ impl SegmentFile {
     pub(crate) fn open_at(place: &SegmentLocation) -> Result<Self, SegmentError> {
         let path = place.path();
         let file = place.open().map_err(SegmentError::io("open", path))?;
-        let damaged = |source| SegmentError::Corrupt { path: path.to_owned(), source };
+        let corrupt = |source| SegmentError::Corrupt { path: path.to_owned(), source };
         let (footer, footer_start) = read_footer(&*file, path)?;
         let Some(directory_start) =
             footer_start.checked_sub(footer.directory.len).filter(|start| *start >= HEADER_LEN)
         else {
-            return Err(damaged(FormatError::Truncated { what: "directory" }));
+            return Err(corrupt(FormatError::Truncated { what: "directory" }));
         };
         let bytes = read_section(&*file, path, directory_start, footer.directory, "directory")?;
-        let mut directory = Directory::decode(&bytes, footer.format).map_err(damaged)?;
+        let mut directory = Directory::decode(&bytes, footer.format).map_err(corrupt)?;
         let mut first = [0; HEADER_LEN as usize];
         file.read_exact_at(0, &mut first).map_err(SegmentError::io("read", path))?;
         if first != header(footer.format, directory.signal) {
-            return Err(damaged(FormatError::Magic { what: "a segment" }));
+            return Err(corrupt(FormatError::Magic { what: "a segment" }));
         }
         // Sections must be contiguous, so that a checksum covers every byte.
         let (definitions, ids) = (directory.definitions, directory.ids);
         let end = directory.pages_end().checked_add(definitions.len).and_then(|at| at.checked_add(ids.len));
         if end != Some(directory_start) {
-            return Err(damaged(FormatError::Invalid { what: "section lengths" }));
+            return Err(corrupt(FormatError::Invalid { what: "section lengths" }));
         }
         let info = writer::info(&directory, footer_start + FOOTER_LEN, footer.file_checksum);
         let row_ends = RowEnds::new(&directory.groups, &directory.entry_rows);

@@ -89,8 +89,8 @@ struct InternTable<I, T> {
 
 impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
     fn new(id: fn(&T) -> I, weight: fn(&T) -> usize) -> Self {
-        let known = Mutex::new(InternTable { items: HashMap::new(), sweep_at: 1024, sweep_candidates: 0 });
-        Interner { table: known, bytes: AtomicUsize::new(0), id, weight }
+        let table = Mutex::new(InternTable { items: HashMap::new(), sweep_at: 1024, sweep_candidates: 0 });
+        Interner { table, bytes: AtomicUsize::new(0), id, weight }
     }
 
     fn intern(&self, items: &mut [Arc<T>]) {

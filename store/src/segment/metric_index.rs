@@ -92,19 +92,19 @@ impl MetricIndex {
         if !file.groups().iter().all(is_once) {
             return Ok(None);
         }
-        let mut names: Vec<Vec<Range<u32>>> = vec![Vec::new(); metrics.len()];
+        let mut ranges: Vec<Vec<Range<u32>>> = vec![Vec::new(); metrics.len()];
         for (name, metric) in (0..).zip(&of_metric) {
-            match names[*metric].last_mut() {
+            match ranges[*metric].last_mut() {
                 Some(last) if last.end == name => last.end += 1,
-                _ => names[*metric].push(name..name + 1),
+                _ => ranges[*metric].push(name..name + 1),
             }
         }
         interner::intern_metrics(&mut metrics);
-        let with_names = |(metric, names)| MetricEntry { metric, ranges: names, ids: OnceLock::new() };
-        let metrics = metrics.into_iter().zip(names).map(with_names).collect();
+        let with_names = |(metric, ranges)| MetricEntry { metric, ranges, ids: OnceLock::new() };
+        let metrics = metrics.into_iter().zip(ranges).map(with_names).collect();
         let ids = Mutex::new(Some(Ids::new(ids.into())));
-        let (series, reading) = Default::default();
-        Ok(Some(MetricIndex { metrics, series_count: of_metric.len(), ids, series, load_lock: reading }))
+        let (series, load_lock) = Default::default();
+        Ok(Some(MetricIndex { metrics, series_count: of_metric.len(), ids, series, load_lock }))
     }
 
     /// Visits each series that is within the sorted index ranges `named` and whose metric matches the
@@ -113,20 +113,20 @@ impl MetricIndex {
         &self,
         file: &SegmentFile,
         named: &[Range<usize>],
-        choice: &mut impl SeriesVisitor,
+        filter: &mut impl SeriesVisitor,
     ) -> Result<(), SegmentError> {
         let taken: Vec<&MetricEntry> =
-            self.metrics.iter().filter(|of| choice.matches_metric(&of.metric)).collect();
+            self.metrics.iter().filter(|of| filter.matches_metric(&of.metric)).collect();
         if taken.is_empty() {
             *self.ids.lock() = None;
             return Ok(());
         }
         self.read_ids(file, &taken)?;
-        let has_chosen = choice.has_cached();
+        let has_chosen = filter.has_cached();
         let mut unknown: Vec<u32> = Vec::new();
         for (names, ids) in taken.iter().flat_map(|of| of.intersect(named)) {
             if has_chosen {
-                let series = names.zip(ids).filter(|(name, id)| !choice.visit_cached(*name as usize, **id));
+                let series = names.zip(ids).filter(|(name, id)| !filter.visit_cached(*name as usize, **id));
                 unknown.extend(series.map(|(name, _)| name));
             } else {
                 unknown.extend(names);
@@ -139,7 +139,7 @@ impl MetricIndex {
         if !unknown.is_sorted() {
             unknown.sort_unstable();
         }
-        let mut visit = |name: u32, series: &Arc<Series>| choice.visit(name as usize, series);
+        let mut visit = |name: u32, series: &Arc<Series>| filter.visit(name as usize, series);
         let known = self.series.lock().clone();
         let missing = &unknown[visit_loaded(&known, &unknown, &mut visit)..];
         if !missing.is_empty() {

@@ -92,9 +92,9 @@ impl SegmentContext {
         cache_bytes_max: usize,
         objects: Option<Arc<dyn Objects>>,
     ) -> Self {
-        let (trash, loss, object_trash, shelf) = Default::default();
+        let (trash, loss, object_trash, staging) = Default::default();
         let cache = Arc::new(SegmentCache::new(cache_bytes_max));
-        SegmentContext { disk, cache, trash, loss, objects, object_trash, staging: shelf }
+        SegmentContext { disk, cache, trash, loss, objects, object_trash, staging }
     }
 
     /// Returns the storage location of the segment whose local file is `path`.
@@ -173,11 +173,11 @@ impl LoadedSegment<'_> {
     pub(crate) fn each_series(
         &self,
         names: &[Range<usize>],
-        choice: &mut impl SeriesVisitor,
+        filter: &mut impl SeriesVisitor,
     ) -> Result<(), SegmentError> {
-        if !self.open.check_loss(self.segment.each_lazy_series(names, choice))? {
+        if !self.open.check_loss(self.segment.each_lazy_series(names, filter))? {
             let all = self.segment.all_series();
-            names.iter().flat_map(Clone::clone).for_each(|name| choice.visit(name, &all[name]));
+            names.iter().flat_map(Clone::clone).for_each(|name| filter.visit(name, &all[name]));
             return Ok(());
         }
         self.open.context.cache.trim();
@@ -213,20 +213,20 @@ impl LoadedSegment<'_> {
 }
 
 impl OpenSegment {
-    pub(crate) fn new(meta: SegmentMeta, path: PathBuf, home: SegmentContext) -> Self {
-        let (obsolete, filter, is_filter_used, in_use, kept_for, has_expired) = Default::default();
+    pub(crate) fn new(meta: SegmentMeta, path: PathBuf, context: SegmentContext) -> Self {
+        let (obsolete, filter, is_filter_used, in_use, retained_for, has_expired) = Default::default();
         let lacks_rows = AtomicBool::default();
-        let (cache_key, place) = (home.cache.new_key(), home.location(&meta, &path));
+        let (cache_key, location) = (context.cache.new_key(), context.location(&meta, &path));
         OpenSegment {
             meta,
             cache_key,
-            location: place,
-            context: home,
+            location,
+            context,
             obsolete,
             filter,
             is_filter_used,
             in_use,
-            retained_for: kept_for,
+            retained_for,
             has_expired,
             lacks_rows,
         }
@@ -319,19 +319,19 @@ impl OpenSegment {
 
     /// Returns the latest span end time (estimated for old files), or the latest event time of other rows.
     pub(crate) fn last_end_unix_nano(&self) -> u64 {
-        let outline = self.meta.outline.as_ref();
-        outline.map_or(self.meta.info.max_time_unix_nano, |outline| outline.last_end_unix_nano)
+        let summary = self.meta.outline.as_ref();
+        summary.map_or(self.meta.info.max_time_unix_nano, |summary| summary.last_end_unix_nano)
     }
 
     /// Returns the stored size of each shard's rows in bytes.
     pub(crate) fn shard_bytes(&self) -> impl Iterator<Item = (Shard, u64)> {
-        let bytes = self.meta.outline.iter().flat_map(|outline| outline.shard_bytes.iter().copied());
+        let bytes = self.meta.outline.iter().flat_map(|summary| summary.shard_bytes.iter().copied());
         self.meta.info.shards.iter().copied().zip(bytes)
     }
 
     /// Returns the segment's tenants, sorted. May block on I/O if the manifest does not list them.
     pub(crate) fn tenants(&self) -> Result<Vec<Tenant>, SegmentError> {
-        let known = self.meta.outline.as_ref().and_then(|outline| outline.tenants.clone());
+        let known = self.meta.outline.as_ref().and_then(|summary| summary.tenants.clone());
         let shares = known.map_or_else(|| Ok(self.directory()?.tenant_shares()), Ok)?;
         Ok(shares.into_iter().map(|share| share.tenant).collect())
     }

@@ -42,9 +42,9 @@ impl Segment {
 
     /// Loads the full series or stream dictionary of `file`.
     pub(crate) fn of(file: Arc<SegmentFile>) -> Result<Self, SegmentError> {
-        let names = file.read_dictionary()?;
-        let has_runs = file.info().signal != Signal::Traces && names.has_unique_ids(file.groups());
-        Ok(Segment { file, dictionary: names, has_runs })
+        let dictionary = file.read_dictionary()?;
+        let has_runs = file.info().signal != Signal::Traces && dictionary.has_unique_ids(file.groups());
+        Ok(Segment { file, dictionary, has_runs })
     }
 
     /// Opens a metrics segment whose series are loaded on demand; `None` if the file does not support that.
@@ -62,10 +62,10 @@ impl Segment {
     pub(super) fn each_lazy_series(
         &self,
         named: &[Range<usize>],
-        choice: &mut impl SeriesVisitor,
+        filter: &mut impl SeriesVisitor,
     ) -> Result<bool, SegmentError> {
         let SegmentDictionary::LazySeries(index) = &self.dictionary else { return Ok(false) };
-        index.each_series(&self.file, named, choice)?;
+        index.each_series(&self.file, named, filter)?;
         Ok(true)
     }
 

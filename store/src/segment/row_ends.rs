@@ -32,11 +32,11 @@ impl RowEnds {
         for group in groups {
             let mut start = 0;
             let of_group = rows.get(group.entries.clone()).unwrap_or_default();
-            for (name, rows_each) in group.entries.clone().zip(of_group) {
-                let extends_run = name > group.entries.start
+            for (first_entry, rows_each) in group.entries.clone().zip(of_group) {
+                let extends_run = first_entry > group.entries.start
                     && runs.last().is_some_and(|last| last.rows_each == *rows_each);
                 if !extends_run {
-                    runs.push(Run { first_entry: name as u32, rows_each: *rows_each, start });
+                    runs.push(Run { first_entry: first_entry as u32, rows_each: *rows_each, start });
                 }
                 start += u64::from(*rows_each);
             }
@@ -97,9 +97,9 @@ mod tests {
         fn ends_are_the_sums_of_the_rows(groups in prop::collection::vec(prop::collection::vec(0_u32..4, 1..9), 1..5)) {
             let (mut of_groups, mut at) = (Vec::new(), 0);
             for rows in &groups {
-                let names = at..at + rows.len();
-                at = names.end;
-                of_groups.push(Group { shard: Shard(0), tenant: Tenant::default(), rows: 0, pages: 0..0, entries: names });
+                let entries = at..at + rows.len();
+                at = entries.end;
+                of_groups.push(Group { shard: Shard(0), tenant: Tenant::default(), rows: 0, pages: 0..0, entries });
             }
             let ends = RowEnds::new(&of_groups, &groups.concat());
             for (group, rows) in of_groups.iter().zip(&groups) {

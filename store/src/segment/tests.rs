@@ -214,7 +214,7 @@ proptest! {
             }).collect();
             let series: Vec<_> = series.items.into_iter().map(|(series, _)| series).collect();
             let streams: Vec<_> = streams.items.into_iter().map(|(stream, _)| stream).collect();
-            let named =
+            let dictionary =
                 if signal == Signal::Metrics { PageDictionary::Series(&series) } else { PageDictionary::Streams(&streams) };
             let mut bytes = Vec::new();
             page::encode(&mut bytes, Effort::Small, format, &page_rows, &names);
@@ -225,7 +225,7 @@ proptest! {
                     hostile[at] = random.next_u64() as u8;
                 }
                 let rows = Selection::all(names.len());
-                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), format, signal, keys: None, runs: None, times: None, dictionary: named, rows };
+                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), format, signal, keys: None, runs: None, times: None, dictionary, rows };
                 let _ = page.read(&page.rows, &Projection::ALL);
                 read_columns(&page);
                 let _ = definitions::decode(&hostile, format, signal, names.len());
@@ -253,10 +253,10 @@ fn read_columns(page: &OpenPage<'_>) {
     match page.signal {
         Signal::Metrics => {
             let places = vec![0; 40];
-            let choice = PointFilter { slots: &places, time_unix_nano: 0..u64::MAX, exemplars: false };
+            let filter = PointFilter { slots: &places, time_unix_nano: 0..u64::MAX, exemplars: false };
             for placed in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
-                let _ = page.each_point(placed, &choice, &mut |_, _| {});
-                let _ = page.scalar_samples(placed, &choice);
+                let _ = page.each_point(placed, &filter, &mut |_, _| {});
+                let _ = page.scalar_samples(placed, &filter);
             }
         }
         Signal::Logs => {
@@ -280,9 +280,9 @@ fn a_flip_of_any_byte_is_found() {
         fixture.write(TableFormat::ById, signal, &rows, &ids(7, 2));
         let good = fixture.bytes();
         for at in 0..good.len() {
-            let mut damaged = good.clone();
-            damaged[at] ^= 1 << (at % 8);
-            fixture.replace(&damaged);
+            let mut corrupt = good.clone();
+            corrupt[at] ^= 1 << (at % 8);
+            fixture.replace(&corrupt);
             let found = match fixture.open() {
                 Err(_) => true,
                 Ok(segment) => {
@@ -331,9 +331,9 @@ fn lazy_columns_match_the_page_and_corruption_is_recorded_as_loss() {
         let in_columns: u64 = page.columns.iter().map(|column| column.bytes).sum();
         let good = fixture.bytes();
         for at in page.offset + page.bytes - in_columns..page.offset + page.bytes {
-            let mut damaged = good.clone();
-            damaged[at as usize] ^= 1 << (at % 8);
-            fixture.replace(&damaged);
+            let mut corrupt = good.clone();
+            corrupt[at as usize] ^= 1 << (at % 8);
+            fixture.replace(&corrupt);
             let (found, lost) = read_lazily(&fixture);
             assert!(matches!(found, Err(FormatError::ReadFailed(_))), "byte {at} of {signal:?}: {found:?}");
             assert!(lost.is_some_and(|lost| lost.contains("checksum")));

@@ -300,9 +300,9 @@ impl SegmentWriter {
 impl PageColumn {
     /// Builds the directory entry for a column from its stored bytes and uncompressed size (0 if not
     /// compressed).
-    fn of(id: u32, bytes: &[u8], unpacked_bytes: u64) -> Self {
+    fn of(id: u32, bytes: &[u8], uncompressed_bytes: u64) -> Self {
         let section = Section::of(bytes);
-        PageColumn { id, bytes: section.len, checksum: section.checksum, uncompressed_bytes: unpacked_bytes }
+        PageColumn { id, bytes: section.len, checksum: section.checksum, uncompressed_bytes }
     }
 }
 

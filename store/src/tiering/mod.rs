@@ -86,8 +86,8 @@ type DueWindows = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
 impl Engine {
     /// Tiers cold windows to the object store until no more work is due.
     pub(crate) async fn tier(self: &Arc<Self>) -> Result<(), StoreError> {
-        let mut sharing = TieringState::default();
-        while let Some(shared) = self.tier_next(&mut sharing).await? {
+        let mut tiering_state = TieringState::default();
+        while let Some(shared) = self.tier_next(&mut tiering_state).await? {
             self.commit_tiered(shared).await?;
         }
         Ok(())
@@ -97,14 +97,14 @@ impl Engine {
     /// Cancel safe.
     pub(crate) async fn tier_next(
         self: &Arc<Self>,
-        sharing: &mut TieringState,
+        tiering_state: &mut TieringState,
     ) -> Result<Option<TieredWindows>, StoreError> {
         let Some((objects, folder)) = self.object_store() else { return Ok(None) };
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.check_free_space()).await;
         let due = self.due_windows();
         // Do this before any step that can fail, to release segments that have since been removed.
-        self.update_pending(sharing, due);
+        self.update_pending(tiering_state, due);
         if let Err(error) = self.coalesce_shared().await {
             self.check_open()?;
             tracing::warn!(%error, "cannot coalesce segments that reference the same object; will retry");
@@ -114,12 +114,12 @@ impl Engine {
         self.verify_objects(&objects, &folder).await?;
         // Defer any error: tiering should free disk space even without permission to delete objects.
         let removed = self.remove_objects(&objects).await;
-        let (begun, mut ready) = (Instant::now(), Vec::new());
+        let (started, mut ready) = (Instant::now(), Vec::new());
         while ready.len() < bound("shared windows", COMMIT_WINDOWS_MAX)
-            && begun.elapsed() < COMMIT_AFTER
-            && let Some(key) = sharing.next()
+            && started.elapsed() < COMMIT_AFTER
+            && let Some(key) = tiering_state.next()
         {
-            let mut pending = sharing.0.remove(&key).expect("the window was chosen from these");
+            let mut pending = tiering_state.0.remove(&key).expect("the window was chosen from these");
             match self.reconcile_window(&mut pending, &objects, &folder).await {
                 Ok(true) => {
                     let PendingWindow { inputs, compared, progress, .. } = pending;
@@ -130,7 +130,7 @@ impl Engine {
                 Err(error) => pending.wait(self.takeover_after(), Some(error)),
             }
             let has_failed = pending.failure.is_some();
-            sharing.0.insert(key, pending);
+            tiering_state.0.insert(key, pending);
             // The other windows would probably fail the same way, and just as slowly.
             if has_failed {
                 break;
@@ -140,7 +140,7 @@ impl Engine {
             return Ok(Some(TieredWindows(ready)));
         }
         removed?;
-        sharing.0.values().find_map(|pending| pending.failure.clone()).map_or(Ok(None), Err)
+        tiering_state.0.values().find_map(|pending| pending.failure.clone()).map_or(Ok(None), Err)
     }
 
     async fn reconcile_window(
@@ -238,7 +238,7 @@ impl Engine {
             };
             let is_quiet = || {
                 let factor = if own().count() < window.len() { LATE_FACTOR } else { 1 };
-                self.is_idle_for(window, self.options.settled_after * factor)
+                self.is_idle_for(window, self.options.full_compaction_after * factor)
             };
             // Checked first, because most windows were tiered long ago.
             own().next().is_some()
@@ -255,12 +255,12 @@ impl Engine {
 
     /// Updates the pending windows to match `due`. Resets the progress of any window whose segments have
     /// changed.
-    fn update_pending(&self, sharing: &mut TieringState, due: DueWindows) {
-        sharing.0.retain(|key, _| due.contains_key(key));
+    fn update_pending(&self, tiering_state: &mut TieringState, due: DueWindows) {
+        tiering_state.0.retain(|key, _| due.contains_key(key));
         let (now, dropped) = (Instant::now(), self.state.lock().dropped.clone());
         for ((signal, window), inputs) in due {
             let compared = dropped.before(&all_shards(&inputs));
-            let known = sharing.0.get(&(signal, window));
+            let known = tiering_state.0.get(&(signal, window));
             let is_known = known.is_some_and(|known| {
                 let ids =
                     |segments: &[Arc<OpenSegment>]| segments.iter().map(Arc::as_ptr).collect::<Vec<_>>();
@@ -269,19 +269,13 @@ impl Engine {
             if is_known {
                 continue;
             }
-            let turn = known.map(|known| known.upload_at);
-            let turn = turn.unwrap_or_else(|| now + self.takeover_after() * self.rank(signal, window));
-            let (pause, failure, progress) = Default::default();
-            let pending = PendingWindow {
-                upload_at: turn,
-                next: now,
-                backoff: pause,
-                failure,
-                inputs,
-                compared,
-                progress,
-            };
-            sharing.0.insert((signal, window), pending);
+            let upload_at = known.map(|known| known.upload_at);
+            let upload_at =
+                upload_at.unwrap_or_else(|| now + self.takeover_after() * self.rank(signal, window));
+            let (backoff, failure, progress) = Default::default();
+            let pending =
+                PendingWindow { upload_at, next: now, backoff, failure, inputs, compared, progress };
+            tiering_state.0.insert((signal, window), pending);
         }
     }
 

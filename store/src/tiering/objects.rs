@@ -145,8 +145,8 @@ impl Engine {
             }
             let missed = &own | &shared;
             engine.mark_missing_objects(&missed);
-            let pause = if missed.is_subset(&looks.missed) { VERIFY_INTERVAL } else { RECHECK_DELAY };
-            *looks = ObjectVerification { next: Some(Instant::now() + pause), missed };
+            let delay = if missed.is_subset(&looks.missed) { VERIFY_INTERVAL } else { RECHECK_DELAY };
+            *looks = ObjectVerification { next: Some(Instant::now() + delay), missed };
             Ok(())
         };
         self.env.tasks.blocking(look).await

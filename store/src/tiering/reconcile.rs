@@ -304,8 +304,8 @@ impl TieringPass {
             self.inputs[0].clone()
         } else {
             let level = self.inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
-            let taken = ShardSelection { shards: Some(shards), dropped: &self.dropped };
-            let target = Target { id: engine.new_segment_id(), level, selection: taken };
+            let selection = ShardSelection { shards: Some(shards), dropped: &self.dropped };
+            let target = Target { id: engine.new_segment_id(), level, selection };
             let _files = engine.lock_tiering_files()?;
             let Some(cut) = merge::write(engine, &target, &self.inputs, &self.floors)? else {
                 return Ok(None);

@@ -138,8 +138,8 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
         Err(WriteFailure::Exhausted(reason)) => {
             {
                 let state = engine.state.lock();
-                let is_news = *state.writes.borrow() == WriteState::Open;
-                if is_news {
+                let should_log = *state.writes.borrow() == WriteState::Open;
+                if should_log {
                     tracing::warn!(reason, "rejecting appends until disk resources are available");
                     state.writes.send_replace(WriteState::Exhausted(reason.clone()));
                     // A flush may free disk space.

@@ -67,7 +67,7 @@ impl Cluster {
         let mut replicas = Vec::new();
         for number in 0..REPLICAS {
             let mut world = World::new(seed * REPLICAS + number);
-            world.options.wal_keep_bytes = random.in_range(0..3) * 4096;
+            world.options.wal_retention_bytes = random.in_range(0..3) * 4096;
             let store = world.open().await;
             let since = (0..SHARDS).map(|shard| (Shard(shard), 1)).collect();
             replicas.push(Replica { world, store, since, past: Vec::new() });

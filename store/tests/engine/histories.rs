@@ -148,7 +148,7 @@ async fn settle(world: &mut World, store: &Store, request: &Request) {
 async fn fails_at(seed: u64, at: u64, fault: Fault) -> bool {
     let mut world = World::new(seed);
     world.options.wal_file_bytes = 4 << 10;
-    world.options.wal_keep_bytes = 8 << 10;
+    world.options.wal_retention_bytes = 8 << 10;
     world.disk.inject(On::AnyChange, at, fault);
     let mut open = None;
     if let Ok(store) = world.try_open().await {
@@ -293,7 +293,7 @@ async fn a_flush_that_the_disk_cannot_hold_is_not_begun_and_appends_of_the_meant
 #[tokio::test]
 async fn a_full_disk_releases_the_wal_retained_for_peers() {
     let mut world = World::new(46);
-    world.options.wal_keep_bytes = 1 << 20;
+    world.options.wal_retention_bytes = 1 << 20;
     // The reserved space lets the manifest still be written.
     world.options.min_free_bytes = 16 << 10;
     world.options.background = true;

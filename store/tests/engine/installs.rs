@@ -12,7 +12,7 @@ async fn passing_an_install_needs_a_snapshot_unless_the_source_log_is_replicated
     let mut peer_world = world(9);
     let peer = filled(&mut peer_world, 9, 0).await;
     let mut store_world = world(10);
-    store_world.options.wal_keep_bytes = 1 << 20;
+    store_world.options.wal_retention_bytes = 1 << 20;
     let store = store_world.open().await;
     let third_world = world(11);
     let third = third_world.open().await;
@@ -60,7 +60,7 @@ async fn positions_go_on_after_an_install_in_the_same_boot() {
     let mut peer_world = world(12);
     let peer = filled(&mut peer_world, 5, 0).await;
     let mut store_world = world(13);
-    store_world.options.wal_keep_bytes = 1 << 20;
+    store_world.options.wal_retention_bytes = 1 << 20;
     let store = store_world.open().await;
     let request = store_world.request();
     store_world.append(&store, &request).await;

@@ -22,7 +22,7 @@ fn logs(world: &World) -> Request {
 #[tokio::test]
 async fn files_are_open_only_while_they_are_used_and_their_number_is_bounded() {
     let mut world = World::new(1);
-    world.options.wal_keep_files = 8;
+    world.options.wal_retention_files = 8;
     let disk = GatedDisk::new(world.disk.clone());
     let store = open(&world, &disk).await;
     let open_at_first = disk.open_files();

@@ -108,23 +108,24 @@ async fn queries_share_memory_until_they_end() {
     };
     let logs = |budget: &ScanBudget| {
         let mut all = |_: &Stream| true;
-        let choice = &mut LogFilter::streams(&mut all);
-        pin.logs(&scope(), budget, Order::NewestFirst, choice, &mut |_| ControlFlow::Continue(()))
+        let filter = &mut LogFilter::streams(&mut all);
+        pin.logs(&scope(), budget, Order::NewestFirst, filter, &mut |_| ControlFlow::Continue(()))
     };
     let scans: [Scanning<'_>; 3] = [&metrics, &traces, &logs];
     for scan in scans {
         let memory = Arc::new(QueryMemory::new("its setting", u64::MAX));
-        let sharing = |memory: &Arc<QueryMemory>| ScanBudget::with_memory(u64::MAX, u64::MAX, memory.clone());
-        scan(&sharing(&memory)).unwrap();
+        let tiering_state =
+            |memory: &Arc<QueryMemory>| ScanBudget::with_memory(u64::MAX, u64::MAX, memory.clone());
+        scan(&tiering_state(&memory)).unwrap();
         assert_eq!(memory.bytes(), 0);
         assert!(matches!(
-            scan(&sharing(&Arc::new(QueryMemory::new("its setting", 1)))).unwrap_err(),
+            scan(&tiering_state(&Arc::new(QueryMemory::new("its setting", 1)))).unwrap_err(),
             ScanError::TooLarge { limit: 1, .. }
         ));
         let small = Arc::new(QueryMemory::new("its setting", 1 << 20));
-        let other = sharing(&small);
+        let other = tiering_state(&small);
         other.reserve(1 << 20).unwrap();
-        assert!(matches!(scan(&sharing(&small)).unwrap_err(), ScanError::Busy { .. }));
+        assert!(matches!(scan(&tiering_state(&small)).unwrap_err(), ScanError::Busy { .. }));
         drop(other);
         assert_eq!(small.bytes(), 0);
     }
@@ -235,11 +236,11 @@ async fn a_count_over_whole_pages_reads_none() {
         let (budget, mut found) = (ScanBudget::unlimited(), 0);
         let by = RunsBy { severity: false, unless_key: None, are_alike: &|_| are_alike };
         let mut all = |_: &Stream| true;
-        let choice = &mut LogFilter::streams(&mut all);
+        let filter = &mut LogFilter::streams(&mut all);
         let scope = ScanScope { time_unix_nano, ..scope() };
         store
             .pin()
-            .log_runs(&scope, &budget, by, choice, &mut |run| {
+            .log_runs(&scope, &budget, by, filter, &mut |run| {
                 found += match run {
                     LogRun::Alike { rows, .. } => rows,
                     LogRun::Times { unix_nanos, .. } => unix_nanos.len() as u64,

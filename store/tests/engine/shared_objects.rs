@@ -165,7 +165,7 @@ async fn corrupt_and_foreign_objects_are_skipped() {
     replicas.fill(20).await;
     tier(&replicas.stores[0]).await;
     let folder = replicas.objects.names()[0].rsplit_once('/').unwrap().0.to_owned();
-    let damaged = |name: &str, bytes: u64| {
+    let corrupt = |name: &str, bytes: u64| {
         let object = Object { name: format!("{folder}/{name}"), bytes };
         let random = |at: u64, into: &mut [u8]| {
             into.iter_mut().zip(at..).for_each(|(byte, at)| *byte = (at * 31) as u8);
@@ -173,8 +173,8 @@ async fn corrupt_and_foreign_objects_are_skipped() {
         };
         replicas.objects.put(&object, &mut { random }).unwrap();
     };
-    damaged("0-empty.seg", 0);
-    damaged("0-noise.seg", 5000);
+    corrupt("0-empty.seg", 0);
+    corrupt("0-noise.seg", 5000);
     // Corrupt one bit in each of the first replica's objects.
     let names = replicas.objects.names();
     for name in names.iter().filter(|name| !name.contains("/0-")) {
@@ -229,11 +229,11 @@ async fn rows_are_right_whatever_fails_while_all_replicas_upload_them() {
 
 /// Waits until the store has tiered a segment. Returns the elapsed time.
 async fn shared_after(store: &Store) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     while store.status().tierings == 0 {
         sleep(Duration::from_secs(1)).await;
     }
-    begun.elapsed()
+    started.elapsed()
 }
 
 #[tokio::test(start_paused = true)]
@@ -255,7 +255,7 @@ async fn replicas_take_over_an_upload_in_rank_order() {
             store.close().await;
         }
         for world in &mut replicas.worlds {
-            (world.options.background, world.options.settled_after) = (true, TURN);
+            (world.options.background, world.options.full_compaction_after) = (true, TURN);
             world.options.tiering.as_mut().unwrap().takeover_after = TURN;
             if is_alone {
                 let objects = Arc::new(SimObjects::new(world.random.clone()));

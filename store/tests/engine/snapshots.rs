@@ -142,7 +142,7 @@ async fn pull_page(from: &Store, to: &Store, shards: &BTreeSet<Shard>, page: Tai
 
 pub(crate) fn world(seed: u64) -> World {
     let mut world = World::new(seed);
-    world.options.wal_keep_bytes = 0;
+    world.options.wal_retention_bytes = 0;
     world
 }
 
@@ -245,7 +245,7 @@ async fn what_the_log_still_has_is_pulled_and_not_installed() {
     let store = store_world.open().await;
     catch_up(&peer, &store, &all()).await.unwrap();
     // The next request stays in the log, even if the snapshot flushes it.
-    peer_world.options.wal_keep_bytes = 1 << 20;
+    peer_world.options.wal_retention_bytes = 1 << 20;
     peer_world.disk.crash();
     let peer = peer_world.open().await;
     let request = peer_world.request();
@@ -265,7 +265,7 @@ async fn a_part_of_two_windows_is_whole_though_the_log_has_it_and_one_of_its_seg
         peer_world.append(&peer, &below_log).await;
         peer.flush().await.unwrap();
     }
-    peer_world.options.wal_keep_bytes = 1 << 20;
+    peer_world.options.wal_retention_bytes = 1 << 20;
     peer_world.disk.crash();
     let peer = peer_world.open().await;
     let both = Request::sample(&peer_world.random, Signal::Logs, 40, START..START + 2 * Window::NANOS);
@@ -392,9 +392,9 @@ async fn a_copy_that_is_not_the_offered_file_is_refused() {
     let bytes = snapshot.read(offer.id, 0, u64::MAX).unwrap();
     for damage in [bytes.len() / 2, 20, bytes.len() - 3] {
         let mut incoming = store.receive(offer.info.clone()).await.unwrap().unwrap();
-        let mut damaged = bytes.clone();
-        damaged[damage] ^= 1;
-        incoming.write(&damaged).unwrap();
+        let mut corrupt = bytes.clone();
+        corrupt[damage] ^= 1;
+        incoming.write(&corrupt).unwrap();
         assert!(matches!(incoming.finish(), Err(StoreError::Corrupt { .. })));
     }
     let mut incoming = store.receive(offer.info.clone()).await.unwrap().unwrap();

@@ -36,7 +36,7 @@ async fn callers_share_groups_and_each_request_counts_once_on_a_real_disk() {
     let options = StoreOptions {
         dir: dir.path().to_owned(),
         wal_file_bytes: 64 << 10,
-        wal_keep_bytes: 0,
+        wal_retention_bytes: 0,
         min_free_bytes: 0,
         memtable_bytes_max: 64 << 10,
         ..StoreOptions::default()
@@ -109,7 +109,7 @@ async fn a_write_stall_is_reported_and_ends_after_a_flush() {
 async fn flushed_wal_is_kept_for_peers_up_to_its_size_and_no_more() {
     let mut world = World::new(4);
     world.options.wal_file_bytes = 8 << 10;
-    world.options.wal_keep_bytes = 16 << 10;
+    world.options.wal_retention_bytes = 16 << 10;
     let store = world.open().await;
     for _ in 0..40 {
         let request = world.request();
@@ -127,7 +127,7 @@ async fn flushed_wal_is_kept_for_peers_up_to_its_size_and_no_more() {
 
     let end = store.published();
     drop(store);
-    world.options.wal_keep_bytes = 0;
+    world.options.wal_retention_bytes = 0;
     world.disk.crash();
     let store = world.open().await;
     let request = world.request();

@@ -20,8 +20,8 @@ pub(crate) fn world(seed: u64) -> (World, SimObjects) {
     let objects = SimObjects::new(Random::from_seed(seed));
     let mut world = World::new(seed);
     // Retain no WAL, so that peers need a snapshot.
-    world.options.wal_keep_bytes = 0;
-    world.options.settled_after = Duration::ZERO;
+    world.options.wal_retention_bytes = 0;
+    world.options.full_compaction_after = Duration::ZERO;
     world.options.tiering = Some(Tiering {
         objects: Arc::new(objects.clone()),
         after: Duration::ZERO,

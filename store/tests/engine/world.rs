@@ -123,7 +123,7 @@ impl World {
         let options = StoreOptions {
             dir: PathBuf::from("/data"),
             wal_file_bytes: 64 << 10,
-            wal_keep_bytes: 64 << 10,
+            wal_retention_bytes: 64 << 10,
             memtable_bytes_max: 1 << 20,
             min_free_bytes: 1 << 10,
             definitions_bytes_max: 8 << 10,
@@ -345,8 +345,8 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         const FIRST: usize = 5;
         let mut rows = Vec::new();
         let mut take = |stream: &Stream| some(stream.id.0);
-        let mut choice = LogFilter { first: Some(FIRST), ..LogFilter::streams(&mut take) };
-        scan.logs(scope, &budget, order, &mut choice, &mut |row| {
+        let mut filter = LogFilter { first: Some(FIRST), ..LogFilter::streams(&mut take) };
+        scan.logs(scope, &budget, order, &mut filter, &mut |row| {
             rows.push(row_bytes(&row));
             if rows.len() < FIRST { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
@@ -359,7 +359,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         let needle = Finder::new("e");
         let line =
             even.then_some(TextFilter { needle: Some(&needle), needle_decides: false, matches: &is_even });
-        let parts = Projection { body, fields: even, attributes: Some(&|_| false), events: false };
+        let projection = Projection { body, fields: even, attributes: Some(&|_| false), events: false };
         let some_traces = BTreeSet::from([[0; 16], [1; 16]]);
         let condition = match even {
             true => Predicate::TraceId(Box::new(|id| some_traces.contains(id))),
@@ -370,7 +370,7 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
             scope,
             &budget,
             Order::Any,
-            &mut LogFilter { line, projection: parts, predicate: &condition, ..LogFilter::streams(&mut take) },
+            &mut LogFilter { line, projection, predicate: &condition, ..LogFilter::streams(&mut take) },
             &mut |row| {
                 // Pages in older formats return all rows of a stream, so filter again.
                 let is_line = !matches!(&row.record.body, AnyValue::String(line) if !is_even(line) || !line.contains('e'));
@@ -412,9 +412,9 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         })
         .unwrap();
         answers.push(("traces", spans));
-        let parts = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
+        let projection = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
         let mut names = Vec::new();
-        scan.traces(scope, &budget, order, None, &parts, &mut |trace| {
+        scan.traces(scope, &budget, order, None, &projection, &mut |trace| {
             let shown =
                 |row: &SpanRow| format!("{:?} {} {}", row.span.span_id, row.span.name, row.span.status_code);
             names.push(trace.iter().map(shown).collect::<String>().into_bytes());

@@ -58,7 +58,7 @@ fn options(dir: PathBuf) -> StoreOptions {
         min_free_bytes: 0,
         background: false,
         // Treat every window as idle, so that compaction compresses its output.
-        settled_after: Duration::ZERO,
+        full_compaction_after: Duration::ZERO,
         ..StoreOptions::default()
     }
 }

@@ -33,16 +33,16 @@ fn a_survivor_recovers_from_quorum_loss_and_admits_returning_members() {
 
     drop((take(&mut processes, "b"), take(&mut processes, "c")));
     let [a, front] = &processes[..] else { panic!("two are left") };
-    let begun = loop {
+    let started = loop {
         match recover(&[a, front], &places[0]) {
-            Ok(begun) => break begun,
+            Ok(started) => break started,
             // Recovery is refused until the member notices that its leader is gone.
             Err(refused) => assert!(refused.contains("has a leader"), "{refused}"),
         }
     };
     assert_eq!(a.set("x", "2").expect("is applied"), Applied::Done);
     let after = front.wait(|state| setting(state, "x") == Some("2"));
-    assert_eq!((after.cluster, &after.nodes), (begun.cluster, &begun.nodes));
+    assert_eq!((after.cluster, &after.nodes), (started.cluster, &started.nodes));
     assert!(after.shards.iter().all(|shard| shard.entry.epoch.0 > 1));
     assert_eq!(a.wait_status(|status| status.leader.is_some()).members.len(), 1);
 

@@ -105,8 +105,8 @@ async fn tail(
 fn reject_cross_origin(headers: &HeaderMap) -> Result<(), LokiError> {
     let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
     let of_page = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
-    let asked = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    if of_page.is_some() && of_page == asked {
+    let requested = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    if of_page.is_some() && of_page == requested {
         return Ok(());
     }
     Err(LokiError::status(StatusCode::FORBIDDEN, "cross-origin tail requests are not allowed"))
@@ -149,8 +149,8 @@ impl Follower {
                 sent = Instant::now();
             }
             let next = Instant::now() + POLL_INTERVAL;
-            while let Ok(said) = timeout_at(next, socket.recv()).await {
-                if matches!(said, None | Some(Err(_) | Ok(Message::Close(_)))) {
+            while let Ok(logged) = timeout_at(next, socket.recv()).await {
+                if matches!(logged, None | Some(Err(_) | Ok(Message::Close(_)))) {
                     return;
                 }
             }
@@ -293,7 +293,7 @@ mod tests {
         limit: usize,
         missing: Option<&str>,
     ) -> (Vec<u64>, Option<u64>) {
-        let asked = cursor.times(now * SECOND);
+        let requested = cursor.times(now * SECOND);
         let entry = |(request, second): (usize, &u64)| Entry {
             time_unix_nano: second * SECOND,
             line: String::new(),
@@ -303,7 +303,7 @@ mod tests {
             key: (RequestId(request as u128), 0),
         };
         let mut entries: Vec<_> = times.iter().enumerate().map(entry).collect();
-        entries.retain(|entry| asked.contains(&entry.time_unix_nano));
+        entries.retain(|entry| requested.contains(&entry.time_unix_nano));
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.time_unix_nano, entry.key)));
         entries.truncate(limit);
         let is_truncated = entries.len() == limit;

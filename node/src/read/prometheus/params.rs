@@ -106,8 +106,8 @@ impl Params {
                 return Err(ApiError::bad_parameter("consistency", format!("{other:?} is not \"eventual\"")));
             }
         };
-        let asked = self.duration_ms("timeout")?.map_or(limits.timeout_ms, |ms| ms.unsigned_abs());
-        Ok(LeafOptions { eventual, timeout_ms: Some(asked.min(limits.timeout_ms)) })
+        let requested = self.duration_ms("timeout")?.map_or(limits.timeout_ms, |ms| ms.unsigned_abs());
+        Ok(LeafOptions { eventual, timeout_ms: Some(requested.min(limits.timeout_ms)) })
     }
 }
 

@@ -370,7 +370,7 @@ impl CatchUp<'_, '_> {
     ) -> Result<Vec<SegmentOffer>, FetchError> {
         let _ended = ProgressGuard(self.progress);
         let mut groups = in_groups(lacking, shards, bound("cut for a peer", EXPORT_BYTES_MAX) as u64);
-        let (mut received, mut said) = (Vec::<SegmentOffer>::new(), Instant::now());
+        let (mut received, mut logged) = (Vec::<SegmentOffer>::new(), Instant::now());
         while let Some(group) = groups.pop_front() {
             let from = received.len();
             received.extend(self.export(snapshot, &group).await?);
@@ -386,8 +386,8 @@ impl CatchUp<'_, '_> {
                     self.fetcher.learn(error).await?;
                 }
                 self.stage(snapshot, offer).await;
-                if said.elapsed() >= PROGRESS_LOG_INTERVAL {
-                    said = Instant::now();
+                if logged.elapsed() >= PROGRESS_LOG_INTERVAL {
+                    logged = Instant::now();
                     let (done, total) = self.progress.bytes();
                     info!(peer = self.name, done, total, "copying segments");
                 }
@@ -443,12 +443,12 @@ impl CatchUp<'_, '_> {
 
     /// Stages a received segment in the object store if it is due for tiering.
     async fn stage(&mut self, snapshot: &Bytes, offer: &SegmentOffer) {
-        let begun = Instant::now();
+        let started = Instant::now();
         if let Err(error) = self.fetcher.store.stage_received(&offer.info).await {
             // The segment stays on local disk as long as there is space.
             warn!(%error, "cannot stage a received segment in the object store; keeping it on disk");
         }
-        if begun.elapsed() >= LEASE / 4 {
+        if started.elapsed() >= LEASE / 4 {
             // Renew the snapshot's lease. If it already expired, the next request fails.
             let _ = self.ids(snapshot, offer.id).await;
         }
@@ -479,8 +479,8 @@ impl CatchUp<'_, '_> {
 
 /// Estimates how many bytes of a segment belong to `shards`.
 fn bytes_of(offer: &SegmentOffer, shards: &BTreeSet<Shard>) -> u64 {
-    let asked = offer.info.shards.iter().filter(|shard| shards.contains(shard)).count() as u64;
-    offer.info.bytes * asked / (offer.info.shards.len() as u64).max(1)
+    let requested = offer.info.shards.iter().filter(|shard| shards.contains(shard)).count() as u64;
+    offer.info.bytes * requested / (offer.info.shards.len() as u64).max(1)
 }
 
 /// Groups segments into batches with about `bytes_max` bytes of `shards`. A window is never split across

@@ -162,10 +162,10 @@ impl Fetcher<'_> {
     /// for its source.
     fn holds(&self, install: &TailInstall) -> bool {
         let Source { replica, held, shards } = &install.source;
-        let asked: BTreeSet<Shard> = shards.keys().copied().collect();
+        let requested: BTreeSet<Shard> = shards.keys().copied().collect();
         // A replica that left a shard and rejoined no longer holds the same rows.
-        let has_stayed = self.fence.memberships(*replica, &asked) == *shards;
-        let own = self.shards.iter().filter(|(shard, _)| asked.contains(shard));
+        let has_stayed = self.fence.memberships(*replica, &requested) == *shards;
+        let own = self.shards.iter().filter(|(shard, _)| requested.contains(shard));
         let own = own.map(|(shard, since)| (*shard, *since)).collect();
         has_stayed && self.store.holds_log(*replica, held, &own)
     }

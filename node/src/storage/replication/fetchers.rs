@@ -172,13 +172,13 @@ impl Fetchers {
         loop {
             metadata.borrow_and_update();
             fence.borrow_and_update();
-            let learnt = self.adopt_configs().await;
+            let learned = self.adopt_configs().await;
             self.adjust();
             tokio::select! {
                 biased;
                 changed = metadata.changed() => if changed.is_err() { return },
                 changed = fence.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(RETRY_BACKOFF_MAX), if learnt.is_err() => {}
+                () = tokio::time::sleep(RETRY_BACKOFF_MAX), if learned.is_err() => {}
             }
         }
     }

@@ -116,28 +116,23 @@ impl ReceiveState {
         count.decoded(prepared.bytes);
         loop {
             let PreparedWrite {
-                request,
-                mut ingested,
-                mut ticket,
-                attempt: turn,
-                uses_arrival_time: is_dated,
-                ..
+                request, mut ingested, mut ticket, attempt, uses_arrival_time: is_dated, ..
             } = prepared;
-            let Some(mut turn) = turn else {
+            let Some(mut attempt) = attempt else {
                 self.write(request, &mut ingested).await?;
                 count.acknowledged(&ingested);
                 return Ok(ingested);
             };
-            if !turn.resolve(is_dated).await {
+            if !attempt.resolve(is_dated).await {
                 let written = self.write(request, &mut ingested).await?;
-                if !turn.is_owned_by_another_front(written.was_duplicate).await {
-                    turn.acknowledge();
+                if !attempt.is_owned_by_another_front(written.was_duplicate).await {
+                    attempt.acknowledge();
                     count.acknowledged(&ingested);
                     return Ok(ingested);
                 }
             }
             ticket.rewind_to(charged);
-            prepared = self.prepare(&export, &body, ticket, Some(turn)).await?;
+            prepared = self.prepare(&export, &body, ticket, Some(attempt)).await?;
         }
     }
 
@@ -224,7 +219,7 @@ impl Export {
         times: Option<&EventTimes>,
         clocks: Clocks,
         repeats: &RetryDetector,
-        turn: Option<AttemptGuard>,
+        attempt: Option<AttemptGuard>,
     ) -> Result<PreparedWrite, Failure> {
         let (signal, tenant) = (self.signal, &self.tenant);
         let message = body::decompress(self.encoding, body, &mut ticket)?;
@@ -234,7 +229,7 @@ impl Export {
             None => request_id_of(tenant, signal, &message),
         };
         let records = |id| if self.idempotency_key.is_some() { records_id_of(id, digest) } else { id };
-        let turn = turn.or_else(|| {
+        let attempt = attempt.or_else(|| {
             let first = match oteld_env::mutant("retry-given-a-new-id") {
                 true => RequestId(id.0 ^ u128::from(clocks.unix_nano)),
                 false => id,
@@ -244,7 +239,7 @@ impl Export {
             (signal == Signal::Logs).then(begin)
         });
         let of_all = Occurrence { id, arrived_unix_nano: clocks.unix_nano };
-        let Occurrence { id, arrived_unix_nano } = turn.as_ref().map_or(of_all, AttemptGuard::occurrence);
+        let Occurrence { id, arrived_unix_nano } = attempt.as_ref().map_or(of_all, AttemptGuard::occurrence);
         let occurrence = Occurrence { id: records(id), arrived_unix_nano };
         let mut decoded = match self.protocol {
             Protocol::Grpc | Protocol::HttpProtobuf => {
@@ -263,10 +258,10 @@ impl Export {
                 id
             }
         };
-        let (bytes, is_dated) = (message.len(), decoded.uses_arrival_time);
+        let (bytes, uses_arrival_time) = (message.len(), decoded.uses_arrival_time);
         let (tenant, age) = (tenant.clone(), ticket.age());
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };
-        Ok(PreparedWrite { request, bytes, ingested, ticket, attempt: turn, uses_arrival_time: is_dated })
+        Ok(PreparedWrite { request, bytes, ingested, ticket, attempt, uses_arrival_time })
     }
 }
 

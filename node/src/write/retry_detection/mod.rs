@@ -84,34 +84,34 @@ impl RetryDetector {
     }
 
     /// Registers an incoming request. `body` is the hash of its body, `id` is its id if no identical request
-    /// preceded it, and `is_named` is true if the client sent an idempotency key.
+    /// preceded it, and `has_idempotency_key` is true if the client sent an idempotency key.
     pub fn begin(
         &self,
         body: RequestId,
         id: RequestId,
-        is_named: bool,
+        has_idempotency_key: bool,
         client: Option<&ConnectionRequest>,
         arrived_unix_nano: u64,
     ) -> AttemptGuard {
         let now = Instant::now();
         let first = RetryChain { id, arrived_unix_nano, first_at: now, failed_at: None };
-        let arrival = Arrival { body, first, has_idempotency_key: is_named, client };
-        let (number, occurrence, taken) = self.0.table.lock().begin(&arrival, self.random_id(), now);
-        let is_to_ask = taken == Classification::Distinct;
-        let is_settled = is_named || taken == Classification::Retry;
-        let repeats = self.clone();
+        let arrival = Arrival { body, first, has_idempotency_key, client };
+        let (number, occurrence, classification) = self.0.table.lock().begin(&arrival, self.random_id(), now);
+        let needs_lookup = classification == Classification::Distinct;
+        let is_settled = has_idempotency_key || classification == Classification::Retry;
+        let detector = self.clone();
         let own = Search {
-            detector: repeats,
+            detector,
             body,
             number,
             arrived_at: now,
             occurrence,
-            classification: taken,
-            needs_lookup: is_to_ask,
+            classification,
+            needs_lookup,
             is_settled,
             fallback: None,
             is_unsure: false,
-            is_decided: is_named,
+            is_decided: has_idempotency_key,
         };
         AttemptGuard { own, first: id, is_answered: false }
     }
@@ -120,12 +120,12 @@ impl RetryDetector {
     /// here.
     pub fn handle_claim(&self, request: &ClaimRequest) -> ClaimReply {
         let Some(body) = id_of(&request.body) else { return ClaimReply::default() };
-        let asked = id_of(&request.held).map_or(ClaimQuery::Waiting(request.wait()), ClaimQuery::Owner);
+        let requested = id_of(&request.held).map_or(ClaimQuery::Waiting(request.wait()), ClaimQuery::Owner);
         let now = Instant::now();
         let came =
             ArrivalTimes { at: before(now, request.age_ms), first_at: before(now, request.first_age_ms) };
         let is_before = self.0.others.as_ref().is_some_and(|others| *others.own_name() < *request.front);
-        let claim = self.0.table.lock().handle_claim(body, asked, came, is_before, self.random_id());
+        let claim = self.0.table.lock().handle_claim(body, requested, came, is_before, self.random_id());
         ClaimReply {
             taken: claim.taken.map(to_proto),
             open: claim.open.map(to_proto),

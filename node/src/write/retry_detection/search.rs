@@ -83,9 +83,9 @@ impl Search {
     async fn adopt_from(&mut self, name: &str, wait: Wait, with_others: &mut Vec<String>) -> bool {
         let Some(others) = &self.detector.0.others else { return false };
         loop {
-            let asked = self.claim(others.own_name(), ClaimQuery::Waiting(wait));
+            let requested = self.claim(others.own_name(), ClaimQuery::Waiting(wait));
             let asked_at = Instant::now();
-            let Some(reply) = others.claim(name, asked).await else {
+            let Some(reply) = others.claim(name, requested).await else {
                 // Query again only if the original attempt is known to exist: each query to a dead front
                 // costs a timeout.
                 with_others.extend(self.fallback.map(|_| name.to_owned()));
@@ -116,9 +116,9 @@ impl Search {
         join_all(names.iter().map(|name| others.claim(name, claim.clone()))).await
     }
 
-    fn claim(&self, front: &str, asked: ClaimQuery) -> ClaimRequest {
+    fn claim(&self, front: &str, requested: ClaimQuery) -> ClaimRequest {
         let (front, body) = (front.to_owned(), bytes_of(self.body));
-        let (held, wait) = match asked {
+        let (held, wait) = match requested {
             ClaimQuery::Owner(held) => (bytes_of(held), Wait::Failed),
             ClaimQuery::Waiting(wait) => (Bytes::new(), wait),
         };

@@ -319,12 +319,12 @@ impl Table {
     pub(super) fn handle_claim(
         &mut self,
         body: RequestId,
-        asked: ClaimQuery,
+        requested: ClaimQuery,
         came: ArrivalTimes,
         is_before: bool,
         spare: RequestId,
     ) -> Claim {
-        let is_wanted = |attempt: &Attempt| match asked {
+        let is_wanted = |attempt: &Attempt| match requested {
             // Acknowledged attempts are considered only later, if no front has a failed one.
             ClaimQuery::Owner(held) => {
                 let is_under_way = matches!(attempt.state, State::InFlight | State::Owned);
@@ -334,11 +334,11 @@ impl Table {
             ClaimQuery::Waiting(wait) => attempt.wait_reason(None, came) == Some(wait),
         };
         // A known retry of one attempt cannot also be a retry of another.
-        let came_at = if matches!(asked, ClaimQuery::Owner(_)) { came.first_at } else { came.at };
+        let came_at = if matches!(requested, ClaimQuery::Owner(_)) { came.first_at } else { came.at };
         let open = self.take(body, is_wanted, came_at, spare);
         let attempts = self.attempts.get_mut(&body).map(Vec::as_mut_slice).unwrap_or_default();
         let has_others = attempts.iter().any(|attempt| attempt.wait_reason(None, came).is_some());
-        let is_it = |attempt: &&mut Attempt| asked == ClaimQuery::Owner(attempt.occurrence.id);
+        let is_it = |attempt: &&mut Attempt| requested == ClaimQuery::Owner(attempt.occurrence.id);
         let holder = attempts.iter_mut().find(is_it).filter(|_| open.is_none());
         let taken = holder.and_then(|holder| {
             if holder.state == State::InFlight && !is_before {
@@ -410,8 +410,8 @@ impl Table {
     }
 
     fn evict_expired(&mut self, now: Instant) {
-        while let Some((begun, body, number)) = self.begun.front().copied()
-            && (now.duration_since(begun) >= ATTEMPT_TTL || self.begun.len() >= ATTEMPTS_MAX)
+        while let Some((started, body, number)) = self.begun.front().copied()
+            && (now.duration_since(started) >= ATTEMPT_TTL || self.begun.len() >= ATTEMPTS_MAX)
         {
             self.begun.pop_front();
             if let Some(attempts) = self.attempts.get_mut(&body) {

@@ -95,22 +95,22 @@ fn select(
     series: BTreeMap<Labels, Values>,
 ) -> BTreeMap<Labels, Values> {
     let series: Vec<_> = series.into_iter().collect();
-    let mut places: BTreeMap<Labels, Vec<usize>> = BTreeMap::new();
-    for (place, (labels, _)) in series.iter().enumerate() {
-        places.entry(group_of(labels, grouping)).or_default().push(place);
+    let mut slots: BTreeMap<Labels, Vec<usize>> = BTreeMap::new();
+    for (slot, (labels, _)) in series.iter().enumerate() {
+        slots.entry(group_of(labels, grouping)).or_default().push(slot);
     }
     let mut kept: Vec<Values> = vec![Values::new(); series.len()];
-    for places in places.into_values() {
+    for slots in slots.into_values() {
         let mut steps: BTreeMap<u32, Vec<(f64, usize)>> = BTreeMap::new();
-        for place in places {
-            for (step, value) in &series[place].1 {
-                steps.entry(*step).or_default().push((*value, place));
+        for slot in slots {
+            for (step, value) in &series[slot].1 {
+                steps.entry(*step).or_default().push((*value, slot));
             }
         }
         for (step, mut values) in steps {
             values.sort_by(|a, b| rank(greatest, a.0, b.0).then(a.1.cmp(&b.1)));
-            for (value, place) in values.into_iter().take(k) {
-                kept[place].push((step, value));
+            for (value, slot) in values.into_iter().take(k) {
+                kept[slot].push((step, value));
             }
         }
     }

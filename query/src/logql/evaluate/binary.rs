@@ -106,13 +106,13 @@ fn many_to_one(
         let Some(one) = ones.get(&signature(&labels, matching)) else { continue };
         let mut by_place: BTreeMap<usize, Values> = BTreeMap::new();
         for (step, value) in values {
-            let Some((other, place)) = one.get(&step) else { continue };
+            let Some((other, slot)) = one.get(&step) else { continue };
             let Some(value) = sample(value, *other) else { continue };
-            by_place.entry(*place).or_default().push((step, value));
+            by_place.entry(*slot).or_default().push((step, value));
         }
-        for (place, values) in by_place {
+        for (slot, values) in by_place {
             let mut labels = labels.clone();
-            labels.extend(copied[place].clone());
+            labels.extend(copied[slot].clone());
             labels.retain(|_, value| !value.is_empty());
             let result = results.entry(labels).or_default();
             for (step, value) in values {

@@ -59,7 +59,7 @@ pub(super) fn entries(
     };
     let limit = request.limit.min(context.limits.entries_max);
     let mut reply = EntriesReply::default();
-    let mut places: BTreeMap<Arc<Labels>, u32> = BTreeMap::new();
+    let mut slots: BTreeMap<Arc<Labels>, u32> = BTreeMap::new();
     let mut views = Views::default();
     let mut bytes = 0;
     let takes_line = |line: &str| pipeline.matches_line(line);
@@ -81,7 +81,7 @@ pub(super) fn entries(
             }
             let view = views.of(&row);
             let Some(passed) = pipeline.run(&row, &view, None) else { return ControlFlow::Continue(()) };
-            let stream = *places.entry(passed.labels.stream.clone()).or_insert_with(|| {
+            let stream = *slots.entry(passed.labels.stream.clone()).or_insert_with(|| {
                 reply.streams.push(passed.labels.stream.clone());
                 reply.streams.len() as u32 - 1
             });

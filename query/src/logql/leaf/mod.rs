@@ -67,8 +67,8 @@ struct Views {
 }
 
 impl Views {
-    fn of_names(wanted: Option<BTreeSet<String>>) -> Self {
-        Views { projection: wanted, ..Views::default() }
+    fn of_names(projection: Option<BTreeSet<String>>) -> Self {
+        Views { projection, ..Views::default() }
     }
 
     /// Returns the view of a row's stream, with a fast path for consecutive rows of the same stream.

@@ -53,7 +53,7 @@ pub(super) fn samples(
     let takes_line = |line: &str| pipeline.matches_line(line);
     let mut takes_stream = |stream: &Stream| selects(&selector, stream);
     let condition = pipeline.predicate();
-    let mut choice = LogFilter {
+    let mut filter = LogFilter {
         line: pipeline.lines(&takes_line),
         predicate: &condition,
         projection: collector.projection(&takes_key),
@@ -79,7 +79,7 @@ pub(super) fn samples(
                 around.contains(times.end())
             },
         };
-        context.scan.log_runs(&scope, context.budget, by, &mut choice, &mut |run| {
+        context.scan.log_runs(&scope, context.budget, by, &mut filter, &mut |run| {
             fail_with(match run {
                 LogRun::Times { stream, severity_number, unix_nanos } => {
                     collector.count_timestamps(stream, severity_number, unix_nanos)
@@ -92,7 +92,7 @@ pub(super) fn samples(
         // Integer sums do not depend on the scan order.
         let order = if range.unwrap.is_none() { Order::Any } else { Order::OldestFirst };
         let visit = &mut |row: LogRow| fail_with(collector.row(&row));
-        context.scan.logs(&scope, context.budget, order, &mut choice, visit)?;
+        context.scan.logs(&scope, context.budget, order, &mut filter, visit)?;
     }
     match failed {
         Some(error) => Err(error),
@@ -149,32 +149,32 @@ impl<'a> Collector<'a> {
         pipeline: &'a Pipeline,
     ) -> Result<Self, QueryError> {
         let unwrap = range.unwrap.as_ref().map(CompiledUnwrap::new).transpose()?;
-        let wanted = match &range.grouping {
+        let needed_labels = match &range.grouping {
             Some(Grouping { without: false, labels }) => {
-                referenced_labels(&range.query.stages, range.unwrap.as_ref()).map(|mut wanted| {
-                    wanted.extend(labels.iter().cloned());
-                    add_originals(&mut wanted);
-                    wanted
+                referenced_labels(&range.query.stages, range.unwrap.as_ref()).map(|mut needed_labels| {
+                    needed_labels.extend(labels.iter().cloned());
+                    add_originals(&mut needed_labels);
+                    needed_labels
                 })
             }
             _ => None,
         };
         let is_of_stream = unwrap.is_none()
             && pipeline.has_only_lines()
-            && wanted.as_ref().is_some_and(view::are_stream_labels);
+            && needed_labels.as_ref().is_some_and(view::are_stream_labels);
         let counts = unwrap.is_none()
             && pipeline.has_only_lines()
             && !matches!(range.op, RangeOp::Bytes | RangeOp::BytesRate);
         Ok(Collector {
-            counts_runs: counts && wanted.as_ref().is_some_and(view::follow_from_severity),
+            counts_runs: counts && needed_labels.as_ref().is_some_and(view::follow_from_severity),
             is_of_stream,
             context,
             range,
             steps,
             pipeline,
             unwrap,
-            views: Views::of_names(wanted.clone()),
-            needed_labels: wanted,
+            views: Views::of_names(needed_labels.clone()),
+            needed_labels,
             fatal_errors: FatalErrors::of(range),
             series: BTreeMap::new(),
             of_streams: HashMap::new(),
@@ -202,10 +202,10 @@ impl<'a> Collector<'a> {
         if windows.is_empty() {
             return Ok(());
         }
-        if let Some(place) = self.of_streams.get(&row.stream.id).copied() {
+        if let Some(slot) = self.of_streams.get(&row.stream.id).copied() {
             let line = view::line(&row.record.body);
             if self.pipeline.matches_line(&line) {
-                self.add(place, windows, time, self.integer_sample(line.len()))?;
+                self.add(slot, windows, time, self.integer_sample(line.len()))?;
             }
             return Ok(());
         }
@@ -221,11 +221,11 @@ impl<'a> Collector<'a> {
             None => self.integer_sample(passed.line.len()),
         };
         self.fatal_errors.check(&passed.labels)?;
-        let place = self.series_index(reduced(&passed.labels, self.range.grouping.as_ref()), sample)?;
+        let slot = self.series_index(reduced(&passed.labels, self.range.grouping.as_ref()), sample)?;
         if self.is_of_stream {
-            self.of_streams.insert(row.stream.id, place);
+            self.of_streams.insert(row.stream.id, slot);
         }
-        self.add(place, windows, time, sample)
+        self.add(slot, windows, time, sample)
     }
 
     /// Counts records that share a stream and severity, given their timestamps.
@@ -245,8 +245,8 @@ impl<'a> Collector<'a> {
             let alike = left.iter().take_while(|time| times.contains(time)).count();
             left = &left[alike..];
             if !windows.is_empty() {
-                let place = self.run_series_index(stream, severity_number)?;
-                self.add_integers(place, windows, alike as i64, alike as i64)?;
+                let slot = self.run_series_index(stream, severity_number)?;
+                self.add_integers(slot, windows, alike as i64, alike as i64)?;
             }
         }
         Ok(())
@@ -258,22 +258,22 @@ impl<'a> Collector<'a> {
         if windows.is_empty() {
             return Ok(());
         }
-        let place = self.run_series_index(stream, 0)?;
-        self.add_integers(place, windows, rows as i64, rows as i64)
+        let slot = self.run_series_index(stream, 0)?;
+        self.add_integers(slot, windows, rows as i64, rows as i64)
     }
 
     /// Returns the index in `windows` of the output series for a stream and severity.
     fn run_series_index(&mut self, stream: &Arc<Stream>, severity_number: u8) -> Result<usize, QueryError> {
-        if let Some(place) = self.of_runs.get(&(key_of(stream), severity_number)) {
-            return Ok(*place);
+        if let Some(slot) = self.of_runs.get(&(key_of(stream), severity_number)) {
+            return Ok(*slot);
         }
         // Build a representative record with only the field that affects the labels.
         let record = LogRecord { severity_number, ..LogRecord::default() };
         let row = LogRow { stream: stream.clone(), request: RequestId(0), ordinal: 0, record };
         let labels = Pipeline::labels(&row, &self.views.of(&row), "", self.needed_labels.as_ref());
-        let place = self.series_index(reduced(&labels, self.range.grouping.as_ref()), Sample::Integer(1))?;
-        self.of_runs.insert((key_of(stream), severity_number), place);
-        Ok(place)
+        let slot = self.series_index(reduced(&labels, self.range.grouping.as_ref()), Sample::Integer(1))?;
+        self.of_runs.insert((key_of(stream), severity_number), slot);
+        Ok(slot)
     }
 
     /// Returns a row's sample when there is no `unwrap`: `bytes` for `bytes_*` operations, otherwise 1.
@@ -286,8 +286,8 @@ impl<'a> Collector<'a> {
 
     /// Returns a series' index in `windows`, adding the series if it is new. Fails at the series limit.
     fn series_index(&mut self, labels: Labels, sample: Sample) -> Result<usize, QueryError> {
-        if let Some(place) = self.series.get(&labels) {
-            return Ok(*place);
+        if let Some(slot) = self.series.get(&labels) {
+            return Ok(*slot);
         }
         if self.series.len() >= self.context.limits.series_max {
             return Err(too_many_series(self.context.limits));
@@ -300,16 +300,10 @@ impl<'a> Collector<'a> {
         Ok(self.windows.len() - 1)
     }
 
-    fn add(
-        &mut self,
-        place: usize,
-        windows: Range<u32>,
-        time: u64,
-        sample: Sample,
-    ) -> Result<(), QueryError> {
-        match (&mut self.windows[place], sample) {
+    fn add(&mut self, slot: usize, windows: Range<u32>, time: u64, sample: Sample) -> Result<(), QueryError> {
+        match (&mut self.windows[slot], sample) {
             (Windows::Changes(_), Sample::Integer(value)) => {
-                return self.add_integers(place, windows, 1, value);
+                return self.add_integers(slot, windows, 1, value);
             }
             (Windows::Values(values), Sample::Value(value)) => {
                 let before = values.len();
@@ -331,12 +325,12 @@ impl<'a> Collector<'a> {
     /// Adds `rows` rows whose samples add up to `sum`.
     fn add_integers(
         &mut self,
-        place: usize,
+        slot: usize,
         windows: Range<u32>,
         rows: i64,
         sum: i64,
     ) -> Result<(), QueryError> {
-        let Windows::Changes(changes) = &mut self.windows[place] else {
+        let Windows::Changes(changes) = &mut self.windows[slot] else {
             unreachable!("all samples of a range aggregation have the same type")
         };
         let before = changes.len();
@@ -362,8 +356,8 @@ impl<'a> Collector<'a> {
         let mut left = self.context.limits.samples_max;
         let mut all = Vec::with_capacity(self.series.len());
         let mut windows: Vec<Option<Windows>> = self.windows.into_iter().map(Some).collect();
-        for (labels, place) in self.series {
-            let Some(windows) = windows[place].take() else { continue };
+        for (labels, slot) in self.series {
+            let Some(windows) = windows[slot].take() else { continue };
             let steps = match windows {
                 Windows::Values(values) => values.into_iter().collect(),
                 Windows::Changes(changes) => running(&changes, count),

@@ -186,8 +186,8 @@ impl<'a> Parser<'a> {
     }
 
     fn error(&self, message: &str) -> QueryError {
-        let place = lexer::error_prefix(self.text, self.tokens[self.next].at);
-        QueryError::bad(format!("{place}: {message}"))
+        let slot = lexer::error_prefix(self.text, self.tokens[self.next].at);
+        QueryError::bad(format!("{slot}: {message}"))
     }
 }
 

@@ -105,14 +105,14 @@ impl Pipeline {
         self.lines.is_empty() && self.rest.is_empty()
     }
 
-    /// Returns the leading line filters in a form that can be pushed down to the scan. `takes` must call
+    /// Returns the leading line filters in a form that can be pushed down to the scan. `matches` must call
     /// [`Pipeline::matches_line`].
-    pub(super) fn lines<'a>(&'a self, takes: &'a dyn Fn(&str) -> bool) -> Option<TextFilter<'a>> {
+    pub(super) fn lines<'a>(&'a self, matches: &'a dyn Fn(&str) -> bool) -> Option<TextFilter<'a>> {
         let needles = self.lines.iter().filter_map(CompiledLine::needle);
         // The longest substring is usually the most selective.
         let needle = needles.max_by_key(|needle| needle.needle().len());
         let needle_decides = self.lines.len() == 1;
-        (!self.lines.is_empty()).then_some(TextFilter { needle, needle_decides, matches: takes })
+        (!self.lines.is_empty()).then_some(TextFilter { needle, needle_decides, matches })
     }
 
     /// Returns whether the line passes the leading line filters.

@@ -124,12 +124,12 @@ fn boxed<'a>(test: Test<'a>) -> Box<dyn Fn(&str) -> bool + 'a> {
 /// `test`.
 fn of_stream<'a>(name: &'a str, test: Test<'a>) -> Predicate<'a> {
     let known: RefCell<HashMap<StreamKey, bool>> = RefCell::default();
-    let takes = move |stream: &Stream| {
+    let matches = move |stream: &Stream| {
         let view = || StreamView::new(stream);
         let mut known = known.borrow_mut();
         *known.entry(key_of(stream)).or_insert_with(|| view().values(name).any(|value| test(value)))
     };
-    Predicate::Stream(Box::new(takes))
+    Predicate::Stream(Box::new(matches))
 }
 
 fn text(value: Scalar<'_>) -> Cow<'_, str> {

@@ -223,10 +223,10 @@ impl Function {
     }
 }
 
-fn text(arguments: &[Value], place: usize) -> Result<&str, String> {
-    match &arguments[place] {
+fn text(arguments: &[Value], slot: usize) -> Result<&str, String> {
+    match &arguments[slot] {
         Value::Text(text) => Ok(text),
-        other => Err(format!("argument {} is {}, expected string", place + 1, other.kind())),
+        other => Err(format!("argument {} is {}, expected string", slot + 1, other.kind())),
     }
 }
 

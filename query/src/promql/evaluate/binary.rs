@@ -285,12 +285,12 @@ fn matched(
                     "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)",
                 ));
             }
-            let place = *results.entry((index, other)).or_insert_with(|| {
+            let slot = *results.entry((index, other)).or_insert_with(|| {
                 let labels = result_labels(op, &column.labels, &one[other].labels, matching);
                 columns.push(Column::floats(labels, vec![None; when.steps()]));
                 columns.len() - 1
             });
-            columns[place].set(step, Some(result));
+            columns[slot].set(step, Some(result));
         }
     }
     merge_duplicates(columns).map_err(|_| {

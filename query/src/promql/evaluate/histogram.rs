@@ -79,7 +79,7 @@ impl Evaluator<'_> {
     /// Groups `le` bucket series into classic histograms: (labels without `le`, list of (upper bound,
     /// series)).
     fn classic(&mut self, columns: Vec<Column>) -> Vec<(Labels, Vec<(f64, Column)>)> {
-        let mut places: HashMap<Labels, usize> = HashMap::new();
+        let mut slots: HashMap<Labels, usize> = HashMap::new();
         let mut histograms: Vec<(Labels, Vec<(f64, Column)>)> = Vec::new();
         for column in columns {
             let Some(bound) = parse_bound(column.labels.get("le")) else {
@@ -91,11 +91,11 @@ impl Evaluator<'_> {
                 continue;
             };
             let labels = column.labels.without(&["le"]);
-            let place = *places.entry(labels.clone()).or_insert_with(|| {
+            let slot = *slots.entry(labels.clone()).or_insert_with(|| {
                 histograms.push((labels, Vec::new()));
                 histograms.len() - 1
             });
-            histograms[place].1.push((bound, column));
+            histograms[slot].1.push((bound, column));
         }
         histograms
     }

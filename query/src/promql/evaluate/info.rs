@@ -35,13 +35,13 @@ pub(super) fn enrich(
         }
         let target = by_target.get(&identity(&column.labels)).map_or(&[][..], Vec::as_slice);
         // A series splits into several when its resource attributes change.
-        let mut places: HashMap<Vec<usize>, usize> = HashMap::new();
+        let mut slots: HashMap<Vec<usize>, usize> = HashMap::new();
         for step in (0..when.steps()).filter(|step| column.is_at(*step)) {
             let there: Vec<usize> = (0..target.len()).filter(|info| target[*info].is_at(step)).collect();
             if there.is_empty() && wanted.required {
                 continue;
             }
-            let place = *places.entry(there).or_insert_with_key(|there| {
+            let slot = *slots.entry(there).or_insert_with_key(|there| {
                 let mut labels = column.labels.clone();
                 for (name, value) in there.iter().flat_map(|info| target[*info].labels.iter()) {
                     if labels.get(name).is_empty() && wanted.includes(name) {
@@ -51,7 +51,7 @@ pub(super) fn enrich(
                 enriched.push(Column::floats(labels, vec![None; when.steps()]));
                 enriched.len() - 1
             });
-            enriched[place].set(step, column.at(step));
+            enriched[slot].set(step, column.at(step));
         }
     }
     merge_duplicates(enriched)

@@ -433,11 +433,11 @@ pub(crate) fn drop_empty(mut columns: Vec<Column>) -> Vec<Column> {
 
 /// Merges series with identical labels. Fails if two of them have a value at the same step.
 pub(crate) fn merge_duplicates(columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
-    let mut places: HashMap<Labels, usize> = HashMap::with_capacity(columns.len());
+    let mut slots: HashMap<Labels, usize> = HashMap::with_capacity(columns.len());
     let mut united: Vec<Column> = Vec::with_capacity(columns.len());
     for column in columns.into_iter().filter(|column| !column.is_empty()) {
-        if let Some(place) = places.get(&column.labels) {
-            let kept = &mut united[*place];
+        if let Some(slot) = slots.get(&column.labels) {
+            let kept = &mut united[*slot];
             for step in (0..column.values.len()).filter(|step| column.is_at(*step)) {
                 if kept.is_at(step) {
                     return Err(QueryError::bad("vector cannot contain metrics with the same labelset"));
@@ -445,7 +445,7 @@ pub(crate) fn merge_duplicates(columns: Vec<Column>) -> Result<Vec<Column>, Quer
                 kept.set(step, column.at(step));
             }
         } else {
-            places.insert(column.labels.clone(), united.len());
+            slots.insert(column.labels.clone(), united.len());
             united.push(column);
         }
     }

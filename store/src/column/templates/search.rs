@@ -97,16 +97,16 @@ impl Templates<'_> {
 
 impl Template {
     /// Removes candidate matches that the variable kinds rule out, such as letters in a decimal number.
-    fn possible<'w>(&self, mut places: Vec<Candidate<'w>>) -> Vec<Candidate<'w>> {
-        places.retain(|place| place.iter().all(|(variable, part)| part.fits(self.variables[*variable].kind)));
-        places
+    fn possible<'w>(&self, mut slots: Vec<Candidate<'w>>) -> Vec<Candidate<'w>> {
+        slots.retain(|slot| slot.iter().all(|(variable, part)| part.fits(self.variables[*variable].kind)));
+        slots
     }
 
-    fn find(&self, places: &[Candidate<'_>], values: &Values<'_>) -> Vec<bool> {
+    fn find(&self, slots: &[Candidate<'_>], values: &Values<'_>) -> Vec<bool> {
         let mut found = vec![false; self.count];
-        for place in places {
+        for slot in slots {
             let mut holds = vec![true; self.count];
-            for (variable, part) in place {
+            for (variable, part) in slot {
                 self.variables[*variable].narrow(*part, values, &mut holds);
             }
             found.iter_mut().zip(holds).for_each(|(found, holds)| *found |= holds);
@@ -118,13 +118,13 @@ impl Template {
 impl Variable {
     /// Clears `holds[i]` if this variable's value in string `i` does not match `part`.
     fn narrow(self, part: Part<'_>, values: &Values<'_>, holds: &mut [bool]) {
-        let places = self.value_range(holds.len());
+        let slots = self.value_range(holds.len());
         if self.kind == TEXT {
-            let values = places.map(|place| values.others.get(place));
+            let values = slots.map(|slot| values.others.get(slot));
             holds.iter_mut().zip(values).for_each(|(holds, value)| *holds &= part.is_in(value));
             return;
         }
-        let values = values.numbers[places].iter();
+        let values = values.numbers[slots].iter();
         let digits = part.bytes();
         // A token that covers all digits can be compared numerically.
         if matches!(part, Part::Whole(_)) || self.kind > NUMBER && digits.len() == width(self.kind) {
@@ -173,7 +173,7 @@ fn candidates<'w>(template: &[u8], parts: &[Part<'w>]) -> Vec<Candidate<'w>> {
 /// Returns the constraints on variables under which `parts` match the template tokens `runs`; `None` if they
 /// cannot match.
 fn candidate<'w>(runs: &[(&[u8], Option<usize>)], parts: &[Part<'w>]) -> Option<Candidate<'w>> {
-    let mut place = Candidate::new();
+    let mut slot = Candidate::new();
     for ((run, variable), part) in runs.iter().zip(parts) {
         match variable {
             None if part.is_in(run) => {}
@@ -182,10 +182,10 @@ fn candidate<'w>(runs: &[(&[u8], Option<usize>)], parts: &[Part<'w>]) -> Option<
                 if matches!(part, Part::Whole(part) if !is_variable(part)) {
                     return None;
                 }
-                place.push((*variable, *part));
+                slot.push((*variable, *part));
             }
             _ => return None,
         }
     }
-    Some(place)
+    Some(slot)
 }

@@ -44,13 +44,13 @@ impl Engine {
             self.check_open()?;
             let rows =
                 inputs.iter().flat_map(|segment| segment.meta.info.shards.iter().map(move |s| (segment, *s)));
-            let asked = rows.clone().filter(|(segment, shard)| taken.has(segment, *shard)).count();
+            let requested = rows.clone().filter(|(segment, shard)| taken.has(segment, *shard)).count();
             let of = rows.count();
             let whole = || {
                 let offers = inputs.iter().map(|segment| snapshot.offer(segment));
                 offers.collect::<Result<Vec<_>, _>>()
             };
-            if asked == of || !is_exact && asked * EXPORT_DIVISOR > of {
+            if requested == of || !is_exact && requested * EXPORT_DIVISOR > of {
                 offers.extend(whole()?);
                 continue;
             }
@@ -73,22 +73,18 @@ impl Engine {
         &self,
         snapshot: &Snapshot,
         inputs: &[Arc<OpenSegment>],
-        taken: ShardSelection<'_>,
+        selection: ShardSelection<'_>,
         floors: &Floors,
     ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let bytes: u64 = inputs.iter().map(|segment| segment.meta.info.bytes).sum();
         // Leave enough space for concurrent writes.
-        let StoreOptions { min_free_bytes, memtable_bytes_max, wal_keep_bytes, .. } = self.options;
+        let StoreOptions { min_free_bytes, memtable_bytes_max, wal_retention_bytes, .. } = self.options;
         let own = min_free_bytes.saturating_mul(2).saturating_add(memtable_bytes_max.saturating_mul(2));
-        let needed = own.saturating_add(wal_keep_bytes).saturating_add(bytes);
+        let needed = own.saturating_add(wal_retention_bytes).saturating_add(bytes);
         self.check_space("export shards for a peer", needed)?;
         let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
-        let cut = merge::write(
-            self,
-            &Target { id: self.new_segment_id(), level, selection: taken },
-            inputs,
-            floors,
-        )?;
+        let cut =
+            merge::write(self, &Target { id: self.new_segment_id(), level, selection }, inputs, floors)?;
         if let Some(cut) = &cut {
             // The export is not in the manifest: its file is deleted with the last reference, and corruption
             // in it is not a data loss.

@@ -136,8 +136,8 @@ impl Engine {
                 self.check_rewrite_space(&source)?;
             }
             let SegmentMeta { id, level, .. } = source.meta;
-            let taken = ShardSelection { shards: Some(&wanted), dropped: &DroppedShards::default() };
-            let target = Target { id, level, selection: taken };
+            let selection = ShardSelection { shards: Some(&wanted), dropped: &DroppedShards::default() };
+            let target = Target { id, level, selection };
             replaced.push(source.clone());
             merge::write(self, &target, &[source], floors)?
                 .into_iter()

@@ -215,7 +215,7 @@ impl Engine {
         loop {
             let (installed, is_log_enough) = {
                 let state = self.state.lock();
-                let is_little = state.memtable_bytes() <= self.options.wal_keep_bytes / UNFLUSHED_SHARE;
+                let is_little = state.memtable_bytes() <= self.options.wal_retention_bytes / UNFLUSHED_SHARE;
                 let is_logged = !state.log.hides_unflushed(state.wal_floor);
                 (state.counters.segments_installed, is_little && is_logged)
             };
@@ -272,8 +272,8 @@ impl Engine {
             for segment in segments {
                 let ids = segment.ids().map_err(|error| segment_read_error(&segment, &error))?;
                 for id in dropped.ids(&segment.meta, ids) {
-                    let asked = id.shards.iter().filter(|shard| shards.contains(shard));
-                    held.extend(asked.map(|shard| (signal, id.request, id.digest, *shard)));
+                    let requested = id.shards.iter().filter(|shard| shards.contains(shard));
+                    held.extend(requested.map(|shard| (signal, id.request, id.digest, *shard)));
                 }
             }
             Ok(held)

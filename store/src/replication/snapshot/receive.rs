@@ -60,12 +60,12 @@ pub(super) fn open_verified(
     path: &Path,
     info: &SegmentInfo,
 ) -> Result<Segment, StoreError> {
-    let damaged = |reason: String| StoreError::Corrupt { what: path.display().to_string(), reason };
-    let segment = Segment::open(disk.clone(), path).map_err(|error| damaged(error.to_string()))?;
+    let corrupt = |reason: String| StoreError::Corrupt { what: path.display().to_string(), reason };
+    let segment = Segment::open(disk.clone(), path).map_err(|error| corrupt(error.to_string()))?;
     if segment.info() != info {
-        return Err(damaged("it does not match the segment that the peer offered".to_owned()));
+        return Err(corrupt("it does not match the segment that the peer offered".to_owned()));
     }
-    segment.verify().map_err(|error| damaged(error.to_string()))?;
+    segment.verify().map_err(|error| corrupt(error.to_string()))?;
     Ok(segment)
 }
 
