@@ -1,4 +1,25 @@
 //! HTTP client for the admin API and the PromQL, LogQL and TraceQL query APIs.
+//!
+//! # Example
+//! List the nodes of a cluster. `endpoint` is the query port of any node, such as `http://127.0.0.1:8081`:
+//! ```
+//! use std::time::Duration;
+//!
+//! use oteld_client::client::Client;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+//! # let endpoint = format!("http://{}", listener.local_addr()?);
+//! # let routes = axum::Router::new().route("/api/v1/admin/nodes", axum::routing::get(async || "[]"));
+//! # tokio::spawn(axum::serve(listener, routes).into_future());
+//! let client = Client::new(&endpoint, Duration::from_secs(30))?;
+//! for node in client.nodes().await? {
+//!     println!("{} at {}", node.name, node.address);
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 mod backup;
 

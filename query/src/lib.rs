@@ -4,6 +4,39 @@
 //! Each storage node executes that request on its local rows with [`leaf`]. The front then merges the replies
 //! into the result. This crate does no networking: requests and replies are serializable data that the caller
 //! transports.
+//!
+//! # Example
+//! Run the three phases of a LogQL query on rows in memory:
+//! ```
+//! use std::sync::Arc;
+//!
+//! use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
+//! use oteld_query::{LeafContext, Limits};
+//! use oteld_store::model::*;
+//! use oteld_store::scan::{RowSet, ScanBudget};
+//!
+//! let (tenant, shard, request) = (Tenant::default(), Shard(0), RequestId(1));
+//! let resource = Resource { attributes: [("service.name", "shop")].into_iter().collect(), ..Default::default() };
+//! let (resource, scope) = (Arc::new(resource), Arc::new(Scope::default()));
+//! let stream = Arc::new(Stream { id: identity::stream_id(&tenant, &resource, &scope), resource, scope });
+//! let record = LogRecord { time_unix_nano: 1, body: AnyValue::String("hello".into()), ..Default::default() };
+//! let rows = Rows::Logs(vec![LogRow { stream, request, ordinal: 0, record }]);
+//! let mut scan = RowSet::default();
+//! scan.add(&tenant, shard, rows);
+//!
+//! let (limits, budget) = (Limits::default(), ScanBudget::unlimited());
+//! let kind = QueryTime::Range { start_unix_nano: 0, end_unix_nano: 10, step_nanos: 1 };
+//! let parameters = QueryParameters { kind, limit: 10, direction: Direction::Backward };
+//! let plan = logql::plan(r#"{service_name="shop"} |= "hell""#, parameters, &limits)?;
+//!
+//! let shards = Arc::new([shard].into());
+//! let context = LeafContext { scan: &scan, tenant, shards, budget: &budget, limits: &limits };
+//! let reply = logql::leaf(&context, &plan.request().expect("the query reads rows"))?;
+//!
+//! let result = plan.finish(vec![reply], &limits)?;
+//! assert!(matches!(result, QueryResult::Entries(entries) if entries[0].line == "hello"));
+//! # Ok::<(), oteld_query::QueryError>(())
+//! ```
 
 pub mod duration;
 pub mod error;

@@ -3,6 +3,43 @@
 //! From the bottom up: the data model and encodings ([`model`] to [`batch`]), on-disk structures (`wal`,
 //! [`segment`], `manifest`), the shared engine state, and the operations on it: write, compaction,
 //! replication and [`scan`].
+//!
+//! # Example
+//! Append a log record twice, as a retry would, and read it back once:
+//! ```
+//! use std::{ops::ControlFlow, sync::Arc};
+//!
+//! use oteld_store::batch::{Batch, PartRows};
+//! use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanScope};
+//! use oteld_store::{Store, StoreOptions, model::*};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let dir = tempfile::tempdir()?;
+//! let options = StoreOptions { dir: dir.path().into(), min_free_bytes: 0, ..Default::default() };
+//! let store = Store::open(oteld_env::Env::real(), options).await?;
+//!
+//! let (tenant, shard, request) = (Tenant::default(), Shard(0), RequestId(1));
+//! let (resource, scope) = (Arc::new(Resource::default()), Arc::new(Scope::default()));
+//! let stream = Arc::new(Stream { id: identity::stream_id(&tenant, &resource, &scope), resource, scope });
+//! let record = LogRecord { time_unix_nano: 1, body: AnyValue::String("hello".into()), ..Default::default() };
+//! let rows = Rows::Logs(vec![LogRow { stream, request, ordinal: 0, record }]);
+//! let part = PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 0, rows };
+//! let batch = Batch::encode(Signal::Logs, vec![part]);
+//! store.append(&batch, &[0]).await?;
+//! store.append(&batch, &[0]).await?;
+//!
+//! let scope = ScanScope { tenant, shards: Arc::new([shard].into()), time_unix_nano: 0..10 };
+//! let (budget, mut bodies) = (ScanBudget::unlimited(), Vec::new());
+//! store.pin().logs(&scope, &budget, Order::OldestFirst, &mut LogFilter::streams(&mut |_| true), &mut |row| {
+//!     bodies.push(row.record.body);
+//!     ControlFlow::Continue(())
+//! })?;
+//! assert_eq!(bodies, [AnyValue::String("hello".into())]);
+//! store.close().await;
+//! # Ok(())
+//! # }
+//! ```
 
 pub mod model;
 pub mod column;
