@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""oteld with its old data in a bucket of moto, a server with the API of S3: queries, a restart, and the bucket away.
+"""Tests tiering to an S3 server (moto): a restart, the block cache under faults, and a bucket outage.
 
 Prints PASS or FAIL at the end; exits with 0 or 1.
 """
@@ -17,6 +17,34 @@ from oteld import Oteld, Queries, free_ports, start_s3
 ITEMS = 60_000
 
 
+def check_cache(oteld, start, queries, metric, cache_dir):
+    """Checks the block cache across SIGKILL, corruption and a full disk. Returns the failures."""
+    expected, failed = queries.rows(), []
+
+    def check(what, is_true):
+        if queries.rows() != expected or not is_true():
+            failed.append(f"block cache: {what}")
+
+    def hits(tier):
+        return metric(f'oteld_object_store_cache_hits_total{{tier="{tier}"}}')
+
+    check("a repeated read hits the memory tier", lambda: hits("memory") > 0)
+    oteld.kill()
+    start()
+    check("the disk tier survives SIGKILL", lambda: hits("disk") > 0)
+    oteld.kill()
+    for file in cache_dir.glob("blocks-*/*"):
+        content = bytearray(file.read_bytes())
+        content[6000::4096] = bytes(byte ^ 1 for byte in content[6000::4096])
+        file.write_bytes(content)
+    start()
+    check("corrupt blocks are fetched again", lambda: metric("oteld_object_store_fetched_bytes_total") > 500_000)
+    oteld.kill()
+    start("--set", "storage.min_free_bytes=1PiB")
+    check("a full disk releases the disk tier", lambda: hits("memory") > 0 and not any(cache_dir.glob("blocks-*/*")))
+    return failed
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binaries", required=True, type=pathlib.Path, help="directory with oteld and otelload")
@@ -30,15 +58,15 @@ def main():
         "node": {"data_dir": str(options.work / "data")},
         "listen": {"otlp_grpc": grpc, "otlp_http": http, "query": query, "node": node},
         "meta": {"replication_factor": 1, "shards": 4},
-        # Everything moves as soon as it is in a file.
+        # Tier every segment immediately.
         "storage": {"memtable_bytes_max": "1MiB", "full_compaction_after": 0},
-        "object_store": {"url": "s3://history/oteld", "tier_after": 0},
+        "object_store": {"url": "s3://history/oteld", "tier_after": 0, "cache_bytes_max": "128MiB"},
     }
     config.write_text(json.dumps(settings))
     oteld, queries = Oteld(options.binaries / "oteld", options.work / "oteld.log"), Queries(query)
 
-    def start():
-        oteld.start(["run", "--config", config])
+    def start(*flags):
+        oteld.start(["run", "--config", config, *flags])
         oteld.wait("oteld is ready", lambda: queries.text("/readyz") is not None)
 
     def metric(name):
@@ -55,12 +83,12 @@ def main():
     stopped = oteld.stop()
     start()
     after = queries.rows()
-    failed = []
+    failed = check_cache(oteld, start, queries, metric, options.work / "data" / "object-cache")
     if not before == after or sum(count for count, _ in after) < 3 * ITEMS:
-        failed.append(f"{before} were there, and {after} after a restart")
+        failed.append(f"rows changed across a restart: {before} before, {after} after")
     moto.kill()
     oteld.stop()
-    # Without the blocks that it has in its memory and on its disk.
+    # Start with a cold cache.
     shutil.rmtree(options.work / "data" / "object-cache")
     start()
     subprocess.run([*load, "--items", "1000"], check=True, stdout=subprocess.DEVNULL)
