@@ -286,6 +286,33 @@ fn confined_crates_are_named_only_in_their_own_modules() {
     fail_with("used outside of its folder", &findings);
 }
 
+/// Paraphrases that STYLE.md replaces with standard terms.
+const NONSTANDARD_TERMS: &[&str] = &[
+    "asker",
+    "askers",
+    "shelve",
+    "shelves",
+    "shelving",
+    "anew",
+    "lately",
+    "somebody",
+    "for good",
+    "not there yet",
+];
+
+#[test]
+fn code_and_documents_use_standard_terms() {
+    let mut findings = Vec::new();
+    for file in rust_files().into_iter().chain(documents()).filter(|file| !file.ends_with("tidy.rs")) {
+        for (number, line) in read(&root().join(&file)).lines().enumerate() {
+            let words = format!(" {} ", line.to_lowercase().replace(|c: char| !c.is_alphabetic(), " "));
+            let found = NONSTANDARD_TERMS.iter().filter(|term| words.contains(&format!(" {term} ")));
+            findings.extend(found.map(|term| format!("{}:{}: {term}", file.display(), number + 1)));
+        }
+    }
+    fail_with("use the standard term (STYLE.md, docs/glossary.md)", &findings);
+}
+
 #[test]
 fn files_are_short() {
     let lengths = rust_files().into_iter().map(|file| (read(&root().join(&file)).lines().count(), file));

@@ -37,7 +37,7 @@ async fn moves_go_on_after_the_newcomer_and_the_node_that_drives_them_are_killed
     cluster.storage[1].start();
     let status = cluster.status_until("shards move", |status| status.shards.moving > 0).await;
     cluster.storage[1].kill();
-    let leader = status.meta.leader.expect("somebody drives the moves");
+    let leader = status.meta.leader.expect("a leader drives the moves");
     let driver = cluster.storage.iter().position(|node| node.name() == leader).unwrap();
     if driver != 1 {
         cluster.storage[driver].kill();

@@ -71,7 +71,7 @@ async fn series_are_listed_with_their_buckets() {
 }
 
 #[tokio::test]
-async fn metadata_are_of_what_reported_lately() {
+async fn metadata_covers_recently_reported_metrics() {
     // The fixture's rows are years old, so only the point added here is recent.
     let mut world = world();
     let now = Point { time_unix_nano: Env::real().clock.now_unix_nanos(), ..point(0, PointValue::Int(1)) };
