@@ -52,7 +52,8 @@ impl DiskLayout {
         if files < options.disk_bytes_max / file_bytes {
             warn!(
                 bytes = files * file_bytes,
-                "not enough free disk space for `object_store.cache_bytes_max`; using a smaller disk cache"
+                "the disk cache is smaller than `object_store.cache_bytes_max`: it needs at least 32 MiB and \
+                 takes at most half of the free space"
             );
         }
         // foyer numbers its files and leaves the ones beyond its capacity behind.
@@ -63,6 +64,14 @@ impl DiskLayout {
     /// Capacity of the disk tier in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.files * self.file_bytes
+    }
+
+    /// Frees the space of a disk tier that failed to open. Truncates, because foyer keeps the files open.
+    pub(crate) fn release(&self) {
+        for path in list(&self.dir).unwrap_or_default() {
+            // Best effort: the next start sizes the tier again.
+            let _ = fs::File::create(path);
+        }
     }
 
     /// Allocates the files that foyer created, if the file system supports it.

@@ -10,9 +10,11 @@ mod disk_space;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,13 +37,13 @@ const WRITE_BUFFER_BYTES: usize = 9 << 20;
 /// Upper bound of the header and alignment padding that foyer adds to a block on disk.
 const BLOCK_OVERHEAD_BYTES: usize = 8 << 10;
 
-/// Maximum wait for the write buffer to drain. A stalled disk must not stall queries.
+/// Maximum wait for the write buffer to drain. After that, blocks that overflow it skip the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens the cache in `options.dir` and recovers the blocks that an earlier process wrote there.
 ///
 /// If the disk tier cannot be set up, this logs a warning and caches in memory only. A directory is opened once per
-/// process: a node that restarts in-process gets the same cache, so two instances never write to the same files.
+/// process and reused when a node restarts in-process, because foyer never closes its files.
 ///
 /// # Errors
 /// Fails only if foyer cannot build a memory-only cache.
@@ -62,11 +64,22 @@ struct TieredCache {
     disk_bytes: u64,
     /// Bytes inserted since the write buffer was last known to be empty.
     buffered_bytes: Mutex<usize>,
+    /// Set from a flush timeout until that flush completes. Meanwhile, inserts do not wait for the disk.
+    is_stalled: Arc<AtomicBool>,
+    /// Keeps other processes out of the cache directory.
+    _lock: Option<File>,
 }
 
 impl TieredCache {
     async fn open(options: &BlockCacheOptions) -> io::Result<Self> {
-        let tiered = async { Self::build(options, DiskLayout::prepare(options)?).await };
+        let tiered = async {
+            let lock = File::open(&options.dir)?;
+            lock.try_lock()?;
+            let disk = DiskLayout::prepare(options)?;
+            let cache = Self::build(options, disk.as_ref()).await;
+            let cache = cache.inspect_err(|_| disk.iter().for_each(DiskLayout::release))?;
+            io::Result::Ok(TieredCache { _lock: Some(lock), ..cache })
+        };
         match tiered.await {
             Ok(cache) => Ok(cache),
             Err(error) => {
@@ -77,7 +90,7 @@ impl TieredCache {
         }
     }
 
-    async fn build(options: &BlockCacheOptions, disk: Option<DiskLayout>) -> io::Result<Self> {
+    async fn build(options: &BlockCacheOptions, disk: Option<&DiskLayout>) -> io::Result<Self> {
         let mut builder = HybridCache::builder()
             // Writing on eviction would lose exactly the hottest blocks in a crash.
             .with_policy(HybridCachePolicy::WriteOnInsertion)
@@ -88,7 +101,7 @@ impl TieredCache {
             .with_weighter(|_: &BlockKey, block: &Bytes| block.len())
             .storage()
             .with_io_engine_config(PsyncIoEngineConfig::new());
-        if let Some(disk) = &disk {
+        if let Some(disk) = disk {
             let device = FsDeviceBuilder::new(&disk.dir).with_capacity(disk.bytes() as usize);
             let engine = BlockEngineConfig::new(device.build().map_err(io::Error::other)?)
                 .with_block_size(disk.file_bytes as usize)
@@ -97,9 +110,30 @@ impl TieredCache {
             builder = builder.with_engine_config(engine);
         }
         let blocks = builder.build().await.map_err(io::Error::other)?;
-        disk.as_ref().map_or(Ok(()), DiskLayout::reserve)?;
-        let disk_bytes = disk.map_or(0, |disk| disk.bytes());
-        Ok(TieredCache { blocks, disk_bytes, buffered_bytes: Mutex::new(0) })
+        disk.map_or(Ok(()), DiskLayout::reserve)?;
+        let disk_bytes = disk.map_or(0, DiskLayout::bytes);
+        Ok(TieredCache {
+            blocks,
+            disk_bytes,
+            buffered_bytes: Mutex::new(0),
+            is_stalled: Arc::default(),
+            _lock: None,
+        })
+    }
+
+    /// Waits until the write buffer is on disk, unless the disk is stalled.
+    async fn flush(&self) {
+        if self.is_stalled.load(Ordering::Relaxed)
+            || timeout(FLUSH_TIMEOUT, self.blocks.storage().wait()).await.is_ok()
+        {
+            return;
+        }
+        let (storage, is_stalled) = (self.blocks.storage().clone(), self.is_stalled.clone());
+        is_stalled.store(true, Ordering::Relaxed);
+        tokio::spawn(async move {
+            storage.wait().await;
+            is_stalled.store(false, Ordering::Relaxed);
+        });
     }
 }
 
@@ -122,17 +156,13 @@ impl BlockCache for TieredCache {
     fn insert(&self, blocks: Vec<(BlockKey, Bytes)>) -> BoxFuture<'_, ()> {
         let bytes: usize = blocks.iter().map(|(_, block)| block.len() + BLOCK_OVERHEAD_BYTES).sum();
         // Backpressure: foyer silently drops writes that overflow its buffer.
-        let reserve_buffer = async move {
+        Box::pin(async move {
             let mut buffered = self.buffered_bytes.lock().await;
             if *buffered + bytes > WRITE_BUFFER_BYTES {
-                self.blocks.storage().wait().await;
+                self.flush().await;
                 *buffered = 0;
             }
             *buffered += bytes;
-            buffered
-        };
-        Box::pin(async move {
-            let _reservation = timeout(FLUSH_TIMEOUT, reserve_buffer).await;
             for (key, block) in blocks {
                 self.blocks.insert(key, block);
             }
@@ -144,7 +174,7 @@ impl BlockCache for TieredCache {
         Box::pin(async move {
             if !keys.is_empty() {
                 // foyer keeps serving a removed block while it is in the write buffer.
-                let _ = timeout(FLUSH_TIMEOUT, self.blocks.storage().wait()).await;
+                self.flush().await;
                 keys.iter().for_each(|key| self.blocks.remove(key));
             }
         })

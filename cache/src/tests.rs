@@ -54,6 +54,7 @@ async fn a_burst_larger_than_memory_reaches_the_disk_and_survives_a_restart() {
     let cache = filled(&options(dir.path()), 256).await;
     assert!(cache.size_bytes(CacheTier::Memory) <= 8 * MIB);
     cache.blocks.close().await.unwrap();
+    drop(cache);
     let cache = filled(&options(dir.path()), 0).await;
     for key in 0..256 {
         assert_eq!(lookup(&cache, key).await, Some(CacheTier::Disk), "block {key}");
@@ -119,4 +120,12 @@ async fn an_unusable_directory_leaves_the_memory_tier() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let cache = filled(&options(file.path()), 1).await;
     assert_eq!((lookup(&cache, 0).await, cache.size_bytes(CacheTier::Disk)), (Some(CacheTier::Memory), 0));
+}
+
+#[tokio::test]
+async fn a_second_instance_leaves_the_files_of_the_first_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let _first = filled(&options(dir.path()), 1).await;
+    let second = filled(&BlockCacheOptions { disk_bytes_max: 32 * MIB, ..options(dir.path()) }, 1).await;
+    assert_eq!((second.size_bytes(CacheTier::Disk), allocated_mib(dir.path())), (0, 96));
 }

@@ -219,6 +219,8 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
         retention: RetentionConfig::all(&options.retention),
         object_store: ObjectStoreConfig {
             url: options.object_store.clone().unwrap_or_default(),
+            cache_bytes_max: 256 << 20,
+            cache_memory_bytes_max: 32 << 20,
             upload_takeover_after: Duration::from_mins(1),
             ..ObjectStoreConfig::default()
         },

@@ -63,12 +63,6 @@ impl Config {
             check_url(&self.object_store.url)
                 .map_err(|reason| ConfigError::Invalid { key: "object_store.url".into(), reason })?;
         }
-        if (1..32 << 20).contains(&self.object_store.cache_bytes_max) {
-            return invalid(
-                "object_store.cache_bytes_max",
-                "must be at least 32MiB, or 0 to disable the disk cache".into(),
-            );
-        }
         self.check_addresses()?;
         self.check_limits()?;
         if self.meta.members.is_empty() && !self.has(Role::Meta) {
