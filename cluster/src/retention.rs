@@ -20,20 +20,22 @@ pub const LEAP_WAIT: Duration = Duration::from_secs(24 * 3600);
 /// A malformed or too short retention period.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error(
-    "`{0}` is not a retention period; use `forever` or a duration of at least 1h, such as 36h, 30d or 2w"
+    "`{0}` is not a retention period; use `forever` or hours or a larger unit, such as 36h, 30d, 2w or 1y"
 )]
 pub struct RetentionError(String);
 
 /// Parses a retention period into seconds, rounded up to whole hours. `forever` yields 0.
 ///
 /// # Errors
-/// Fails for a malformed duration, and for one below an hour: `6m`, meant as months, would delete nearly everything.
+/// Fails for a malformed duration, one below an hour, or one in minutes: `60m`, meant as months, would delete
+/// nearly everything.
 pub fn parse_retention(text: &str) -> Result<u64, RetentionError> {
     if text == "forever" {
         return Ok(0);
     }
     let seconds = humantime::parse_duration(text).map_or(0, |duration| duration.as_secs());
-    let rounded = seconds.checked_next_multiple_of(3600).filter(|_| seconds >= 3600);
+    let is_ambiguous = text.trim_end().strip_suffix('m').is_some_and(|number| !number.contains('h'));
+    let rounded = seconds.checked_next_multiple_of(3600).filter(|_| seconds >= 3600 && !is_ambiguous);
     rounded.ok_or_else(|| RetentionError(text.to_owned()))
 }
 
@@ -101,7 +103,7 @@ mod tests {
             assert_eq!(parse_retention(text), Ok(seconds));
             assert_eq!(parse_retention(&retention_text(seconds)), Ok(seconds));
         }
-        for text in ["", "30", "d", "0d", "-1d", "+1d", "6m", "30D", "99999999999999999d", "1é"] {
+        for text in ["", "30", "d", "0d", "-1d", "+1d", "60m", "90s", "30D", "99999999999999999d", "1é"] {
             assert!(parse_retention(text).is_err(), "{text}");
         }
     }
