@@ -90,15 +90,15 @@ pub enum Verdict {
     Healthy,
     /// Every shard can be read and written, but something needs attention, such as a missing replica.
     Degraded,
-    /// Some shard has no quorum, or no shard is placed.
+    /// Some shard has no quorum, or the shards have not been assigned to nodes yet.
     Unavailable,
 }
 
 /// Status of the Raft group that stores the cluster metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaStatus {
-    /// Name of the member that reported this status: the leader if reachable, otherwise any member.
-    /// Partitioned members may disagree.
+    /// Name of the Raft member that reported this status: the leader if reachable, otherwise any member.
+    /// During a network partition, other members may report a different status.
     pub seen_by: Option<String>,
     pub term: u64,
     /// Node name of the Raft leader; absent if no leader is known.
@@ -148,7 +148,7 @@ pub struct NodeStatus {
     /// Disk space used by the node's segments and WAL, in bytes.
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
-    /// Recent ingest rate of the node; absent without the front role.
+    /// Recent ingest rate of the node; absent unless it is a front node (one that accepts client writes).
     pub ingest_items_per_second: Option<f64>,
     /// Milliseconds since the node's last heartbeat; absent if none has been seen.
     pub last_heartbeat_ms: Option<u64>,
@@ -196,16 +196,17 @@ pub struct ShardStatus {
     /// Target replica set; present only while the shard is moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<Vec<ReplicaStatus>>,
-    /// The step that the move has reached; present with `new`.
+    /// Current phase of the shard's move; present only while the shard is moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<MoveStep>,
 }
 
-/// The step that a move has reached.
+/// Current phase of a shard move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveStep {
-    /// The old replicas switch to the move's epoch and report their WAL positions.
+    /// The old replicas stop accepting writes that use the shard's previous configuration, and report their
+    /// WAL positions.
     Fencing,
     /// The new replicas copy the shard's rows from the old replicas.
     Copying,
@@ -298,13 +299,13 @@ pub struct StorageStatus {
 /// Count and size of the objects that a removed or lost replica left in the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanedObjects {
-    /// Replica id, which is also the replica's folder under the cluster's prefix.
+    /// Replica id, which also names the replica's folder in the object store.
     pub replica: String,
     pub objects: u64,
     pub bytes: u64,
 }
 
-/// The range of shards that stores rows from a given event time until the next layout starts.
+/// The range of shards that stores rows from a given event time onward, until the next shard count change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLayout {
     /// First event time covered by the layout, aligned to a two-hour window.

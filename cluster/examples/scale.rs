@@ -59,7 +59,8 @@ impl World {
         });
     }
 
-    /// Runs leader rounds until the metadata stops changing, and returns their total cost.
+    /// Repeats the simulated leader's planning round until the metadata stops changing. Returns the total
+    /// cost.
     fn settle(&mut self) -> Cost {
         let mut cost = Cost::default();
         loop {
@@ -76,7 +77,7 @@ impl World {
         }
     }
 
-    /// Runs one leader round and returns the number of shard moves that it started.
+    /// Runs one planning round of the simulated metadata leader. Returns the number of shard moves started.
     fn round(&mut self) -> usize {
         if let Some(command) = next_rebalance(&self.state, &self.weights) {
             self.apply(command);

@@ -20,7 +20,8 @@ impl Weights {
     /// All replicas weigh the same.
     pub const EVEN: Weights = Weights { bytes: BTreeMap::new(), base: 1 };
 
-    /// Weighs shards by their size. A shard that still accepts writes also gets the mean size, for its future data.
+    /// Weighs each shard by its size in bytes. To account for growth, the mean shard size is added to the
+    /// weight of every shard that still accepts writes.
     pub fn of_bytes(bytes: BTreeMap<Shard, u64>) -> Self {
         let base = bytes.values().sum::<u64>() / (bytes.len() as u64).max(1);
         Weights { bytes, base: base.max(1) }
@@ -60,9 +61,9 @@ pub fn loads(state: &ClusterState, weights: &Weights) -> Loads {
 
 /// Lazily yields the replica moves that spread shards over zones and then balance the nodes.
 ///
-/// Each balancing move reduces the imbalance, so the caller may stop at any point. The sequence ends when loads
-/// differ by at most 5 % of the mean, or when no single move helps. The ring selects which replicas move, but never
-/// causes a move.
+/// Each balancing move reduces the imbalance, so the caller may stop at any point. The sequence ends when
+/// loads differ by at most 5 % of the mean, or when no single move helps. The consistent-hash ring only
+/// chooses among useful moves: no replica moves just to match the ring.
 pub fn swaps(state: &ClusterState, weights: &Weights) -> impl Iterator<Item = Swap> {
     let mut balancer = Balancer::new(state, weights);
     balancer.spread_over_zones().into_iter().chain(std::iter::from_fn(move || {
@@ -72,7 +73,8 @@ pub fn swaps(state: &ClusterState, weights: &Weights) -> impl Iterator<Item = Sw
     }))
 }
 
-/// Number of ring positions that are compared for a shard. All nodes further down rank the same.
+/// Number of a shard's preferred nodes, in hash ring order, that get a distinct rank. All other nodes tie for
+/// last.
 const RANKING_DEPTH: usize = 12;
 
 /// A working copy of the placement, to which planned moves are applied.
@@ -86,7 +88,7 @@ struct Balancer {
 struct MovableShard {
     nodes: Vec<NodeId>,
     weight: u64,
-    /// The first [`RANKING_DEPTH`] nodes of the shard's ring ranking, computed on first use.
+    /// The shard's [`RANKING_DEPTH`] most preferred nodes in hash ring order, computed on first use.
     ranking: OnceCell<Vec<NodeId>>,
 }
 
@@ -144,7 +146,8 @@ impl Balancer {
         swaps
     }
 
-    /// Finds the most and the least loaded nodes between which a move helps, and lets the ring select the replica.
+    /// Returns the next replica move from a heavily to a lightly loaded node, or `None` if no move improves
+    /// the balance. Hash ring preference decides which of the node's replicas moves.
     fn next_swap(&self) -> Option<Swap> {
         let by_load = self.loads.by_load();
         let mean = by_load.iter().map(|(load, _)| load).sum::<u64>() / (by_load.len() as u64).max(1);
@@ -165,7 +168,8 @@ impl Balancer {
         None
     }
 
-    /// Yields the moves that narrow the load `gap` between two nodes, each with the drop in the higher load.
+    /// Yields the replica moves that reduce `gap`, the load difference between nodes `from` and `to`. Each is
+    /// paired with the amount by which it lowers the maximum of the two loads.
     fn candidates(&self, from: NodeId, to: NodeId, gap: u64) -> impl Iterator<Item = (Swap, u64)> {
         self.shards_by_node.get(&from).into_iter().flatten().filter_map(move |&shard| {
             let MovableShard { nodes, weight, .. } = &self.shards[&shard];
@@ -178,7 +182,8 @@ impl Balancer {
         self.loads.is_spread(&self.nodes_after(swap))
     }
 
-    /// How far a swap moves a replica down its shard's ranking; negative if the ring prefers the destination.
+    /// Returns the rank of node `to` minus the rank of node `from` in the shard's hash ring order. A negative
+    /// result means that the ring prefers `to`.
     fn rank_change(&self, Swap { shard, from, to }: Swap) -> isize {
         let ranking = self.shards[&shard]
             .ranking

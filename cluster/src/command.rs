@@ -15,8 +15,8 @@ use thiserror::Error;
 
 use crate::state::types::{Limits, NodeState, Roles, Settings};
 
-/// Names of commands that are never proposed yet, so their encoding may still change. Before first using one,
-/// remove it from this list and add it to the golden files.
+/// Names of commands that no code proposes yet, so their encoding may still change. Before first using one,
+/// remove it from this list and add it to the compatibility test's golden files.
 pub const DRAFTS: [&str; 3] = ["AddToken", "RemoveToken", "RaiseFloor"];
 
 /// A change to the cluster metadata, replicated through the Raft log.
@@ -46,7 +46,8 @@ pub enum Command {
         expect: NodeState,
         to: NodeState,
     },
-    /// Allocates a Raft member id for the meta directory identified by `incarnation`. Idempotent.
+    /// Allocates a Raft member id to a node. Idempotent per `incarnation`, the random id of the node's Raft
+    /// directory.
     AllocateMeta {
         name: String,
         incarnation: Incarnation,
@@ -55,16 +56,17 @@ pub enum Command {
     PlaceShards {
         sets: Vec<Vec<(NodeId, ReplicaId)>>,
     },
-    /// Starts a shard move (PROTOCOL, M1): enters the joint epoch `expect + 1`, which has both the current
-    /// replica set and `new`.
+    /// Starts a shard move (PROTOCOL, M1). At epoch `expect + 1`, the shard gets a joint configuration of its
+    /// current replica set and the set `new`.
     StartMove {
         shard: Shard,
         expect: Epoch,
         id: MoveId,
         new: Vec<(NodeId, ReplicaId)>,
     },
-    /// Records that the old replica set has acknowledged the joint epoch (PROTOCOL, M2), with the WAL
-    /// positions of the stores that have a complete copy of the shard.
+    /// Records that a moving shard's old replicas are fenced: they now reject writes from earlier epochs
+    /// (PROTOCOL, M2). Includes the WAL position of each fenced replica that has a complete copy of the
+    /// shard.
     RecordFence {
         shard: Shard,
         expect: Epoch,
@@ -72,7 +74,7 @@ pub enum Command {
         positions: BTreeMap<ReplicaId, LogPrefix>,
     },
     /// Completes a shard move (PROTOCOL, M3 and M4): epoch `expect + 1` has only the new replica set. `holds`
-    /// lists the stores that have durably caught up to all fenced WAL positions.
+    /// lists the replicas that have durably caught up to the WAL positions recorded by `RecordFence`.
     FinishMove {
         shard: Shard,
         expect: Epoch,
@@ -85,8 +87,8 @@ pub enum Command {
         expect: Epoch,
         id: MoveId,
     },
-    /// Advances the cluster time to a value that a majority of storage node clocks have reached, and raises
-    /// the retention floors accordingly.
+    /// Advances the cluster time, from which retention floors are computed, and raises those cutoffs. The
+    /// clocks of a majority of storage nodes must have reached the new time.
     AdvanceTime {
         unix_nano: u64,
     },
@@ -119,16 +121,18 @@ pub enum Command {
         lost: String,
     },
 
-    /// Changes the shard count by adding a shard layout for all windows starting at `from`. Shard `i` of the
-    /// layout is assigned to `sets[i]`. `expect` is the current total number of shards across all layouts.
+    /// Changes the shard count by adding a layout: a new set of shards that stores all time windows starting
+    /// at `from`. Its shard `i` gets the replica set `sets[i]`. `expect` must equal the current total number
+    /// of shards.
     ChangeShardCount {
         from: Window,
         expect: u32,
         sets: Vec<Vec<(NodeId, ReplicaId)>>,
     },
 
-    /// Opens the shard layout that starts at window `from` for writes. For each shard of the previous layout,
-    /// `told` lists the stores that have acknowledged that shard's end window.
+    /// Completes a shard count change: enables writes to the new shards, which store time windows starting at
+    /// `from`. `told` lists, for each shard of the previous layout, the replicas that have acknowledged the
+    /// change.
     OpenShards {
         from: Window,
         told: BTreeMap<Shard, BTreeSet<ReplicaId>>,
@@ -150,7 +154,7 @@ pub enum Command {
         tenant: String,
         hash: String,
     },
-    /// Raises a retention floor. A value below the current floor has no effect.
+    /// Raises a retention floor, the event time below which rows are expired. A lower value has no effect.
     RaiseFloor {
         tenant: String,
         signal: Signal,
@@ -196,7 +200,7 @@ pub enum Rejected {
     NoSuchNode(NodeId),
     #[error("node {node} is in state {actual:?}, expected {expected:?}")]
     NodeStateIs { node: NodeId, expected: NodeState, actual: NodeState },
-    #[error("node {node} still holds shard {shard}")]
+    #[error("cannot remove node {node}: it still holds shard {shard}")]
     NodeHoldsShard { node: NodeId, shard: Shard },
     #[error("node {node} cannot hold shards: {reason}")]
     NodeCannotHold { node: NodeId, reason: String },
@@ -208,15 +212,15 @@ pub enum Rejected {
     AlreadyPlaced,
     #[error("shard {0} does not exist")]
     NoSuchShard(Shard),
-    #[error("shard {shard} is at epoch {actual}, not {expected}")]
+    #[error("cannot reconfigure shard {shard}: it is at epoch {actual}, not the expected {expected}")]
     EpochIs { shard: Shard, expected: Epoch, actual: Epoch },
     #[error("shard {shard} already has move {id} in progress")]
     ShardBusy { shard: Shard, id: MoveId },
     #[error("shard move {0} is not in progress")]
     NoSuchMove(MoveId),
-    #[error("a required earlier step has not completed: {0}")]
+    #[error("cannot change the shard map: a required earlier step has not completed: {0}")]
     StepMissing(String),
-    #[error("quorum not reached: {0}")]
+    #[error("cannot change the shard map: replica quorum not reached: {0}")]
     NoMajority(String),
     #[error("the shard count changed concurrently: expected {expected}, found {actual}")]
     ShardCountIs { expected: u32, actual: u32 },

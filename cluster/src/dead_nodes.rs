@@ -7,8 +7,9 @@ use crate::command::Command;
 use crate::plan::without_majority;
 use crate::state::{ClusterState, Node, NodeState};
 
-/// Returns the command that reactivates a node that was declared dead but is sending heartbeats again. Its
-/// remaining replicas count immediately; moves that already started run to completion.
+/// Returns the command that reactivates a node that was declared dead but is sending heartbeats again.
+/// Replicas still assigned to the node become usable at once. Shard moves that already started are not
+/// cancelled.
 pub fn next_reactivation(state: &ClusterState, is_back: &dyn Fn(NodeId, &Node) -> bool) -> Option<Command> {
     let given_up = |node: &Node| node.state == NodeState::Down && node.roles.storage;
     let (node, _) = state.nodes.iter().find(|(id, node)| given_up(node) && is_back(**id, node))?;

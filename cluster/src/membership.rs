@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use oteld_ids::{Incarnation, MetaId};
 use serde::{Deserialize, Serialize};
 
-/// A member's record in the Raft membership. It includes the directory's incarnation id, so a node with a
-/// wiped disk counts as a different member.
+/// A member's record in the Raft membership. It includes the random id (incarnation) of the member's data
+/// directory, so a node with a wiped disk counts as a different member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaNode {
     pub name: String,
@@ -28,8 +28,8 @@ pub struct Probe {
     pub incarnation: Incarnation,
     /// Raft membership known to the probed node; empty if it is uninitialized or still starting.
     pub members: BTreeMap<MetaId, MetaNode>,
-    /// Whether the probed node has a member id or has used its log. If so, a group exists even if `members`
-    /// is empty.
+    /// Whether the probed node has a Raft member id or has written to its Raft log. Either proves that a Raft
+    /// group already exists, even if `members` is empty.
     pub used: bool,
 }
 
@@ -40,9 +40,9 @@ pub enum Step {
     Wait(String),
     /// Initialise the group with exactly these members.
     Form(BTreeMap<MetaId, MetaNode>),
-    /// Start Raft with this id, under which the group already lists this node's directory.
+    /// This node is already a member of the group: start Raft with the given member id.
     Start(MetaId),
-    /// Request a member id from the existing group, which does not include this node's directory.
+    /// A Raft group exists and this node is not a member: request a member id from it.
     Join,
 }
 
@@ -72,7 +72,7 @@ pub fn first_step(
         return Step::Wait("no meta members are configured".to_owned());
     };
     if first.name != name {
-        return Step::Wait(format!("{} has not formed the group yet", first.name));
+        return Step::Wait(format!("{} has not formed the metadata Raft group yet", first.name));
     }
     let mut members = BTreeMap::new();
     for (id, founder) in (1..).map(MetaId).zip(founders) {
@@ -85,8 +85,8 @@ pub fn first_step(
     Step::Form(members)
 }
 
-/// Returns the members to remove from the group: members of removed nodes, and members superseded by a newer
-/// one with the same name. A voter is superseded only once its successor is a voter.
+/// Returns the Raft members to remove: those whose node left the cluster, and those replaced by a newer
+/// member with the same node name. A replaced voter stays until its replacement is a voter.
 pub fn leaving(
     voters: &BTreeSet<MetaId>,
     nodes: &BTreeMap<MetaId, MetaNode>,

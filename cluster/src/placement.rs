@@ -14,9 +14,9 @@ use crate::ring::Ring;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub node: NodeId,
-    /// The node's name, which determines its positions on the ring.
+    /// The node's name, which determines its positions on the consistent-hash ring.
     pub name: String,
-    /// The node's zone; nodes without one count as a zone each.
+    /// The node's availability zone. A node without one is treated as a zone of its own.
     pub zone: Option<String>,
 }
 
@@ -32,14 +32,14 @@ pub struct Loads {
     nodes: BTreeMap<NodeId, NodeLoad>,
     /// Number of nodes in each zone.
     zones: Vec<usize>,
-    /// Built on first use, because most planning rounds place nothing.
+    /// The consistent-hash ring of the nodes. Built lazily, because most planning rounds do not need it.
     ring: Arc<OnceLock<Ring>>,
 }
 
 #[derive(Clone, Debug)]
 struct NodeLoad {
     name: String,
-    /// Index of the node's zone.
+    /// Index of the node's zone in `Loads::zones`.
     zone: usize,
     load: u64,
 }
@@ -83,7 +83,7 @@ impl Loads {
         loads
     }
 
-    /// Yields all nodes in the ring's order of preference for a shard.
+    /// Yields all nodes in consistent-hash ring order, starting with the one most preferred for `shard`.
     pub fn ranking(&self, shard: Shard) -> impl Iterator<Item = NodeId> {
         let names = self.nodes.iter().map(|(node, entry)| (*node, entry.name.as_str()));
         self.ring.get_or_init(|| Ring::new(names)).ranking(shard)
@@ -91,8 +91,8 @@ impl Loads {
 
     /// Chooses `min(replicas, nodes)` nodes for a shard, using no zone twice before every zone is used once.
     ///
-    /// The nodes in `kept` stay, unless there are too many. Each other replica goes to the highest-ranked of the
-    /// least loaded nodes.
+    /// The nodes in `kept` stay, unless there are too many. Each other replica goes to the least loaded node,
+    /// with ties broken by hash ring order.
     pub fn choose(&self, shard: Shard, replicas: u32, kept: &[NodeId]) -> Vec<NodeId> {
         self.choose_within(shard, replicas, kept, 0)
     }
@@ -119,7 +119,8 @@ impl Loads {
         chosen
     }
 
-    /// True when `set` uses as many zones as it can: no zone has two replicas more than another that has nodes to spare.
+    /// Returns whether the replicas in `set` are spread over zones as evenly as possible. They are not if one
+    /// zone has at least two more replicas than a zone that still has unused nodes.
     pub fn is_spread(&self, set: &[NodeId]) -> bool {
         let used = self.used(set);
         let fullest = used.iter().copied().max().unwrap_or(0);

@@ -112,7 +112,8 @@ pub(crate) fn has_majority(state: &ClusterState, set: &[Member]) -> bool {
     majority(set, |replica| set.iter().any(|member| member.replica == replica && exists(state, member)))
 }
 
-/// Returns whether the member's store still exists: its node has not replaced it and is not declared dead.
+/// Returns whether the replica's data still exists, meaning that its node was neither wiped nor declared
+/// dead.
 pub(crate) fn exists(state: &ClusterState, member: &Member) -> bool {
     let node = state.nodes.get(&member.node);
     node.is_some_and(|node| node.replica == Some(member.replica) && node.state != NodeState::Down)

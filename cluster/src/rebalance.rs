@@ -17,15 +17,16 @@ use crate::state::ClusterState;
 /// Name of the cluster setting that stores the [`Rebalance`] state.
 pub const SETTING: &str = "rebalance";
 
-/// Maximum number of concurrent rebalancing moves of large shards. Lower than for replacements, because no
-/// data is at risk and writes and queries should not be slowed down.
+/// Maximum number of concurrent rebalancing moves of large shards. Unlike replacing lost replicas,
+/// rebalancing is not urgent, so the limit is kept low to protect write and query latency.
 pub const REBALANCE_MOVES_MAX: usize = 8;
 
-/// Maximum number of concurrent rebalancing moves of small shards. Each shard map change stalls writers
-/// regardless of how many shards it covers, so larger batches mean fewer stalls.
+/// Maximum number of concurrent rebalancing moves of small shards. Every shard map update briefly stalls
+/// writes, so moving many shards per update causes fewer stalls.
 const SMALL_MOVES_MAX: usize = 64;
 
-/// Maximum total size of concurrent moves for the higher limit `SMALL_MOVES_MAX` to apply.
+/// Shard moves count as small, and may run [`SMALL_MOVES_MAX`] at a time, while they total at most this many
+/// bytes.
 const SMALL_BYTES_MAX: u64 = 256 << 20;
 
 /// State of shard rebalancing.
@@ -54,8 +55,8 @@ impl Rebalance {
         known.map_or(Rebalance::Paused, |(rebalance, _)| *rebalance)
     }
 
-    /// Builds a compare-and-set command that changes the rebalancing state from its value in `state` to
-    /// `self`.
+    /// Builds a compare-and-set command that makes `self` the rebalancing state. The expected value is read
+    /// from `state`.
     pub fn set(self, state: &ClusterState) -> Command {
         let name = Self::NAMES.iter().find(|(rebalance, _)| *rebalance == self).and_then(|(_, name)| *name);
         let expect = state.options.get(SETTING).cloned();
@@ -125,8 +126,8 @@ pub fn next_rebalance(state: &ClusterState, weights: &Weights) -> Option<Command
     }
 }
 
-/// Returns the in-progress moves whose old replicas are all healthy, so that they are not repairs. Cancelling
-/// them is always safe (PROTOCOL, M6).
+/// Returns the in-progress shard moves that are not repairs, meaning that all their old replicas are healthy.
+/// Cancelling them is always safe (PROTOCOL, M6).
 pub fn voluntary_moves(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
     let placeable: BTreeSet<_> =
         state.placeable().into_iter().map(|(candidate, replica)| (candidate.node, replica)).collect();
@@ -343,7 +344,8 @@ mod tests {
         assert!(regained * 2 > received, "{regained} of {received}; chance would give a quarter");
     }
 
-    /// Covers upgrades: earlier versions placed shards without the ring.
+    /// Earlier versions placed shards without the hash ring. An upgrade must not move them if they are
+    /// balanced.
     #[test]
     fn a_balanced_placement_stays_even_if_the_ring_prefers_another() {
         let mut world = World::new(&[0; 8], 3);

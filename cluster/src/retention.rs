@@ -9,8 +9,8 @@ use std::time::Duration;
 use oteld_ids::Window;
 use thiserror::Error;
 
-/// Largest forward jump of the cluster time that is accepted immediately. The time is recorded once per
-/// window, so only a long meta group outage or wrong clocks exceed this.
+/// Largest forward clock jump that retention accepts immediately. The cluster records the time every two
+/// hours, so a larger jump indicates wrong clocks or a long outage of the metadata Raft group.
 pub const LEAP_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Delay before accepting a clock jump larger than [`LEAP_MAX`], which gives operators time to fix wrong
@@ -27,8 +27,8 @@ pub struct RetentionError(String);
 /// Parses a retention period into seconds, rounded up to whole hours. `forever` yields 0.
 ///
 /// # Errors
-/// Fails for a malformed duration, one below an hour, or one in minutes: `60m`, meant as months, would delete
-/// nearly everything.
+/// If the duration is malformed, below an hour, or given in minutes. Minutes are rejected because a user who
+/// writes `60m` for 60 months would lose nearly all data.
 pub fn parse_retention(text: &str) -> Result<u64, RetentionError> {
     if text == "forever" {
         return Ok(0);
@@ -48,8 +48,8 @@ pub fn retention_text(seconds: u64) -> String {
     }
 }
 
-/// Returns the retention floor, in Unix nanoseconds, for a retention period of `seconds`. It is rounded down
-/// to a window boundary, so no data expires early.
+/// Returns the time in Unix nanoseconds before which data has expired, given a retention period of `seconds`.
+/// It is rounded down to the start of a two-hour time window, so no data expires early.
 pub fn floor_at(now_unix_nano: u64, seconds: u64) -> u64 {
     let end = now_unix_nano.saturating_sub(seconds.saturating_mul(1_000_000_000));
     let window = end / Window::NANOS + u64::from(oteld_env::mutant("window-dropped-early"));
@@ -76,8 +76,8 @@ pub enum Verdict {
     Defer,
 }
 
-/// Decides whether to accept a new cluster time, given the previous one (0 if none) and how long the jump has
-/// already been deferred (`doubted`).
+/// Decides whether retention may advance from `last_unix_nano` (0 if unset) to `now_unix_nano`, or must wait
+/// because the clock jump is suspiciously large. `doubted` is how long it has already waited.
 pub fn check_time_jump(last_unix_nano: u64, now_unix_nano: u64, doubted: Duration) -> Verdict {
     let leap = now_unix_nano.saturating_sub(last_unix_nano);
     let leapt = last_unix_nano > 0 && leap > LEAP_MAX.as_nanos() as u64;

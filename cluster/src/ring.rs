@@ -9,10 +9,12 @@ use consistent_hash::{Node, RingHash, StaticHashRing};
 use oteld_ids::{NodeId, Shard};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-/// Virtual nodes per storage node. The load bound provides the balance, so few are needed.
+/// Number of hash ring positions per storage node. Few are needed, because placement balances load explicitly
+/// instead of relying on an even ring.
 const VIRTUAL_NODES: usize = 128;
 
-/// A ring of storage nodes, keyed by name: a node that is removed and rejoins has a new id but the same positions.
+/// A consistent-hash ring of storage nodes. Positions depend only on the node name, so a node that rejoins
+/// with a new id keeps them.
 #[derive(Debug)]
 pub(crate) struct Ring(StaticHashRing<'static, NodeKey, (), Xxh3>);
 
@@ -28,7 +30,7 @@ impl Ring {
     }
 }
 
-/// Only the name is hashed. The id keeps the ring from dropping a node whose name hash collides.
+/// A node's key on the hash ring. Only the name is hashed; the id distinguishes nodes whose hashes collide.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct NodeKey {
     name_hash: u64,

@@ -28,13 +28,14 @@ pub struct ShardConfig {
     /// Target replica set of an in-progress move. If set, the configuration is joint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<Vec<Member>>,
-    /// First window that belongs to a newer shard layout (PROTOCOL, LAYOUTS); `None` if the shard is in the
-    /// latest layout.
+    /// First time window that this shard no longer stores, because a shard count change assigned it to newer
+    /// shards (PROTOCOL, LAYOUTS). `None` if the shard has no end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Window>,
 }
 
-/// The reason why a move cannot finish yet: some stores have not caught up to the fenced WAL positions.
+/// The reason why a shard move cannot finish yet: some target replicas have not caught up with the old
+/// replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatchUpError {
     /// Fewer than a majority of the new replica set have caught up.
@@ -85,8 +86,8 @@ impl ShardConfig {
         self.until.is_none_or(|until| Window::of(time_unix_nano) < until)
     }
 
-    /// Checks that a move may finish (PROTOCOL, M3). `holds`, the stores that have caught up to the fenced
-    /// WAL positions, must include every added replica and a majority of the new set.
+    /// Checks that a shard move may finish (PROTOCOL, M3). `holds` lists the replicas that have all writes
+    /// from before the move. It must include every added replica and a majority of the new replica set.
     ///
     /// # Errors
     /// The condition that is not met.
@@ -111,7 +112,8 @@ impl ShardConfig {
     }
 }
 
-/// Decides whether a set of stores is a quorum of a shard configuration: `Q(e, S)` (PROTOCOL, STATE).
+/// Decides whether a set of replicas is a quorum of a shard. The specification calls this `Q(e, S)`
+/// (PROTOCOL, STATE).
 #[derive(Clone, Copy, Debug)]
 pub struct Quorum<'a>(&'a ShardConfig);
 
@@ -133,7 +135,7 @@ impl Quorum<'_> {
     }
 }
 
-/// True when more than half of `set` is `in_favour`. An empty set has no majority.
+/// Returns whether `in_favour` is true for more than half of the replicas in `set`. False for an empty set.
 pub fn majority(set: &[Member], in_favour: impl Fn(ReplicaId) -> bool) -> bool {
     let distinct: BTreeSet<ReplicaId> = set.iter().map(|member| member.replica).collect();
     let votes = distinct.iter().filter(|replica| in_favour(**replica)).count();
@@ -213,8 +215,8 @@ impl Tally {
             || !self.acknowledged.is_empty() && oteld_env::mutant("quorum-of-one")
     }
 
-    /// Switches to the configuration `entry` and resets the count, if `entry` is newer. Returns whether it
-    /// was.
+    /// If the shard configuration `entry` is newer, switches to it, discards the acknowledgements counted so
+    /// far and returns true.
     pub fn adopt(&mut self, entry: &ShardConfig) -> bool {
         if entry.epoch <= self.entry.epoch {
             return false;
@@ -238,7 +240,7 @@ impl ShardMap {
         self.0.get(shard.0 as usize)?.as_ref()
     }
 
-    /// The number of shards; 0 before they are placed.
+    /// The number of shards; 0 until a new cluster has assigned its shards to nodes.
     pub fn len(&self) -> u32 {
         self.0.len() as u32
     }

@@ -19,40 +19,43 @@ type Set = u8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
-    /// Without PROTOCOL, E3: a store forgets its shard configuration on restart.
+    /// Disables rule PROTOCOL, E3: a replica forgets its shard configuration on restart.
     DurableFence,
-    /// Without PROTOCOL, F1 and R1: a joint epoch needs only a quorum of the old replica set.
+    /// Disables rules PROTOCOL, F1 and R1: during a shard move, a majority of the old replica set alone is a
+    /// quorum.
     JointQuorum,
-    /// Without PROTOCOL, R1: a read counts responses from any epoch.
+    /// Disables rule PROTOCOL, R1: a read counts responses from any shard epoch toward its quorum.
     EpochsOfReads,
-    /// Without PROTOCOL, R3: a read does not write its result back to its quorum.
+    /// Disables rule PROTOCOL, R3: a read returns its result without first replicating it to a quorum.
     WriteBack,
-    /// Without PROTOCOL, M3: a move finishes right after fencing, before replicas catch up.
+    /// Disables rule PROTOCOL, M3: a shard move finishes before the new replicas catch up.
     CatchUp,
-    /// Without PROTOCOL, M3: only added replicas must catch up, not retained ones.
+    /// Weakens rule PROTOCOL, M3: a shard move waits only for added replicas to catch up, not for retained
+    /// ones.
     KeptMembers,
-    /// Without PROTOCOL, M5: a departing store deletes the shard as soon as the move starts.
+    /// Disables rule PROTOCOL, M5: a departing replica deletes the shard as soon as the move starts.
     DeferredDeletion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 struct State {
-    /// Epoch that each store knows, two bits each; 0 for none.
+    /// The latest shard epoch known to each replica, packed as two bits per replica; 0 for none.
     known: u16,
-    /// Stores that have the item.
+    /// The replicas that hold the single item written in this model.
     has: Set,
-    /// Stores of the old replica set that have acknowledged the fence.
+    /// The old replicas that have acknowledged the shard move and now reject earlier epochs.
     fenced: Set,
     fenced_with: Set,
     step: Step,
-    /// The shard epoch that the writing front knows.
+    /// The shard epoch known to the front node, which coordinates the write.
     front: u8,
     acknowledged_by: Set,
     /// Whether every later read must return the item, because it was acknowledged or already returned by a
     /// read.
     is_due: bool,
     lost: Set,
-    /// Leaf, epoch and quorum of a read that found the item but has not written it back yet.
+    /// A read that found the item but has yet to replicate it to its quorum:
+    /// `(serving replica, epoch, quorum)`.
     read: Option<(u8, u8, Set)>,
 }
 
@@ -192,7 +195,7 @@ impl Search {
         check(state) == Check::Ok
     }
 
-    /// Returns the new set's stores that have caught up with a majority of the fenced old stores
+    /// Returns the target replicas of the move that have caught up with a majority of the old replicas
     /// (PROTOCOL, M3).
     fn holders(&self, state: &State) -> Set {
         let holds = |store: &u8| {
@@ -290,7 +293,8 @@ impl Search {
         }
     }
 
-    /// Explores a read served by `leaf` for every quorum that includes it (PROTOCOL, R1 and R2).
+    /// Explores the states reached when replica `leaf` serves a read, trying every quorum that includes that
+    /// replica (PROTOCOL, R1 and R2).
     fn reads(&self, state: &State, leaf: u8, add: &mut impl FnMut(State)) -> Result<(), State> {
         let epoch = state.known(leaf);
         let entry = self.config_index(state, epoch);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::mutant::PLANTED;
 
-/// Seed that determines how much each limit shrinks; 0 disables shrinking.
+/// Seed that determines how much a simulation reduces each batch size limit; 0 keeps the defaults.
 static SEED: AtomicU64 = AtomicU64::new(0);
 
 /// Shrinks each batch size limit in this process by a factor derived from `seed`. Call once at startup.

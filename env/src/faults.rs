@@ -31,7 +31,7 @@ use crate::disk::On;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultsFile {
-    /// Seed that selects which unsynced writes and directory changes are flushed early.
+    /// Random seed that selects which unsynced writes and directory changes survive a simulated power loss.
     #[serde(default)]
     pub seed: u64,
     /// Path of the Unix control socket to create. Without it, faults cannot be changed at run time.
@@ -93,7 +93,7 @@ pub struct DiskFault {
     /// Number of operations to affect; `null` means all until the `heal` command.
     #[serde(default = "once")]
     pub count: Option<u64>,
-    /// Milliseconds that `slow` adds to each operation.
+    /// Delay per operation in milliseconds, if the fault kind is `slow`.
     #[serde(default)]
     pub ms: u64,
 }
@@ -121,7 +121,7 @@ pub struct FaultStats {
     /// Disk faults triggered since startup.
     pub struck: FaultCounts,
     pub clock_offset_ms: i64,
-    /// Number of connections redirected since startup.
+    /// Number of connections redirected to the test's network proxies since startup.
     pub detours: u64,
     /// Number of times that each crash point was reached since startup.
     pub points: BTreeMap<String, u64>,

@@ -13,11 +13,11 @@ pub const PLANTED: bool = cfg!(debug_assertions);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
     pub name: &'static str,
-    /// The guarantee that the bug violates (P1 to P10 in `docs/fault-injection.md`), whose checker must
-    /// detect it.
+    /// Id of the guarantee that the bug violates (P1 to P10 in `docs/fault-injection.md`). That guarantee's
+    /// checker must detect the bug.
     pub guarantee: &'static str,
-    /// The rule or failure case of `docs/protocol.md` that the bug concerns, or the guarantee if there is
-    /// none.
+    /// Id of the related rule or failure case in `docs/protocol.md`. If none applies, this repeats
+    /// `guarantee`.
     pub rule: &'static str,
     /// One-line description of the bug.
     pub what: &'static str,
@@ -32,7 +32,7 @@ const fn planted(
     Mutant { name, guarantee: promise, rule, what }
 }
 
-/// All mutants, ordered along the data path.
+/// All mutants (planted bugs), in the order in which data passes through the affected code.
 #[rustfmt::skip]
 pub const ALL: &[Mutant] = &[
     // The front's write path.
@@ -191,12 +191,13 @@ pub fn select(name: &str) -> Result<(), UnknownMutant> {
     Ok(())
 }
 
-/// Returns the enabled mutant, if any.
+/// Returns the mutant (planted bug) that is enabled in this process, if any.
 pub fn selected() -> Option<&'static Mutant> {
     ALL.get(SELECTED.load(Ordering::Relaxed))
 }
 
-/// Returns how often the enabled mutant has triggered. If it never did, a test could not have detected it.
+/// Returns how often the enabled mutant (planted bug) has executed. Zero means that the test never exercised
+/// it.
 pub fn triggered() -> u64 {
     TRIGGERED.load(Ordering::Relaxed)
 }

@@ -13,29 +13,31 @@ pub const BOUNDS: [f64; 16] =
 /// A stage of a write or of a query, in the order in which data passes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// A whole write on its front: from the last byte of the request to the response.
+    /// Total time of a write on the front node that receives it, from the last byte of the request to the
+    /// response.
     Receive,
-    /// Decompressing and decoding.
+    /// Decompressing and decoding a write request's body.
     Decode,
-    /// Splitting a request into parts by replica set.
+    /// Grouping a write request's rows by the replica set that stores them.
     Route,
     /// Waiting for a write quorum of every replica set.
     Replicate,
-    /// A whole append on a storage node.
+    /// Total time that a storage node takes to handle an append request.
     Append,
     /// Writing and syncing one WAL commit group.
     Fsync,
-    /// Making a synced commit group visible in the memtable.
+    /// Making the rows of a synced WAL commit group visible in the memtable.
     Publish,
-    /// Parsing a query and planning its leaf requests.
+    /// Parsing a query and planning its subqueries to storage nodes.
     Plan,
-    /// Waiting for the replies of all leaves.
+    /// Waiting for all queried storage nodes to respond.
     FanOut,
-    /// The read barrier: a leaf fetches the acknowledged writes that it lacks.
+    /// The read barrier: before scanning, a storage node fetches any acknowledged writes that it lacks from
+    /// other replicas.
     Complete,
-    /// A leaf's scan of its rows.
+    /// Scanning rows for a query on one storage node.
     Scan,
-    /// Merging the leaf replies into the result.
+    /// Merging the storage nodes' responses into the query result.
     Merge,
 }
 
@@ -55,7 +57,7 @@ impl Stage {
         Stage::Merge,
     ];
 
-    /// The value of the label `stage`.
+    /// Returns the stage's name, as used in the `stage` metric label.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Receive => "receive",
@@ -101,7 +103,7 @@ impl std::fmt::Debug for Stages {
 }
 
 impl Stages {
-    /// Starts a timer that records when it is dropped.
+    /// Starts a timer that records the duration of `stage` when dropped.
     pub fn time(&self, stage: Stage) -> Timer<'_> {
         Timer { stages: self, stage, started: Instant::now() }
     }
@@ -114,7 +116,8 @@ impl Stages {
         }
     }
 
-    /// Also passes every future duration to `sink`. Only the first call has an effect.
+    /// Registers `sink` to receive every stage duration recorded from now on. Only the first call has an
+    /// effect.
     pub fn send_to(&self, sink: Sink) {
         let _ = self.sink.set(sink);
     }

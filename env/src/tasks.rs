@@ -14,8 +14,9 @@ use tokio::time::sleep;
 
 use crate::Random;
 
-/// Dedicated thread pool for WAL and manifest writes, so that scans filling tokio's blocking pool cannot
-/// delay acknowledgements. The thread limit only matters in a process with many stores.
+/// Dedicated thread pool for WAL and manifest writes. Query scans can fill tokio's blocking pool, so sharing
+/// it would delay write acknowledgements. The thread limit only matters if one process runs many storage
+/// engines.
 static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     let mut writers = tokio::runtime::Builder::new_current_thread();
     writers.max_blocking_threads(64).thread_name("oteld-write").thread_keep_alive(Duration::from_secs(60));
@@ -107,7 +108,8 @@ impl Tasks {
         self.run(work, spawn_write).await
     }
 
-    /// Erases the types of `work`, so that tokio's task code is instantiated once instead of per call site.
+    /// Runs the blocking closure `work`. The closure and its result are boxed, so that tokio's generic task
+    /// code is compiled once instead of per call site.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

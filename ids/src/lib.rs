@@ -63,12 +63,12 @@ macro_rules! counter {
 }
 
 counter!(
-    /// Identifies a cluster node. Assigned by the meta group and never reused.
+    /// Identifies a cluster node. Assigned by the metadata Raft group and never reused.
     NodeId(u64)
 );
 counter!(
-    /// Identifies a member of the meta Raft group. Distinct from [`NodeId`]: a node that loses its persisted
-    /// vote keeps its node id but gets a new member id (PROTOCOL, failure 15).
+    /// Identifies a member of the metadata Raft group. Distinct from [`NodeId`]: a node that loses its
+    /// persisted vote keeps its node id but gets a new member id (PROTOCOL, failure 15).
     MetaId(u64)
 );
 counter!(
@@ -152,8 +152,8 @@ random_id!(
     MoveId
 );
 random_id!(
-    /// Identifies a meta member's Raft directory. Generated with the directory, so that a wiped member never
-    /// votes under its old id.
+    /// Identifies the data directory of a metadata Raft member. A wiped directory gets a new value, which
+    /// stops the member from voting under its old id.
     Incarnation
 );
 
@@ -235,17 +235,17 @@ impl Window {
     /// Length of a window: two hours, in nanoseconds.
     pub const NANOS: u64 = 2 * 3600 * 1_000_000_000;
 
-    /// Returns the window that contains an event time.
+    /// Returns the time window that contains an event time.
     pub fn of(time_unix_nano: u64) -> Self {
         Window(time_unix_nano / Window::NANOS)
     }
 
-    /// Returns the inclusive start of the window in Unix nanoseconds.
+    /// Returns the inclusive start of the time window in Unix nanoseconds.
     pub fn start_unix_nano(self) -> u64 {
         self.0 * Window::NANOS
     }
 
-    /// Returns the exclusive end of the window in Unix nanoseconds.
+    /// Returns the exclusive end of the time window in Unix nanoseconds.
     pub fn end_unix_nano(self) -> u64 {
         self.start_unix_nano().saturating_add(Window::NANOS)
     }

@@ -13,34 +13,34 @@ pub struct Boot {
     pub nonce: u64,
 }
 
-/// A position in a replica's log: the `sequence`-th part published during boot `boot`, counting from 1.
-/// Sequence 0 is the start of a boot, and the default value precedes all positions.
+/// A position in a replica's log: entry number `sequence`, counting from 1, of process run `boot`. Sequence 0
+/// is the start of a run, and the default value precedes all positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The [`Boot::counter`] of the boot that published this position.
+    /// The [`Boot::counter`] of the boot (process run) that committed this position.
     pub boot: u64,
     #[serde(rename = "n")]
     pub sequence: u64,
 }
 
 impl LogPosition {
-    /// Returns the log prefix that ends at this position, given the `nonce` of its boot.
+    /// Returns the log prefix that ends at this position, given the `nonce` of its boot (process run).
     pub fn in_boot(self, nonce: u64) -> LogPrefix {
         LogPrefix { boot: self.boot, nonce, sequence: self.sequence }
     }
 }
 
-/// A prefix of a replica's log: all earlier boots, and boot `boot` up to and including part `sequence`. The
+/// A prefix of a replica's log: all entries up to and including entry `sequence` of process run `boot`. The
 /// default is the empty prefix.
 ///
-/// The nonce detects a log that was rolled back to an older copy and then continued under the same boot
-/// number (PROTOCOL, LOSS).
+/// The run's random `nonce` detects a log that was rolled back to an older copy and then continued under the
+/// same boot number (PROTOCOL, LOSS).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogPrefix {
-    /// The [`Boot::counter`] of the boot in which the prefix ends.
+    /// The [`Boot::counter`] of the boot (process run) in which the prefix ends.
     pub boot: u64,
-    /// The [`Boot::nonce`] of the boot in which the prefix ends.
+    /// The [`Boot::nonce`] of the boot (process run) in which the prefix ends.
     pub nonce: u64,
     #[serde(rename = "n")]
     pub sequence: u64,

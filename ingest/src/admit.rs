@@ -11,8 +11,8 @@ use thiserror::Error;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 
-/// Retry delay that an overloaded front returns to clients. Exporters stop retrying after 10 s. A delay of 2
-/// s puts their last retry as late as possible; with 0 or 10 s they do not retry at all.
+/// Retry delay that an overloaded node returns to clients. Exporters give up after 10 s in total, and this
+/// value puts their last retry closest to that deadline. With a delay of 0 or 10 s they do not retry at all.
 pub const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Minimum size of a memory reservation, in bytes, so that small charges do not touch the shared counter.
@@ -31,8 +31,8 @@ const COMPRESSION_USUAL: usize = 8;
 /// immediately, because they could deadlock waiting for each other's memory.
 const HELD_WAITING_MAX: usize = 64 << 10;
 
-/// Incoming bodies leave `1 / DECODE_RESERVE_DIVISOR` of the budget free, so that a complete body can be
-/// decoded.
+/// Keeps `1 / DECODE_RESERVE_DIVISOR` of the memory budget free for decoding. Otherwise incoming bodies could
+/// fill the budget, and none could be decoded.
 const DECODE_RESERVE_DIVISOR: usize = 4;
 
 /// Admission control limits.
@@ -61,7 +61,7 @@ impl Default for AdmitOptions {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum AdmitError {
     #[error(
-        "the front's memory budget of {memory_bytes_max} bytes for requests in flight is used up; try again later"
+        "this node's memory budget of {memory_bytes_max} bytes for requests in flight is used up; try again later"
     )]
     Overloaded { memory_bytes_max: usize },
     #[error("the request is larger than the limit of {message_bytes_max} uncompressed bytes")]
@@ -72,7 +72,7 @@ pub enum AdmitError {
     TooLargeDecoded { request_bytes_max: usize },
 }
 
-/// The memory budget for write requests, shared by all receivers of a front.
+/// The memory budget for write requests, shared by all ingest endpoints of a node.
 #[derive(Debug)]
 pub struct Admission {
     options: AdmitOptions,
@@ -140,8 +140,8 @@ impl Admission {
         }
     }
 
-    /// Maximum bytes that one request may reserve. Capped at the total budget, so that a request rejected for
-    /// overload would fit on an idle node.
+    /// Maximum bytes that one request may reserve. Capped at the total budget: a larger request could never
+    /// succeed, so it must fail as too large rather than with a retryable overload error.
     fn request_bytes_max(&self) -> usize {
         self.options.message_bytes_max.saturating_mul(EXPANSION_MAX).min(self.options.memory_bytes_max)
     }

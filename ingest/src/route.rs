@@ -1,7 +1,7 @@
-//! Splits a request into parts, one per shard.
+//! Splits a request's rows by shard.
 //!
-//! Routing is a pure function of the request and the shard layouts, so a retry through any front produces the
-//! same parts (PROTOCOL, failure 8).
+//! Routing is a pure function of the request and the shard layouts. A retry through any node therefore sends
+//! each row to the same shard, where it is deduplicated (PROTOCOL, failure 8).
 
 use std::collections::BTreeMap;
 

@@ -17,14 +17,15 @@ use crate::workload::item::Signal;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageLine {
     pub name: String,
-    /// Whether the event is required for a valid verdict.
+    /// Whether this event must occur at least once for the run to be judged valid.
     pub asked: bool,
     pub count: u64,
     /// Description of what was counted.
     pub how: String,
 }
 
-/// Counts and evidence for the faults of one kind.
+/// How many faults of one kind were injected, how many demonstrably took effect, and the counters that show
+/// it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FaultTally {
     pub(crate) began: u64,
@@ -48,25 +49,26 @@ pub(crate) struct Tally {
     pub(crate) signals: BTreeMap<Signal, SignalTally>,
     pub(crate) rejected: u64,
     pub(crate) retried: u64,
-    /// Number of attempts with an unknown outcome, in requests that were eventually acknowledged.
+    /// Number of write attempts with an unknown outcome, in requests that were eventually acknowledged.
     pub(crate) ambiguous: u64,
     pub(crate) reads: u64,
     pub(crate) partial: u64,
     pub(crate) counts: u64,
     pub(crate) reads_under_faults: u64,
     pub(crate) probes: u64,
-    /// Number of probes that received a retry delay.
+    /// Number of invalid or overload test requests that were answered with a `Retry-After` header.
     slowed: u64,
     pub(crate) meta_operations: u64,
     pub(crate) died: u64,
     pub(crate) faults: BTreeMap<FaultKind, FaultTally>,
     open: BTreeMap<u32, FaultKind>,
-    /// Highest observed value of each counter, by node and boot.
+    /// Highest observed value of each counter, by node name and process start count.
     counters: BTreeMap<(String, u32), BTreeMap<String, u64>>,
     /// Observed `(shard, epoch)` pairs.
     pub(crate) epochs: BTreeSet<(u32, u64)>,
     pub(crate) came_back: u64,
-    /// By node and boot, the shards the node has hosted and whether it still hosts each.
+    /// For each node process (name and start count), the shards it has ever hosted, mapped to whether it
+    /// still hosts them.
     stays: BTreeMap<(String, u32), BTreeMap<u32, bool>>,
     pub(crate) end: Option<End>,
     pub(crate) at_us: u64,
@@ -160,7 +162,8 @@ impl Tally {
         }
     }
 
-    /// Returns how often event `name` occurred: the maximum reported by faults, the driver and node counters.
+    /// Returns how often the event `name` occurred. Fault records, the test driver and node metrics may each
+    /// count the same event, so the largest of the three totals is used.
     pub(crate) fn happened(&self, name: &str) -> u64 {
         let evidence = self.faults.values().filter_map(|struck| struck.evidence.get(name)).sum();
         let driver = self.end.as_ref().and_then(|end| end.coverage.get(name)).copied().unwrap_or(0);
@@ -237,7 +240,8 @@ impl Tally {
         line(kind.name(), asked, struck.proven, &how)
     }
 
-    /// Adds the coverage lines for events that only faults cause.
+    /// Adds the coverage report entries for effects of faults, such as WAL replays and retries after a lost
+    /// response.
     fn struck_lines(&self, start: &Start, proof: &CheckStats, lines: &mut Vec<CoverageLine>) {
         use FaultKind::{Kill, Link, Meta, Partition, Pause, Power, Wipe};
         let asked = |kinds: &[FaultKind]| start.faults.iter().any(|kind| kinds.contains(kind));
@@ -282,7 +286,7 @@ fn line(name: &str, asked: bool, count: u64, how: &str) -> CoverageLine {
     CoverageLine { name: name.to_owned(), asked, count, how: how.to_owned() }
 }
 
-/// Describes a required coverage line whose count is zero.
+/// Builds the message for a required event that never occurred during the run.
 pub(crate) fn why_missing(line: &CoverageLine) -> String {
     let CoverageLine { name, how, .. } = line;
     let kind: Result<FaultKind, String> = name.parse();

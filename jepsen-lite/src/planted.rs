@@ -43,8 +43,9 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("window-dropped-early", "one-clock-runs-far-ahead"),
 ];
 
-/// Returns the scenario for testing `mutant` with `seed`. Odd seeds use random faults. Even seeds use the
-/// bug's own scenario, or else one chosen by hash, since round-robin would reach only the first few.
+/// Returns the fault scenario for testing the planted bug `mutant` with `seed`. Odd seeds return `None`,
+/// meaning random faults. Even seeds return the scenario written for the bug, if any, or else one picked by
+/// hash. Hashing lets a few seeds draw from the whole scenario list.
 pub fn scenario_of(mutant: &str, seed: u64) -> Option<&'static Scenario> {
     let own = SHOWN_BY.iter().find(|(name, _)| *name == mutant);
     let own =

@@ -98,8 +98,9 @@ pub fn run_seeds<T: Send>(
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
-        let joined =
-            workers.into_iter().map(|worker| worker.join().map_err(|_| "a worker panicked".to_owned())?);
+        let joined = workers
+            .into_iter()
+            .map(|worker| worker.join().map_err(|_| "a simulation thread panicked".to_owned())?);
         // Join all workers before returning the first error.
         joined.collect::<Vec<Result<(), String>>>().into_iter().collect()
     })

@@ -1,4 +1,4 @@
-//! The one clock of a run: microseconds since it began.
+//! The clock that timestamps all events of a test run, in microseconds since the run began.
 
 use std::time::Duration;
 

@@ -71,7 +71,7 @@ pub struct Summary {
     pub signals: Vec<SignalSummary>,
     pub items: u64,
     pub lost: u64,
-    /// Number of acknowledged items that no final read covers.
+    /// Number of acknowledged items that no end-of-run read covers.
     pub uncovered: u64,
     pub rejected: u64,
     pub retried: u64,
@@ -82,18 +82,19 @@ pub struct Summary {
     pub reads: u64,
     pub partial: u64,
     pub counts: u64,
-    /// Number of reads whose digest was compared with an earlier read of the same items.
+    /// Number of reads whose content hash was compared with that of an earlier read of the same items.
     pub compared: u64,
-    /// Number of items with a measured visibility latency. `visible_us` holds its p50, p99 and maximum.
+    /// Number of items for which the time from acknowledgement to first read was measured.
     pub visible_items: u64,
     pub visible_us: [u64; 3],
-    /// Number of reads that took too long to be fully checked.
+    /// Number of reads that were checked less strictly because they ran longer than the checkers keep exact
+    /// timestamps.
     pub long_reads: u64,
     pub probes: u64,
     pub meta_operations: u64,
     /// Number of distinct `(shard, epoch)` pairs observed.
     pub epochs: u64,
-    /// Number of times a store rejoined a shard's replica set.
+    /// Number of times a storage node rejoined a shard's replica set.
     #[serde(default)]
     pub came_back: u64,
     pub died: u64,
@@ -106,7 +107,7 @@ pub struct Verdict {
     pub result: Judgement,
     pub violations: Vec<Violation>,
     pub coverage: Vec<CoverageLine>,
-    /// Descriptions of the required coverage that the run did not reach.
+    /// One message for each reason the run is inconclusive, such as a requested fault that never took effect.
     pub missing: Vec<String>,
     /// Descriptions of inconclusive checks. Also included in `missing`.
     pub undecided: Vec<String>,

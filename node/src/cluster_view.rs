@@ -1,5 +1,5 @@
-//! A node's cached cluster metadata: the state watched from the meta group, plus newer shard configurations
-//! received from peers. It never regresses (PROTOCOL, failure 12).
+//! A node's cached cluster metadata: the state from the metadata Raft group, plus newer shard configurations
+//! received from peers. It never reverts to an older version (PROTOCOL, failure 12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl ClusterView {
         self.state.borrow().cluster
     }
 
-    /// The highest feature level that every node supports.
+    /// The cluster's feature level: the highest format and protocol version that every node supports.
     pub fn feature_level(&self) -> u32 {
         self.state.borrow().feature_level
     }
@@ -99,8 +99,8 @@ impl ClusterView {
         self.map.read().iter().map(|(shard, _)| shard).collect()
     }
 
-    /// Whether this view is missing shards: a shard has an end time, but the layout that succeeds it is not
-    /// known yet.
+    /// Whether the shard count changed and this node does not know the new shards yet. This shows as an old
+    /// shard with an end time but no known successors.
     pub fn lacks_shards(&self) -> bool {
         let state = self.state();
         if self.map.read().len() < state.shards.len() as u32 {
@@ -110,7 +110,7 @@ impl ClusterView {
         self.map.read().iter().filter_map(|(_, entry)| entry.until).any(|until| !is_known(&until))
     }
 
-    /// Waits up to `wait` until the view is no longer missing any shards.
+    /// Waits up to `wait` for this node to learn of any shards added by a change of the shard count.
     pub async fn until_complete(&self, wait: Duration) {
         let mut changes = self.changes();
         let complete = async { while self.lacks_shards() && changes.changed().await.is_ok() {} };

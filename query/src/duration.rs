@@ -2,7 +2,8 @@
 
 use crate::QueryError;
 
-/// Seconds per unit: the units of Go's `time.ParseDuration`, then the ones that Prometheus adds.
+/// Duration units and their lengths in seconds: those of Go's `time.ParseDuration` plus Prometheus'
+/// additions.
 const UNITS: [(&str, f64); 11] = [
     ("ns", 1e-9),
     ("us", 1e-6),

@@ -36,7 +36,7 @@ impl QueryError {
         QueryError::new(QueryErrorKind::BadQuery, message)
     }
 
-    /// Creates an error naming an unsupported language feature. An empty result would be misleading.
+    /// Creates an error saying that the query language feature `what` is not supported.
     pub fn not_supported(what: impl fmt::Display) -> Self {
         QueryError::new(QueryErrorKind::NotSupported, format!("{what} is not supported yet"))
     }

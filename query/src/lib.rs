@@ -66,9 +66,9 @@ pub enum LeafRequest {
 }
 
 impl LeafRequest {
-    /// Returns whether the request benefits from running in parallel over subsets of the shards, which is the
-    /// case when scanning rows dominates. For metadata lookups and unfiltered "newest N" queries, each subset
-    /// would repeat all the work.
+    /// Returns whether the request runs faster if it is split by shard and run in parallel. This is true if
+    /// most of its time goes to scanning rows. It is false for metadata lookups and unfiltered "newest N"
+    /// queries, where each parallel task would repeat all the work.
     pub fn is_divisible(&self) -> bool {
         match self {
             LeafRequest::Prom(request) => matches!(request, promql::LeafRequest::Samples(_)),
@@ -85,7 +85,7 @@ impl LeafRequest {
     }
 }
 
-/// A leaf's reply. The variant matches that of the [`LeafRequest`].
+/// A storage node's reply. The variant matches that of the [`LeafRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafReply {
     Prom(promql::LeafReply),
@@ -93,7 +93,7 @@ pub enum LeafReply {
     Trace(traceql::LeafReply),
 }
 
-/// Execution context of a leaf request: the data to scan and the limits to enforce.
+/// Execution context of a storage node request: the data to scan and the limits to enforce.
 pub struct LeafContext<'a> {
     pub scan: &'a dyn Scan,
     pub tenant: Tenant,

@@ -1,7 +1,7 @@
 //! Query limits. Exceeding a limit fails the query with an error that names the limit.
 //!
-//! Fronts send the limits to leaves. In a mixed-version cluster, unknown fields are ignored and missing
-//! fields take their defaults.
+//! Front nodes send the limits to storage nodes. In a mixed-version cluster, unknown fields are ignored and
+//! missing fields take their defaults.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Limits {
     pub timeout_ms: u64,
-    /// Maximum number of concurrent queries per front. Further queries are queued.
+    /// Maximum number of concurrent queries per front node. Further queries are queued.
     pub queries_max: usize,
     /// Maximum length of the query text, in bytes.
     pub query_length_max: usize,
-    /// Maximum number of series that a query may select, both per leaf and in total.
+    /// Maximum number of series that a query may select, both per storage node and in total.
     pub series_max: usize,
-    /// Maximum number of samples that a query may hold in memory, both per leaf and in total.
+    /// Maximum number of samples that a query may hold in memory, both per storage node and in total.
     pub samples_max: usize,
-    /// Maximum memory used by all queries on a front combined, in bytes.
+    /// Maximum memory used by all queries on a front node combined, in bytes.
     pub memory_bytes_max: u64,
     /// Maximum number of log lines or traces in a response.
     pub entries_max: usize,
     /// Maximum number of steps in a range query.
     pub steps_max: usize,
-    /// Maximum number of rows that a query may decode on each leaf.
+    /// Maximum number of rows that a query may decode on each storage node.
     pub rows_scanned_max: u64,
-    /// Maximum number of stored bytes that a query may read on each leaf.
+    /// Maximum number of stored bytes that a query may read on each storage node.
     pub bytes_scanned_max: u64,
 }
 

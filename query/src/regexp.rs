@@ -13,7 +13,7 @@ use regex::{Regex, RegexBuilder};
 use crate::{QueryError, QueryErrorKind};
 
 /// Base size limit of a compiled regular expression, extended by [`COMPILED_BYTES_EACH`] per pattern byte. A
-/// query holds all its expressions in memory at once, on the front and on each leaf.
+/// query holds all its expressions in memory at once, on the front node and on each storage node.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
 /// Additional compiled size allowed per pattern byte, so that long alternations of literals still compile.

@@ -46,7 +46,7 @@ impl OpenError {
     }
 }
 
-/// An error appending parts. None of the parts was acknowledged.
+/// An error appending request parts. None of the parts was acknowledged.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AppendError {
     /// The disk is full, or a write or fsync failed. A failed write or fsync requires a restart.
@@ -55,9 +55,9 @@ pub enum AppendError {
     /// The memtables are full. The append can be retried after a flush.
     #[error("writes are stalled until a flush completes: {reason}")]
     Busy { reason: String },
-    /// The batch references definitions with these hashes that the store does not have. Resend it with the
-    /// definitions included.
-    #[error("the batch references {} definitions that this replica does not have", .0.len())]
+    /// The batch references series and stream definitions with these hashes that the store does not have.
+    /// Resend it with the definitions included.
+    #[error("cannot append the batch: this replica lacks {} series or stream definitions", .0.len())]
     MissingDefinitions(Vec<u128>),
     #[error("cannot decode the batch: {0}")]
     Format(String),
@@ -74,13 +74,13 @@ pub enum StoreError {
     Io { what: String, reason: String },
     #[error("{what} is corrupt: {reason}")]
     Corrupt { what: String, reason: String },
-    #[error("position {0} is not in the replication log")]
+    #[error("cannot read a log entry for a peer: position {0} is not in the replication log")]
     NoSuchPosition(LogPosition),
-    #[error("segment {0} is not in the snapshot")]
+    #[error("cannot transfer a segment between replicas: segment {0} is not in the snapshot")]
     NoSuchSegment(u64),
     #[error("cannot install the snapshot: one of its shards was dropped during catch-up")]
     ShardDropped,
-    #[error("the store already belongs to cluster {0:032x}")]
+    #[error("cannot join a different cluster: the store already belongs to cluster {0:032x}")]
     OtherCluster(u128),
     #[error("the store is closed")]
     Closed,
@@ -94,7 +94,7 @@ pub enum TailError {
     BelowStart { start: LogPosition },
     /// The peer's cursor is past the end of this log, which means that this replica lost data
     /// (PROTOCOL, LOSS).
-    #[error("the peer's cursor is not within this replica's log, which ends at {end}")]
+    #[error("cannot replicate: the peer's cursor is not within this replica's log, which ends at {end}")]
     BeyondEnd { end: LogPrefix },
     /// This replica has lost synced data and no longer serves requests (PROTOCOL, LOSS).
     #[error("{reason}")]

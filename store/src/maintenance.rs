@@ -16,8 +16,8 @@ use crate::tiering::TieringState;
 
 /// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);
-/// Backoff after a failure; doubles with each consecutive failure, up to `BACKOFF_MAX`. Appends wake
-/// the background tasks, which would otherwise retry hundreds of times a second on a full disk.
+/// Retry delay of a failed background task; doubles with each consecutive failure, up to `BACKOFF_MAX`.
+/// Without it, every append would trigger a retry, hundreds of times a second on a full disk.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), BACKOFF_MAX);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Interval at which a persistent failure is logged again.
@@ -159,7 +159,7 @@ async fn back_off_on_error(
 /// Tracks a task's consecutive failures, for backoff and log rate limiting.
 #[derive(Debug, Default)]
 struct Failures {
-    /// `None` until the first failure.
+    /// The task's retry backoff; `None` until the first failure.
     backoff: Option<Backoff>,
     /// The most recently logged error and when it was logged.
     last_logged: Option<(String, Instant)>,

@@ -1,5 +1,5 @@
-//! Memtables: parts that are durable in the WAL but not yet flushed. They stay in their encoded batches,
-//! indexed by signal and window.
+//! Memtables: request parts that are durable in the WAL but not yet flushed. They stay in their encoded
+//! batches, indexed by signal and time window.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -11,26 +11,26 @@ use parking_lot::RwLock;
 use crate::batch::{Batch, PartHeader};
 use crate::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
 
-/// The identity of a part, used to detect duplicates.
+/// Identifies a request part (a request's rows for one shard), to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
     pub signal: Signal,
-    /// The window of the part's first row.
+    /// The time window of the request part's first row.
     pub window: Window,
     pub request: RequestId,
     pub digest: u64,
     pub shard: Shard,
 }
 
-/// Estimated memory per part beyond the batch bytes: its entries in the memtable, the request id map and the
-/// log index.
+/// Estimated memory per request part beyond the batch bytes: its entries in the memtable, the request id map
+/// and the log index.
 const PART_OVERHEAD_BYTES: u64 = 256;
 
-/// Average number of reads per row above which flushing a memtable pays off. Flushing two million points took
-/// 2.2 s of CPU and saved 70 ms per query over them.
+/// A memtable is flushed early once queries have read each row this many times on average. This is the
+/// measured break-even point: flushing two million points took 2.2 s of CPU and saved 70 ms per query.
 const READS_WORTH_A_FLUSH: u64 = 32;
 
-/// A reference to one part of an in-memory batch.
+/// A reference to one request part of an in-memory batch.
 #[derive(Clone, Debug)]
 pub(crate) struct MemPart {
     pub batch: Batch,
@@ -42,7 +42,8 @@ impl MemPart {
         &self.batch.parts()[self.index]
     }
 
-    /// Returns the window of the part's earliest row, under which the part and its id are indexed.
+    /// Returns the time window of the request part's earliest row, under which the part and its id are
+    /// indexed.
     pub(crate) fn window(&self) -> Window {
         Window::of(self.header().min_time_unix_nano)
     }
@@ -62,13 +63,13 @@ impl MemPart {
         u64::from(self.header().rows.end - self.header().rows.start)
     }
 
-    /// Estimates the part's encoded size from its share of the batch's rows.
+    /// Estimates the request part's encoded size from its share of the batch's rows.
     pub(crate) fn byte_count(&self) -> u64 {
         share_of(&self.batch, self.row_count())
     }
 }
 
-/// Several parts of one batch, in batch order, to be decoded together.
+/// Several request parts of one batch, in batch order, to be decoded together.
 #[derive(Clone, Debug)]
 pub(crate) struct MemParts {
     pub batch: Batch,
@@ -84,7 +85,7 @@ impl MemParts {
         self.headers().map(|part| u64::from(part.rows.end - part.rows.start)).sum()
     }
 
-    /// Estimates the parts' encoded size from their share of the batch's rows.
+    /// Estimates the request parts' encoded size from their share of the batch's rows.
     pub(crate) fn byte_count(&self) -> u64 {
         share_of(&self.batch, self.row_count())
     }
@@ -94,8 +95,8 @@ fn share_of(batch: &Batch, rows: u64) -> u64 {
     (batch.bytes().len() as u64).saturating_mul(rows) / u64::from(batch.row_count()).max(1)
 }
 
-/// The memtable parts of one signal whose first row is in the same window. Append-only, so a pin only needs
-/// to record the length.
+/// A memtable's request parts of one signal that start in the same time window. The list is append-only, so a
+/// reader can take a snapshot by recording its length.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     parts: RwLock<BucketParts>,
@@ -108,8 +109,8 @@ struct BucketParts {
     tenants: HashMap<Tenant, u32>,
 }
 
-/// The part header fields that scans filter on. Copied here so that scans need not touch non-matching
-/// batches, of which thousands may arrive per second.
+/// A copy of a request part's tenant, shard and time range. Scans filter on this copy to avoid touching
+/// thousands of non-matching batches.
 #[derive(Clone, Copy, Debug)]
 struct Key {
     tenant: u32,
@@ -139,13 +140,13 @@ impl Bucket {
         parts.push((key, part));
     }
 
-    /// Visits the first `len` parts.
+    /// Visits the first `len` request parts.
     pub(crate) fn each(&self, len: usize, mut visit: impl FnMut(&MemPart)) {
         self.parts.read().parts[..len].iter().for_each(|(_, part)| visit(part));
     }
 
-    /// Returns `tenant`'s parts among the first `len` whose shard and time range satisfy `take`, grouped by
-    /// batch.
+    /// Selects from the bucket's first `len` request parts. Returns the parts of `tenant` whose shard and
+    /// time range `take` accepts, grouped by batch.
     pub(crate) fn select(
         &self,
         len: usize,
@@ -168,7 +169,7 @@ impl Bucket {
     }
 }
 
-/// A point-in-time view of a memtable bucket: its first `len` parts.
+/// A point-in-time view of a memtable bucket: its first `len` request parts.
 #[derive(Clone, Debug)]
 pub(crate) struct PinnedBucket {
     pub signal: Signal,
@@ -177,7 +178,7 @@ pub(crate) struct PinnedBucket {
     pub len: usize,
 }
 
-/// The in-memory table of parts that have not been flushed to segments.
+/// The in-memory table of request parts that have not been flushed to segments.
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     buckets: BTreeMap<(Signal, Window), Arc<Bucket>>,
@@ -187,14 +188,15 @@ pub(crate) struct Memtable {
     /// Number of rows that queries have read from this memtable, including repeated reads.
     rows_read: Arc<AtomicU64>,
     since_unix_nano: Option<u64>,
-    /// The windows that contain rows. An estimate, because part headers give only the first and last window.
+    /// The time windows that contain rows. An estimate, because request part headers give only the first and
+    /// last window.
     row_windows: BTreeSet<(Signal, Window)>,
-    /// The request ids of this memtable's parts, for duplicate detection.
+    /// The ids of the requests in this memtable, for duplicate detection.
     requests: HashMap<(Signal, Window, RequestId), AppliedBodies>,
 }
 
 impl Memtable {
-    /// Inserts the `accepted` parts of a batch that is already durable in the WAL.
+    /// Inserts the `accepted` request parts of a batch that is already durable in the WAL.
     pub(crate) fn insert(&mut self, batch: &Batch, accepted: &[usize], now_unix_nano: u64) {
         self.since_unix_nano.get_or_insert(now_unix_nano);
         self.bytes += batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
@@ -210,7 +212,7 @@ impl Memtable {
         }
     }
 
-    /// Records the windows that a part may span, assuming in the worst case one window per row.
+    /// Records the time windows that a request part may span, assuming in the worst case one window per row.
     fn note_windows(&mut self, part: &MemPart) {
         let header = part.header();
         let (first, last) = (part.window().0, Window::of(header.max_time_unix_nano).0);
@@ -237,7 +239,7 @@ impl Memtable {
         self.buckets.is_empty()
     }
 
-    /// Returns when the first part was inserted, or `None` if the memtable is empty.
+    /// Returns when the first request part was inserted, or `None` if the memtable is empty.
     pub(crate) fn since_unix_nano(&self) -> Option<u64> {
         self.since_unix_nano
     }
@@ -258,12 +260,13 @@ impl Memtable {
         self.rows_read.load(Ordering::Relaxed) > rows.saturating_mul(READS_WORTH_A_FLUSH)
     }
 
-    /// Returns the body digests and shards already applied for `part`'s request in its window.
+    /// Looks up the request id of `part` in this memtable. Returns the request body digests and shards
+    /// already stored under that id in the same time window.
     pub(crate) fn bodies(&self, part: &PartId) -> Option<&AppliedBodies> {
         self.requests.get(&(part.signal, part.window, part.request))
     }
 
-    /// Number of requests in this memtable, counted once per window.
+    /// Number of requests in this memtable, counted once per time window.
     pub(crate) fn request_count(&self) -> usize {
         self.requests.len()
     }
@@ -283,7 +286,7 @@ impl Memtable {
         })
     }
 
-    /// Iterates over all parts in the memtable.
+    /// Iterates over all request parts in the memtable.
     pub(crate) fn parts(&self) -> impl Iterator<Item = MemPart> {
         let parts_of = |bucket: &Arc<Bucket>| {
             bucket.parts.read().parts.iter().map(|(_, part)| part.clone()).collect::<Vec<_>>()

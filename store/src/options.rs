@@ -31,10 +31,10 @@ pub struct StoreOptions {
     /// Number of event-time windows above which the active memtable is flushed; each window becomes a file.
     /// Appends are rejected when all memtables together exceed twice this number.
     pub memtable_windows_max: usize,
-    /// Number of parts above which the active memtable is flushed. Queries check every part, and small
-    /// requests create many.
+    /// The active memtable is flushed when it holds more request parts (one per request and shard) than this.
+    /// Queries check every part, so this bounds their cost when requests are small.
     pub memtable_parts_max: usize,
-    /// The active memtable is flushed when its oldest part reaches this age.
+    /// The active memtable is flushed when its oldest request part reaches this age.
     pub memtable_age_max: Duration,
     /// Appends are rejected when the disk has fewer free bytes than this.
     pub min_free_bytes: u64,
@@ -42,23 +42,23 @@ pub struct StoreOptions {
     /// reference by hash.
     pub definitions_bytes_max: usize,
     /// Memory limit in bytes for the segments' request id filters, which use 4.5 bytes per request. Filters
-    /// of old windows are evicted first and rebuilt if late data arrives.
+    /// of old time windows are evicted first and rebuilt if late data arrives.
     pub id_filter_bytes_max: usize,
     /// Capacity in bytes of the segment metadata cache. Entries in use are never evicted, so it can be
     /// exceeded.
     pub segment_cache_bytes_max: usize,
-    /// Number of segments in one window and level that triggers a compaction.
+    /// Number of segments in one time window and level that triggers a compaction.
     pub compact_fan_in: usize,
     /// Maximum size in bytes of a segment produced by compaction.
     pub compact_bytes_max: u64,
-    /// Time without new rows after which a window is idle and is compacted into one segment.
+    /// Time without new rows after which a time window is idle and is compacted into one segment.
     pub full_compaction_after: Duration,
     /// Object store tiering for cold data; `None` keeps all segments on local disk.
     pub tiering: Option<Tiering>,
     /// Format of new segments, until [`crate::Store::set_table_format`] sets another.
     pub table_format: TableFormat,
-    /// Whether all replicas support shared objects. If false, tiering waits for
-    /// [`crate::Store::allow_sharing`].
+    /// Whether every replica's version supports sharing tiered segments in the object store. If false,
+    /// tiering is off until [`crate::Store::allow_sharing`] is called.
     pub may_share: bool,
     /// Memory limit in bytes for the data held by all running queries together.
     pub query_memory_bytes_max: u64,
@@ -71,9 +71,10 @@ pub struct StoreOptions {
 #[derive(Clone, Debug)]
 pub struct Tiering {
     pub objects: Arc<dyn Objects>,
-    /// Age at which an idle window is tiered, measured from the start of the window.
+    /// Age at which an idle time window is tiered, measured from the start of the window.
     pub after: Duration,
-    /// Time that a replica waits for each higher-ranked replica to upload a window before it does so itself.
+    /// Replicas take turns to upload a cold time window. This is how long each waits per replica ahead of it
+    /// before uploading the window itself.
     pub takeover_after: Duration,
 }
 

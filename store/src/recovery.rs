@@ -1,5 +1,5 @@
-//! Startup recovery: loads the manifest, opens the segments, replays the WAL and commits a new boot before
-//! serving.
+//! Startup recovery: loads the manifest, opens the segments, replays the WAL and commits a new boot (process
+//! run) before serving.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -293,7 +293,7 @@ fn end_boots(manifest: &mut Manifest, ends: &BTreeMap<u64, u64>) -> Result<(), O
         if record.end.is_none() {
             let end = ends.get(counter);
             record.end =
-                Some(*end.ok_or_else(|| OpenError::loss(format!("the WAL has no file of boot {counter}")))?);
+                Some(*end.ok_or_else(|| OpenError::loss(format!("no WAL file from process run {counter}")))?);
         }
     }
     Ok(())
@@ -334,7 +334,7 @@ impl Rebuild {
         let accepted: Vec<usize> = accepted.iter().map(|part| *part as usize).collect();
         if let Some(part) = accepted.iter().find(|part| **part >= batch.parts().len()) {
             return Err(format!(
-                "WAL record references part {part} of a batch with {} parts",
+                "WAL record references request part {part} of a batch with {} parts",
                 batch.parts().len()
             ));
         }

@@ -213,7 +213,7 @@ impl Store {
         self.engine().replica
     }
 
-    /// The current boot of the replica.
+    /// Returns the counter and random nonce that identify the current run of this replica.
     pub fn boot(&self) -> Boot {
         self.engine().boot
     }
@@ -246,20 +246,22 @@ impl Store {
         }
     }
 
-    /// Returns the fence of `shard`: the configuration with the highest epoch that this store has seen.
+    /// Returns the newest configuration of `shard` that this store has seen. It fences off messages from
+    /// older epochs.
     pub fn entry(&self, shard: Shard) -> Option<FenceEntry> {
         self.engine().state.lock().entries.get(&shard).cloned()
     }
 
-    /// Returns the fence of every shard; see [`Store::entry`].
+    /// Returns the newest known configuration of every shard; see [`Store::entry`].
     pub fn entries(&self) -> BTreeMap<Shard, FenceEntry> {
         self.engine().state.lock().entries.clone()
     }
 
-    /// Durably raises the fences of the given shards. Entries whose epoch is not newer are ignored.
+    /// Persists newer shard configurations, fencing off older epochs. Entries whose epoch is not newer are
+    /// ignored.
     ///
     /// # Errors
-    /// Fails on a disk error, in which case no fence is raised.
+    /// Fails on a disk error, in which case no configuration changes.
     pub async fn raise_entries(&self, raised: BTreeMap<Shard, FenceEntry>) -> Result<(), StoreError> {
         let newer =
             |known: Option<&FenceEntry>, entry: &FenceEntry| known.is_none_or(|k| k.epoch < entry.epoch);
@@ -296,7 +298,7 @@ impl Store {
         Ok(())
     }
 
-    /// Raises the fence of one shard; see [`Store::raise_entries`].
+    /// Persists a newer configuration of one shard; see [`Store::raise_entries`].
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -304,8 +306,8 @@ impl Store {
         self.raise_entries(BTreeMap::from([(shard, entry)])).await
     }
 
-    /// Appends the selected parts of a batch (PROTOCOL, A1 to A4). Returns one outcome per entry of `parts`,
-    /// once every part is either durable and published or rejected.
+    /// Appends the selected request parts of a batch (PROTOCOL, A1 to A4). Returns one outcome per entry of
+    /// `parts`, once every part is either durable and visible to readers or rejected.
     ///
     /// # Errors
     /// See [`AppendError`]. On error, none of the new parts is acknowledged.
@@ -313,9 +315,9 @@ impl Store {
         self.engine().append(batch, parts, Origin::Client).await
     }
 
-    /// Appends parts pulled from a peer. Unlike [`Store::append`], it never reports a conflict: a different
-    /// body under a known request id is stored too, and for rows with equal keys the greatest value wins
-    /// (PROTOCOL, failure 14).
+    /// Appends request parts pulled from a peer. Unlike [`Store::append`], it never reports a conflict: a
+    /// different body under a known request id is stored too, and for rows with equal keys the greatest value
+    /// wins (PROTOCOL, failure 14).
     ///
     /// # Errors
     /// See [`AppendError`]. On error, the caller must not advance its cursor past these parts.
@@ -327,17 +329,17 @@ impl Store {
         self.engine().append(batch, parts, Origin::Peer).await
     }
 
-    /// Returns the latest published log position.
+    /// Returns the log position of the latest committed write.
     pub fn position(&self) -> LogPosition {
         self.engine().state.lock().position
     }
 
-    /// Returns the published prefix of this store's log.
+    /// Returns the prefix of this store's log that covers all committed writes.
     pub fn published(&self) -> LogPrefix {
         self.published_up_to(self.position())
     }
 
-    /// Returns the prefix of this store's log that ends at the published `position`.
+    /// Returns the prefix of this store's log that ends at the committed `position`.
     ///
     /// # Panics
     /// Panics if the position's boot is unknown to this store.
@@ -351,25 +353,26 @@ impl Store {
         self.engine().state.lock().has_published(prefix)
     }
 
-    /// Waits until the published log position is greater than `after`.
+    /// Waits until the committed log position is greater than `after`.
     pub async fn wait_position_beyond(&self, after: LogPosition) {
         let mut position = self.engine().position.subscribe();
         // The sender lives as long as this store.
         let _ = position.wait_for(|position| *position > after).await;
     }
 
-    /// The last sequence number of each earlier boot, by the boot's counter.
+    /// The last sequence number of each earlier boot (process run), by the boot's counter.
     pub fn ends(&self) -> BTreeMap<u64, u64> {
         self.engine().state.lock().ends.clone()
     }
 
-    /// Returns an immutable view of all published data. Its files are not deleted until the view is dropped.
+    /// Returns an immutable view of all committed data. Its files are not deleted until the view is dropped.
     pub fn pin(&self) -> Pin {
         Pin::new(&self.engine().state.lock())
     }
 
-    /// Durably raises the retention floors; later pins no longer see the expired rows. Floors never decrease,
-    /// and floors from an older metadata version are ignored.
+    /// Durably raises the retention floors, the event times before which rows are expired. Later queries no
+    /// longer see the expired rows. Floors never decrease, and floors from an older metadata version are
+    /// ignored.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -393,7 +396,8 @@ impl Store {
         self.engine().state.lock().floors.of(signal, tenant)
     }
 
-    /// Sets the table format for new segments. All peers must support it, because they copy segments.
+    /// Sets the table format for new segments. Peers copy segment files during catch-up, so all of them must
+    /// support the format.
     pub fn set_table_format(&self, format: TableFormat) {
         *self.engine().table_format.lock() = format;
     }
@@ -440,7 +444,7 @@ impl Store {
         self.engine().compact().await
     }
 
-    /// Tiers cold windows to the object store and deletes obsolete objects, until no more work is due.
+    /// Tiers cold time windows to the object store and deletes obsolete objects, until no more work is due.
     ///
     /// # Errors
     /// Fails on a disk or object store error. Each segment remains available in one of the two.

@@ -28,7 +28,8 @@ const PROBE_BACKOFF: Duration = Duration::from_millis(150);
 const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
 /// Interval between checks that the Raft membership has this member's current address.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of minimum election timeouts without a leader after which a member requests to rejoin the group.
+/// How long a Raft member goes without a leader before requesting to rejoin, in multiples of the minimum
+/// election timeout.
 const LEADERLESS_ELECTIONS: u32 = 6;
 
 /// An error that prevents the meta member from running.
@@ -38,7 +39,7 @@ enum BootstrapError {
     Directory(#[from] DirectoryError),
     #[error(transparent)]
     Start(#[from] StartError),
-    #[error("cannot persist the meta member id: {0}")]
+    #[error("cannot persist the metadata Raft member id: {0}")]
     Identity(#[from] std::io::Error),
 }
 
@@ -186,8 +187,10 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
     Ok(member)
 }
 
-/// Probes every founding member for its directory incarnation and known Raft membership. The local node is
-/// reported as unused without an RPC: its id was never used, so forming the group with it is safe.
+/// Probes every founding Raft member for its directory id (incarnation) and the membership that it knows.
+///
+/// The local node's entry is built without an RPC and reports no earlier membership. That is safe because the
+/// node has never used a member id.
 async fn probe_all(inner: &Inner, incarnation: Incarnation) -> BTreeMap<String, Probe> {
     let own = (inner.my.name.clone(), Probe { incarnation, members: BTreeMap::new(), used: false });
     let others = inner.options.members.iter().filter(|founder| founder.name != inner.my.name);
@@ -224,7 +227,7 @@ fn known_member(member: MetaMember) -> Option<(MetaId, MetaNode)> {
     Some((MetaId(member.id), MetaNode { name: member.name, address: member.address, incarnation }))
 }
 
-/// Decodes an incarnation id from 16 big-endian bytes.
+/// Decodes an incarnation (the random id of a Raft member's directory) from 16 big-endian bytes.
 pub(super) fn parse_incarnation(bytes: &Bytes) -> Option<Incarnation> {
     Some(Incarnation(u128::from_be_bytes(bytes.as_ref().try_into().ok()?)))
 }
@@ -243,15 +246,17 @@ async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String>
                 Some(join_reply::Outcome::Id(id)) => Reply::Done(MetaId(id)),
                 Some(join_reply::Outcome::NotLeader(other)) => Reply::NotLeader(other.leader_address),
                 Some(join_reply::Outcome::Unknown(why)) => Reply::Unknown(why),
-                None => Reply::Unknown("the meta member sent an empty response".to_owned()),
+                None => {
+                    Reply::Unknown("empty response to the request to join the metadata Raft group".to_owned())
+                }
             })
         }
     });
     ask.await.map_err(|error| error.to_string())
 }
 
-/// Sends a new join request if this member's address changed, or if it has had no leader for a long time,
-/// since it may have been removed while it was down.
+/// Requests to rejoin the Raft group whenever this member's address has changed or it has long had no leader.
+/// A missing leader can mean that the member was removed while it was down.
 async fn maintain_membership(inner: &Inner, incarnation: Incarnation) -> Infallible {
     let leaderless_max = inner.options.timing.election * LEADERLESS_ELECTIONS;
     let mut leaderless = Duration::ZERO;

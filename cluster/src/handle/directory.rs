@@ -18,8 +18,8 @@ use crate::membership::MetaNode;
 use crate::raft::{BackendError, Change, LogBackend, SledLog, VoteFile, force_new_group};
 
 const INCARNATION: &str = "incarnation";
-/// Free disk space required to open the Raft log. sled writes while opening, and a failure caused by a full
-/// disk must not be mistaken for corruption, which discards the member's state.
+/// Free disk space required to open the Raft log. sled writes while opening, so a full disk could look like
+/// corruption and cause the member's state to be discarded.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 
 /// Failure to open a meta member's data directory.
@@ -36,8 +36,8 @@ pub enum DirectoryError {
 /// A meta member's open and locked data directory.
 pub(super) struct Directory {
     pub(super) incarnation: Incarnation,
-    /// Raft member id. `None` until one is assigned, and while the log is empty, when it is safe to request
-    /// it again.
+    /// Raft member id, or `None` if one must be requested. An assigned id is ignored while the Raft log is
+    /// empty: it was never used, so repeating the request is safe.
     pub(super) id: Option<MetaId>,
     /// Whether a Raft member id was ever assigned, even if it was never used.
     pub(super) was_given_id: bool,
@@ -178,8 +178,8 @@ fn open_log(
     }
 }
 
-/// Returns whether sled failed to acquire its file lock, which only the error text reveals. sled holds the
-/// lock for a short time after it is closed.
+/// Returns whether `error` means that sled's database is locked, as it briefly remains after a close. sled
+/// has no error kind for this, so the message is matched.
 fn is_lock_error(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }

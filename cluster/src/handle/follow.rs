@@ -78,8 +78,9 @@ impl Inner {
     }
 }
 
-/// Keeps the local metadata up to date from the local meta member if it is running, otherwise from a remote
-/// one. A new meta node waits for its local member, which has yet to determine which cluster it belongs to.
+/// Keeps the node's copy of the cluster metadata up to date, from the local Raft member if one is running and
+/// otherwise from a remote one. A new node with the meta role does not know its cluster yet, so it waits for
+/// its local member.
 pub(super) async fn follow(inner: Arc<Inner>) {
     let mut members = inner.member.subscribe();
     loop {
@@ -134,7 +135,11 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
         let state = Arc::new(match (reply.is_patch, last) {
             (false, _) => state,
             (true, Some(last)) => apply_patch(&last, state),
-            (true, None) => return Err(Status::data_loss("received a metadata patch before the full state")),
+            (true, None) => {
+                return Err(Status::data_loss(
+                    "the metadata watch stream sent an incremental update before the full state",
+                ));
+            }
         });
         inner.publish(state.clone());
         last = Some(state);
@@ -199,8 +204,8 @@ pub(super) fn registration(inner: &Inner) -> Command {
 }
 
 impl Inner {
-    /// Records the id assigned to this node unless a higher one is known. During log replay, a member passes
-    /// through states in which its name belonged to a node that was later removed.
+    /// Records this node's id, unless a higher id is already recorded. Raft log replay can yield an outdated,
+    /// lower id that belonged to a removed node with the same name.
     pub(super) fn registered_as(&self, id: NodeId) {
         self.node_id.send_if_modified(|known| {
             let is_later = *known < Some(id);

@@ -30,7 +30,7 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 struct LeaderState {
     since: Instant,
     retention: RetentionWatch,
-    /// The only unreachable storage node, a candidate to be declared dead, and when it became the candidate.
+    /// The storage node that will be declared dead if it stays unreachable, and when it was first suspected.
     suspect: Option<(NodeId, Instant)>,
     /// Nodes declared dead, with the time at which this leader first saw them in that state.
     dead_since: BTreeMap<NodeId, Instant>,
@@ -104,8 +104,8 @@ fn next_command(inner: &Inner, member: &Member, state: &ClusterState) -> Option<
         .then_some(Command::RaiseFeatureLevel { to: known })
 }
 
-/// Returns a command that declares a long-unreachable storage node dead or reactivates one that is back. Only
-/// heartbeats since this member became leader count, because earlier ones went to the previous leader.
+/// Returns a command that declares a long-unreachable storage node dead or reactivates one that is back.
+/// Heartbeats go only to the leader, so downtime before this member's election is not counted.
 fn next_liveness_change(inner: &Inner, state: &ClusterState, watch: &mut LeaderState) -> Option<Command> {
     let heartbeats = inner.heartbeats.lock();
     let is_heard = |name: &str| {
@@ -181,7 +181,7 @@ async fn change_members(
     Ok(false)
 }
 
-/// Returns the names of removed nodes that no current node reuses.
+/// Returns the names of removed nodes, except names that a current node has taken over.
 fn removed_names(state: &ClusterState) -> BTreeSet<&str> {
     let names = state.nodes.values().map(|node| node.name.as_str());
     names.filter(|name| state.node_by_name(name).is_none()).collect()

@@ -34,9 +34,9 @@ pub(super) enum Reply<T> {
 #[derive(Debug, Error)]
 pub(super) enum LeaderRpcError {
     /// No leader was found before the timeout; the request had no effect.
-    #[error("no leader of the meta group was found: {0}")]
+    #[error("no leader of the metadata Raft group was found: {0}")]
     NoLeader(String),
-    #[error("the outcome of the request to the meta leader is unknown: {0}")]
+    #[error("the outcome of the request to the metadata Raft leader is unknown: {0}")]
     Unknown(String),
 }
 
@@ -74,7 +74,7 @@ impl Inner {
         R: Future<Output = Result<Reply<T>, Status>>,
     {
         let deadline = Instant::now() + timeout;
-        let mut reason = "no meta member address is known".to_owned();
+        let mut reason = "no metadata Raft member address is known".to_owned();
         let mut hint: Option<String> = None;
         // Ignore redirects to unresponsive addresses: after a member's address changes, redirects point to
         // the old one until the group records the change.
@@ -163,7 +163,7 @@ pub(super) fn decode_propose_reply(reply: ProposeReply) -> Result<Reply<WriteOut
         }
         Some(propose_reply::Outcome::NotLeader(other)) => Reply::NotLeader(other.leader_address),
         Some(propose_reply::Outcome::Unknown(why)) => Reply::Unknown(why),
-        None => Reply::Unknown("the meta member sent an empty response".to_owned()),
+        None => Reply::Unknown("the metadata Raft member sent an empty response".to_owned()),
     })
 }
 
@@ -177,6 +177,6 @@ pub(super) fn read(reply: ReadReply) -> Result<Reply<AppliedState>, Status> {
         }
         Some(read_reply::Outcome::NotLeader(other)) => Reply::NotLeader(other.leader_address),
         Some(read_reply::Outcome::Unavailable(why)) => Reply::Unknown(why),
-        None => Reply::Unknown("the meta member sent an empty response".to_owned()),
+        None => Reply::Unknown("the metadata Raft member sent an empty response".to_owned()),
     })
 }

@@ -59,11 +59,11 @@ pub enum ProposeError {
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// No leader was found before the timeout; the command had no effect.
-    #[error("no leader of the meta group was found: {0}")]
+    #[error("no leader of the metadata Raft group was found: {0}")]
     NoLeader(String),
-    /// The command may have been applied, or may be later. Commands with a move id or an expected value are
-    /// safe to retry.
-    #[error("the command's outcome is unknown: {0}")]
+    /// The outcome is unknown: the command may have been applied, or may be later. Retrying is safe for
+    /// compare-and-set commands and for commands that carry a shard move id.
+    #[error("the metadata update's outcome is unknown: {0}")]
     Unknown(String),
 }
 
@@ -88,9 +88,10 @@ struct Inner {
     channels: Channels,
     /// Local copy of the cluster metadata, published to watchers.
     state: watch::Sender<Arc<ClusterState>>,
-    /// This node's id; `None` until its current configuration is registered.
+    /// This node's id; `None` until the cluster metadata has an up-to-date record of the node.
     node_id: watch::Sender<Option<NodeId>>,
-    /// Random id of the meta directory; `None` without the meta role or before the directory is opened.
+    /// Random id of the local Raft data directory; `None` without the meta role or before the directory is
+    /// opened.
     incarnation: Mutex<Option<Incarnation>>,
     /// Whether this member was ever assigned a Raft id, which proves that a group already exists.
     used: AtomicBool,
@@ -106,9 +107,9 @@ struct Inner {
     leader: Mutex<Option<String>>,
     /// Latest heartbeat from each node, by node name. Only meaningful on the leader.
     heartbeats: Mutex<BTreeMap<String, Heartbeat>>,
-    /// The reason why retention is paused, if it is. Only meaningful on the leader.
+    /// The reason why deletion of expired data is paused, if it is. Only meaningful on the Raft leader.
     retention_waits: Mutex<Option<String>>,
-    /// Cache of the last metadata patch sent to watchers.
+    /// Cache of the last incremental metadata update sent to subscribed nodes.
     patches: Arc<PatchCache>,
     /// Random nonzero id of this process, used to detect duplicate node names.
     process: u64,
@@ -119,7 +120,7 @@ struct Inner {
 /// The last heartbeat that the leader got from a node.
 struct Heartbeat {
     at: Instant,
-    /// The sender's wall-clock time, in Unix nanoseconds.
+    /// The node's wall-clock time when it sent the heartbeat, in Unix nanoseconds.
     time_unix_nano: u64,
 }
 
@@ -141,7 +142,7 @@ impl MetaHandle {
     /// [`MetaHandle::service`] at `my.address` so that other nodes can reach this one.
     ///
     /// # Errors
-    /// When the directory of a member cannot be used. A damaged one is set aside, and the member joins again
+    /// If the Raft directory is locked or inaccessible. A corrupt one is quarantined, and the member joins again
     /// under a new id.
     pub fn open(
         env: Env,
@@ -245,14 +246,14 @@ impl MetaHandle {
         let AppliedState { state, .. } = ask.await.map_err(|error| ReadStateError(error.to_string()))?;
         let known = inner.state.borrow().cluster;
         if known.is_some() && known != state.cluster {
-            return Err(ReadStateError("the meta members belong to another cluster".to_owned()));
+            return Err(ReadStateError("the metadata Raft members belong to another cluster".to_owned()));
         }
         inner.publish(state.clone());
         Ok(state)
     }
 
-    /// Subscribes to the local copy of the metadata. The copy only moves forward, and stays available while
-    /// the meta group is down.
+    /// Subscribes to the local copy of the cluster metadata. The copy never reverts to an older version, and
+    /// stays available while the metadata Raft group is down.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner.state.subscribe()
     }
@@ -262,7 +263,7 @@ impl MetaHandle {
         self.inner.state.borrow().clone()
     }
 
-    /// Waits until this node's current configuration is registered, then returns its node id.
+    /// Waits until the cluster metadata has an up-to-date record of this node, then returns the node's id.
     pub async fn node_id(&self) -> NodeId {
         let mut ids = self.inner.node_id.subscribe();
         let id = ids.wait_for(Option::is_some).await.ok().and_then(|id| *id);
@@ -302,8 +303,8 @@ impl MetaHandle {
         (own.member != 0).then(|| own.into())
     }
 
-    /// Closes all watch streams so that watchers reconnect to another member. Open streams would delay
-    /// shutdown.
+    /// Prepares for shutdown by closing the metadata watch streams that this node serves, which would
+    /// otherwise delay it. Subscribers reconnect to another Raft member.
     pub fn leave(&self) {
         self.inner.is_leaving.send_replace(true);
     }
@@ -338,7 +339,8 @@ impl Inner {
         self.member.borrow().clone()
     }
 
-    /// Publishes the directory's incarnation, and whether it has a member id, for use in probe responses.
+    /// Caches the Raft directory's random id, and whether a member id was assigned, for responses to other
+    /// nodes' bootstrap probes.
     fn publish_identity(&self, directory: &Directory) {
         *self.incarnation.lock() = Some(directory.incarnation);
         self.used.fetch_or(directory.was_given_id, Ordering::AcqRel);

@@ -65,7 +65,7 @@ pub enum MetaLog {
     Simulated(SimulatedLog),
 }
 
-/// Intervals and time-outs of the meta group.
+/// Intervals and timeouts of the metadata Raft group.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Raft heartbeat interval. A follower must persist an append within this time.

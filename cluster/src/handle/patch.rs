@@ -6,12 +6,12 @@ use parking_lot::Mutex;
 
 use crate::state::ClusterState;
 
-/// Caches the last encoded metadata patch, since most watchers need the same one.
+/// Caches the last encoded metadata patch (incremental update). Most subscribed nodes need the same patch.
 #[derive(Default)]
 pub(super) struct PatchCache(Mutex<Option<EncodedPatch>>);
 
 struct EncodedPatch {
-    /// [`ClusterState::changed_at`] of the state that the patch applies to.
+    /// Version ([`ClusterState::changed_at`]) of the metadata to which this patch applies.
     from: u64,
     to: u64,
     bytes: Bytes,

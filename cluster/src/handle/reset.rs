@@ -100,9 +100,9 @@ impl Inner {
         })
     }
 
-    /// Returns whether this member's Raft group was superseded by disaster recovery: another node reports a
-    /// log index, `heard_index`, too far ahead to come from the same group. False for a new member without
-    /// state.
+    /// Returns whether disaster recovery has replaced this member's Raft group with a new one. Recovery skips
+    /// many log indexes, so it is detected when another node's index, `heard_index`, is far ahead of the
+    /// local one. Always false for a new member without state.
     pub(super) fn is_superseded(&self, heard_index: u64) -> bool {
         let Some(member) = self.member() else { return false };
         let own = member.watch().borrow().clone();
@@ -110,8 +110,10 @@ impl Inner {
     }
 }
 
-/// Sends the leader's address and log index to nodes that are not sending heartbeats. After disaster recovery
-/// they may not know the new leader, and a returning leader of the old group learns that it is superseded.
+/// Sends the Raft leader's address and log index to nodes that are not sending heartbeats.
+///
+/// After disaster recovery, this lets those nodes find the new leader. It also tells a returning leader of
+/// the old group that its group was replaced.
 pub(super) async fn announce_leader(inner: &Inner, time_unix_nano: u64) {
     let state = inner.state.borrow().clone();
     let mut addresses: BTreeSet<String> =

@@ -13,14 +13,15 @@ use crate::state::{ClusterState, NodeState};
 /// Clock readings from heartbeats older than this are ignored.
 const CLOCK_READING_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Tracks how long this leader has been deferring a suspicious forward jump of the cluster time.
+/// Tracks how long the leader has paused retention because the nodes' clocks jumped suspiciously far ahead.
 #[derive(Default)]
 pub(super) struct RetentionWatch {
     doubted_since: Option<Instant>,
 }
 
 impl RetentionWatch {
-    /// Returns an `AdvanceTime` command if one is due and the node clocks are plausible.
+    /// Returns a command that advances the cluster time used for retention, if an update is due and the
+    /// nodes' clocks are plausible.
     pub(super) fn next(&mut self, inner: &Inner, state: &ClusterState) -> Option<Command> {
         let agreed = clocks(inner, state);
         let now = Instant::now();
@@ -50,8 +51,8 @@ impl RetentionWatch {
     }
 }
 
-/// Returns the Unix time in nanoseconds that the leader and a majority of storage nodes have reached. Each
-/// reading is advanced by the age of its heartbeat; network latency is ignored.
+/// Returns the latest Unix time, in nanoseconds, reached by the leader's clock and by a majority of storage
+/// node clocks. A node's clock is estimated as its last heartbeat's timestamp plus that heartbeat's age.
 fn clocks(inner: &Inner, state: &ClusterState) -> Option<u64> {
     let counts = |state: NodeState| !matches!(state, NodeState::Removed | NodeState::Down);
     let storage = state.nodes.values().filter(|node| node.roles.storage && counts(node.state));

@@ -31,7 +31,8 @@ use crate::state::ClusterState;
 
 /// Number of metadata updates buffered for a slow watcher.
 const WATCH_QUEUE: usize = 2;
-/// Time without a leader after which a member closes its watch streams, so that watchers try another member.
+/// Time without a leader after which a Raft member closes its metadata watch streams, so that subscribers try
+/// another member.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 /// Serves the meta group's RPCs. Made by [`MetaHandle::service`](super::MetaHandle::service).
@@ -51,7 +52,7 @@ impl MetaService {
         if sender.is_empty() || own.is_empty() || *sender == own {
             return Ok(());
         }
-        Err(Status::failed_precondition("the sender belongs to another cluster"))
+        Err(Status::failed_precondition("metadata RPC rejected: the calling node belongs to another cluster"))
     }
 
     fn not_leader(&self) -> NotLeader {
@@ -68,12 +69,13 @@ pub(super) fn incarnation_bytes(incarnation: Incarnation) -> Bytes {
 impl Meta for MetaService {
     async fn raft(&self, request: Request<RaftRequest>) -> Result<Response<RaftReply>, Status> {
         let request = request.into_inner();
-        let member =
-            self.inner.member().ok_or_else(|| Status::unavailable("no meta member is running here"))?;
+        let member = self.inner.member().ok_or_else(|| {
+            Status::unavailable("cannot serve the RPC: this node runs no metadata Raft member")
+        })?;
         let target = parse_incarnation(&request.target_incarnation);
         if request.target != member.id.0 || target != *self.inner.incarnation.lock() {
             return Err(Status::failed_precondition(format!(
-                "this node is not meta member {}",
+                "misdirected Raft RPC: this node is not metadata Raft member {}",
                 request.target
             )));
         }
@@ -99,8 +101,9 @@ impl Meta for MetaService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         let JoinRequest { name, address, incarnation, cluster } = request.into_inner();
         self.check_cluster(&cluster)?;
-        let incarnation = parse_incarnation(&incarnation)
-            .ok_or_else(|| Status::invalid_argument("the incarnation id must be 16 bytes long"))?;
+        let incarnation = parse_incarnation(&incarnation).ok_or_else(|| {
+            Status::invalid_argument("invalid Raft join request: `incarnation` must be 16 bytes long")
+        })?;
         let timeout = self.inner.options.timing.propose;
         let outcome = match self.member() {
             Err(not_leader) => join_reply::Outcome::NotLeader(not_leader),
@@ -175,8 +178,9 @@ impl Meta for MetaService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchReply, Status>> + Send>>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let member =
-            self.inner.member().ok_or_else(|| Status::unavailable("no meta member is running here"))?;
+        let member = self.inner.member().ok_or_else(|| {
+            Status::unavailable("cannot serve the RPC: this node runs no metadata Raft member")
+        })?;
         let (sender, receiver) = mpsc::channel(WATCH_QUEUE);
         let mut is_leaving = self.inner.is_leaving.subscribe();
         let states = send_states(self.inner.patches.clone(), member, request.into_inner(), sender);

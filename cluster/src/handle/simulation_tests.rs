@@ -117,7 +117,8 @@ async fn leader(handle: &MetaHandle) -> String {
     }
 }
 
-/// Flag by which the scenario requests a simultaneous power loss of all members; cleared by the test driver.
+/// Flag that a test sets to cut power to all Raft members at once. The simulation loop acts on it and clears
+/// it.
 type PowerLoss = Arc<Mutex<bool>>;
 
 async fn scenario(dir: TempDir, power_loss: PowerLoss) -> turmoil::Result {

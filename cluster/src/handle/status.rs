@@ -35,7 +35,7 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// Node name and age of its last heartbeat in milliseconds. Empty unless reported by the leader.
     pub heartbeats: Vec<(String, u64)>,
-    /// The reason why retention is paused, if it is. Only reported by the leader.
+    /// The reason why deletion of expired data is paused, if it is. Only reported by the Raft leader.
     pub retention_waits: Option<String>,
 }
 

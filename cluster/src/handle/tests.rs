@@ -218,7 +218,8 @@ fn the_group_survives_the_loss_and_return_of_its_leader() {
     assert_eq!((state.cluster, setting(&state, "x")), (cluster, Some("2")));
 }
 
-/// A restarted leader resumes its old term, so it has no new entry to commit before serving reads.
+/// Reads from a restarted leader must include all acknowledged writes. Such a leader resumes its old term, so
+/// it does not commit the no-op entry that normally brings the commit index up to date.
 #[test]
 fn a_leader_that_restarts_reads_nothing_older_than_it_acknowledged() {
     let places = places();

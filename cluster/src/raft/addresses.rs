@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::membership::{Founder, MetaNode};
 
-/// Alternates between each member's recorded and configured address after a failed attempt.
+/// Chooses the address to dial for each Raft member. After a failure, it switches between the address in the
+/// Raft membership and the one in the configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
     /// Configured member addresses, by node name.
@@ -32,7 +33,8 @@ impl Addresses {
         Attempt { addresses: self, target, node, address, answered: false }
     }
 
-    /// Records a failed attempt, so that the next one uses the member's other address, if any.
+    /// Records a failure to reach a Raft member at `address`. The next attempt uses its alternative address,
+    /// if any.
     fn failed(&self, target: MetaId, node: &MetaNode, address: &str) {
         let mut next = self.next.lock();
         match self.configured.get(&node.name) {

@@ -29,7 +29,7 @@ impl BackendError {
     }
 }
 
-/// One change of the log or of a named value.
+/// One write to Raft storage: a change to the log entries or to a key-value pair, such as the vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Writes the log entry at the given index. Indexes must be contiguous.
@@ -38,7 +38,7 @@ pub enum Change {
     TruncateFrom(u64),
     /// Removes the entry at the index and all before it.
     PurgeThrough(u64),
-    /// Sets a named value.
+    /// Sets a key-value pair stored alongside the log, such as the Raft vote.
     Set(&'static str, Vec<u8>),
 }
 

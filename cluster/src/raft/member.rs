@@ -60,7 +60,7 @@ pub(crate) struct AppliedState {
 #[derive(Debug, Error)]
 pub(crate) enum WriteError {
     /// This member is not the leader; the command had no effect.
-    #[error("this meta member is not the leader")]
+    #[error("this node is not the leader of the metadata Raft group")]
     NotLeader,
     /// The outcome is unknown: the command may have been applied, or may be later.
     #[error("{0}")]
@@ -70,7 +70,7 @@ pub(crate) enum WriteError {
 /// Failure of a linearizable read on this member.
 #[derive(Debug, Error)]
 pub(crate) enum ReadError {
-    #[error("this meta member is not the leader")]
+    #[error("this node is not the leader of the metadata Raft group")]
     NotLeader,
     #[error("{0}")]
     Unavailable(String),
@@ -183,12 +183,14 @@ impl Member {
         }
         let written = tokio::time::timeout(timeout, self.raft.client_write(command)).await;
         match written {
-            Err(_) => Err(WriteError::Unknown(format!("not committed within {timeout:?}"))),
+            Err(_) => {
+                Err(WriteError::Unknown(format!("the Raft entry was not committed within {timeout:?}")))
+            }
             Ok(Err(RaftError::Fatal(fatal))) => Err(WriteError::Unknown(fatal.to_string())),
             // openraft returns this both before appending and after a new leader overwrote the local entry,
             // which may still survive on other members.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(WriteError::Unknown("the leader changed".to_owned()))
+                Err(WriteError::Unknown("the Raft leader changed while committing the command".to_owned()))
             }
             Ok(Err(RaftError::APIError(error))) => Err(WriteError::Unknown(error.to_string())),
             Ok(Ok(written)) => match written.data {
@@ -219,7 +221,9 @@ impl Member {
             }
             Ok(Err(error)) => return Err(ReadError::Unavailable(error.to_string())),
             Err(_) => {
-                return Err(ReadError::Unavailable(format!("leadership not confirmed within {timeout:?}")));
+                return Err(ReadError::Unavailable(format!(
+                    "Raft leadership not confirmed within {timeout:?}"
+                )));
             }
         }
         let left = deadline.saturating_duration_since(tokio::time::Instant::now());
@@ -275,7 +279,9 @@ impl Member {
         match tokio::time::timeout(timeout, self.raft.change_membership(changes, retain)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(WriteError::Unknown(error.to_string())),
-            Err(_) => Err(WriteError::Unknown(format!("not committed within {timeout:?}"))),
+            Err(_) => {
+                Err(WriteError::Unknown(format!("the Raft entry was not committed within {timeout:?}")))
+            }
         }
     }
 

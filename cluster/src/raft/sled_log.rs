@@ -16,8 +16,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::log_backend::{BackendError, Change, LogBackend};
 
-/// Maximum chunk size of a log entry. A sled leaf holds at most 20 values (split above 16, merged below 4), so it
-/// stays within 80 KiB, below the size at which sled writes unsynced blob files.
+/// Maximum size of the chunks into which a log entry is split. sled writes large B-tree leaves to blob files
+/// without fsync. A leaf holds at most 20 values (split above 16, merged below 4), so this size keeps it
+/// within 80 KiB, below the blob threshold.
 const CHUNK_BYTES: usize = 4 << 10;
 /// Size of sled's page cache. It is small because the log is short and read once.
 const CACHE_BYTES: u64 = 8 << 20;
@@ -67,15 +68,15 @@ impl SledLog {
         }
     }
 
-    /// Chooses the error to report after a sled failure. sled does not distinguish a full disk from a failed
-    /// writeback, which leaves the file in an unknown state. An fsync of our own handle fails only in the
-    /// second case.
+    /// Chooses the error to report after a sled failure. sled does not distinguish a full disk (recoverable)
+    /// from a failed writeback (fatal). To tell them apart, this fsyncs the database file, which fails only
+    /// in the second case.
     fn failed(&self, error: sled::Error) -> BackendError {
         self.sync_file().err().unwrap_or(error.into())
     }
 
-    /// Fsyncs the database file. A failure is never reported as a full disk, which would be retried, because
-    /// it leaves the file in an unknown state.
+    /// Fsyncs the database file. A failed fsync leaves the file in an unknown state and must not be retried.
+    /// It is therefore never reported as a disk-full error, which callers retry.
     fn sync_file(&self) -> Result<(), BackendError> {
         let synced = self.file.sync_data();
         Ok(synced.map_err(|error| io::Error::other(format!("cannot sync the Raft log: {error}")))?)
@@ -101,7 +102,7 @@ impl SledLog {
         }
         match expected {
             Some((index, chunk)) if chunk != 0 => {
-                Err(BackendError::Corrupt(format!("entry {index} ends before chunk {chunk}")))
+                Err(BackendError::Corrupt(format!("Raft log entry {index} is missing chunk {chunk}")))
             }
             _ => Ok(()),
         }
@@ -112,7 +113,9 @@ impl SledLog {
             None => Ok(None),
             Some(bytes) => match bytes.as_slice().try_into() {
                 Ok(bytes) => Ok(Some(u64::from_le_bytes(bytes))),
-                Err(_) => Err(BackendError::Corrupt("the purge mark is not 8 bytes".to_owned())),
+                Err(_) => {
+                    Err(BackendError::Corrupt("the last purged log index is not 8 bytes long".to_owned()))
+                }
             },
         }
     }
@@ -142,12 +145,14 @@ impl SledLog {
             }
             match entries.last_mut() {
                 Some((last, bytes)) if *last == index && missing > 0 => bytes.extend_from_slice(body),
-                _ => return Err(BackendError::Corrupt(format!("a stray chunk of entry {index}"))),
+                _ => {
+                    return Err(BackendError::Corrupt(format!("unexpected chunk of Raft log entry {index}")));
+                }
             }
             missing -= 1;
         }
         if missing > 0 {
-            return Err(BackendError::Corrupt(format!("an entry lacks {missing} chunks")));
+            return Err(BackendError::Corrupt(format!("a Raft log entry is missing {missing} chunks")));
         }
         Ok(entries)
     }
@@ -236,7 +241,7 @@ fn parse_entry_key(key: &[u8]) -> Result<(u64, u16), BackendError> {
 fn chunk_count(body: &[u8]) -> Result<u16, BackendError> {
     match body.first_chunk::<2>() {
         Some(count) if *count != [0, 0] => Ok(u16::from_be_bytes(*count)),
-        _ => Err(BackendError::Corrupt("an entry has no chunk count".to_owned())),
+        _ => Err(BackendError::Corrupt("a Raft log entry has no chunk count".to_owned())),
     }
 }
 

@@ -30,7 +30,8 @@ pub(crate) struct StateMachine {
     env: Env,
     /// Path of the snapshot file.
     path: PathBuf,
-    /// Keeps the log, and thus the directory lock, in use for as long as a snapshot may be written.
+    /// Reference to the Raft log, held only to keep the data directory locked while a snapshot may still be
+    /// written.
     _log: Arc<dyn LogBackend>,
     applied: Arc<Mutex<MachineState>>,
     snapshot: Arc<Mutex<Option<StoredSnapshot>>>,

@@ -243,8 +243,8 @@ fn write_until_killed(dir: &Path) -> ! {
     unreachable!("killed before")
 }
 
-/// Builds a log with entries and a persisted vote, applies `change` to the log alone, and returns the result
-/// of rollback detection.
+/// Builds a Raft log and a matching vote file, then damages the log with `change`. Returns a description of
+/// the data loss detected by comparing the two, if any.
 async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
     use openraft::storage::RaftLogStorage;
     let (dir, disk) = (tempfile::tempdir().expect("a directory"), std::sync::Arc::new(RealDisk::new()));

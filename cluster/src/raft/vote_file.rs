@@ -22,8 +22,8 @@ struct PersistedVote {
     last: Option<LogId>,
 }
 
-/// File with a copy of the last vote and log position, used to detect log rollback. It is never ahead of the
-/// log: it is written after the log is synced, and lowered before the log is truncated.
+/// File with a copy of the last Raft vote and log position, used to detect that the log has lost data. The
+/// copy is never ahead of an intact log: it is updated after a log sync, and before a log truncation.
 #[derive(Clone)]
 pub(crate) struct VoteFile {
     disk: Arc<dyn Disk>,

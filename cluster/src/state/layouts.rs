@@ -10,12 +10,12 @@ use super::{ClusterState, ShardLayout};
 use crate::command::{Applied, Rejected};
 use crate::plan::has_majority;
 
-/// Maximum total number of shards across all layouts.
+/// Maximum total number of shards, including those left from before a shard count change.
 pub const SHARDS_MAX: usize = 1 << 16;
 
 impl ClusterState {
-    /// Returns all shard layouts in time order; the first starts at window 0. Empty before the initial
-    /// placement.
+    /// Returns the shard layouts in time order: the initial set of shards, then one set per shard count
+    /// change. Empty until the initial shards are assigned to nodes.
     pub fn layouts(&self) -> Vec<ShardLayout> {
         let first =
             ShardLayout { from: Window(0), first: Shard(0), shards: self.shards.len() as u32, is_open: true };
@@ -45,11 +45,13 @@ impl ClusterState {
         }
         let invalid = |reason: String| Err(Rejected::Invalid("the number of shards".to_owned(), reason));
         if sets.is_empty() || actual + sets.len() > SHARDS_MAX {
-            return invalid(format!("it must be 1 to {SHARDS_MAX}, including shards of older layouts"));
+            return invalid(format!("it must be 1 to {SHARDS_MAX}, including all existing shards"));
         }
         let last = self.layouts().pop().expect("there are shards");
         if from <= last.from {
-            return invalid("a change is already scheduled for the same or a later time".to_owned());
+            return invalid(
+                "a shard count change is already scheduled for the same or a later time".to_owned(),
+            );
         }
         if let Some((shard, moving)) =
             self.shards.iter().find_map(|shard| Some((shard.shard, shard.moving.as_ref()?)))
@@ -67,8 +69,8 @@ impl ClusterState {
         Ok(Applied::Done)
     }
 
-    /// Returns the index range of the preceding layout's shards, and the first layout not yet open for
-    /// writes.
+    /// Returns the earliest pending shard count change, if any: the shard numbers being superseded, and the
+    /// new shard layout, which does not accept writes yet.
     pub fn next_to_open(&self) -> Option<(Range<usize>, ShardLayout)> {
         let layouts = self.layouts();
         let next = layouts.iter().position(|layout| !layout.is_open)?;
@@ -76,8 +78,9 @@ impl ClusterState {
         Some((last.first.0 as usize..layouts[next].first.0 as usize, layouts[next]))
     }
 
-    /// Returns whether the next layout can be opened for writes: for each shard of the preceding layout, the
-    /// stores in `told`, which know its end window, must form a quorum (PROTOCOL, LAYOUTS).
+    /// Returns whether the new shards of a pending shard count change may start accepting writes. This
+    /// requires that a quorum of each superseded shard has acknowledged the change (PROTOCOL, LAYOUTS).
+    /// `told` lists the replicas that have.
     pub fn can_open(&self, told: &BTreeMap<Shard, BTreeSet<ReplicaId>>) -> bool {
         self.next_to_open().is_some_and(|(last, _)| {
             self.shards[last].iter().all(|shard| {
@@ -88,7 +91,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns whether the layout that `shard` belongs to has been opened for writes.
+    /// Returns whether writes to `shard` have been enabled. Shards added by a shard count change start out
+    /// disabled.
     pub fn is_open(&self, shard: Shard) -> bool {
         self.later_layouts.iter().all(|layout| layout.is_open || shard < layout.first)
     }
@@ -102,7 +106,7 @@ impl ClusterState {
             return Ok(Applied::Unchanged);
         }
         if self.next_to_open().is_none_or(|(_, next)| next.from != from) {
-            return Err(Rejected::StepMissing("this shard layout is not the next to be opened".to_owned()));
+            return Err(Rejected::StepMissing("shard count changes must be activated in order".to_owned()));
         }
         if !self.can_open(told) {
             return Err(Rejected::NoMajority("too few replicas know of the shard count change".to_owned()));

@@ -32,7 +32,7 @@ pub use types::{
 /// Highest feature level that this binary supports. Each level enables:
 /// - 1: the initial formats;
 /// - 2: columns addressed by id in batches and segments; the `WriteBack` and `CheckCaughtUp` RPCs;
-/// - 3: definitions identified by BLAKE3 hashes;
+/// - 3: resource, scope and series definitions identified by BLAKE3 hashes;
 /// - 4: text templates in segments;
 /// - 5: points sorted by metric in segments;
 /// - 6: multiple shard layouts, and batches of commands in one Raft log entry;
@@ -40,7 +40,7 @@ pub use types::{
 /// - 8: compressed columns in segments.
 pub const FEATURE_LEVEL: u32 = 8;
 
-/// The metadata that the meta group agrees on.
+/// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterState {
@@ -49,7 +49,7 @@ pub struct ClusterState {
     pub feature_level: u32,
     pub settings: Settings,
     pub nodes: BTreeMap<NodeId, Node>,
-    /// All allocated Raft member ids, with the node name and directory incarnation of each.
+    /// All allocated Raft member ids, each with its node name and the random id of its data directory.
     pub meta_members: BTreeMap<MetaId, MetaMember>,
     /// The next node id to allocate.
     pub next_node: NodeId,
@@ -59,11 +59,11 @@ pub struct ClusterState {
     /// Shard layouts added by shard count changes; see [`ClusterState::layouts`].
     pub later_layouts: Vec<ShardLayout>,
     pub tenants: BTreeMap<String, TenantEntry>,
-    /// Cluster time at which retention floors were last computed, in Unix nanoseconds. A majority of storage
-    /// node clocks had reached it.
+    /// Time at which retention floors were last computed, in Unix nanoseconds, as confirmed by the clocks of
+    /// a majority of storage nodes.
     pub time_unix_nano: u64,
-    /// Retention floor per signal for tenants without a retention override, as event time in Unix
-    /// nanoseconds.
+    /// Default retention floor per signal, in Unix nanoseconds: older rows have expired. Tenants may
+    /// override it.
     pub floors: BTreeMap<Signal, u64>,
     /// Cluster-wide settings that can be changed at run time, by name.
     pub options: BTreeMap<String, String>,

@@ -46,9 +46,11 @@ impl ClusterState {
         Ok(Applied::Epoch(joint))
     }
 
-    /// Records which old replicas have adopted the joint epoch, and their published WAL positions
-    /// (PROTOCOL, M2). More replicas may be added later, so that the move does not depend on the first
-    /// majority. A recorded position never changes.
+    /// Records the WAL positions at which a moving shard's old replicas stopped accepting writes from earlier
+    /// epochs (PROTOCOL, M2).
+    ///
+    /// Later calls may add replicas, so the move can finish even if one of the first fails. A recorded
+    /// position never changes.
     pub(super) fn record_fence(
         &mut self,
         shard: Shard,
@@ -70,7 +72,9 @@ impl ClusterState {
         fenced.retain(|replica, _| old.iter().any(|member| member.replica == *replica));
         fenced.extend(known.clone());
         if !majority(&old, |replica| fenced.contains_key(&replica)) {
-            return Err(Rejected::NoMajority("too few of the old replicas are fenced".to_owned()));
+            return Err(Rejected::NoMajority(
+                "too few old replicas have acknowledged the shard move".to_owned(),
+            ));
         }
         if fenced == known {
             return Ok(Applied::Unchanged);
@@ -79,8 +83,8 @@ impl ClusterState {
         Ok(Applied::Done)
     }
 
-    /// Finishes a move by switching to the new replica set, provided that every added replica and a majority
-    /// of that set have caught up to the fenced positions (PROTOCOL, M3 and M4).
+    /// Finishes a shard move by switching to the new replica set (PROTOCOL, M3 and M4). Every added replica,
+    /// and a majority of the new set, must have caught up to the old replicas' recorded WAL positions.
     pub(super) fn finish_move(
         &mut self,
         shard: Shard,
@@ -93,11 +97,13 @@ impl ClusterState {
         }
         let entry = self.moving_at(shard, expect, id)?;
         if !matches!(&entry.moving, Some(Move { step: MoveStep::Fenced { .. }, .. })) {
-            return Err(Rejected::StepMissing("the old replica set is not fenced".to_owned()));
+            return Err(Rejected::StepMissing(
+                "the old replicas have not acknowledged the shard move".to_owned(),
+            ));
         }
         entry.entry.check_caught_up(holds).map_err(|behind| match behind {
             CatchUpError::Majority => {
-                Rejected::NoMajority("too few replicas of the new set have caught up".to_owned())
+                Rejected::NoMajority("too few target replicas of the shard move have caught up".to_owned())
             }
             CatchUpError::Newcomer(replica) => {
                 Rejected::StepMissing(format!("new replica {replica} has not caught up"))
@@ -143,7 +149,8 @@ impl ClusterState {
         let survives = |store: &&(NodeId, ReplicaId)| old.iter().any(|member| member.replica == store.1);
         let survivors = set.iter().filter(survives).count();
         if survivors != 0 && survivors != set.len() {
-            let reason = "it mixes surviving and new replicas; list only the survivors, moves add the rest";
+            let reason =
+                "it mixes surviving and new replicas; list only the survivors (more are added later)";
             return Err(Rejected::Invalid("the replica set".to_owned(), reason.to_owned()));
         }
         let entry = self.shard_at(shard, expect)?;

@@ -6,22 +6,23 @@ use oteld_ids::{Incarnation, MetaId, MoveId, Shard};
 use super::{ClusterState, MetaMember, Move, MoveStep, ShardEntry};
 use crate::shard_map::Member;
 
-/// Number of Raft log indexes skipped in recovery, so that any state from the lost members that reappears
-/// later compares as older.
+/// Number of Raft log indexes skipped in disaster recovery. The gap ensures that the recovered metadata is
+/// newer than that of any lost member that later returns.
 pub const INDEXES_AHEAD: u64 = 1 << 20;
 
-/// Number of shard epochs, node ids and member ids skipped in recovery, to avoid values issued by lost
-/// members.
+/// Amount added to shard epochs and to the node and member id counters in disaster recovery. The gap avoids
+/// reusing values that the lost Raft members may have issued.
 const AHEAD: u64 = 1 << 10;
 
 impl ClusterState {
-    /// Rebuilds the metadata from the nodes' cached `copies`, or returns `None` if none is initialized.
+    /// Rebuilds the cluster metadata from the nodes' cached `copies` after the Raft quorum is lost. Returns
+    /// `None` if no copy is initialized.
     ///
-    /// Shard configurations are merged individually, because stores also learn them from each other. Of two
-    /// recoveries from the same copies, the one with the later `unix_seconds` wins.
+    /// Replicas also exchange shard configurations directly, so the newest one is chosen per shard. If
+    /// recovery runs twice on the same copies, the result with the later `unix_seconds` is newer.
     ///
-    /// In-progress moves restart from the beginning: the lost members may have finished a move and told a
-    /// store that has since dropped the shard.
+    /// In-progress shard moves restart from the beginning. The lost Raft group may have finished such a move,
+    /// in which case an old replica may already have deleted the shard.
     pub fn recovered(copies: &[ClusterState], unix_seconds: u64) -> Option<ClusterState> {
         let newest =
             copies.iter().filter(|copy| copy.cluster.is_some()).max_by_key(|copy| copy.changed_at)?;
@@ -53,8 +54,8 @@ impl ClusterState {
         id
     }
 
-    /// Returns a shard for which the responding replicas (`has_answered`) are not a quorum. The lost meta
-    /// members may have committed a newer replica set for it that none of them knows.
+    /// Returns the first shard for which fewer than a quorum of replicas responded (`has_answered`) during
+    /// disaster recovery. The recovered replica set of such a shard may be out of date.
     pub fn first_unconfirmed_shard(&self, has_answered: impl Fn(&Member) -> bool) -> Option<Shard> {
         let is_sure = |shard: &&ShardEntry| {
             let answered = shard.entry.members().into_iter().filter(&has_answered);

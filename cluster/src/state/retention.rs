@@ -35,8 +35,8 @@ impl ClusterState {
         self.own_floor(tenant, signal).unwrap_or(everyone)
     }
 
-    /// Returns the tenant-specific retention floor, if the tenant overrides the retention period or its floor
-    /// is above the default one.
+    /// Returns the tenant's own retention floor in Unix nanoseconds, or `None` if the default applies. A
+    /// tenant has its own if it overrides the retention period or its cutoff is later than the default.
     pub fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
         let everyone = self.floors.get(&signal).copied().unwrap_or(0);
         let entry = self.tenants.get(tenant)?;
@@ -44,8 +44,8 @@ impl ClusterState {
         (entry.limits.retention_seconds.contains_key(&signal) || own > everyone).then_some(own)
     }
 
-    /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` would raise a
-    /// retention floor or move the cluster time into another window.
+    /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` is worth
+    /// proposing: it would raise a retention floor, or move the recorded time into another two-hour window.
     pub fn is_time_due(&self, unix_nano: u64) -> bool {
         self.time_unix_nano / Window::NANOS != unix_nano / Window::NANOS
             || !self.floors_due(unix_nano).is_empty()
@@ -78,7 +78,8 @@ impl ClusterState {
         due
     }
 
-    /// Sets the cluster time, which may move backwards, and raises the retention floors that are due.
+    /// Records the current time and advances the retention floors to match. The time may move backwards, but
+    /// the cutoffs never do.
     pub(super) fn advance_time(&mut self, unix_nano: u64) -> Applied {
         if !self.is_time_due(unix_nano) {
             return Applied::Unchanged;

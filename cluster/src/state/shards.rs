@@ -69,8 +69,8 @@ impl ClusterState {
         Ok(shards)
     }
 
-    /// Validates a replica set: its nodes must be distinct, and each replica not already in `kept` must be
-    /// the current store of an active storage node.
+    /// Validates a proposed replica set. Its nodes must be distinct. Each new replica (one not in `kept`)
+    /// must be on an active storage node and match that node's registered store id.
     pub(super) fn check_set(&self, set: &[(NodeId, ReplicaId)], kept: &[Member]) -> Result<(), Rejected> {
         let invalid = |reason: String| Err(Rejected::Invalid("the replica set".to_owned(), reason));
         if set.is_empty() || set.len() > REPLICAS_MAX {
@@ -88,7 +88,7 @@ impl ClusterState {
             }
             let reason = match placeable.get(node) {
                 Some(registered) if registered == replica => continue,
-                Some(registered) => format!("its store is {registered}, not {replica}"),
+                Some(registered) => format!("the node's registered store id is {registered}, not {replica}"),
                 None => "it is not an active storage node".to_owned(),
             };
             return Err(Rejected::NodeCannotHold { node: *node, reason });
@@ -109,7 +109,8 @@ impl ClusterState {
     }
 }
 
-/// Converts `set` to members that join at `epoch`. Members already in `kept` retain their original epoch.
+/// Builds the member records of the replica set `set`. New replicas get `epoch` as their join epoch; existing
+/// ones, listed in `kept`, retain theirs.
 pub(super) fn members(set: &[(NodeId, ReplicaId)], epoch: Epoch, kept: &[Member]) -> Vec<Member> {
     let member = |(node, replica): &(NodeId, ReplicaId)| {
         let known = kept.iter().find(|known| (known.node, known.replica) == (*node, *replica));

@@ -42,7 +42,7 @@ impl ClusterState {
     pub(super) fn add_token(&mut self, tenant: String, hash: String) -> Result<Applied, Rejected> {
         check_text("tenant", &tenant)?;
         if hash.len() != 64 || !hash.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
-            let reason = "64 lower-case hexadecimal digits are needed".to_owned();
+            let reason = "a token hash must be 64 lower-case hexadecimal digits".to_owned();
             return Err(Rejected::Invalid("the token's hash".to_owned(), reason));
         }
         let holder = self.tenants.iter().find(|(_, entry)| entry.tokens.contains(&hash));

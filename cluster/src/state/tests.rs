@@ -245,7 +245,7 @@ fn a_floor_never_falls() {
 }
 
 const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
-/// A time in the middle of a window.
+/// The tests' current time in Unix nanoseconds, in the middle of a two-hour time window.
 const NOW: u64 = 10_001 * HOUR_NANOS;
 
 #[test]

@@ -18,7 +18,7 @@ pub struct Settings {
     pub shards: u32,
     /// Number of storage nodes that must register before the initial shard placement.
     pub expected_storage_nodes: u32,
-    /// Version of the algorithm that splits a write request into per-shard parts.
+    /// Version of the algorithm that distributes a write request's rows among shards.
     pub split_version: u32,
     /// Initial retention period per signal, in seconds; absent or 0 means forever. Overridden by the
     /// `retention.<signal>` settings.
@@ -64,7 +64,7 @@ pub enum NodeState {
     Removed,
 }
 
-/// Owner of a Raft member id: a node name and the random id of its meta directory.
+/// Owner of a Raft member id: a node name and the random id of that node's Raft data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaMember {
     pub name: String,
@@ -89,25 +89,26 @@ pub struct Move {
     pub step: MoveStep,
 }
 
-/// The step that a move has reached.
+/// Current phase of a shard move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveStep {
     /// The joint configuration is committed (PROTOCOL, M1) but not yet acknowledged by the old replicas.
     Joint,
-    /// At least a majority of the old replicas are fenced at these WAL positions (PROTOCOL, M2). A store that
-    /// catches up to the positions of any majority has every write acknowledged before the joint epoch
-    /// (PROTOCOL, M3).
+    /// A majority of the old replicas have stopped accepting writes from earlier epochs, at these WAL
+    /// positions (PROTOCOL, M2). A replica that catches up with any such majority has every write
+    /// acknowledged before the move (PROTOCOL, M3).
     Fenced { positions: BTreeMap<ReplicaId, LogPrefix> },
 }
 
-/// A contiguous range of shards that stores all windows from `from` until the next layout starts.
+/// The range of shards that stores data from time window `from` onward, until the next shard count change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLayout {
     pub from: Window,
     /// Number of the layout's first shard; the others follow consecutively.
     pub first: Shard,
     pub shards: u32,
-    /// Whether the layout accepts writes. Set once a quorum of each shard of the previous layout knows of it.
+    /// Whether these shards accept writes. Set once a quorum of every superseded shard has acknowledged the
+    /// shard count change.
     pub is_open: bool,
 }
 
@@ -119,7 +120,7 @@ pub struct TenantEntry {
     /// Retention floor per signal, in Unix nanoseconds: older rows have expired. See
     /// [`ClusterState::floor`](super::ClusterState::floor).
     pub floors: BTreeMap<Signal, u64>,
-    /// Hexadecimal SHA-256 hashes of the tenant's bearer tokens. Not checked yet.
+    /// Hexadecimal SHA-256 hashes of the tenant's bearer tokens. Not used for authentication yet.
     pub tokens: BTreeSet<String>,
 }
 

@@ -31,7 +31,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     runtime.build().expect("a process can have one more thread")
 });
 
-/// Timeout of one read. It leaves a query enough time to try other replicas.
+/// Timeout of one object store read. It is short enough that a query can still try other replicas afterwards.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long reads fail fast after an object store failure, so that not every query waits for a timeout.
@@ -47,9 +47,10 @@ pub(super) struct Bucket {
     url: String,
     /// The marker file that detects a missing mount, if the store is a directory.
     mark: Option<MountMarker>,
-    /// `None` if reads are uncached.
+    /// Serves reads through the block cache; `None` if caching is disabled.
     reader: Option<Arc<CachedReader>>,
-    /// The time until which reads fail fast, and the error that they return.
+    /// Circuit breaker state after an object store failure: how long reads fail immediately, and with which
+    /// error.
     outage: Arc<Mutex<Outage>>,
 }
 
@@ -79,7 +80,9 @@ impl Bucket {
         cache: &BlockCacheOptions,
         open_cache: Option<OpenBlockCache>,
     ) -> io::Result<Bucket> {
-        let cannot = |error: &dyn std::fmt::Display| io::Error::other(format!("cannot open {url}: {error}"));
+        let cannot = |error: &dyn std::fmt::Display| {
+            io::Error::other(format!("cannot open object store {url}: {error}"))
+        };
         let named = parse(url).map_err(|error| cannot(&error))?;
         std::fs::create_dir_all(&cache.dir)?;
         let mark = MountMarker::put(named, &cache.dir).map_err(|error| cannot(&error))?;
@@ -105,7 +108,8 @@ impl Bucket {
         self.mark.as_ref().map_or(Ok(()), MountMarker::check)
     }
 
-    /// The cause of the last failure, while reads fail fast because of it.
+    /// Returns the cause of a recent object store failure if reads should still fail immediately, or else
+    /// `None`.
     fn current_outage(&self) -> Option<String> {
         let (until, cause) = self.outage.lock().clone()?;
         (until > Instant::now()).then_some(cause)
@@ -157,7 +161,8 @@ impl Bucket {
         Ok(hash.digest())
     }
 
-    /// Reads an object back and returns its size and hash. Reads in parts, because each request has a timeout.
+    /// Downloads an object and returns its size and hash. Uses range requests, so that a large object does
+    /// not exceed the per-request timeout.
     async fn sum(&self, object: &Object) -> object_store::Result<(u64, u64)> {
         let path = Path::from(object.name.as_str());
         let (mut at, mut hash) = (0, Xxh3::new());

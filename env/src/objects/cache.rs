@@ -28,10 +28,10 @@ pub trait BlockCache: Send + Sync + Debug {
     /// Returns whether a block is probably cached, without I/O.
     fn contains(&self, key: BlockKey) -> bool;
 
-    /// Inserts blocks into both tiers. Waits briefly if the disk tier's write buffer is full.
+    /// Inserts blocks into the memory and disk tiers. Waits briefly if the disk tier's write buffer is full.
     fn insert(&self, blocks: Vec<(BlockKey, Bytes)>) -> BoxFuture<'_, ()>;
 
-    /// Removes blocks from both tiers.
+    /// Removes blocks from the memory and disk tiers.
     fn invalidate(&self, keys: Vec<BlockKey>) -> BoxFuture<'_, ()>;
 
     /// Bytes that a tier occupies. The disk tier always occupies its whole capacity.
@@ -50,7 +50,7 @@ pub struct BlockCacheOptions {
     pub memory_bytes_max: u64,
     /// Capacity of the disk tier; 0 disables it.
     pub disk_bytes_max: u64,
-    /// Free disk space that the disk tier must leave to the store.
+    /// Disk space, in bytes, that the cache must leave free for the node's WAL and segments.
     pub min_free_bytes: u64,
 }
 

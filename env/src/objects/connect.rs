@@ -71,9 +71,10 @@ impl MountMarker {
     const NAME: &str = ".oteld-history";
     const KNOWN: &str = "marked-url";
 
-    /// Creates the marker file if the store is a directory. A record in `own_dir` ensures that this happens
-    /// only once, so that a node started before the file system is mounted does not mark the empty mount
-    /// point.
+    /// Creates the marker file that shows that a `file://` object store is mounted.
+    ///
+    /// Each node does this only once, and records that in its local directory `own_dir`. Otherwise,
+    /// restarting while the file system is unmounted would put a marker in the empty mount point.
     ///
     /// # Errors
     /// If the directory cannot be created.
@@ -95,8 +96,8 @@ impl MountMarker {
         Ok(Some(MountMarker(mark)))
     }
 
-    /// Returns `not_found` unchanged if the marker exists, and otherwise a mount error, so that a missing
-    /// mount is not mistaken for a lost object.
+    /// Distinguishes a missing object from an unmounted file system. Returns `not_found` unchanged if the
+    /// mount marker file exists, and a mount error otherwise.
     pub(super) async fn explain(self, not_found: io::Error) -> io::Error {
         // Check on a blocking thread, since a hung file system blocks the caller.
         match timeout(REQUEST_TIMEOUT, spawn_blocking(move || self.check())).await {

@@ -69,7 +69,7 @@ pub enum ObjectStores {
     /// Real object stores, read without a cache.
     #[default]
     Uncached,
-    /// Real object stores, read through the block cache that the function opens.
+    /// Real object stores, read through a block cache. Holds the function that opens the cache.
     Cached(OpenBlockCache),
     /// One in-memory store, whatever the URL.
     Simulated(SimObjects),

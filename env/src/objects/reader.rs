@@ -18,16 +18,18 @@ use super::{BlockCache, BlockKey, CacheTier, Object, ObjectReads};
 /// Size of a cache block; an object's last block may be shorter. A disk hit reads a whole block.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Downloads are widened to multiples of this many blocks (1 MiB): latency dominates smaller requests.
+/// Downloads are aligned to multiples of this many blocks (1 MiB). Smaller requests would be barely faster,
+/// because latency dominates their cost.
 const DOWNLOAD_BLOCKS_MIN: u64 = 4;
 
 /// Maximum number of blocks in one download (8 MiB).
 const DOWNLOAD_BLOCKS_MAX: u64 = 32;
 
-/// Prefetching stops at this many blocks in flight (24 MiB), so that demand reads do not time out behind it.
+/// Prefetching pauses while this many blocks (24 MiB) are being downloaded. More could delay foreground reads
+/// until they time out.
 const IN_FLIGHT_BLOCKS_MAX: usize = 96;
 
-/// Downloads a byte range of an object. The future must time out by itself.
+/// Callback that downloads a byte range of an object. It must enforce its own timeout.
 pub(super) type Fetch<'a> = &'a dyn Fn(Range<u64>) -> BoxFuture<'static, io::Result<Bytes>>;
 
 /// A download of consecutive blocks, shared by all readers that need one of them.
@@ -100,7 +102,8 @@ impl CachedReader {
         block.map(|(_, block)| block).ok_or_else(|| truncated(object))
     }
 
-    /// Starts downloading the first run of missing blocks in `range`, unless too much is in flight.
+    /// Starts downloading the first consecutive uncached blocks in `range`, unless too many blocks are
+    /// already being downloaded.
     pub(super) fn prefetch(self: &Arc<Self>, object: &Object, range: Range<u64>, fetch: Fetch<'_>) {
         let mut in_flight = self.in_flight.lock();
         let is_missing = |index| self.is_missing(&in_flight, key(object, index));
@@ -192,14 +195,16 @@ fn aligned_blocks(object: &Object, range: Range<u64>) -> Range<u64> {
     blocks_of(object, range.start / unit * unit..range.end.min(object.bytes).next_multiple_of(unit))
 }
 
-/// Extends block `index` to the run of missing blocks around it, within `bounds` and the download size limit.
+/// Returns the range of consecutive uncached blocks around block `index`, to be fetched in one request. The
+/// range is limited by `bounds` and by the maximum download size.
 fn coalesce(index: u64, bounds: Range<u64>, is_missing: impl Fn(u64) -> bool) -> Range<u64> {
     let start = (bounds.start..index).rev().take_while(|index| is_missing(*index)).last().unwrap_or(index);
     let limit = bounds.end.min(start + DOWNLOAD_BLOCKS_MAX);
     start..(index + 1..limit).find(|index| !is_missing(*index)).unwrap_or(limit)
 }
 
-/// The cache key of a block. It covers the block size, because the disk tier survives upgrades.
+/// Returns the cache key of block `index` of `object`. The key includes the block size, so blocks cached on
+/// disk by a version with a different size are never matched.
 fn key(object: &Object, index: u64) -> BlockKey {
     xxh3_128_with_seed(object.name.as_bytes(), BLOCK_BYTES << 32 | index)
 }

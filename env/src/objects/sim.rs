@@ -37,7 +37,8 @@ impl SimObjects {
         SimObjects(Arc::new(Mutex::new(Inner { random, objects, fails_one_in, is_down, struck })))
     }
 
-    /// Makes one in `calls` requests fail, half of them after taking effect. 0 disables random failures.
+    /// Makes requests fail with probability `1 / calls`; 0 disables this. Half of the failed requests still
+    /// take effect.
     pub fn fail_one_in(&self, calls: u64) {
         self.0.lock().fails_one_in = calls;
     }

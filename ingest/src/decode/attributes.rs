@@ -175,7 +175,8 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// The resource and scope that a group's items come from, with their ids.
+/// The resource and scope shared by a group of data points, log records or spans, with the ids derived from
+/// them.
 pub(super) struct Origin {
     pub(super) resource: Arc<Resource>,
     pub(super) scope: Arc<Scope>,

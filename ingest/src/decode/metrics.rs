@@ -119,8 +119,8 @@ impl Decoder<'_> {
         Ok(data)
     }
 
-    /// Validates points that a later member of the `data` oneof overrode, so that malformed bytes anywhere
-    /// fail the request.
+    /// Validates data points that are being discarded. If a metric sets its `data` oneof twice, the last
+    /// value wins, but malformed bytes in the earlier one must still fail the request.
     fn check_points(&mut self, replaced: Option<Data<'_>>) -> Result<(), DecodeError> {
         let Some(data) = replaced else { return Ok(()) };
         let point_type = data.point_type();

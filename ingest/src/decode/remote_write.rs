@@ -26,7 +26,8 @@ const TIME: u32 = 3;
 const VALUE: u32 = 4;
 const ATTRIBUTES: u32 = 7;
 const FLAGS: u32 = 8;
-/// Peak number of copies of a point during transcoding: in the metric, target and request buffers.
+/// Multiplier for memory accounting. During transcoding, a data point can be in three buffers at once: those
+/// of its metric, its scrape target and the whole request.
 const COPIES: usize = 3;
 
 /// Transcodes a `prometheus.WriteRequest` to an `ExportMetricsServiceRequest`, charging memory to `ticket`.

@@ -35,7 +35,7 @@ struct Cli {
     /// Write the history to this directory
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Write the whole trace to standard error
+    /// Write the simulation's full event log to standard error
     #[arg(long)]
     trace: bool,
     /// Enable this planted bug (dev builds only)

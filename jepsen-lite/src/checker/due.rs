@@ -1,5 +1,5 @@
-//! Tracks due items. An item is due once it has been acknowledged or returned by a complete read; every
-//! complete read invoked later must return it.
+//! Tracks due items. An item is due once it has been acknowledged or returned by a non-partial read; every
+//! non-partial read invoked later must return it.
 //!
 //! Operations are recorded on completion, so an acknowledgement concurrent with a read can precede that read
 //! in the history and must not count. Each range therefore carries the time at which it became due. Times are
@@ -12,15 +12,16 @@ use crate::history::event::{Outcome, Read, ReadApi, Write};
 use crate::history::ranges::{Ranges, lacking};
 use crate::workload::item::{Signal, TRACE_STRIDE};
 
-/// How long checkers keep exact timestamps, in microseconds. Longer than any read.
+/// How long checkers keep the exact acknowledgement time of an item, in microseconds. Chosen to exceed the
+/// duration of any read.
 pub(crate) const HORIZON_US: u64 = 300_000_000;
 
 /// The event after which reads must return an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DueCause {
-    /// Acknowledged by the front with this index.
+    /// The item's write was acknowledged by the front node at this index in the run's list of front nodes.
     Front(u32),
-    /// Returned by a complete read in this session.
+    /// The item was returned by a non-partial read of the client session with this id.
     Shown(u32),
     Several,
 }
@@ -91,7 +92,8 @@ impl TimedRanges {
         inside.into_iter().map(|(start, end, at_us)| (end - start, at_us)).collect()
     }
 
-    /// Coalesces adjacent ranges older than [`HORIZON_US`], since no read needs their exact timestamps.
+    /// Merges adjacent ranges older than [`HORIZON_US`] to save memory. Reads still in flight started later,
+    /// so they do not need the exact timestamps.
     fn coalesce_old(&mut self, now_us: u64) {
         let old = |at_us: u64| at_us + HORIZON_US < now_us;
         while let Some((at_us, from)) = self.young.front().copied().filter(|(at_us, _)| old(*at_us)) {
@@ -129,25 +131,26 @@ fn join(first: Span, second: Span) -> Span {
     Span { to: second.to, at_us: first.at_us.max(second.at_us), by }
 }
 
-/// State of the items of one signal and writer.
+/// Tracks which items of one writer client and signal have been sent, acknowledged and read back.
 #[derive(Default)]
 pub(crate) struct WriterState {
     /// Items of all recorded writes, regardless of outcome.
     pub(crate) sent: Ranges,
     pub(crate) acknowledged: Ranges,
-    /// Items returned by a complete read.
+    /// Items returned by a non-partial read.
     pub(crate) shown: Ranges,
     pub(crate) due: TimedRanges,
-    /// Acknowledged items that no complete read has returned yet.
+    /// Acknowledged items that no non-partial read has returned yet.
     awaited: TimedRanges,
 }
 
-/// State of all items, by signal and writer.
+/// Tracks which workload items have been sent, acknowledged and read back, by signal and writer client.
 #[derive(Default)]
 pub(crate) struct Ledger {
     pub(crate) writers: BTreeMap<(Signal, u32), WriterState>,
     pub(crate) visibility: Visibility,
-    /// Number of reads that took longer than [`HORIZON_US`] and were therefore checked less strictly.
+    /// Number of reads that took longer than [`HORIZON_US`]. Older acknowledgement times are approximate, so
+    /// these reads are checked less strictly.
     pub(crate) long_reads: u64,
 }
 
@@ -171,7 +174,7 @@ impl Ledger {
         }
     }
 
-    /// Records the items a complete read returned, which later reads must also return. Call after checking
+    /// Records the items a non-partial read returned, which later reads must also return. Call after checking
     /// the read.
     pub(crate) fn shown(&mut self, read: &Read) {
         self.long_reads += u64::from(read.completed_us - read.invoked_us.min(read.completed_us) > HORIZON_US);
@@ -191,7 +194,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the items that a complete read should have returned but did not, by writer.
+    /// Returns the items that a non-partial read should have returned but did not, by writer.
     pub(crate) fn lacking(&self, read: &Read) -> BTreeMap<u32, Ranges> {
         let mut lacks: BTreeMap<u32, Ranges> = BTreeMap::new();
         let asked = requested_ranges(read);
@@ -211,8 +214,9 @@ impl Ledger {
     }
 }
 
-/// Returns the ranges in `from..to` that `read` must return. Reads of one session are ordered even if their
-/// timestamps tie.
+/// Returns the sequence number ranges within `from..to` that were acknowledged or read before `read` began,
+/// and that `read` must therefore return. The previous read of the same session counts as earlier even if the
+/// timestamps are equal.
 pub(crate) fn due_to<'a>(
     read: &'a Read,
     state: &'a WriterState,
@@ -236,8 +240,8 @@ pub(crate) fn requested_ranges(read: &Read) -> Vec<(u64, u64)> {
     }
 }
 
-/// Histogram of the time from an item's acknowledgement to the first complete read that returns it. Reads are
-/// periodic, so this is an upper bound on visibility latency.
+/// Histogram of the time from an item's acknowledgement to the first non-partial read that returns it. Reads
+/// are periodic, so this is an upper bound on visibility latency.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Visibility {
     /// Item counts by latency upper bound in microseconds. Buckets are about 10% wide.

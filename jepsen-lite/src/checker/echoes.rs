@@ -28,7 +28,8 @@ struct EchoWrite {
 #[derive(Default)]
 struct WriterEchoes {
     young: BTreeMap<u64, Vec<EchoWrite>>,
-    /// Echoes older than [`HORIZON_US`], sorted and packed as `number << 8 | acknowledged << 4 | sent`.
+    /// Send and acknowledgement counts of the deliberately duplicated log records older than [`HORIZON_US`].
+    /// Sorted, and packed as `record_number << 8 | acknowledged << 4 | sent`.
     old: Vec<u64>,
 }
 
@@ -37,7 +38,8 @@ struct Shortfall {
     faults: Vec<usize>,
     due: u32,
     shown: u32,
-    /// Highest number of copies returned by a later complete read.
+    /// Highest number of copies of the log record that any non-partial read returned after the read that
+    /// found too few.
     since: Option<u32>,
 }
 

@@ -2,10 +2,10 @@
 //! replica set, Raft terms never decrease, and each term has one leader.
 //!
 //! Changes between samples are not observed. A node's metadata copy may lag and may be older after a restart,
-//! so epochs are compared only within one boot. A member persists its term before voting, so terms are
-//! compared across boots. Partitioned members can be in different terms and a node queries any member it can
-//! reach, so terms are tracked per pair of querying node and responding member. Modeled on Raft's election
-//! safety and etcd's revision checks.
+//! so epochs are compared only within one process lifetime. A member persists its term before voting, so
+//! terms are compared across boots. Partitioned members can be in different terms and a node queries any
+//! member it can reach, so terms are tracked per pair of querying node and responding member. Modeled on
+//! Raft's election safety and etcd's revision checks.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ struct Node {
     boot: u32,
     /// Last observed epoch and observation time, by shard.
     epochs: BTreeMap<u32, (u64, u64)>,
-    /// Last observed Raft term and observation time, by meta group member.
+    /// Last observed Raft term and observation time, by metadata Raft member.
     terms: BTreeMap<String, (u64, u64)>,
 }
 

@@ -63,7 +63,8 @@ impl Faults {
         self.all.iter().rev().any(|fault| fault.touches(from_us, to_us, aftermath_us))
     }
 
-    /// Describes the faults at the given indexes, for example `under partition (...)`.
+    /// Describes faults for a violation message, for example `under partition (...)`. `places` are indexes
+    /// into the list of all faults of the run.
     pub(crate) fn describe(&self, places: &[usize]) -> String {
         let named: Vec<String> =
             places.iter().filter_map(|place| self.all.get(*place)).map(Fault::describe).collect();

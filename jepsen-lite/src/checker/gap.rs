@@ -1,4 +1,5 @@
-//! A read that claimed to be complete but missed items. P4 and P5 classify it at the end of the history.
+//! A read that claimed to be complete but missed items. At the end of the run it is classified as a stale
+//! read (P4) and possibly as an unflagged partial response (P5).
 
 use std::collections::BTreeMap;
 
@@ -13,9 +14,9 @@ const WRITERS_MAX: usize = 4;
 /// A read that claimed to be complete but missed items.
 pub(crate) struct Gap {
     pub(crate) read: ReadRef,
-    /// Indexes of the faults active during the read.
+    /// The faults that were active during the read, as indexes into the run's fault list.
     pub(crate) faults: Vec<usize>,
-    /// Whether an earlier complete read had returned the missing items.
+    /// Whether an earlier non-partial read had returned the missing items.
     pub(crate) shown_before: bool,
     /// Missing items that no later read has returned yet, by writer.
     pub(crate) missing: BTreeMap<u32, Ranges>,
@@ -25,7 +26,8 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
-    /// Whether the response should have been marked partial.
+    /// Whether the server should have marked the response as partial: a fault was active, or an earlier read
+    /// had already returned the missing items.
     pub(crate) fn should_be_partial(&self) -> bool {
         self.shown_before || !self.faults.is_empty()
     }
@@ -49,7 +51,8 @@ impl Gap {
         )
     }
 
-    /// Returns the first item in `which`.
+    /// Returns the item with the lowest writer id and sequence number in `which`, a map from writer id to
+    /// sequence ranges.
     pub(crate) fn first(&self, which: &BTreeMap<u32, Ranges>) -> Option<ItemRef> {
         let (writer, ranges) = which.first_key_value()?;
         let (sequence, _) = ranges.iter().next()?;

@@ -1,10 +1,10 @@
-//! Tracks items missing from complete reads. Shared by the P1, P4 and P5 checkers.
+//! Tracks items missing from non-partial reads. Shared by the P1, P4 and P5 checkers.
 //!
 //! Later reads determine the violation. An acknowledged item that never reappears and is absent from the
-//! final reads is lost (P1 only). Any other item that never reappears violates P4. An item that reappears
-//! violates P4, and also P5 if the response should have been marked partial: a fault was active, or the item
-//! had been read before and so was not merely late. Each item is reported once per guarantee, with the first
-//! read that missed it.
+//! end-of-run reads is lost (P1 only). Any other item that never reappears violates P4. An item that
+//! reappears violates P4, and also P5 if the response should have been marked partial: a fault was active, or
+//! the item had been read before and so was not merely late. Each item is reported once per guarantee, with
+//! the first read that missed it.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ const GAPS_MAX: usize = 2_000;
 
 #[derive(Default)]
 struct Reported {
-    /// Items already reported missing from a read that should have been marked partial. `late` holds the
-    /// rest.
+    /// Items already reported as missing from a response that should have been marked partial. Prevents
+    /// duplicate reports.
     unsaid: Ranges,
     late: Ranges,
     /// Missing items that no later read has returned yet.
@@ -39,7 +39,7 @@ pub(crate) struct Gaps {
 }
 
 impl Gaps {
-    /// Checks a read for missing items. Call before recording the read in the ledger.
+    /// Checks a read for missing items. Call before `Ledger::shown` marks the read's items as seen.
     pub(crate) fn read(&mut self, read: &Read, scene: &CheckContext) {
         self.again(read);
         if read.partial {

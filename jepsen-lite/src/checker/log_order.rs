@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, VecDeque};
 use super::linearizable::describe;
 use crate::history::event::{MetaOp, MetaOutcome};
 
-/// Maximum number of operations retained. Far more than can be concurrent.
+/// Maximum number of past metadata operations kept for comparing Raft log indexes. Far exceeds the number of
+/// concurrent operations.
 const REMEMBERED_MAX: usize = 1 << 16;
 
 /// Checks Raft log indexes against real time. Operations must be passed in completion order.
 #[derive(Default)]
 pub struct LogOrder {
-    /// The most recent commands, by log index.
+    /// The most recent compare-and-set operations, by Raft log index. Used to detect an index that is
+    /// returned twice.
     commands: BTreeMap<u64, MetaOp>,
     /// Operations that raised the highest log index seen, as `(completion time, index, operation)`,
     /// ascending.

@@ -154,7 +154,8 @@ pub(crate) struct CheckContext {
     pub(crate) start: Start,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
-    /// Whether any shard has had several replicas, so that a replica may have missed acknowledged writes.
+    /// Whether any shard has had more than one replica during the run. If so, a single replica may
+    /// legitimately lack an acknowledged write.
     pub(crate) has_peers: bool,
 }
 
@@ -181,14 +182,15 @@ pub struct Checkers {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckStats {
     pub(crate) lost: u64,
-    /// Number of acknowledged items that no final read covers.
+    /// Number of acknowledged items that no end-of-run read covers.
     pub(crate) uncovered: u64,
     pub(crate) visibility: Visibility,
-    /// Number of reads whose digest was compared with an earlier read of the same items.
+    /// Number of reads whose content hash was compared with that of an earlier read of the same items.
     pub(crate) compared: u64,
     pub(crate) without_leader: WithoutLeader,
     pub(crate) long_reads: u64,
-    /// The registers whose linearizability check was inconclusive, with the reason.
+    /// One message for each metadata register on which the linearizability search gave up, including the
+    /// reason.
     pub(crate) undecided: Vec<String>,
 }
 
@@ -284,8 +286,8 @@ impl Checkers {
         }
     }
 
-    /// Returns the number of violations so far, including reads with missing items that are not yet
-    /// classified.
+    /// Returns the number of violations so far. Includes reads that missed items, even though the guarantee
+    /// they violate is determined only at the end of the run.
     pub fn violations(&self) -> usize {
         let found = self.found.counts.values().sum::<u64>() as usize;
         found

@@ -1,9 +1,10 @@
-//! P10: writes are acknowledged and reads are complete while the meta group has no quorum.
+//! Checks guarantee P10: writes are acknowledged and reads are complete while the metadata Raft group has no
+//! quorum.
 //!
-//! Checks intervals longer than [`STRETCH_US`] in which the meta group was observed without a leader and no
-//! other fault was active or had just ended. In every window of that length, at least one write and one read
-//! must succeed, so a data path that is merely slow passes. If no operations were attempted, coverage reports
-//! the gap.
+//! Checks intervals longer than [`STRETCH_US`] in which the metadata Raft group was observed without a leader
+//! and no other fault was active or had just ended. In every window of that length, at least one write and
+//! one read must succeed, so a data path that is merely slow passes. If no operations were attempted,
+//! coverage reports the gap.
 
 use super::faults::AFTERMATH_US;
 use super::words::seconds;
@@ -12,11 +13,12 @@ use crate::history::event::{Event, Outcome};
 use crate::history::evidence::LEADERLESS;
 use crate::nemesis::fault::FaultKind;
 
-/// Minimum leaderless interval to check. In a shorter one, existing connections and cached maps could hide a
-/// failure.
+/// Minimum time without a metadata Raft leader for which reads and writes are checked. During a shorter
+/// outage, open connections and cached shard maps could hide a dependency on the leader.
 pub(crate) const STRETCH_US: u64 = 5_000_000;
 
-/// Margin for operations that start near the end of a leaderless interval and complete after it.
+/// Time excluded from checking at the end of a metadata leader outage. Operations that start this late may
+/// complete after the outage is over.
 const TAIL_US: u64 = 2_000_000;
 
 /// Counts of the operations invoked in one second.
@@ -28,7 +30,7 @@ struct Second {
     complete: u64,
 }
 
-/// [`STRETCH_US`] in seconds.
+/// Length in seconds of the sliding window in which at least one write and one read must succeed.
 const WINDOW: usize = (STRETCH_US / 1_000_000) as usize;
 
 struct Loss {
@@ -40,7 +42,7 @@ struct Loss {
 }
 
 impl Loss {
-    /// Sums the operation counts of seconds `from..to`.
+    /// Sums the read and write counts for seconds `from..to`, measured from the loss of the metadata quorum.
     fn sum(&self, from: usize, to: usize) -> Second {
         let mut sum = Second::default();
         for second in self.seconds.iter().take(to).skip(from) {
@@ -58,7 +60,7 @@ pub(crate) struct Leaderless {
     losses: Vec<Loss>,
 }
 
-/// Counts of operations that succeeded while the meta group had no leader.
+/// Counts of operations that succeeded while the metadata Raft group had no leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WithoutLeader {
     pub(crate) stretches: u64,
@@ -102,8 +104,8 @@ impl Leaderless {
         });
     }
 
-    /// Counts an operation toward the quorum loss during which it was invoked. It counts as successful only
-    /// if it also completed during that loss.
+    /// Counts a read or write that was invoked while the metadata Raft group had no quorum. It counts as
+    /// successful only if it also completed before the quorum was restored.
     fn operation(&mut self, from_us: u64, to_us: u64, done: bool, count: impl Fn(&mut Second, bool)) {
         let loss = self
             .losses

@@ -1,10 +1,11 @@
-//! P1: valid items are not rejected, and every acknowledged item appears in the final reads.
+//! Checks guarantee P1: valid items are not rejected, and every acknowledged item appears in the end-of-run
+//! reads.
 //!
-//! An item is lost if it was acknowledged before a complete final read covering it was invoked and no final
-//! read returns it. If final reads are still partial at the recovery deadline, items they omit also count as
-//! lost. Items that no final read covers make the verdict unknown. Items missing from only some reads are
-//! left to P4 and P5. Modeled on Jepsen's `set` checker, with several final reads and ranges instead of
-//! elements.
+//! An item is lost if it was acknowledged before a complete end-of-run read covering it was invoked and no
+//! end-of-run read returns it. If end-of-run reads are still partial at the recovery deadline, items they
+//! omit also count as lost. Items that no end-of-run read covers make the verdict unknown. Items missing from
+//! only some reads are left to P4 and P5. Modeled on Jepsen's `set` checker, with several end-of-run reads
+//! and ranges instead of elements.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,11 @@ const NAMED_MAX: usize = 3;
 
 #[derive(Default)]
 struct FinalReads {
-    /// Items that a complete final read was required to return.
+    /// Items that the end-of-run reads had to return, counting only reads with a non-partial response.
     covered: Ranges,
     seen: Ranges,
-    /// Items required of final reads that were still partial after the recovery deadline.
+    /// Items that the end-of-run reads had to return, counting only reads that still got a partial response
+    /// after the recovery deadline.
     asked: Ranges,
     shown: Ranges,
 }
@@ -35,12 +37,12 @@ pub(crate) struct DurabilityChecker {
     last: BTreeMap<(Signal, u32), FinalReads>,
 }
 
-/// Acknowledged items missing from the final reads.
+/// Acknowledged items missing from the end-of-run reads.
 #[derive(Default)]
 pub(crate) struct LostItems {
     pub(crate) ranges: BTreeMap<(Signal, u32), Ranges>,
     pub(crate) items: u64,
-    /// Number of acknowledged items that no final read covers.
+    /// Number of acknowledged items that no end-of-run read covers.
     pub(crate) uncovered: u64,
 }
 
@@ -65,7 +67,8 @@ impl DurabilityChecker {
         self.healed_us = Some(at_us.saturating_add(scene.start.recover_us_max));
     }
 
-    /// Records a final read. Call before recording the read in the ledger.
+    /// Records which items an end-of-run read had to return and did return. Ignores other reads. Call before
+    /// `Ledger::shown` marks the read's items as seen.
     pub(crate) fn read(&mut self, read: &Read, ledger: &Ledger) {
         let is_over = self.healed_us.is_some_and(|healed_us| read.completed_us >= healed_us);
         if !read.last || read.partial && !is_over {

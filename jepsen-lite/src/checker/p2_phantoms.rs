@@ -1,4 +1,4 @@
-//! P2: every item a read returns was sent, with the same content, before the read completed.
+//! Checks guarantee P2: every item a read returns was sent, with the same content, before the read completed.
 //!
 //! Items are self-verifying, so clients report altered items as unexpected. This checker also verifies that
 //! each returned item belongs to an invoked write and matches the query. It cannot detect changes to fields
@@ -15,7 +15,8 @@ use crate::history::event::{Read, Write};
 use crate::history::ranges::{Ranges, lacking};
 use crate::workload::item::Signal;
 
-/// Maximum number of reads, per signal and writer, that await a matching write. Further reads are ignored.
+/// Limit, per signal and writer, on tracked reads that returned an item before its write appeared in the
+/// history. Further such reads are ignored.
 const AHEAD_MAX: usize = 10_000;
 
 /// Items returned by a read before any write of them was recorded.
@@ -96,8 +97,8 @@ impl Phantoms {
         }
     }
 
-    /// Reports items that were read but never sent. Skipped for a truncated history, which lacks in-flight
-    /// writes.
+    /// Reports items that were read but never sent. Does nothing if the history is truncated (`whole` is
+    /// false): the writes in flight at the cutoff were never recorded.
     pub(crate) fn finish(self, whole: bool, scene: &CheckContext, found: &mut Violations) {
         if !whole {
             return;

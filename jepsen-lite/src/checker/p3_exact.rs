@@ -1,4 +1,4 @@
-//! P3: retries create no duplicates, and counts are exact.
+//! Checks guarantee P3: retries create no duplicates, and counts are exact.
 //!
 //! Checks that no read returns an item twice, that identical records from different requests are all stored
 //! (see [`super::echoes`]), and that a count query lies between the items due at its invocation and the items
@@ -18,7 +18,8 @@ const SUM_SLOTS: &[u64] = &[4, 5];
 const HISTOGRAM_SLOTS: &[u64] = &[6, 7];
 const ALL_SLOTS: &[u64] = &[0, 1, 2, 3, 4, 5, 6, 7];
 
-/// Returns the signal and the workload slots that a count query covers.
+/// Returns the signal that a count query covers, and which of each writer's series or streams (by number) it
+/// includes.
 fn counted(of: CountOf) -> (Signal, &'static [u64]) {
     match of {
         CountOf::Sums => (Signal::Metrics, SUM_SLOTS),
@@ -27,7 +28,8 @@ fn counted(of: CountOf) -> (Signal, &'static [u64]) {
     }
 }
 
-/// A count that exceeds the recorded writes. In-flight writes may still explain it.
+/// A count query that returned more items than the history shows as written. Writes still in flight may
+/// explain the excess.
 struct ExcessCount {
     count: Count,
     /// Number of counted items that no recorded write explains.
@@ -41,7 +43,8 @@ pub(crate) struct CountChecker {
 }
 
 impl CountChecker {
-    /// Credits a write against counts that were too high. Call before recording the write in the ledger.
+    /// Subtracts a just-completed write from the excess of earlier count queries that returned more items
+    /// than were known to be sent. Call before `Ledger::write` marks the items as sent.
     pub(crate) fn write(&mut self, write: &Write, scene: &CheckContext, found: &mut Violations) {
         if self.high.is_empty() {
             return;

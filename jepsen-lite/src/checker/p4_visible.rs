@@ -1,5 +1,5 @@
-//! P4: a complete read returns every item that was acknowledged, or returned by a complete read, before its
-//! invocation. Reads within a session are monotonic.
+//! Checks guarantee P4: a non-partial read returns every item that was acknowledged, or returned by a
+//! non-partial read, before its invocation. Reads within a session are monotonic.
 //!
 //! Only observed violations are found, so the reported visibility latency is an upper bound. Partial
 //! responses are left to P5 and permanent loss to P1. Modeled on the stale and lost elements of Jepsen's

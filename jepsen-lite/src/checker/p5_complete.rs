@@ -1,4 +1,5 @@
-//! P5: a response that could not reach all data is marked partial, and no response is partial after recovery.
+//! Checks guarantee P5: a response that could not reach all data is marked partial, and no response is
+//! partial after recovery.
 //!
 //! Reports reads that claimed to be complete but missed items that a later read returned, if the items had
 //! been read before or a fault was active (see [`super::gaps`]). Partial responses are allowed until the

@@ -1,6 +1,6 @@
-//! P6: metadata is linearizable. Sessions read and update registers through the meta group. Each register's
-//! history must be linearizable, and the returned log indexes must agree with real time and with the observed
-//! values. Modeled on Knossos; see [`linearizable`] for the search.
+//! Checks guarantee P6: metadata is linearizable. Sessions read and update registers through the metadata
+//! Raft group. Each register's history must be linearizable, and the returned log indexes must agree with
+//! real time and with the observed values. Modeled on Knossos; see [`linearizable`] for the search.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use super::log_order::LogOrder;
 use super::log_values;
 use crate::history::event::{Event, MetaOp};
 
-/// Maximum search states per register, a few seconds of work.
+/// Maximum number of states the linearizability search visits per register. Amounts to a few seconds of CPU
+/// time.
 const STATES_MAX: u64 = 20_000_000;
 /// Maximum number of log index violations reported individually. The rest are counted.
 const REPORTED_MAX: usize = 10;
@@ -21,11 +22,12 @@ pub struct Finding {
     pub what: String,
 }
 
-/// The findings of a whole history.
+/// The result of checking all metadata operations of a run for linearizability.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct P6Result {
     pub findings: Vec<Finding>,
-    /// Registers whose check was inconclusive, with the reason. Any entry prevents a valid verdict.
+    /// One message for each register on which the linearizability search gave up. If there is any, the run
+    /// cannot be judged valid.
     pub undecided: Vec<String>,
     /// Number of operations with a known outcome.
     pub operations: u64,
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
     use crate::history::event::{MetaCall, MetaOutcome};
 
-    /// Two registers, each set once and read twice.
+    /// Builds a linearizable history of two registers, each set once and read twice.
     fn clean() -> Vec<MetaOp> {
         let mut history = Vec::new();
         for key in 0..2u32 {

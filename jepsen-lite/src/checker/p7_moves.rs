@@ -1,6 +1,7 @@
-//! P7: reorganizing data does not change query results, and ingestion continues while shards move.
+//! Checks guarantee P7: reorganizing data does not change query results, and ingestion continues while shards
+//! move.
 //!
-//! Two complete reads of the same query that return the same items must have the same digest of labels,
+//! Two non-partial reads of the same query that return the same items must have the same digest of labels,
 //! times, values and ids, regardless of flushes, compactions, moves or restarts. P1 to P5 check which items
 //! are present; fields outside the digest are not checked. While a shard moves, writes of a signal must not
 //! stall for more than [`GAP_US`], unless a fault is active or ended within the recovery timeout.
@@ -22,7 +23,7 @@ const KEPT_MAX: usize = 200_000;
 type Key = (Signal, ReadApi, (u32, u32), (u64, u64));
 
 struct ReadDigest {
-    /// Hash of the identities and multiplicities of the returned items.
+    /// Hash of which items the read returned and how many times each, excluding their content.
     items: u64,
     digest: u64,
     read: ReadRef,
@@ -42,7 +43,7 @@ pub(crate) struct Moves {
     ingest: BTreeMap<Signal, Ingest>,
     /// Recent times at which a shard move was observed, in seconds.
     moving: VecDeque<u64>,
-    /// Number of reads whose digest was compared with an earlier read.
+    /// Number of reads whose content hash was compared with that of an earlier read of the same items.
     pub(crate) compared: u64,
 }
 

@@ -1,4 +1,5 @@
-//! P8: invalid input is rejected with the correct status and a reason, and no process crashes.
+//! Checks guarantee P8: invalid input is rejected with the correct status and a reason, and no process
+//! crashes.
 //!
 //! Covers the inputs that probes send. A server error or missing response is a violation only if no fault was
 //! active or had just ended. During a fault, replicas that missed the original request may accept a different

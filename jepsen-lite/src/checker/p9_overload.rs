@@ -1,4 +1,4 @@
-//! P9: overload responses include a retry delay, and memory stays within budget.
+//! Checks guarantee P9: overload responses include a retry delay, and memory stays within budget.
 //!
 //! Checks the overload probes, and samples of resident memory and of memory held by in-flight requests. Peaks
 //! between samples are not observed.

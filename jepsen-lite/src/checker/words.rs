@@ -29,7 +29,7 @@ pub(crate) fn items(signal: Signal, writer: u32, ranges: &Ranges) -> String {
     format!("{} of writer {writer}: {}", signal.name(), sequences(ranges))
 }
 
-/// Returns the name of the front at the given index, or `front N` if it has no name.
+/// Returns the name at index `place` in the run's list of front nodes, or `front N` if there is none.
 pub(crate) fn front(start: &Start, place: u32) -> String {
     let fronts = start.nodes.get("front");
     let name = fronts.and_then(|names| names.get(place as usize));

@@ -9,7 +9,7 @@ use jepsen_lite::local::process;
 
 #[derive(Args)]
 pub(super) struct GuardOptions {
-    /// Require this parent process id
+    /// Fail unless the parent process has this id, which shows that the harness is still running
     parent: u32,
     program: PathBuf,
     arguments: Vec<OsString>,

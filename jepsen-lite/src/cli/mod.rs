@@ -80,10 +80,11 @@ pub(crate) fn main() -> ExitCode {
 /// Selects a rotating subset of a slow suite, so that successive CI runs cover all of it.
 #[derive(Args)]
 struct TurnOptions {
-    /// Run only this many entries, selected by --turn
+    /// Run only this many scenarios or planted bugs; --turn selects which ones
     #[arg(long)]
     some: Option<usize>,
-    /// Select the subset for --some; consecutive values rotate through all entries
+    /// Choose which subset --some runs; incrementing this number on each run eventually covers the whole
+    /// suite
     #[arg(long, default_value_t = 0)]
     turn: usize,
 }

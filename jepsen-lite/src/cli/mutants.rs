@@ -53,7 +53,7 @@ struct MutantResult {
     mutant: &'static Mutant,
     /// Seeds in which the expected checker detected the bug.
     caught: BTreeSet<u64>,
-    /// Other violated guarantees, including liveness.
+    /// Guarantees that were violated besides the one the planted bug targets. May include `liveness`.
     also: Vec<String>,
     seeds: u64,
     struck: u64,

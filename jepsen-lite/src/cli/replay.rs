@@ -18,7 +18,8 @@ pub(crate) struct ReplayOptions {
     /// Inject these kinds of faults; must match the original run
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
-    /// Run this scenario [default: with --mutant, the scenario that `mutants` uses for the seed]
+    /// Run this scripted fault scenario [default: with --mutant, the scenario that `jepsen-lite mutants`
+    /// picks for that bug and seed]
     #[arg(long)]
     scenario: Option<String>,
     /// Inject only these faults of the seed's schedule: comma-separated numbers, or `none`
@@ -30,7 +31,7 @@ pub(crate) struct ReplayOptions {
     /// Write the history to this directory, for `check` and its report
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Write the whole trace to standard error
+    /// Write the simulation's full event log to standard error
     #[arg(long)]
     trace: bool,
 }

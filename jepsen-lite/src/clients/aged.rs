@@ -1,4 +1,5 @@
-//! Retention workload: log records above the retention floor must stay, and records below it must be deleted.
+//! Retention workload: log records above the retention floor must stay, and records below it must be
+//! deleted.
 //!
 //! Requires that the floor stays constant throughout the run on nodes with correct clocks.
 
@@ -23,14 +24,14 @@ const PAUSE_MS: Range<u64> = 50..500;
 /// Polling interval while waiting for expired records to disappear.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A record that was acknowledged.
+/// An acknowledged log record with a timestamp near the retention floor.
 struct AgedRecord {
     number: u64,
     time_unix_nano: u64,
 }
 
-/// Writes and reads records near the retention floor until healing begins, then waits for expired records to
-/// disappear.
+/// Writes and reads records near the retention floor until fault injection ends, then waits for expired
+/// records to disappear.
 pub(super) async fn aged(shared: Rc<Shared>) {
     let floor = shared.plan.floor_unix_nano;
     let mut records = Vec::new();
@@ -63,7 +64,8 @@ pub(super) async fn aged(shared: Rc<Shared>) {
     }
 }
 
-/// Picks a timestamp within two windows of the retention floor, biased toward boundaries.
+/// Picks a timestamp within two storage time windows (two hours each) of the retention floor `floor`. Favors
+/// window boundaries.
 fn some_time(shared: &Shared, floor: u64) -> u64 {
     let far = shared.env.random.in_range(0..4 * Window::NANOS);
     match shared.env.random.in_range(0..6) {

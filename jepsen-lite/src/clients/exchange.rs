@@ -42,7 +42,8 @@ pub struct HttpResponse {
 pub enum RequestError {
     /// No connection was made: the request had no effect.
     NotSent(String),
-    /// The request may or may not have had its effect.
+    /// The connection failed or timed out after sending began, so the server may or may not have processed
+    /// the request.
     Lost(String),
 }
 

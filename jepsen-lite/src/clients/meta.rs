@@ -1,4 +1,4 @@
-//! Metadata workload: sessions read and update registers through the meta group leader. A register is a
+//! Metadata workload: sessions read and update registers through the metadata Raft leader. A register is a
 //! setting that holds a decimal number and is initially absent.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::history::event::{Event, MetaCall, MetaOp, MetaOutcome};
 use crate::timeline::Timeline;
 
-/// Number of registers. Kept small so that sessions contend.
+/// Number of metadata settings used as compare-and-set registers. Kept small so that client sessions contend.
 pub const REGISTERS: u32 = 4;
 
 /// Sentinel recorded when a register's value is not a number. No session writes it.
@@ -23,7 +23,7 @@ pub const NO_NUMBER: u64 = u64::MAX;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to search for a leader before recording the operation as failed.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Backoff before trying the next meta group member, in milliseconds.
+/// Backoff before trying the next metadata Raft member, in milliseconds.
 const RETRY_MS: std::ops::Range<u64> = 10..60;
 /// Delay between operations of a session, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 20..180;
@@ -60,7 +60,7 @@ struct Session {
     timeline: Timeline,
     members: Vec<String>,
     client: MetaClient,
-    /// Index of the member that receives the next request.
+    /// Index into `members` of the metadata Raft member that receives the next request.
     at: usize,
     /// The last value this session observed in each register.
     known: [Option<u64>; REGISTERS as usize],
@@ -100,8 +100,9 @@ impl Session {
         }
     }
 
-    /// Performs the call, trying other members while it definitely had no effect. Returns the outcome and the
-    /// start time of the last attempt; including earlier attempts would only weaken the check.
+    /// Performs a get or compare-and-set, retrying on other Raft members as long as no attempt can have taken
+    /// effect. Returns the start time of the last attempt and the outcome. The later start time makes the
+    /// linearizability check stricter.
     async fn call(&mut self, key: u32, call: MetaCall) -> (u64, MetaOutcome) {
         // A deposed leader must stop serving. Send some calls to a random member, especially reads, since
         // only they expose stale state.
@@ -140,7 +141,8 @@ impl Session {
         self.at = (self.at + 1) % self.members.len();
     }
 
-    /// Follows a leader hint, unless that member just failed to respond or is not in `members`.
+    /// Directs the next request to the hinted Raft `leader`. Falls back to the next member if the hinted one
+    /// is unknown or has just failed to respond.
     fn follow(&mut self, leader: &str, silent: &BTreeSet<usize>) {
         let named = self.members.iter().position(|member| member == leader);
         match named.filter(|named| *named != self.at && !silent.contains(named)) {

@@ -30,7 +30,7 @@ use crate::timeline::Timeline;
 use crate::workload::item::{Run, Signal, TENANT_WRITERS};
 use crate::workload::request::Block;
 
-/// A front's name and listen addresses (`host:port`).
+/// A front node's name and listen addresses (`host:port`).
 #[derive(Clone, Debug)]
 pub struct Front {
     pub name: String,
@@ -55,7 +55,7 @@ pub struct NodeAddress {
 pub struct Targets {
     pub fronts: Vec<Front>,
     pub nodes: Vec<NodeAddress>,
-    /// RPC addresses of the meta group members.
+    /// RPC addresses of the metadata Raft members.
     pub meta: Vec<String>,
 }
 
@@ -66,8 +66,8 @@ pub struct Plan {
     /// Total write rate across all writers.
     pub items_per_second: u64,
     pub items_per_request: Range<u64>,
-    /// Whether to send distinct requests with identical bytes, all of which must be stored. Requires that
-    /// fronts do not crash, since a front then loses the state that distinguishes such requests from retries.
+    /// Whether to send distinct requests with identical bytes, all of which must be stored. Enable only if no
+    /// fault kills a front node: it keeps the state that tells such requests from retries in memory.
     pub sends_identical_requests: bool,
     pub readers: u32,
     /// Delay between a reader's queries, in milliseconds.
@@ -81,17 +81,19 @@ pub struct Plan {
     pub move_pause_ms: Range<u64>,
     /// Maximum number of shards moving concurrently.
     pub moving_max: usize,
-    /// One in this many moves adds replicas to a shard, if enough stores exist. A later move removes them.
+    /// On average, one in this many shard moves enlarges the replica set, if there are enough storage nodes.
+    /// A later move shrinks it again.
     pub grow_one_in: u64,
     /// Shard count to switch to during the run, or 0 to keep the count.
     pub later_shards: u32,
     /// Whether to also send invalid requests, which must be rejected.
     pub probes: bool,
-    /// Every Nth probe is a burst that exceeds a front's memory budget. A multiple of 4; 0 disables bursts.
+    /// Every Nth round of the invalid-request client sends an overload burst that exceeds a front node's
+    /// memory budget. Must be a multiple of 4; 0 disables bursts.
     pub burst_every: usize,
     /// Expected retention floor throughout the run, in Unix nanoseconds. 0 if retention is unlimited.
     pub floor_unix_nano: u64,
-    /// `ingest.request_bytes_max` of the fronts.
+    /// Maximum request size configured on the front nodes (`ingest.request_bytes_max`).
     pub request_bytes_max: u64,
     /// Timeout for one write attempt, after which the client retries.
     pub write_timeout: Duration,
@@ -99,7 +101,7 @@ pub struct Plan {
     pub read_timeout: Duration,
     /// How long a write is retried before its outcome is recorded as unknown.
     pub retry_timeout: Duration,
-    /// Time allowed for full recovery after healing.
+    /// Time allowed for full recovery after all faults have ended.
     pub recover_max: Duration,
 }
 
@@ -107,14 +109,14 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Work,
-    /// Faults have ended. Clients finish their writes and perform the final reads.
+    /// Faults have ended. Clients finish their writes and perform the end-of-run reads.
     Heal,
 }
 
 /// Maximum number of acknowledged requests kept for resending later.
 const KEPT_MAX: u64 = 1_024;
 
-/// A request that a front has just acknowledged.
+/// A request that a front node has just acknowledged.
 pub struct AcknowledgedRequest {
     pub signal: Signal,
     /// Tenant name, empty for the default tenant.
@@ -123,10 +125,11 @@ pub struct AcknowledgedRequest {
     pub body: Bytes,
 }
 
-/// Callback for each acknowledged request, for drivers that can inspect the stores directly.
+/// Callback invoked for each acknowledged request. The simulator uses it to verify that a quorum of replicas
+/// stores the request.
 pub type Inspect = Box<dyn Fn(AcknowledgedRequest)>;
 
-/// Handles that the driver provides to the clients.
+/// The clock, history recorder and phase signal that the test driver provides to the workload clients.
 pub struct Driver {
     pub timeline: Timeline,
     pub recorder: Recorder,
@@ -152,7 +155,7 @@ struct Shared {
     inspect: Option<Inspect>,
 }
 
-/// Waits until all fronts report ready.
+/// Waits until all front nodes report ready.
 ///
 /// # Errors
 /// Fails after `wait` with the last readiness error.
@@ -180,8 +183,8 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
     }
 }
 
-/// Runs the workload until healing begins, then writes new items, performs the final reads and compares
-/// replicas. Returns the liveness failures. Must run on a `LocalSet`.
+/// Runs the workload until fault injection ends, then writes new items, performs the end-of-run reads and
+/// compares replicas. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
     let Driver { timeline, recorder, phase, inspect } = driver;
     let (pool, calls) = (Pool::new(env.clone()), GrpcClient::new(env.clone()));
@@ -267,7 +270,8 @@ impl Shared {
         ends.iter().filter(|((of, _), _)| *of == signal).map(|(_, end)| *end).max().unwrap_or(0)
     }
 
-    /// Adds an acknowledged request to the sample and returns the request it replaced, if any.
+    /// Adds an acknowledged request to the random sample kept for resending later. Returns the request it
+    /// evicted, if any.
     fn exchange_acknowledged(&self, block: &Block) -> Option<Block> {
         let mut kept = self.acknowledged.borrow_mut();
         match kept.get_mut(self.env.random.in_range(0..KEPT_MAX) as usize) {
@@ -279,7 +283,7 @@ impl Shared {
         }
     }
 
-    /// The writers of each tenant.
+    /// Returns the range of writer client ids that belongs to each tenant.
     fn tenants(&self) -> Vec<Range<u32>> {
         let writers = self.plan.writers;
         let tenants = (0..writers).step_by(TENANT_WRITERS as usize);

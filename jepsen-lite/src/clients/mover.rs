@@ -1,4 +1,4 @@
-//! Moves shards during the workload by proposing random replica sets to the meta group leader.
+//! Moves shards during the workload by proposing random replica sets to the metadata Raft leader.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,12 +17,13 @@ use super::{Phase, Shared};
 /// Number of shard moves proposed per round.
 const MOVES: std::ops::Range<u64> = 1..4;
 
-/// Timeout for a request to a meta group member.
+/// Timeout for a request to a metadata Raft member.
 const WAIT: Duration = Duration::from_secs(2);
 
 type Store = (NodeId, ReplicaId);
 
-/// Proposes shard moves until healing begins. Rejections are ignored: the shard is already moving.
+/// Proposes random shard moves until fault injection ends. Rejected proposals are ignored; they mean that the
+/// shard is already moving.
 pub(super) async fn mover(shared: Rc<Shared>) {
     let client = MetaClient::new(shared.env.net);
     while shared.phase() == Phase::Work {
@@ -39,8 +40,8 @@ pub(super) async fn mover(shared: Rc<Shared>) {
     }
 }
 
-/// Changes the shard count starting with the run's second window, before any rows are written. Retries
-/// through faults.
+/// Changes the cluster's shard count, effective from the second two-hour time window that the run writes to.
+/// Called before the workload starts; retries until the change is in effect.
 pub(super) async fn change_shard_count(shared: &Shared) {
     let client = MetaClient::new(shared.env.net);
     let from = Window(Window::of(shared.run.start_unix_nano).0 + 1);

@@ -23,7 +23,7 @@ use crate::workload::request::Block;
 
 pub(super) const PROTOBUF: &str = "application/x-protobuf";
 
-/// Delay between probes, in milliseconds.
+/// Delay between deliberately invalid requests, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 200..2_500;
 
 /// Delay before retrying a failed or partial query.
@@ -32,7 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Number of kinds of invalid request that [`bad`] generates.
 const KINDS: u64 = 11;
 
-/// Number of requests in a burst. Together they exceed every memory budget used in tests.
+/// Number of concurrent requests in an overload burst. Their total size exceeds the front node's ingest
+/// memory budget in every test setup.
 const BURST: usize = 16;
 
 /// A probe request and its acceptable HTTP statuses.
@@ -45,7 +46,7 @@ struct ProbeRequest {
     body: Bytes,
 }
 
-/// Sends invalid requests and occasional overload bursts until healing begins.
+/// Sends invalid requests and occasional overload bursts until fault injection ends.
 pub(super) async fn prober(shared: Rc<Shared>) {
     let mut turn = 0_usize;
     let mut kind = shared.env.random.in_range(0..KINDS) as usize;
@@ -91,7 +92,8 @@ fn text_under(key: &str, version: usize) -> String {
     format!("version {version} under {key}.")
 }
 
-/// Whether the log record with `text` is stored exactly once. `None` if no complete response arrives in time.
+/// Whether the log record with `text` is stored exactly once. `None` if no non-partial response arrives in
+/// time.
 async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
     let path = shared.run.count_noise(text);
     let deadline = Instant::now() + shared.plan.recover_max;
@@ -109,8 +111,8 @@ async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
     None
 }
 
-/// Builds a request with idempotency key `key` and a body that depends on `version`. Treating a different
-/// body as a retry would lose data.
+/// Builds a log request with idempotency key `key` and a body that depends on `version`. Used to check that
+/// reusing a key with a different body is rejected instead of being dropped as a retry.
 fn used_key(shared: &Shared, key: &str, version: usize) -> ProbeRequest {
     let body = noise(&text_under(key, version), shared.run.start_unix_nano);
     let request = post("/v1/logs", PROTOBUF).header("idempotency-key", key);

@@ -1,4 +1,4 @@
-//! Readers: searches, counts and trace lookups during faults, and final reads of all written data.
+//! Readers: searches, counts and trace lookups during faults, and end-of-run reads of all written data.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,11 +14,12 @@ use crate::workload::answer::{of_count, of_search, of_trace};
 use crate::workload::item::{Item, SLOTS, Signal, tenant_of};
 use crate::workload::query::trace_scope;
 
-/// Delay before retrying a final read.
+/// Delay before retrying an end-of-run read.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Issues random reads until healing begins. Reads cover fixed ranges of sequence numbers (cells), so the
-/// same query repeats while its rows are flushed, compacted and moved.
+/// Issues random reads until fault injection ends. Each read covers one of a fixed set of sequence number
+/// ranges. The same query therefore recurs, and its results can be compared across flushes, compactions and
+/// shard moves.
 pub(super) async fn reader(shared: Rc<Shared>, session: u32) {
     while shared.phase() == Phase::Work {
         let delay = shared.env.random.in_range(shared.plan.read_pause_ms.clone());

@@ -1,5 +1,5 @@
 //! Writers. Each owns its series, streams and traces and behaves like an OTLP exporter. Some requests are
-//! delayed, some are resent after acknowledgement, and retries go to other fronts. Some gauge points are
+//! delayed, some are resent after acknowledgement, and retries go to other front nodes. Some gauge points are
 //! rewritten with smaller values.
 
 use std::rc::Rc;
@@ -31,7 +31,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const HOLD_ONE_IN: u64 = 16;
 const RESEND_ONE_IN: u64 = 10;
 
-/// One in this many metrics requests is followed by one with smaller values for the same points.
+/// One in this many metrics requests is followed by a conflicting write of smaller gauge values at the same
+/// timestamps. Reads must still return the larger values.
 const LESSER_ONE_IN: u64 = 6;
 
 /// Number of copies sent when the workload includes distinct requests with identical bytes.
@@ -43,10 +44,10 @@ struct DelayedRequest {
     block: Block,
 }
 
-/// Items per signal that each writer sends after healing, enough to reach many shards.
+/// Items per signal that each writer sends after all faults have ended, enough to reach many shards.
 const FRESH_ITEMS: u64 = 64;
 
-/// Writes until healing begins, then sends the delayed requests and waits for all requests to finish.
+/// Writes until fault injection ends, then sends the delayed requests and waits for all requests to finish.
 pub(super) async fn writer(shared: Rc<Shared>, writer: u32) {
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let mut held: Vec<DelayedRequest> = Vec::new();
@@ -110,7 +111,8 @@ pub(super) async fn fresh(shared: &Rc<Shared>, writer: u32, deadline: Instant) -
 /// Splits a writer's items into requests.
 struct Blocks {
     writer: u32,
-    /// Number of the log record that the next log request repeats.
+    /// Id of the deliberately duplicated log record that the previous log request contained and the next one
+    /// must repeat.
     echo: Option<u64>,
 }
 
@@ -124,8 +126,8 @@ impl Blocks {
         Block { signal, writer: self.writer, sequences, echo }
     }
 
-    /// Returns the number of the duplicate record to include. Each pair of consecutive log requests shares
-    /// one.
+    /// Returns the id of the deliberately duplicated log record for the next log request. Each id is returned
+    /// twice in a row, so two requests contain an identical record.
     fn echo(&mut self, first: u64) -> u64 {
         match self.echo.take() {
             Some(echo) => echo,
@@ -150,8 +152,9 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
     });
 }
 
-/// After an acknowledgement, sometimes resends this or a much older request, or sends smaller values for its
-/// gauges. Neither may change query results, so only rejections are recorded.
+/// Tests deduplication after an acknowledged write: at random, resends this or an older request, or rewrites
+/// its gauge points with smaller values. Neither may change query results. Only a rejected resend is recorded
+/// in the history.
 async fn follow(shared: &Shared, block: &Block, front: usize) {
     let earlier = shared.exchange_acknowledged(block);
     let block = earlier.as_ref().filter(|_| shared.one_in(2)).unwrap_or(block);
@@ -198,7 +201,7 @@ fn begun(block: &Block, invoked_us: u64) -> Write {
 }
 
 /// Sends `block` until it is acknowledged, permanently rejected, or `deadline` passes. Each retry sends
-/// identical bytes to the next front.
+/// identical bytes to the next front node.
 async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
     let mut front = shared.env.random.in_range(0..shared.targets.fronts.len() as u64) as usize;
     let mut write = begun(block, shared.timeline.now_us());

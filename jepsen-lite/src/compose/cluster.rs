@@ -85,7 +85,7 @@ impl Cluster {
         words(&["compose", "--project-name", project, "--file", &file], &words(command, &[]))
     }
 
-    /// Makes and starts the containers.
+    /// Creates and starts the containers with `docker compose up`.
     async fn up(&mut self) -> Result<(), String> {
         self.was_started = true;
         let up = ["up", "--detach", "--no-build", "--pull", "never"];
@@ -96,7 +96,7 @@ impl Cluster {
             let name = container.service().unwrap_or_default().to_owned();
             let addresses = self.plan.addresses.get(&name);
             let addresses =
-                addresses.ok_or_else(|| format!("service `{name}` does not belong to this run"))?.clone();
+                addresses.ok_or_else(|| format!("Compose started unexpected service `{name}`"))?.clone();
             let mut node = Node {
                 id: container.id.clone(),
                 addresses,
@@ -110,11 +110,11 @@ impl Cluster {
             };
             node.started(&container);
             if self.nodes.insert(name.clone(), node).is_some() {
-                return Err(format!("service {name} has more than one container"));
+                return Err(format!("Compose service {name} has more than one container"));
             }
         }
         let missing = self.plan.addresses.keys().find(|name| !self.nodes.contains_key(*name));
-        missing.map_or(Ok(()), |name| Err(format!("service {name} has no container")))
+        missing.map_or(Ok(()), |name| Err(format!("Compose service {name} has no container")))
     }
 
     /// Waits until every node reports ready.
@@ -134,7 +134,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that the actual meta group members match the members implied by the service names.
+    /// Checks that the actual metadata Raft members match the members implied by the service names.
     async fn check_meta(&self) -> Result<(), String> {
         let topology = &self.plan.topology;
         let query = &self.nodes[&topology.fronts[0]].addresses.query;
@@ -145,7 +145,7 @@ impl Cluster {
         if members == named {
             return Ok(());
         }
-        Err(format!("the meta group is {members:?}, but the service names imply {named:?}"))
+        Err(format!("the metadata Raft members are {members:?}, but the Compose services imply {named:?}"))
     }
 
     /// Returns the container ids of the named nodes.
@@ -155,7 +155,7 @@ impl Cluster {
     pub(super) fn ids(&self, names: &[String]) -> Result<Vec<String>, String> {
         let id = |name: &String| match self.nodes.get(name) {
             Some(node) => Ok(node.id.clone()),
-            None => Err(format!("unknown node {name}")),
+            None => Err(format!("the test cluster has no node named {name}")),
         };
         names.iter().map(id).collect()
     }
@@ -209,7 +209,8 @@ impl driver::Cluster for Cluster {
     }
 }
 
-/// Saves the logs and removes the containers. Blocking is acceptable because the run is over.
+/// Saves the container logs and removes the containers. Blocks the async runtime, which is harmless once the
+/// run is over.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if !self.was_started {

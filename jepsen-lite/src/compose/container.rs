@@ -18,7 +18,7 @@ pub(super) struct Container {
 pub(super) struct State {
     /// Container status, such as `created`, `running`, `paused` or `exited`.
     pub(super) status: String,
-    /// A paused container is running too.
+    /// Whether Docker reports the container as running. Also true while it is paused.
     running: bool,
     pub(super) paused: bool,
     #[serde(rename = "OOMKilled", default)]

@@ -71,8 +71,8 @@ impl ContainerControl {
         ended.then(|| container.how_it_ended())
     }
 
-    /// Kills the running containers of `nodes` simultaneously. Only confirmed SIGKILL exits count as
-    /// evidence.
+    /// Kills the running containers of `nodes` simultaneously. The fault's kill counter includes only
+    /// containers for which Docker confirms a SIGKILL exit.
     async fn kill<Mark>(&self, active: &mut ActiveFault<Mark>, nodes: &[String]) -> Result<(), String> {
         let mut running = self.inspect(nodes).await?;
         for (name, container) in &running {
@@ -150,8 +150,8 @@ impl ContainerControl {
         Ok(())
     }
 
-    /// Requests the list of unreachable nodes from the first running, connected front, unless a request is in
-    /// flight.
+    /// Asks a healthy front node which nodes it cannot reach, to confirm that a partition took effect. Does
+    /// nothing if such a request is already in flight.
     fn call_witness(&mut self) {
         if self.witness.is_pending() {
             return;

@@ -138,7 +138,8 @@ pub(super) fn version_of(image: &str, files: &str) -> Result<String, String> {
     Ok(format!("{} (image {image}, {id})", version.trim()))
 }
 
-/// Checks that the Compose project does not exist yet, since all its resources are deleted after the run.
+/// Checks that the Compose project does not exist yet. The run deletes the project when it ends, which would
+/// destroy any existing data.
 ///
 /// # Errors
 /// Fails if the project has containers, volumes or networks.

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::driver::Addresses;
 use crate::nemesis::topology::Topology;
 
-/// RPC port inside the containers. This and the following ports match `docker/config`.
+/// Node-to-node RPC port inside the containers. Must match the configuration in `docker/config`.
 const NODE_PORT: u16 = 7070;
 const QUERY_PORT: u16 = 8081;
 const OTLP_HTTP_PORT: u16 = 4318;
@@ -18,7 +18,7 @@ const OTLP_GRPC_PORT: u16 = 4317;
 
 #[derive(Debug)]
 pub(super) struct Nodes {
-    /// A Compose file.
+    /// The Compose file generated for the run, as JSON.
     pub(super) document: Value,
     pub(super) topology: Topology,
     pub(super) images: BTreeSet<String>,
@@ -55,9 +55,10 @@ pub(super) fn nodes(
     }
     let (mut images, mut addresses, mut volumes) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
     for (name, service) in &mut services {
-        let service = service.as_object_mut().ok_or_else(|| format!("service {name} is not a mapping"))?;
+        let service =
+            service.as_object_mut().ok_or_else(|| format!("Compose service {name} is not a map"))?;
         let image = service.get("image").and_then(Value::as_str);
-        images.insert(image.ok_or_else(|| format!("service {name} has no image"))?.to_owned());
+        images.insert(image.ok_or_else(|| format!("Compose service {name} has no image"))?.to_owned());
         volumes.extend(volumes_of(name, service)?);
         if service.contains_key("container_name") {
             return Err(format!(
@@ -73,11 +74,12 @@ pub(super) fn nodes(
         if own.is_null() {
             *own = json!({});
         }
-        let own = own.as_object_mut().ok_or_else(|| format!("the environment of {name} is not a mapping"))?;
+        let own =
+            own.as_object_mut().ok_or_else(|| format!("`environment` of service {name} is not a map"))?;
         own.extend(environment.iter().map(|(name, value)| (name.clone(), json!(value))));
         let is_front = topology.fronts.contains(name);
-        let (ports, reached) =
-            published(is_front, &mut port).map_err(|error| format!("no free port: {error}"))?;
+        let (ports, reached) = published(is_front, &mut port)
+            .map_err(|error| format!("cannot allocate a host port: {error}"))?;
         service.insert("ports".into(), ports);
         addresses.insert(name.clone(), reached);
     }
@@ -153,7 +155,8 @@ fn published(
     Ok((Value::Array(ports), addresses))
 }
 
-/// Checks that the volumes or networks belong only to `project`, because they are deleted with it.
+/// Checks that all volumes or networks (selected by `kind`) belong only to the Compose project `project`.
+/// Cleanup after the run would otherwise delete shared resources.
 fn check_is_ours(whole: &Map<String, Value>, kind: &str, project: &str) -> Result<(), String> {
     let Some(all) = whole.get(kind).and_then(Value::as_object) else { return Ok(()) };
     for (key, one) in all {

@@ -26,9 +26,9 @@ use crate::nemesis::topology::Topology;
 pub struct Options {
     /// Compose files. Later files override earlier ones, as with `docker compose -f`.
     pub files: Vec<PathBuf>,
-    /// Compose project name. Must be unused, because the project is deleted after the run.
+    /// Compose project name. The run deletes the project when it ends, so the name must not be in use.
     pub project: String,
-    /// Whether containers and volumes stay at the end.
+    /// Whether to keep the containers and volumes after the run instead of deleting them.
     pub keep: bool,
     pub replication_factor: u32,
     /// Shard count, or `None` to use the nodes' own configuration.

@@ -12,7 +12,7 @@ use super::{Options, file};
 use crate::driver::{self, Addresses, loopback};
 use crate::nemesis::topology::Topology;
 
-/// A cluster that can be started.
+/// The validated configuration of a Docker Compose test cluster that has not been started yet.
 pub struct Plan {
     pub topology: Topology,
     /// Description of the version and image under test.

@@ -1,4 +1,4 @@
-//! Confirms a partition independently, by querying a front for the nodes it cannot reach.
+//! Confirms a partition independently, by querying a front node for the nodes it cannot reach.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,19 +9,20 @@ use tokio::time::Instant;
 
 use crate::driver::requests;
 
-/// Timeout for a cluster status request, during which the front waits for unreachable nodes.
+/// Timeout for a cluster status request. Allows for the time the front node spends waiting for unreachable
+/// nodes.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// A front's report of unreachable nodes.
+/// A front node's report of unreachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Observation {
-    /// When the request was sent. The report is at least this recent.
+    /// When the cluster status request was sent. The response reflects the state at or after this time.
     pub(super) asked: Instant,
-    /// Nodes that did not answer the front.
+    /// Nodes that did not answer the front node.
     pub(super) silent: BTreeSet<String>,
 }
 
-/// Queries a front for unreachable nodes, with at most one request in flight.
+/// Queries a front node for unreachable nodes, with at most one request in flight.
 #[derive(Default)]
 pub(super) struct Witness {
     asking: Option<JoinHandle<Option<Observation>>>,
@@ -36,7 +37,7 @@ impl Witness {
         self.asking.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
-    /// Starts a cluster status request to the front at address `query`. Must be called on a `LocalSet`.
+    /// Starts a cluster status request to the front node at address `query`. Must be called on a `LocalSet`.
     pub(super) fn start_request(&mut self, query: String) {
         let asked = Instant::now();
         self.asking = Some(tokio::task::spawn_local(async move {

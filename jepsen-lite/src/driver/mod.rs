@@ -20,10 +20,11 @@ use crate::history::event::{Died, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 
-/// Maximum request size configured on the fronts, in bytes.
+/// Maximum request size configured on the front nodes, in bytes.
 pub const REQUEST_BYTES_MAX: u64 = 8_388_608;
 
-/// WAL bytes retained per item/s of write rate, which gives about 40 s of WAL.
+/// Multiplier that converts the write rate (items per second) into the WAL retention size in bytes. Retains
+/// about 40 s of writes.
 const LOG_BYTES_AN_ITEM: u64 = 2_048;
 const LOG_BYTES_MIN: u64 = 4 << 20;
 
@@ -89,7 +90,7 @@ pub(crate) trait Cluster: Sized + 'static {
     /// Fails if a node cannot start, exits, or is not ready in time.
     async fn start(&mut self) -> Result<(), String>;
 
-    /// Where clients reach the nodes, by name.
+    /// Returns each node's listen addresses, by node name.
     fn addresses(&self) -> BTreeMap<String, Addresses>;
 
     /// The nodes that run at the moment.
@@ -99,8 +100,8 @@ pub(crate) trait Cluster: Sized + 'static {
     fn control(cluster: Rc<RefCell<Self>>, scene: RunContext) -> Self::Control;
 }
 
-/// Returns a loopback address unique to this process. Outgoing connections use 127.0.0.1, so they cannot take
-/// the port of a node that is down.
+/// Returns a loopback IP address, unique to this process, for the nodes to listen on. On 127.0.0.1, an
+/// outgoing connection could take a stopped node's port as its ephemeral port and prevent the restart.
 pub(crate) fn loopback() -> IpAddr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 64 + (high & 63), middle, low).into()

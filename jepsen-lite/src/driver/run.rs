@@ -1,4 +1,4 @@
-//! Runs a test on a real cluster: startup, workload under faults, healing and final reads. The driver
+//! Runs a test on a real cluster: startup, workload under faults, healing and end-of-run reads. The driver
 //! supplies the cluster and the fault injection.
 
 use std::cell::RefCell;
@@ -26,7 +26,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Driver-independent options of a run.
 pub struct Settings {
-    /// The first line of the history.
+    /// The run's parameters, written as the first event of the history file.
     pub start: Start,
     /// Duration of the workload, measured from when the cluster is ready.
     pub time: Duration,
@@ -54,7 +54,7 @@ pub enum Stage {
     Healing,
 }
 
-/// Progress to show to a person.
+/// A snapshot of the run's progress, for display in the terminal.
 pub struct Progress {
     pub stage: Stage,
     pub elapsed: Duration,
@@ -193,7 +193,7 @@ impl<C: NodeControl> Conductor<C> {
         interrupted
     }
 
-    /// Waits for the clients to finish the final reads.
+    /// Waits for the clients to finish the end-of-run reads.
     ///
     /// # Errors
     /// Fails if interrupted by a signal.

@@ -17,11 +17,12 @@ use crate::timeline::Timeline;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Request timeout. Allows for a node waiting on unreachable peers to report cluster status.
+/// Timeout for a sampling request. Long enough for the sampled node to wait for unreachable peers before it
+/// responds.
 const WAIT: Duration = Duration::from_millis(2_500);
 
-/// Cluster status is requested from each node only every this many rounds, because the request fans out to
-/// all nodes.
+/// Number of sampling rounds between cluster status requests to the same node. These requests are expensive:
+/// each fans out to all nodes.
 const CLUSTER_ROUNDS: usize = 4;
 
 /// The `/metrics` counters to record, with their names in the history.
@@ -38,7 +39,7 @@ const COUNTERS: [(&str, &str); 6] = [
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterView {
     pub(crate) leader: Option<String>,
-    /// Whether every replica of every shard is where it should be.
+    /// Whether all shards are fully replicated and none is moving.
     pub(crate) is_whole: bool,
     /// Latest epoch and replica set, by shard.
     sets: BTreeMap<u32, (u64, Vec<String>)>,
@@ -66,7 +67,8 @@ impl ClusterView {
     }
 }
 
-/// Samples until it is aborted. Must run on a `LocalSet`.
+/// Periodically records each running node's metrics and cluster status, until the task is aborted. Must run
+/// on a `LocalSet`.
 pub(super) async fn run(
     cluster: Rc<RefCell<impl Cluster>>,
     timeline: Timeline,

@@ -81,7 +81,7 @@ pub struct Start {
     /// Name of the enabled planted bug, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    /// Time allowed for full recovery after healing, in microseconds.
+    /// Time allowed for full recovery after all faults have ended, in microseconds.
     pub recover_us_max: u64,
     /// Resident memory limit per node in bytes, or 0 to disable the check.
     #[serde(default)]
@@ -97,29 +97,31 @@ pub enum Outcome {
     Acknowledged,
     /// No response, or a retryable error. The write may take effect at any time, or never.
     Unknown,
-    /// The write was fully or partly rejected, and may or may not be stored. Always a violation, since all
-    /// items are valid.
+    /// The server rejected all or part of the write, which may or may not be stored. The workload writes only
+    /// valid items, so a rejection is always a violation.
     Rejected,
 }
 
-/// One request with all its retries: the items `from..to` of a writer and a signal.
+/// A write request, including all its retries. It carries one writer's items of one signal with sequence
+/// numbers `from..to`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Write {
     pub signal: Signal,
     pub writer: u32,
     pub from: u64,
     pub to: u64,
-    /// Number of a log record that another request also contains, byte for byte.
+    /// Id of a log record that is deliberately sent in another request too, to check that both copies are
+    /// stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub echo: Option<u64>,
     pub invoked_us: u64,
     pub completed_us: u64,
     /// Number of times the request was sent.
     pub attempts: u32,
-    /// Number of attempts with an unknown outcome.
+    /// Number of write attempts with an unknown outcome.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ambiguous: u32,
-    /// Index of the front used for the last attempt.
+    /// The front node that received the last attempt, as an index into the run's list of front nodes.
     pub front: u32,
     pub outcome: Outcome,
     /// The last error, if the write was not acknowledged.
@@ -160,7 +162,7 @@ pub enum ReadApi {
     /// A PromQL instant query, LogQL range query or Jaeger search, depending on the signal.
     #[default]
     Search,
-    /// Tempo's trace by id.
+    /// A trace lookup by id through the Tempo API.
     TraceById,
 }
 
@@ -190,7 +192,8 @@ pub struct Read {
     /// Returned echoes (deliberately identical log records) by writer, as `(number, copies)`.
     #[serde(default, deserialize_with = "by_number", skip_serializing_if = "BTreeMap::is_empty")]
     pub echoes: BTreeMap<u32, Vec<(u64, u32)>>,
-    /// The first few returned entries that are not valid items of this run. `strange_count` is their total.
+    /// The first few entries of the response that match nothing the workload could have written.
+    /// `strange_count` counts all such entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub strange: Vec<String>,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -198,7 +201,7 @@ pub struct Read {
     /// Order-independent hash of every label, time, value and id of the returned items.
     #[serde(default)]
     pub digest: u64,
-    /// Whether this is one of the final reads, which cover all data after healing.
+    /// Whether this is one of the end-of-run reads, which cover all data after all faults have ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
 }
@@ -207,12 +210,12 @@ pub struct Read {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CountOf {
-    /// Total of the delta sums. Each [`crate::workload::item::SeriesSlot::Sum`] item adds 1.
+    /// Counts the data points of the delta sum metric by adding their values, which are all 1.
     #[default]
     Sums,
-    /// Total of the histogram counts. Each [`crate::workload::item::SeriesSlot::Histogram`] item adds 1.
+    /// Counts the histogram data points by adding their observation counts, which are all 1.
     Histograms,
-    /// `count_over_time()` of log lines, echoes not included.
+    /// Counts log lines with `count_over_time()`, excluding the deliberately duplicated records.
     Lines,
 }
 
@@ -256,7 +259,7 @@ pub enum MetaCall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MetaOutcome {
-    /// The value that a get saw, and its log index.
+    /// A get returned `value`, read at Raft log index `index`.
     Value { value: Option<u64>, index: u64 },
     /// The compare-and-set succeeded at Raft log index `index`.
     Applied { index: u64 },
@@ -285,7 +288,7 @@ pub struct Probe {
     pub explained: bool,
     /// Whether the response has a `Retry-After` header.
     pub retry_after: bool,
-    /// Whether the response reports that the front's memory budget is exhausted.
+    /// Whether the response reports that the front node's memory budget is exhausted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub busy: bool,
     /// Whether an accepted request's data was found later. `None` if not checked.
@@ -342,7 +345,7 @@ pub struct Sample {
     /// Each shard's epoch, replica set and, during a move, target replica set.
     #[serde(default, deserialize_with = "by_number", skip_serializing_if = "BTreeMap::is_empty")]
     pub shards: BTreeMap<u32, ShardSample>,
-    /// The member of the meta group that the node got its leader and term from.
+    /// Name of the metadata Raft member that reported the `leader` and `term` in this sample.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_by: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -351,12 +354,12 @@ pub struct Sample {
     pub term: u64,
     #[serde(default)]
     pub resident_bytes: u64,
-    /// Memory held by in-flight requests, as reported by the front. 0 on other nodes.
+    /// Memory held by in-flight requests, as reported by the front node. 0 on other nodes.
     #[serde(default)]
     pub request_bytes: u64,
     #[serde(default)]
     pub request_bytes_max: u64,
-    /// Counters that are monotonic within one boot, such as flushes and compactions.
+    /// Counters that are monotonic within one process lifetime, such as flushes and compactions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub counters: BTreeMap<String, u64>,
 }
@@ -394,7 +397,7 @@ pub struct Moment {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
     pub at_us: u64,
-    /// Liveness failures, such as a final read that stayed partial.
+    /// Liveness failures, such as an end-of-run read that stayed partial.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<String>,
     /// Coverage counters that no other event records, keyed by the names in [`super::evidence`].

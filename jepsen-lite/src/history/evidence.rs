@@ -3,9 +3,9 @@
 
 use crate::nemesis::fault::FaultKind;
 
-/// Processes that were running when they were killed or lost power.
+/// Counts running processes that were terminated by a kill or power loss fault.
 pub const KILLED: &str = "killed";
-/// Counts faults that hit the current meta group leader.
+/// Counts faults that hit the current metadata Raft leader.
 pub const LEADER_HIT: &str = "leader_hit";
 /// Counts bytes written but not yet synced at a power loss.
 pub const UNSYNCED_BYTES: &str = "unsynced_bytes";
@@ -13,48 +13,48 @@ pub const UNSYNCED_BYTES: &str = "unsynced_bytes";
 pub const PAUSED_MS: &str = "paused_ms";
 /// Counts bytes, messages or connection attempts blocked by a partition.
 pub const HELD_BACK: &str = "held_back";
-/// Bytes that slow links delayed, throttled or held.
+/// Counts bytes that a network fault delayed, throttled or buffered.
 pub const DELAYED: &str = "delayed";
-/// Connections that slow or broken links reset.
+/// Counts connections that a network fault reset.
 pub const RESET: &str = "reset";
-/// Operations of a disk that failed or were slow because of a fault.
+/// Counts disk operations that an injected fault failed or slowed down.
 pub const DISK_STRUCK: &str = "disk_struck";
-/// Bits that were flipped in files with data.
+/// Counts bits flipped in WAL and segment files.
 pub const BITS_FLIPPED: &str = "bits_flipped";
 /// Counts clocks confirmed to be skewed.
 pub const CLOCK_WRONG: &str = "clock_wrong";
-/// Stores that were wiped and held data.
+/// Counts non-empty storage directories deleted by a wipe fault.
 pub const WIPED: &str = "wiped";
 /// Counts crashes triggered at a crash point.
 pub const POINT_HIT: &str = "point_hit";
-/// Times that the meta group was seen without a leader.
+/// Counts observations of the metadata Raft group without a leader.
 pub const LEADERLESS: &str = "leaderless";
 /// Counts rows replayed from the WAL on restart.
 pub const REPLAYED_ROWS: &str = "replayed_rows";
-/// Calls of an object store that failed because of a fault.
+/// Counts object store calls that failed because of an injected fault.
 pub const STORE_STRUCK: &str = "store_struck";
-/// Segments that moved into an object store.
+/// Counts segments moved from local disk to the object store.
 pub const TIERINGS: &str = "tierings";
-/// Segments that replicas copied from peers.
+/// Counts segments that replicas copied from their peers to catch up.
 pub const SEGMENTS_INSTALLED: &str = "segments_installed";
 /// Counts memtable flushes.
 pub const FLUSHES: &str = "flushes";
 pub const COMPACTIONS: &str = "compactions";
-/// Shards that changed their set of replicas.
+/// Counts completed changes of a shard's replica set.
 pub const MOVES_FINISHED: &str = "moves_finished";
 /// Counts shards that moved, or started moving, off a drained node.
 pub const SHARDS_LEFT: &str = "shards_left";
-/// Counts the times a store rejoined a shard's replica set without restarting in between.
+/// Counts the times a storage node left a shard's replica set and rejoined it without restarting in between.
 pub const CAME_BACK: &str = "came_back";
-/// Counts attempts with an unknown outcome, in requests that were eventually acknowledged.
+/// Counts write attempts with an unknown outcome, in requests that were eventually acknowledged.
 pub const AMBIGUOUS: &str = "ambiguous_retries";
 /// Counts responses marked partial.
 pub const PARTIAL_READS: &str = "partial_reads";
-/// Shards whose replicas were found to hold the same rows at the end.
+/// Counts shards verified to have identical rows on all replicas at the end of the run.
 pub const SHARDS_COMPARED: &str = "shards_compared";
 /// Shards whose replicas could not be compared in time.
 pub const SHARDS_NOT_COMPARED: &str = "shards_not_compared";
-/// Key of the "replicas compared" coverage line in a seed's result.
+/// Name under which a simulation result reports the number of shards verified to have identical replicas.
 pub const REPLICAS_COMPARED: &str = "replicas_compared";
 pub const WITHOUT_LEADER: &str = "data_path_without_leader";
 /// Requests that were sent again after their acknowledgement.
@@ -62,7 +62,7 @@ pub const RESENT: &str = "resent";
 /// Counts requests that rewrote acknowledged gauge points with smaller values.
 pub const LESSER_SENT: &str = "lesser_sent";
 
-/// Counts complete reads of the log records near the retention floor.
+/// Counts non-partial reads of the log records near the retention floor.
 pub const AGED_LOOKS: &str = "aged_looks";
 
 /// Returns the counters that show a fault of this kind took effect. One nonzero counter suffices.

@@ -22,7 +22,7 @@ const LEVEL: i32 = 3;
 pub struct HistoryWriter {
     path: PathBuf,
     encoder: Encoder<'static, File>,
-    /// Event time of the last flush.
+    /// Time of the last flush, in microseconds since the start of the run.
     flushed_us: u64,
     line: Vec<u8>,
 }
@@ -136,7 +136,7 @@ impl<R: BufRead> Events<R> {
             (State::Begin, _) => {
                 return self.fail(ErrorKind::InvalidData, "a history must begin with a `start` event");
             }
-            (_, Event::Start(_)) => return self.fail(ErrorKind::InvalidData, "duplicate `start` event"),
+            (_, Event::Start(_)) => return self.fail(ErrorKind::InvalidData, "duplicate `start` in history"),
             _ => {}
         }
         self.at_us = self.at_us.max(event.at_us().unwrap_or(0));

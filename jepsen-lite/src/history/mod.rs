@@ -1,4 +1,5 @@
-//! Histories: events as the clients saw them, the only thing that checkers look at.
+//! The history of a test run: the log of client operations, faults and node samples. It is the checkers' only
+//! input.
 
 pub mod evidence;
 pub mod event;

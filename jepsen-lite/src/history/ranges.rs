@@ -1,4 +1,5 @@
-//! Sets of sequence numbers stored as half-open ranges. A day of items needs only a few.
+//! Sets of sequence numbers stored as half-open ranges. The numbers are mostly consecutive, so even a
+//! day-long run needs few ranges.
 
 use std::collections::BTreeMap;
 

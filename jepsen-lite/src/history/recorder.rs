@@ -96,7 +96,7 @@ impl Recorder {
     /// Fails if any write to the history file failed.
     pub fn finish(self, mut end: End) -> io::Result<Outcome> {
         let Some(mut recording) = self.0.borrow_mut().take() else {
-            return Err(io::Error::other("the history was finished already"));
+            return Err(io::Error::other("cannot finalize the test history: it is already finalized"));
         };
         for (what, count) in std::mem::take(&mut recording.coverage) {
             *end.coverage.entry(what).or_default() += count;

@@ -1,4 +1,5 @@
-//! All processes of a cluster with the proxies between them: storage nodes, meta members and fronts.
+//! All processes of a cluster with the proxies between them: storage nodes, metadata Raft members and front
+//! nodes.
 
 #![allow(clippy::disallowed_methods, reason = "test harness code that runs outside the nodes")]
 
@@ -37,7 +38,8 @@ pub struct Options {
     pub seed: u64,
     /// Whether killing a node discards its unsynced data.
     pub power_loss: bool,
-    /// Whether to start nodes through this binary's [`super::process::GUARD`] subcommand.
+    /// Whether to start nodes through the [`super::process::GUARD`] wrapper, which ensures that they are
+    /// killed when the harness exits.
     pub guarded: bool,
 }
 
@@ -125,7 +127,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is unknown.
     pub fn node(&mut self, name: &str) -> Result<&mut Node, String> {
-        self.nodes.get_mut(name).ok_or_else(|| format!("unknown node {name}"))
+        self.nodes.get_mut(name).ok_or_else(|| format!("the test cluster has no node named {name}"))
     }
 }
 

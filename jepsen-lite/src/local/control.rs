@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::nemesis::fault::{DiskHow, DiskOp};
 
-/// How long a process may take to answer.
+/// Timeout for a node to respond to fault injection commands.
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Why a fault command failed.
@@ -89,11 +89,11 @@ async fn converse(socket: &Path, commands: &[FaultCommand]) -> Result<Option<Fau
             line.push(b'\n');
             write.write_all(&line).await.map_err(failed)?;
             let line = lines.next_line().await.map_err(failed)?;
-            let line =
-                line.ok_or_else(|| failed(std::io::Error::other("the process closed the connection")))?;
+            let line = line
+                .ok_or_else(|| failed(std::io::Error::other("the node closed its fault control socket")))?;
             let reply: FaultReply = serde_json::from_str(&line).map_err(|error| failed(error.into()))?;
             if !reply.ok {
-                let why = reply.error.unwrap_or_else(|| "rejected without a reason".into());
+                let why = reply.error.unwrap_or_else(|| "fault command rejected without a reason".into());
                 return Err(ControlError::Refused(format!("{command:?}: {why}")));
             }
             last = Some(reply);

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 /// The faults applied to a link's traffic. The default forwards everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// Drop all bytes. Affected connections are reset afterwards, because a TCP stream cannot have gaps.
+    /// Whether to drop all bytes. A TCP stream cannot resume after losing bytes, so the affected connections
+    /// are reset when the fault ends.
     pub cut: bool,
     /// Buffer all bytes and deliver them when the rule is lifted.
     pub hold: bool,
@@ -63,7 +64,7 @@ impl std::ops::Add for Counts {
 }
 
 impl Counts {
-    /// The counts since `earlier`.
+    /// Returns how much each counter has increased since the snapshot `earlier`.
     #[must_use]
     pub fn since(self, earlier: Counts) -> Counts {
         Counts {

@@ -15,7 +15,7 @@ use super::link::{Counts, LinkState, Rule};
 use super::proxy::{Path, serve};
 use crate::nemesis::fault::Link;
 
-/// All links between the nodes. Dropping it ends every connection.
+/// The fault-injecting TCP proxies between all pairs of nodes. Dropping the mesh closes every connection.
 pub struct Mesh {
     links: BTreeMap<Link, Arc<LinkState>>,
     /// For each link, the proxy address that the source node dials instead of the destination.
@@ -80,12 +80,12 @@ impl Mesh {
         }
     }
 
-    /// Takes away all rules of a fault.
+    /// Removes the traffic rules of the fault with id `fault` from all links.
     pub fn lift(&self, fault: u32) {
         self.links.values().for_each(|state| state.impose(fault, None));
     }
 
-    /// The sum of these links' counts.
+    /// Returns the traffic counters summed over `links`.
     pub fn counts(&self, links: &[Link]) -> Counts {
         let states = links.iter().filter_map(|link| self.links.get(link));
         states.map(|state| state.counts()).fold(Counts::default(), |sum, counts| sum + counts)

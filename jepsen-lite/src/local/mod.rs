@@ -1,5 +1,5 @@
-//! The local driver: real `oteld` processes on loopback, a proxy for every directed link between them, and faults that
-//! are carried out on both.
+//! The local test driver: runs real `oteld` processes on loopback, connected through one TCP proxy per
+//! directed link. Injects faults into the processes and the proxies.
 
 pub mod link;
 mod proxy;

@@ -153,7 +153,8 @@ impl Node {
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    /// Lists the files of the active store, which has the highest number. Earlier stores are quarantined.
+    /// Lists the files in the node's active store directory, the `store-N` with the highest N. Lower-numbered
+    /// directories hold quarantined corrupt stores.
     ///
     /// # Errors
     /// Fails if a directory cannot be read.

@@ -11,7 +11,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal};
 
-/// Name of the hidden command through which processes are started; see [`guard`].
+/// Name of the hidden subcommand that starts a node so that it is killed when the harness exits; see
+/// [`guard`].
 pub const GUARD: &str = "guard";
 
 /// The program, arguments and log of a process.
@@ -21,7 +22,8 @@ pub struct Launch {
     pub arguments: Vec<String>,
     /// File to which stdout and stderr are appended.
     pub log: PathBuf,
-    /// Whether to start the program through this binary's [`GUARD`] subcommand.
+    /// Whether to start the program through the [`GUARD`] wrapper, which ensures that it is killed when the
+    /// harness exits.
     pub guarded: bool,
 }
 

@@ -26,7 +26,7 @@ use crate::nemesis::fault::{DiskHow, Fault, Link, LinkHow};
 /// How long to wait for unsynced data before injecting a power loss anyway.
 const UNSYNCED_WAIT: Duration = Duration::from_secs(1);
 
-/// Timeout for admin API requests, during which the node may itself wait for peers.
+/// Timeout for admin API requests. Allows for the time the node spends waiting for its peers.
 const ADMIN_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) struct ProcessControl {
@@ -39,11 +39,12 @@ pub(crate) struct ProcessControl {
     drained: BTreeSet<String>,
 }
 
-/// Counters as they were when a fault began.
+/// Counter values captured when a fault began, used as the baseline for measuring its effect.
 #[derive(Default)]
 pub(crate) struct Mark {
     links: Counts,
-    /// The node's boot number and disk fault count when the fault began or the process restarted.
+    /// Baseline for measuring a disk fault's effect, as
+    /// `(node start count, disk operations already affected)`. Reset when the node restarts.
     struck: (u32, u64),
     /// Whether a one-shot fault has already been sent to the node.
     is_spent: bool,
@@ -126,13 +127,13 @@ impl ProcessControl {
         0
     }
 
-    /// Returns the node's boot number and fault injection statistics.
+    /// Returns the node's process start count and fault injection statistics.
     async fn stats(&self, name: &str) -> Result<(u32, FaultStats), String> {
         let (boot, socket) = {
             let mut cluster = self.cluster.borrow_mut();
             let node = cluster.node(name)?;
             if !node.runs() {
-                return Err(format!("node {name} is not running"));
+                return Err(format!("cannot read fault statistics: node {name} is not running"));
             }
             (node.boot, node.control.clone())
         };
@@ -151,7 +152,7 @@ impl ProcessControl {
             .filter(running)
             .map(|node| node.addresses.query.clone())
             .collect();
-        let mut said = "no node is running".to_owned();
+        let mut said = "cannot send an admin request: no node is running".to_owned();
         for address in addresses {
             match ask(&address).await {
                 Ok(answer) => return Ok(answer),
@@ -270,14 +271,15 @@ impl NodeControl for ProcessControl {
             Fault::Wipe { node } => {
                 active.count(evidence::KILLED, self.kill(from_ref(node)));
                 let bytes = self.cluster.borrow_mut().node(node)?.wipe();
-                let bytes = bytes.map_err(|error| format!("cannot remove the store: {error}"))?;
+                let bytes = bytes.map_err(|error| format!("cannot wipe the node's data: {error}"))?;
                 active.count(evidence::WIPED, u64::from(bytes > 0));
             }
             Fault::Disk { node, how: DiskHow::FlipBits { bits } } => {
                 active.count(evidence::KILLED, self.kill(from_ref(node)));
                 let files = self.cluster.borrow_mut().node(node)?.files_in_use();
                 let flipped = files.and_then(|files| flip(&self.random, &files, *bits));
-                let flipped = flipped.map_err(|error| format!("cannot flip bits: {error}"))?;
+                let flipped =
+                    flipped.map_err(|error| format!("cannot flip bits in the data files: {error}"))?;
                 active.count(evidence::BITS_FLIPPED, flipped);
             }
             Fault::Disk { node, .. } => {

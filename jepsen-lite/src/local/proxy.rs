@@ -32,10 +32,11 @@ const CHUNKS_MAX: usize = 64;
 /// Maximum bytes a partition discards per connection. The sender then blocks, as if its packets were not
 /// acknowledged.
 const SWALLOWED_BYTES_MAX: usize = 256 << 10;
-/// Timeout for connecting to a node. The kernel accepts connections even for a paused node.
+/// Timeout for the proxy's TCP connection attempt to the target node. A paused node does not trigger it, as
+/// the kernel still accepts its connections.
 const DIAL_WAIT: Duration = Duration::from_secs(5);
 
-/// The target address and both links of the connections from one node to another.
+/// The route that one proxy serves: the target node's address and the fault state of each direction.
 pub(super) struct Path {
     pub(super) target: SocketAddr,
     /// Link from the dialing node to the target.
@@ -126,8 +127,8 @@ fn reset(stream: &TcpStream) {
 struct Chunk {
     bytes: Bytes,
     read: Instant,
-    /// Whether the chunk is already counted as delayed. Buffered chunks are counted early so that the
-    /// evidence exists when the fault ends.
+    /// Whether this chunk has been added to the link's delayed-bytes counter. A buffered chunk is added
+    /// before delivery, because the counter is read as soon as the fault ends.
     is_counted: bool,
 }
 
@@ -139,7 +140,8 @@ async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, link: &LinkState, begun: In
     Ok(())
 }
 
-/// Reads chunks until EOF. Errors are queued like data, so a partition also hides them from the peer.
+/// Reads chunks from the socket into `send` until EOF. A read error goes through the same queue as data, so
+/// that the other endpoint does not learn of it during a partition.
 async fn read(mut from: ReadHalf<'_>, send: mpsc::Sender<Result<Chunk, Broken>>) -> Result<(), Broken> {
     let mut buffer = BytesMut::new();
     loop {
@@ -226,8 +228,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a chunk subject to the rule's delay and rate. If the rule changes first, returns the remainder
-    /// to `back`.
+    /// Writes a chunk to the socket with the delay and rate limit of `rule`. If the link's rule changes
+    /// meanwhile, pushes the unsent bytes onto the queue `back`.
     async fn deliver(&mut self, chunk: Chunk, rule: Rule, back: &mut VecDeque<Chunk>) -> Result<(), Broken> {
         let due = chunk.read + Duration::from_millis(rule.delay_ms);
         if Instant::now() < due {

@@ -16,7 +16,7 @@ pub enum FaultKind {
     Power,
     /// SIGSTOP for a while.
     Pause,
-    /// Links between nodes are cut: single nodes, halves, a ring of majorities, a bridge, one way.
+    /// A network partition between nodes; see [`Shape`] for the patterns.
     Partition,
     /// Links are slow: delayed, throttled, reset, or held and released later.
     Link,
@@ -28,7 +28,7 @@ pub enum FaultKind {
     Wipe,
     /// The object store fails, is slow, or commits and loses the reply.
     Store,
-    /// The meta group loses its majority.
+    /// The metadata Raft group loses its majority.
     Meta,
     /// A storage node is drained and later reactivated.
     Drain,
@@ -129,7 +129,7 @@ pub enum Fault {
     Wipe {
         node: String,
     },
-    /// Kills or pauses a majority of the meta group, without affecting storage nodes or fronts.
+    /// Kills or pauses a majority of the metadata Raft group, without affecting storage nodes or front nodes.
     Meta {
         nodes: Vec<String>,
         pauses: bool,
@@ -153,7 +153,7 @@ pub enum Shape {
     Single,
     /// Two halves that do not see each other.
     Halves,
-    /// Every node sees a majority, and no two see the same one.
+    /// Nodes form a ring and reach only their nearest neighbors, so that each reaches a different majority.
     MajorityRing,
     /// Two halves with one node that sees both.
     Bridge,
@@ -186,7 +186,7 @@ pub enum DiskHow {
     Eio {
         on: DiskOp,
     },
-    /// One sync fails.
+    /// Fails a single fsync call.
     FailedSync,
     NoSpace,
     /// Delays every fsync by `ms` milliseconds.
@@ -208,7 +208,8 @@ pub enum DiskOp {
 }
 
 impl DiskHow {
-    /// Whether an affected store rejects writes until restarted, even after the disk recovers (PROTOCOL, A3).
+    /// Whether this disk fault makes a storage node reject writes until it restarts, even after the disk
+    /// recovers (PROTOCOL, A3).
     pub fn needs_restart(self) -> bool {
         matches!(self, DiskHow::FailedSync | DiskHow::Eio { on: DiskOp::Write | DiskOp::Sync })
     }

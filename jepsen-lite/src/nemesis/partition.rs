@@ -13,7 +13,8 @@ pub enum Cuts {
     Nodes,
 }
 
-/// Minimum number of nodes for a majority ring. With three, every node would reach all the others.
+/// Minimum cluster size for a ring partition, in which each node reaches only its neighbors. In a ring of
+/// three, no link would be cut.
 pub const RING_NODES_MIN: usize = 4;
 
 /// Returns the directed links that a partition cuts. The order of `nodes` determines each node's side.

@@ -9,17 +9,18 @@ use super::fault::{DiskHow, DiskOp, Fault, FaultKind, Link, LinkHow, Shape};
 use super::partition::{self, Cuts, RING_NODES_MIN};
 use super::topology::Topology;
 
-/// Chooses a fault among those that are possible at a moment.
+/// Picks a random fault that is compatible with the faults already scheduled.
 pub(super) struct Chooser<'a> {
     pub(super) random: &'a Random,
     pub(super) topology: &'a Topology,
     pub(super) cuts: Cuts,
-    /// Nodes that an overlapping fault kills or pauses.
+    /// Nodes that are already killed or paused by another fault during the new fault's time span.
     pub(super) busy: &'a BTreeSet<String>,
     /// Whether wiping a replica's store is allowed.
     pub(super) may_wipe: bool,
     pub(super) may_flip: bool,
-    /// Whether to allow faults that may never trigger: crash points and read errors.
+    /// Whether to allow faults that take effect only if the node happens to reach certain code: crash points
+    /// and disk read errors.
     pub(super) may_miss: bool,
 }
 
@@ -83,8 +84,8 @@ impl Chooser<'_> {
         Some(Fault::Kill { nodes })
     }
 
-    /// Picks a power loss. It often hits most or all storage nodes, since only that exposes acknowledgements
-    /// sent before fsync.
+    /// Picks a power loss fault, often on most or all storage nodes at once. With fewer nodes, the surviving
+    /// replicas would mask a write that was acknowledged before fsync.
     fn power(&self) -> Option<Fault> {
         if self.may_miss && self.one_in(4) {
             let point = POINTS[self.below(POINTS.len() as u64) as usize].to_owned();

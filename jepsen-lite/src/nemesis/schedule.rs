@@ -19,8 +19,8 @@ use super::topology::Topology;
 /// Minimum time between faults that destroy data. Far longer than re-replicating a test's data takes.
 pub const HEAL_MS: u64 = 180_000;
 
-/// Duration of the first meta quorum loss, if the run is long enough. Gives the P10 checker an interval free
-/// of elections and other faults.
+/// Duration of the first fault that takes down the metadata Raft quorum, if the run is long enough. Leaves
+/// time to verify that reads and writes work without a metadata leader (P10).
 const FIRST_LEADERLESS_MS: u64 = 9_000;
 
 /// A scheduled fault with its start time and duration.
@@ -166,7 +166,8 @@ struct Plan<'a> {
     cuts: Cuts,
     /// Whether the replication factor tolerates losing one replica.
     may_lose_one: bool,
-    /// Whether a requested wipe is still unscheduled. Bit flips also destroy data, so they must wait for it.
+    /// Whether a requested disk wipe has yet to be scheduled. No bit flips are scheduled until then:
+    /// data-destroying faults must be far apart, so a bit flip could leave no room for the wipe.
     wipe_is_due: bool,
     to_ms: u64,
     /// Typical duration of a fault, in milliseconds.
@@ -175,8 +176,8 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Schedules each kind once in its own time slot, starting with the meta quorum loss. Returns the end
-    /// time of the last slot.
+    /// Schedules each kind once in its own time slot, starting with the metadata Raft quorum loss. Returns
+    /// the end time of the last slot.
     fn each_once(&mut self, kinds: &[FaultKind], from_ms: u64) -> u64 {
         let mut kinds = kinds.to_vec();
         for i in (1..kinds.len()).rev() {

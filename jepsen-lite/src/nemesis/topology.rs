@@ -10,7 +10,7 @@ pub struct Topology {
 
 impl Topology {
     /// Creates nodes named `storage-N`, `meta-N` and `front-N`. If `meta` is 0, the storage nodes form the
-    /// meta group.
+    /// metadata Raft group.
     pub fn new(storage: u32, meta: u32, fronts: u32) -> Self {
         let names = |role: &str, count: u32| (1..=count).map(|number| format!("{role}-{number}")).collect();
         let storage: Vec<String> = names("storage", storage);
@@ -18,7 +18,7 @@ impl Topology {
         Topology { storage, meta, fronts: names("front", fronts) }
     }
 
-    /// Every node once: storage, then meta, then fronts.
+    /// Every node once: storage, then meta, then front nodes.
     pub fn all(&self) -> Vec<String> {
         let mut all = self.storage.clone();
         let others = self.meta.iter().chain(&self.fronts);
@@ -26,7 +26,7 @@ impl Topology {
         all
     }
 
-    /// Whether the meta group runs on its own nodes, separate from storage nodes and fronts.
+    /// Whether the metadata Raft group runs on its own nodes, separate from storage nodes and front nodes.
     pub fn has_dedicated_meta(&self) -> bool {
         let elsewhere = |name: &String| self.storage.contains(name) || self.fronts.contains(name);
         !self.meta.is_empty() && !self.meta.iter().any(elsewhere)

@@ -9,11 +9,13 @@ use crate::history::event::{Outcome, Read, ReadApi, Start, Write};
 
 /// Maximum number of writes kept per item. Normally there is one.
 const WRITES_MAX: usize = 8;
-/// Maximum number of read groups kept per item.
+/// Maximum number of read entries in an item's timeline. Consecutive reads with the same result share one
+/// entry.
 const READS_MAX: usize = 300;
 /// Maximum rows of each kind in an item's timeline.
 const LISTED_MAX: usize = 60;
-/// Events within this time of an item's write or first incorrect read appear in its timeline.
+/// Time margin around an item's write and its first incorrect read. Cluster events within the margin are
+/// shown in the item's timeline.
 const NEAR_US: u64 = 10_000_000;
 
 /// A group of consecutive reads with the same result for one item.
@@ -111,14 +113,14 @@ impl ItemTimeline {
         self.writes.iter().filter(acknowledged).map(|write| write.completed_us).min()
     }
 
-    /// Whether a complete read invoked at `at_us` must return the item.
+    /// Whether a non-partial read invoked at `at_us` must return the item.
     fn is_due(&self, at_us: u64) -> bool {
         let shown = |reads: &Reads| reads.times > 0 && reads.completed_us < at_us;
         self.acknowledged_us().is_some_and(|us| us < at_us) || self.reads.iter().any(shown)
     }
 
-    /// Returns the intervals likely to contain the cause: around the writes, and between the last correct and
-    /// the first incorrect read.
+    /// Returns the time intervals most likely to explain why the item was lost or duplicated: around its
+    /// writes, and between the last correct and the first incorrect read.
     fn stretches(&self) -> Vec<(u64, u64)> {
         let mut stretches: Vec<(u64, u64)> =
             self.writes.iter().map(|write| (write.invoked_us, write.completed_us)).collect();

@@ -58,12 +58,12 @@ pub fn render(events: impl IntoIterator<Item = impl Borrow<Event>>, verdict: &Ve
     page::render(verdict, story)
 }
 
-/// Writes the report for the history in `dir` to `out`. Reads the history twice, because the verdict
-/// determines which items to trace.
+/// Writes the HTML report for the history in `dir` to `out`. Reads the history twice: first to find the
+/// violations, then to collect timelines of the affected items.
 ///
 /// # Errors
-/// Fails if the history is missing or corrupt, or `out` cannot be written. Truncation is only noted in the
-/// report.
+/// Fails if the history is missing or corrupt, or `out` cannot be written. A truncated history is only noted
+/// in the report.
 pub fn write(dir: &Path, out: &Path) -> Result<(), String> {
     let mut judge = Judge::new(&Start::default());
     each(dir, |event| {

@@ -8,12 +8,13 @@ use crate::checker::words::seconds;
 use crate::checker::{ItemRef, Violation};
 use crate::history::event::{Event, FaultEnded, Sample, ShardSample};
 
-/// Maximum rows stored per kind. Later rows are dropped.
+/// Maximum number of report table rows stored per event kind. Later events are dropped.
 const KEPT_MAX: usize = 50_000;
 /// Maximum rows per kind in the run's event table, to keep the report small enough to share.
 const LISTED_MAX: usize = 2_000;
 
-/// Substrings of the counter names relevant to data loss. Other counters grow with every sample.
+/// Name substrings that select the node counters shown in the report. These help explain data loss; other
+/// counters change constantly and would flood the report.
 const COUNTERS: [&str; 10] =
     ["flush", "compact", "merge", "install", "replay", "read_back", "move", "left", "repair", "seal"];
 
@@ -30,7 +31,7 @@ pub(super) struct Row {
     pub(super) item: Option<ItemRef>,
 }
 
-/// The newest term of the meta group, and whether its leader is known.
+/// The newest term of the metadata Raft group, and whether its leader is known.
 #[derive(Default, PartialEq, PartialOrd)]
 struct LeaderTerm {
     term: u64,
@@ -45,7 +46,7 @@ pub(super) struct Timetable {
     /// Highest epoch reported for each shard. Used to ignore stale samples from lagging or partitioned nodes.
     epochs: BTreeMap<u32, u64>,
     leader: LeaderTerm,
-    /// By node: boot and counters of its last sample.
+    /// The process start count and counter values from each node's latest sample, by node name.
     counters: BTreeMap<String, (u32, BTreeMap<String, u64>)>,
 }
 
@@ -120,7 +121,7 @@ impl Timetable {
         }
     }
 
-    /// Adds a row for the counters that increased since the node's previous sample in the same boot.
+    /// Adds a row for the counters that increased since the node's previous sample of the same process.
     fn node(&mut self, sample: &Sample) {
         let before = self.counters.insert(sample.node.clone(), (sample.boot, sample.counters.clone()));
         let Some((_, before)) = before.filter(|(boot, _)| *boot == sample.boot) else { return };

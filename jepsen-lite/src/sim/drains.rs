@@ -11,7 +11,7 @@ use oteld_env::Net;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Timeout for a request to a meta group member.
+/// Timeout for a request to a metadata Raft member.
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Interval between metadata polls.

@@ -23,7 +23,7 @@ use crate::history::event::{Breach, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 
-/// Interval between checks of the replication cursors.
+/// Interval between checks that each replica has all the data it claims to have copied from its peers' WALs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of WAL entries fetched at a time.
@@ -36,9 +36,11 @@ pub(super) struct StoreInspector(Rc<Parts>);
 struct Parts {
     machines: BTreeMap<String, Rc<Machine>>,
     recorder: Recorder,
-    /// The prefix of the peer's WAL already verified, by store, peer and shard.
+    /// For each `(replica, peer, shard)`, the prefix of the peer's WAL that the replica has been verified to
+    /// hold.
     checked: RefCell<BTreeMap<(ReplicaId, ReplicaId, Shard), LogPrefix>>,
-    /// The last observed tombstone and the WAL position at that time, by store and shard.
+    /// For each `(replica, shard)`, the marker of the replica's latest deletion of the shard, and its WAL
+    /// position when that marker was first seen.
     dropped: RefCell<BTreeMap<(ReplicaId, Shard), (DroppedBefore, LogPrefix)>>,
 }
 
@@ -73,7 +75,7 @@ impl StoreInspector {
         }
     }
 
-    /// The stores that serve now.
+    /// Returns the healthy stores of all running storage nodes, by replica id.
     fn stores(&self) -> BTreeMap<ReplicaId, Store> {
         let nodes = self.0.machines.values().filter_map(|machine| machine.node.borrow().clone());
         let stores = nodes.filter_map(|node| node.store().cloned()).filter(|store| store.lost().is_none());
@@ -143,9 +145,12 @@ impl StoreInspector {
         }
     }
 
-    /// Returns a shard's tombstone in `store` and a WAL position after the drop. A store that rejoined the
-    /// shard still lists older entries, but does not serve them, and its peers need not have them: the
-    /// replica set at that time secured them (PROTOCOL, M3 and M5).
+    /// Returns the marker of the last time `store` deleted its copy of `shard`, and a WAL position after that
+    /// deletion.
+    ///
+    /// Replication checks must skip WAL entries before that position. The store still lists them but no
+    /// longer serves them. Its peers need not have them, because the replica set of that time made them
+    /// durable (PROTOCOL, M3 and M5).
     fn last_drop(&self, store: &Store, shard: Shard) -> (DroppedBefore, LogPrefix) {
         let now = store.dropped_before(&[shard].into());
         let mut dropped = self.0.dropped.borrow_mut();
@@ -157,7 +162,8 @@ impl StoreInspector {
         known.clone()
     }
 
-    /// Checks that `store` has all data covered by its cursors into the WAL of `peer`.
+    /// Checks that `store` really holds every entry of `peer`'s WAL up to the positions it has recorded as
+    /// replicated.
     async fn check_cursors(&self, store: &Store, peer: &Store) {
         let entries = self.entries();
         let member_since = |entry: &ShardConfig| {
@@ -185,7 +191,7 @@ impl StoreInspector {
             }
             if lacking > 0 && store.floor(&Tenant::default(), Signal::Logs) == 0 {
                 self.record_violation("T1", format!(
-                    "a store's cursor for shard {shard} covers a peer's WAL up to {held}, but {lacking} parts are missing"
+                    "a store's cursor for shard {shard} covers a peer's WAL up to {held}, but {lacking} writes are missing"
                 ));
             }
             self.0.checked.borrow_mut().insert(key, held);
@@ -193,8 +199,8 @@ impl StoreInspector {
     }
 }
 
-/// Counts the parts of `shard` between two positions of the peer's WAL that `store` lacks. `None` if
-/// undeterminable.
+/// Counts the writes to `shard` that are in the peer's WAL between `from` and `to` but missing from `store`.
+/// Returns `None` if either store cannot be read.
 async fn lacking(
     store: &Store,
     peer: &Store,

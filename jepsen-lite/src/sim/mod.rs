@@ -49,7 +49,8 @@ const FAULTS_MS: u64 = 30_000;
 /// Interval between node samples.
 const SAMPLE_MS: u64 = 1_000;
 
-/// Timestamp of the first items. Just before a window boundary, so that every run writes to two windows.
+/// Timestamp of the first workload items. It lies just before the end of a two-hour storage time window, so
+/// that every run writes to two windows.
 const START_UNIX_NANO: u64 = SIMULATION_EPOCH_NANOS + 2 * 3600 * 1_000_000_000 - 20 * 1_000_000;
 
 /// Options of a simulation.
@@ -67,14 +68,14 @@ pub struct SimOptions {
     pub dir: Option<PathBuf>,
 }
 
-/// The result of a seed.
+/// The result of simulating one random seed.
 pub struct SeedReport {
     pub seed: u64,
     pub schedule: Vec<ScheduledFault>,
     pub outcome: Outcome,
     /// Coverage counters, keyed by the names in [`crate::history::evidence`].
     pub coverage: BTreeMap<String, u64>,
-    /// Line count and hash of the trace.
+    /// Line count and hash of the simulation's event log, used to check determinism.
     pub trace: (u64, u64),
 }
 
@@ -85,10 +86,10 @@ struct Shared {
     failures: Option<Vec<String>>,
 }
 
-/// Runs one seed to its end.
+/// Runs the whole simulation for one random seed and checks its history.
 ///
 /// # Errors
-/// When the simulation itself fails.
+/// Fails if the simulator fails or the history cannot be written. Violations are returned in the report.
 pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, String> {
     // If the data is unreadable, the final reads take several recovery timeouts to give up.
     let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERY_TIMEOUT * 12;

@@ -31,7 +31,7 @@ pub const KINDS: [FaultKind; 9] = [
     FaultKind::Drain,
 ];
 
-/// A power loss triggers within this many disk mutations.
+/// Upper bound on the random number of disk modifications between arming a power loss and triggering it.
 const CHANGES_BEFORE_POWER_LOSS: u64 = 12;
 
 /// Number of consecutive disk operations that an I/O fault fails.
@@ -47,11 +47,12 @@ pub(super) struct Nemesis {
 
 struct ActiveFault {
     evidence: Evidence,
-    /// Nodes with a pending power loss, and its deadline in milliseconds. All lose power when the first does
-    /// so mid-write.
+    /// The nodes of an armed power loss, and its deadline in milliseconds. All of them lose power as soon as
+    /// a disk write triggers it on one node, or at the deadline.
     powerless_soon: Option<(Vec<String>, u64)>,
     before: Observed,
-    /// Value of the fault's evidence counter when the fault began.
+    /// Baseline for measuring the fault's effect: the number of affected disk or object store operations, or
+    /// of the drained node's shards, when the fault began.
     counted_before: u64,
 }
 
@@ -149,8 +150,8 @@ impl Nemesis {
         }
     }
 
-    /// Arms a power loss that triggers in the middle of a write. Simulated processes write and sync in the
-    /// same instant, so no unsynced data exists between ticks.
+    /// Arms a power loss on `nodes` that triggers during an upcoming disk write. Cutting power immediately
+    /// would lose nothing, because simulated nodes write and fsync within one tick.
     fn wait_for_a_write(&self, world: &World, nodes: &[String]) {
         for machine in nodes.iter().map(|name| &world.machines[name]) {
             let after = machine.random.in_range(0..CHANGES_BEFORE_POWER_LOSS);
@@ -158,7 +159,8 @@ impl Nemesis {
         }
     }
 
-    /// Completes each pending power loss once one of its machines has lost power or its deadline has passed.
+    /// Cuts power to all machines of an armed power loss fault, once it has triggered on one of them or its
+    /// deadline has passed.
     fn finish_power_losses(&mut self, world: &mut World) {
         let now_ms = world.sim.elapsed().as_millis() as u64;
         let ids: Vec<u32> = self.in_force.keys().copied().collect();
@@ -276,7 +278,7 @@ fn add(evidence: &mut Evidence, what: &str, count: u64) {
     *evidence.entry(what.to_owned()).or_default() += count;
 }
 
-/// Operations of a machine's disk that failed or were slow so far.
+/// Returns how many disk operations on `machine` injected faults have failed or slowed down so far.
 fn struck(machine: &Machine) -> u64 {
     machine.disk.triggered() + machine.work.slowed()
 }
@@ -287,7 +289,8 @@ fn start_again(world: &mut World, node: &str) {
     }
 }
 
-/// Simulates SIGKILL: the page cache survives. The simulated Raft log has no process-local state.
+/// Applies the effect of SIGKILL to the machine's simulated disk: unsynced data survives in the page cache.
+/// The simulated Raft log is unaffected.
 fn lose_nothing(machine: &Machine, _: &mut Evidence) {
     machine.disk.kill();
 }
@@ -298,7 +301,7 @@ fn lose_unsynced(machine: &Machine, evidence: &mut Evidence) {
     add(evidence, evidence::UNSYNCED_BYTES, machine.disk.lost().unsynced.bytes);
 }
 
-/// Removes every file of the store that the machine writes to.
+/// Simulates a disk replacement by deleting all files in the machine's active store directory.
 fn wipe(machine: &Machine, evidence: &mut Evidence) {
     lose_unsynced(machine, &mut Evidence::new());
     let store = current_store(machine);
@@ -314,7 +317,8 @@ fn wipe(machine: &Machine, evidence: &mut Evidence) {
     add(evidence, evidence::WIPED, u64::from(removed > 0));
 }
 
-/// Returns the store directory with the highest number. Earlier stores are quarantined.
+/// Returns the machine's active store directory, the `store-N` with the highest N. Lower-numbered directories
+/// hold quarantined corrupt stores.
 fn current_store(machine: &Machine) -> PathBuf {
     let data = Path::new(DATA_DIR);
     let numbered = (2..10).rev().map(|number| data.join(format!("store-{number}")));
@@ -355,7 +359,7 @@ fn inject_disk_fault(machine: &Machine, how: DiskHow) {
     }
 }
 
-/// All links of these nodes to others, both ways.
+/// Returns all network links to and from `nodes`.
 fn links_of(world: &World, nodes: &[String]) -> Vec<(String, String)> {
     let others: Vec<&String> = world.machines.keys().collect();
     let pairs =

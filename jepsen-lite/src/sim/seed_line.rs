@@ -1,4 +1,5 @@
-//! The result of a seed, as the one line that its process prints and `jepsen-lite` reads.
+//! The result of one simulation, which the `jepsen-sim` child process prints as a line of JSON for
+//! `jepsen-lite` to parse.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ pub struct SeedLine {
     pub coverage: BTreeMap<String, u64>,
     /// Id and description of each scheduled fault.
     pub faults: Vec<(u32, String)>,
-    /// Line count and hash of the trace.
+    /// Line count and hash of the simulation's event log, used to check determinism.
     pub trace: (u64, String),
     /// Number of times the planted bug was triggered.
     #[serde(default)]

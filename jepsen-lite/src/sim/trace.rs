@@ -15,7 +15,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Collects the trace. Cheap to clone.
+/// Collects and hashes the log events of a simulation. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Trace(Arc<Mutex<Inner>>);
 
@@ -23,17 +23,17 @@ pub struct Trace(Arc<Mutex<Inner>>);
 struct Inner {
     hash: Xxh3,
     count: u64,
-    /// Lines are written here as they come, when set.
+    /// Optional writer that receives each trace line as it is recorded.
     output: Option<Box<dyn std::io::Write + Send>>,
     seen: Observed,
 }
 
-/// Fault evidence extracted from the trace so far.
+/// Effects of faults seen in the simulation's log events so far, such as dropped messages and leader changes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observed {
     /// Number of messages dropped or buffered by network faults, by sender and receiver.
     pub(super) held_back: BTreeMap<(IpAddr, IpAddr), u64>,
-    /// Term and name of the latest leader of the meta group.
+    /// Term and name of the latest leader of the metadata Raft group.
     pub(super) leader: Option<(u64, String)>,
     /// Number of rows replayed from the WAL at startup.
     pub(super) replayed_rows: u64,
@@ -41,7 +41,7 @@ pub(super) struct Observed {
 }
 
 impl Trace {
-    /// Writes every line to `output` too.
+    /// Creates a trace collector that also writes every line to `output`.
     pub fn with_output(output: Box<dyn std::io::Write + Send>) -> Self {
         let trace = Trace::default();
         trace.lock().output = Some(output);
@@ -101,8 +101,8 @@ impl Trace {
     }
 }
 
-/// Whether the trace needs this call site. All others are disabled, because libraries emit very many spans
-/// and events.
+/// Whether events from this `tracing` call site belong in the simulation trace. Other call sites are disabled
+/// to avoid the cost of verbose libraries.
 fn is_part(metadata: &Metadata<'_>) -> bool {
     let (target, level) = (metadata.target(), *metadata.level());
     let is_ours = ["oteld", "jepsen", "turmoil"].iter().any(|prefix| target.starts_with(prefix));
@@ -178,7 +178,7 @@ impl Visit for Message {
     }
 }
 
-/// The fields of a node's log event that serve as coverage evidence.
+/// Fields extracted from a node's log event to detect leader changes, finished shard moves and WAL replays.
 #[derive(Default)]
 struct EvidenceFields {
     leader: Option<String>,

@@ -35,10 +35,11 @@ pub(super) const DISK_BYTES: u64 = 1 << 30;
 /// Time allowed after the last fault for all data to become readable.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum request size on a simulated front.
+/// Maximum request size on a simulated front node.
 const REQUEST_BYTES_MAX: u64 = 256 << 10;
 
-/// Memory budget for in-flight requests on a simulated front. Smaller than an overload burst.
+/// Memory budget for in-flight requests on a simulated front node. Small enough for the workload's overload
+/// bursts to exceed it.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
 
 /// The state of a simulated machine that survives a process restart.
@@ -53,7 +54,7 @@ pub(super) struct Machine {
     pub(super) work: WorkQueue,
     pub(super) boots: Cell<u64>,
     pub(super) is_running: Cell<bool>,
-    /// The running process, once it listens.
+    /// The node running on this machine, or `None` while it is down or still starting.
     pub(super) node: RefCell<Option<Rc<Node>>>,
 }
 
@@ -68,11 +69,12 @@ pub(super) struct Shape {
     pub(super) ingest_timeout_ms: u64,
     /// Whether segments are tiered to the object store as early as possible.
     pub(super) tiers: bool,
-    /// How long all signals are kept.
+    /// Retention period for metrics, logs and traces, such as `1h` or `forever`.
     pub(super) retention: &'static str,
     /// Maximum queueing delay for blocking work when no fault is active.
     pub(super) work_wait_max: Duration,
-    /// Whether seeds may use smaller pages, batches and queues than production.
+    /// Whether the simulation may randomly reduce internal size limits (pages, batches, queues) below their
+    /// production values.
     pub(super) may_shrink_bounds: bool,
     pub(super) plan: Plan,
 }
@@ -94,15 +96,17 @@ impl Shape {
         }
     }
 
-    /// Sets the minimum retention of one hour. Simulations start on a window boundary, so the previous window
-    /// is retained. Neither run length nor clock skew is enough to advance the retention floor.
+    /// Sets retention to its minimum of one hour. Data expires in whole two-hour time windows, so the cutoff
+    /// is the start of the window before the simulation begins. Runs are too short, and clock skew too small,
+    /// to advance that cutoff.
     pub(super) fn kept_for_an_hour(self) -> Self {
         let floor_unix_nano = SIMULATION_EPOCH_NANOS - Window::NANOS;
         Shape { retention: "1h", plan: Plan { floor_unix_nano, ..self.plan }, ..self }
     }
 
-    /// Makes clients read constantly and stop retrying before failed nodes return, so that a retry cannot
-    /// mask a lost item. Uses production bounds, because catching up in small pages would be too slow.
+    /// Makes clients read constantly and give up on writes quickly. A late retry could otherwise rewrite a
+    /// lost item and hide the loss. Also keeps internal size limits at their production values; smaller ones
+    /// would make replica catch-up too slow.
     pub(super) fn impatient(self) -> Self {
         let plan = Plan {
             readers: 12,
@@ -192,7 +196,7 @@ impl World {
         World { sim, machines, objects, drained, cuts, holds, counted }
     }
 
-    /// Where the nodes listen.
+    /// Returns the listen addresses of the simulated nodes, for the workload clients.
     pub(super) fn targets(topology: &Topology) -> Targets {
         let front = |name: &String| Front {
             name: name.clone(),
@@ -248,8 +252,8 @@ impl World {
         self.set_link(link);
     }
 
-    /// Applies a link's active faults to turmoil, which holds both directions together but cuts each
-    /// separately.
+    /// Applies a link's active faults to the turmoil network simulator. In turmoil, buffering (`hold`)
+    /// affects both directions, whereas partitions are set per direction.
     fn set_link(&self, link: &Link) {
         let (a, b) = (link.0.as_str(), link.1.as_str());
         let back = (link.1.clone(), link.0.clone());
@@ -345,7 +349,8 @@ fn shards_of(cluster: &ClusterState) -> BTreeMap<u32, ShardSample> {
     cluster.shards.iter().map(|shard| (shard.shard.0, sample(shard))).collect()
 }
 
-/// The environment of a machine's process; every boot has randomness of its own.
+/// Builds the simulated environment (clock, disk, randomness, tasks) for a node process. Each restart,
+/// numbered by `boot`, gets a different random stream.
 pub(super) fn env_of(seed: u64, name: &str, boot: u64, disk: SimDisk, clock: Clock, work: WorkQueue) -> Env {
     let random = random_of(seed, name, boot);
     let tasks = Tasks::queued(random_of(seed ^ 0x7a5c, name, boot), work);
@@ -392,7 +397,7 @@ fn add_machine(
     machine
 }
 
-/// Runs a node for one boot. Like `oteld run`, returns when the store requires a restart.
+/// Starts a node and runs it until its storage engine requires a restart, as `oteld run` does.
 async fn run_node(seed: u64, machine: &Machine, config: &Config) -> turmoil::Result {
     let boot = machine.boots.get() + 1;
     machine.boots.set(boot);

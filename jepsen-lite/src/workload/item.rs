@@ -12,7 +12,8 @@ pub const SLOTS: u64 = 8;
 /// Nanoseconds between consecutive items of a series. PromQL has millisecond resolution.
 pub const STEP_NANOS: u64 = 1_000_000;
 
-/// Distance in sequence numbers between the spans of a trace, which spreads them over several requests.
+/// Gap between the sequence numbers of consecutive spans of one trace. The gap spreads each trace over
+/// several write requests.
 pub const TRACE_STRIDE: u64 = 64;
 
 /// Number of spans per trace.
@@ -39,19 +40,20 @@ pub fn otlp_path(signal: Signal) -> &'static str {
     }
 }
 
-/// The kind of metric in a writer's series slot. A duplicate that is added up shows as a wrong sum.
+/// The metric type of one of a writer's series. The delta types expose duplicates: a point stored twice
+/// inflates the total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeriesSlot {
     /// A gauge with a value derived from the item.
     Gauge,
-    /// A delta sum of 1.
+    /// A sum metric with delta temporality in which every data point has the value 1.
     Sum,
     /// A delta histogram with one observation derived from the item.
     Histogram,
 }
 
 impl SeriesSlot {
-    /// Returns the metric kind of `slot`, which must be less than [`SLOTS`].
+    /// Returns the metric type of a writer's series number `slot`, which must be less than [`SLOTS`].
     pub fn of(slot: u64) -> SeriesSlot {
         match slot {
             0..=3 => SeriesSlot::Gauge,
@@ -80,20 +82,23 @@ impl Item {
         block * TRACE_STRIDE + self.sequence % TRACE_STRIDE
     }
 
-    /// The sequence of the first span of a trace; the others follow at [`TRACE_STRIDE`].
+    /// Returns the sequence number of a trace's first span. Its other spans follow at intervals of
+    /// [`TRACE_STRIDE`].
     pub fn first_of_trace(trace: u64) -> u64 {
         (trace / TRACE_STRIDE) * (TRACE_STRIDE * TRACE_SPANS) + trace % TRACE_STRIDE
     }
 }
 
-/// A run: its seed, and the event time of sequence 0 in nanoseconds since the Unix epoch, in whole milliseconds.
+/// The parameters from which all items of a test run are derived: the seed and the timestamp of the first
+/// item. The timestamp is in Unix nanoseconds and must be a whole number of milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub seed: u64,
     pub start_unix_nano: u64,
 }
 
-/// Hash domain that separates items, traces and duplicate log records.
+/// Tag mixed into hashes so that an item, a trace and a duplicated log record with the same number hash
+/// differently.
 #[derive(Clone, Copy)]
 enum HashDomain {
     Item = 0,
@@ -107,12 +112,13 @@ impl Run {
         self.start_unix_nano + sequence / SLOTS * STEP_NANOS
     }
 
-    /// Returns the `service.instance.id` of a writer's slot. All tenants use the same ids.
+    /// Returns the `service.instance.id` of a writer's series or stream number `slot`. All tenants use the
+    /// same ids.
     pub fn instance(self, writer: u32, slot: u64) -> String {
         format!("writer-{}-{slot}", writer % TENANT_WRITERS)
     }
 
-    /// Parses a tenant's `service.instance.id` into writer and slot.
+    /// Parses a tenant's `service.instance.id` into the writer id and the writer's series or stream number.
     pub fn of_instance(self, tenant: u32, instance: &str) -> Option<(u32, u64)> {
         let (number, slot) = instance.strip_prefix("writer-")?.split_once('-')?;
         let (number, slot): (u32, u64) = (number.parse().ok()?, slot.parse().ok()?);
@@ -121,14 +127,16 @@ impl Run {
             .then_some((writer, slot))
     }
 
-    /// Returns the item with the given writer, slot and timestamp, if one can exist.
+    /// Returns the item that `writer` would write to its series number `slot` at the given time, or `None` if
+    /// no item has that timestamp.
     pub fn item_at(self, writer: u32, slot: u64, time_unix_nano: u64) -> Option<Item> {
         let since = time_unix_nano.checked_sub(self.start_unix_nano)?;
         let item = Item { writer, sequence: since / STEP_NANOS * SLOTS + slot };
         (since % STEP_NANOS == 0).then_some(item)
     }
 
-    /// The value of a gauge or a histogram; exact in a double.
+    /// Returns the item's pseudo-random gauge value or histogram observation. It fits in 32 bits, so an `f64`
+    /// represents it exactly.
     pub fn value(self, item: Item) -> i64 {
         ((self.mix(HashDomain::Item, item.writer, item.sequence) >> 16) & 0xffff_ffff) as i64
     }
@@ -214,7 +222,8 @@ impl Run {
     }
 }
 
-/// The item or echo that a log body belongs to.
+/// The identity parsed from a log line: a regular workload item, or a record deliberately sent in several
+/// requests (an echo).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line {
     Item(Item),

@@ -12,8 +12,8 @@ const LIMIT: u64 = 10_000_000;
 const METRIC_NAMES: &str = "jepsen_items|jepsen_ones|jepsen_sizes_sum";
 
 impl Run {
-    /// Returns the path and query that list the items in `scope`, whose bounds must be multiples of `SLOTS`.
-    /// Jaeger searches ignore the scope's writers.
+    /// Returns the URL path and query string that list the items in `scope`. Its sequence number bounds must
+    /// be multiples of `SLOTS`. Trace searches (Jaeger API) do not filter by writer.
     pub fn search(self, signal: Signal, scope: &Scope) -> String {
         match signal {
             Signal::Metrics => {
@@ -65,14 +65,16 @@ impl Run {
         }
     }
 
-    /// Returns the path and query that count the probe log records containing `text` at the run's start time.
+    /// Returns the URL of a LogQL query that counts the log records containing `text`. Used to check whether
+    /// a request with a reused idempotency key was stored.
     pub fn count_noise(self, text: &str) -> String {
         let query = format!("sum(count_over_time({{service_name=\"unknown_service\"}} |= `{text}` [1s]))");
         // In nanoseconds, with a range that is open on the left.
         format!("/loki/api/v1/query?query={}&time={}", escape(&query), self.start_unix_nano)
     }
 
-    /// Path and query that list the log records around the retention floor, with event times in nanoseconds.
+    /// Returns the URL of a LogQL query that lists the retention test's log records within `time` (Unix
+    /// nanoseconds).
     pub fn aged(self, time: Range<u64>) -> String {
         let query = escape("{service_name=\"unknown_service\"} |= `aged `");
         let Range { start, end } = time;
@@ -91,7 +93,8 @@ impl Run {
         format!("/api/v1/query?query={}&time={time}", escape(&format!("{selector}{range}")))
     }
 
-    /// A range selector and the time to evaluate it at. Ranges are open on the left, so it ends at the last step.
+    /// Returns the range selector (such as `[64ms]`) and evaluation time that cover exactly the items in
+    /// `scope`. Range selectors include their end, so the evaluation time is the last item's timestamp.
     fn range(self, scope: &Scope) -> (String, String) {
         let time = self.window(scope);
         let last_ms = (time.end - STEP_NANOS) / 1_000_000;
@@ -103,7 +106,7 @@ impl Run {
         format!("{{service_name=\"{SERVICE}\"{}}}", writers("service_instance_id", &scope.writers))
     }
 
-    /// Event times of a scope, in nanoseconds since the Unix epoch.
+    /// Returns the timestamp range of the items in `scope`, in Unix nanoseconds.
     fn window(self, scope: &Scope) -> Range<u64> {
         assert!(scope.from < scope.to, "cannot query an empty scope: {scope:?}");
         assert!(scope.from.is_multiple_of(SLOTS) && scope.to.is_multiple_of(SLOTS), "{scope:?}");
@@ -111,7 +114,7 @@ impl Run {
     }
 }
 
-/// The scope of the four spans of a trace.
+/// Returns the writer and the sequence number range that cover all four spans of a trace.
 pub fn trace_scope(writer: u32, trace: u64) -> Scope {
     use super::item::{TRACE_SPANS, TRACE_STRIDE};
     let from = Item::first_of_trace(trace);

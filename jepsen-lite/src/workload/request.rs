@@ -25,7 +25,8 @@ pub struct Block {
     pub signal: Signal,
     pub writer: u32,
     pub sequences: Range<u64>,
-    /// Number of a log record that another request also contains. Only set for logs.
+    /// Id of a log record that is deliberately sent in another request too, to check that both copies are
+    /// stored. Only set for logs.
     pub echo: Option<u64>,
 }
 
@@ -58,16 +59,16 @@ impl Block {
         self.sequences.end - self.sequences.start
     }
 
-    /// Returns the idempotency key, which some log requests have so that they are deduplicated when resent
-    /// after a success.
+    /// Returns the request's idempotency key; about a third of log requests have one. Without a key, log
+    /// records resent after an acknowledgement are stored again.
     pub fn idempotency_key(&self) -> Option<String> {
         let is_named =
             self.signal == Signal::Logs && self.count() > 0 && self.sequences.start.is_multiple_of(3);
         is_named.then(|| format!("{}-{}", self.writer, self.sequences.start))
     }
 
-    /// Derives a request with a single log record, to be sent as several distinct but identical requests.
-    /// `None` unless this is a log request with at least two items.
+    /// Derives a request with a single log record. The writer sends it several times to check that identical
+    /// requests are not mistaken for retries. `None` unless `self` is a log request with at least two items.
     pub fn identical_request(&self) -> Option<Block> {
         let first = self.sequences.start;
         (self.signal == Signal::Logs && self.count() > 1).then(|| Block {
@@ -150,7 +151,8 @@ impl Run {
         })
     }
 
-    /// The metric of a slot; `gauge_value` gives the values of gauges.
+    /// Builds an OTLP metric of the type `slot` with one data point per item. `gauge_value` computes the
+    /// values if it is a gauge.
     fn metric(self, slot: SeriesSlot, items: &[Item], gauge_value: impl Fn(Item) -> i64) -> Metric {
         let value_of = |item| if slot == SeriesSlot::Sum { 1 } else { gauge_value(item) };
         let number = |item: &Item| NumberDataPoint {
@@ -227,7 +229,7 @@ impl Run {
         [("severity_number", severity(item).to_string()), ("part", part(item)), ("flags", "1".to_owned())]
     }
 
-    /// The item's span as it is sent, and as it must come back.
+    /// Builds the OTLP span for `item`. Queries must return it unchanged.
     pub fn span(self, item: Item) -> Span {
         let (trace_id, span_id) = self.span_ids(item);
         let first = Item { writer: item.writer, sequence: Item::first_of_trace(item.trace()) };
@@ -248,8 +250,8 @@ impl Run {
         }
     }
 
-    /// Returns the optional fields that one span in eight has. Setting them on all spans would bloat
-    /// responses.
+    /// Returns a span with events, links, status and trace state for every eighth item, and an empty span
+    /// otherwise. Setting these fields on all spans would bloat responses.
     fn rare_fields(self, item: Item, start_unix_nano: u64) -> Span {
         if !item.sequence.is_multiple_of(8) {
             return Span::default();
@@ -281,7 +283,7 @@ fn protobuf(message: &impl Message) -> Body {
     Body { content_type: "application/x-protobuf", bytes: message.encode_to_vec() }
 }
 
-/// A severity for each slot.
+/// Returns the item's log severity number, which differs for each of a writer's log streams.
 fn severity(item: Item) -> i32 {
     1 + 3 * item.slot() as i32
 }

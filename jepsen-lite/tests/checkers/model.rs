@@ -13,7 +13,8 @@ pub(crate) const S: u64 = 1_000_000;
 pub(crate) const WRITERS: u32 = 3;
 pub(crate) const CELL: u64 = 256;
 
-/// Time at which the workload stops and healing begins. The last fault is the quorum loss at `META_US`.
+/// Time in the generated history at which the workload stops and recovery begins, in microseconds. All faults
+/// have ended by then.
 pub(crate) const HEALING_US: u64 = 60 * S;
 pub(crate) const META_US: (u64, u64) = (31 * S, 43 * S);
 /// Interval during which a shard moves, well after the last fault.
@@ -151,7 +152,7 @@ fn effects(random: &mut Random) -> Vec<Effect> {
     effects
 }
 
-/// Returns one fault of each kind in sequence. The meta quorum loss is well separated from the rest.
+/// Returns one fault of each kind in sequence. The metadata Raft quorum loss is well separated from the rest.
 fn faults() -> Vec<(FaultBegan, FaultEnded)> {
     let kinds = FaultKind::ALL.into_iter().filter(|kind| *kind != FaultKind::Store);
     let timed = kinds.enumerate().map(|(place, kind)| {
@@ -168,7 +169,7 @@ fn faults() -> Vec<(FaultBegan, FaultEnded)> {
     timed.collect()
 }
 
-/// Generates a random read. It may be partial during any fault except a meta quorum loss.
+/// Generates a random read. It may be partial during any fault except a metadata Raft quorum loss.
 fn read(
     random: &mut Random,
     session: u32,

@@ -1,5 +1,5 @@
-//! Tests the checkers of node behavior: epochs, terms, rejections, crashes, memory, moves and meta quorum
-//! loss.
+//! Tests the checkers of node behavior: epochs, terms, rejections, crashes, memory, moves and metadata Raft
+//! quorum loss.
 
 use jepsen_lite::checker::Guarantee::*;
 use jepsen_lite::history::event::{Died, Event, Outcome};
@@ -136,7 +136,7 @@ fn overload_without_a_delay_and_memory_over_the_budget_are_found() {
     assert_eq!(history.broken(), [P9], "{}", history.verdict());
 }
 
-/// Acknowledgements of logs stop for seven seconds.
+/// Builds a history in which no log write is acknowledged for seven seconds, starting at `from_us`.
 fn stopped(from_us: u64) -> History {
     let mut history = clean(1);
     for write in history.writes().filter(|write| write.signal == Signal::Logs) {

@@ -1,5 +1,5 @@
 //! Server side of backups: selects source stores, takes snapshots and streams segment files. The client
-//! writes the files to the target. Restores go through a front (`node/src/write/restore.rs`).
+//! writes the files to the target. Restores use the normal write path (`node/src/write/restore.rs`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +37,9 @@ impl Gatherer {
         let gathered = self.gather().await;
         let state = &gathered.state;
         let cluster = state.cluster.filter(|_| !state.shards.is_empty());
-        let cluster =
-            cluster.ok_or_else(|| AdminError::Conflict("the cluster has no shards yet".to_owned()))?;
+        let cluster = cluster.ok_or_else(|| {
+            AdminError::Conflict("cannot back up: the cluster has no shards yet".to_owned())
+        })?;
         if state.feature_level < SINCE_LEVEL {
             return Err(AdminError::Conflict(
                 "cannot back up: some nodes run a version without backup support; upgrade them first".into(),

@@ -33,8 +33,8 @@ pub struct Gatherer {
 }
 
 impl Gatherer {
-    /// Creates a gatherer. `unreachable` tracks unresponsive nodes, including initial meta members before
-    /// bootstrap.
+    /// Creates a cluster status collector. `unreachable` comes from the failure detector, and identifies
+    /// missing nodes even before the cluster has formed.
     pub fn new(
         env: &Env,
         own_name: &str,

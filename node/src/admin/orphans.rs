@@ -19,7 +19,8 @@ use crate::peers::envelope::{envelope, replica_bytes, replica_of};
 /// Timeout for a node to list the object store or delete a batch of objects.
 const OBJECTS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Orphaned objects by replica, with the node that found them, since nodes may use different object stores.
+/// Orphaned objects, keyed by the replica that wrote them. Nodes may use different object stores, so each
+/// entry names the node that found the objects and can delete them.
 type OrphansByReplica = BTreeMap<ReplicaId, (NodeId, ReplicaObjects)>;
 
 impl Gatherer {

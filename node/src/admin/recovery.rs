@@ -1,5 +1,5 @@
-//! Recovers from the permanent loss of the meta group's majority: merges the nodes' metadata copies and
-//! forces a new Raft group on one node.
+//! Recovers after the metadata Raft group permanently loses its majority: merges the nodes' metadata copies
+//! and forces a new group on one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,8 @@ struct MetadataCopy {
 type Copies = BTreeMap<NodeId, MetadataCopy>;
 
 impl Gatherer {
-    /// Forces a new single-member meta group. An unconfirmed request only returns the plan.
+    /// Forces a new single-member metadata Raft group. Unless the operator confirmed the request, this is a
+    /// dry run that returns the plan.
     pub(super) async fn recover_meta(&self, requested: RecoverMeta) -> Result<ChangeResponse, AdminError> {
         if self.meta.state().cluster.is_none() {
             return Err(AdminError::Conflict(
@@ -135,11 +136,12 @@ fn is_registered(node: &Node) -> bool {
     node.state != NodeState::Removed
 }
 
-/// Returns the nodes that may have newer shard configurations than those in `copies` (PROTOCOL, G1 and G3).
+/// Returns the unresponsive nodes that may have newer shard configurations than those in `copies`
+/// (PROTOCOL, G1 and G3).
 ///
-/// If a shard has no responding majority, that is every unresponsive storage node. Unresponsive old replicas
-/// of moving shards are always included: such a store may have deleted the shard, yet would count as a
-/// replica on its return.
+/// If any shard lacks a responding majority, all unresponsive storage nodes qualify. An unresponsive old
+/// replica of a moving shard always qualifies: it may have seen the move finish and deleted its data, while
+/// the recovered metadata would still list it as a replica.
 fn possibly_newer_nodes(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeId> {
     let has_answered =
         |member: &Member| copies.get(&member.node).is_some_and(|copy| copy.replica == Some(member.replica));
@@ -157,7 +159,7 @@ fn possibly_newer_nodes(state: &ClusterState, copies: &Copies) -> BTreeSet<NodeI
     more
 }
 
-/// Returns the name and address of the node that will start the new meta group.
+/// Returns the name and address of the node that will start the new metadata Raft group.
 fn recovery_node(
     state: &ClusterState,
     requested: Option<&str>,

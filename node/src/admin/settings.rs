@@ -18,11 +18,12 @@ const REPLICAS_MAX: u32 = 7;
 /// Minimum cluster feature level that supports changing the shard count.
 const LAYOUTS_LEVEL: u32 = 6;
 
-/// Safety margin before a new shard layout starts, covering clock skew between fronts and metadata
-/// propagation.
+/// Extra delay before a new shard count takes effect. It allows for clock skew and for the change to reach
+/// all nodes.
 const LAYOUT_MARGIN: Duration = Duration::from_secs(600);
 
-/// How far the local clock may be ahead of the agreed cluster time, which normally lags by at most a day.
+/// A shard count change is rejected if the local clock is further than this ahead of the time in the cluster
+/// metadata. That time normally lags by at most a day.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3 * 86_400);
 
 /// Minimum cluster feature level that supports per-tenant retention.
@@ -86,7 +87,7 @@ fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, Admi
 }
 
 /// Builds the command that changes the shard count, and a message for the operator. The change applies from
-/// the first window that cannot contain rows yet.
+/// the first time window that is too far in the future to contain rows yet.
 fn shard_count_command(
     state: &ClusterState,
     shards: u32,
@@ -94,7 +95,9 @@ fn shard_count_command(
     future_max: Duration,
 ) -> Result<(Command, String), AdminError> {
     let last = state.layouts().pop();
-    let last = last.ok_or_else(|| AdminError::Conflict("the cluster has no shards yet".to_owned()))?;
+    let last = last.ok_or_else(|| {
+        AdminError::Conflict("cannot change the shard count: the cluster has no shards yet".to_owned())
+    })?;
     if state.feature_level < LAYOUTS_LEVEL {
         return Err(AdminError::Conflict(
             "cannot change the shard count: some nodes run a version that does not support it; upgrade them first".to_owned(),

@@ -1,5 +1,5 @@
-//! Topology changes requested by operators: draining and removing nodes, and moving shards. Validation is
-//! pure. The meta leader carries out a committed change, even if the client disconnects.
+//! Topology changes requested by operators: draining and removing nodes, and moving shards. Validation has no
+//! side effects. The metadata Raft leader carries out a committed change, even if the client disconnects.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ use thiserror::Error;
 use super::gather::Gatherer;
 use super::verdict::ClusterReport;
 
-/// Maximum attempts to accept a shard's loss when its configuration changes concurrently.
+/// Maximum attempts to commit `otelctl shards accept-loss` for a shard whose configuration changes
+/// concurrently.
 const ACCEPT_TRIES: u32 = 5;
 
 /// Error of an admin request; the variant determines the HTTP status.
@@ -53,8 +54,8 @@ impl From<ProposeError> for AdminError {
 }
 
 impl Gatherer {
-    /// Commits a metadata command and waits until this node sees it, so that the client can poll progress
-    /// here.
+    /// Commits a metadata command and waits until this node's copy of the metadata reflects it. The client's
+    /// next status request to this node then sees the change.
     pub(super) async fn commit(&self, command: Command) -> Result<(), AdminError> {
         self.meta.propose(command).await?;
         self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
@@ -86,7 +87,8 @@ impl Gatherer {
         Ok(ChangeResponse { message: format!("moving shard {shard} from {from} to {to}") })
     }
 
-    /// Accepts data loss on `shards`. Fails if any of them is no longer lost.
+    /// Handles `otelctl shards accept-loss`: rebuilds `shards` from their surviving replicas, giving up any
+    /// other data. Fails if any of them has a majority of its replicas again.
     pub(super) async fn accept_loss(&self, shards: &[u32]) -> Result<ChangeResponse, AdminError> {
         let gathered = self.gather().await;
         let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
@@ -121,8 +123,9 @@ impl Gatherer {
         })
     }
 
-    /// Accepts the loss of one shard. Retries on a conflict as long as the lost and surviving replicas are
-    /// unchanged. The conflict may come from this very command, if its response was lost.
+    /// Commits the operator's acceptance of data loss for one shard. Retries after a metadata conflict if the
+    /// lost and surviving replicas are unchanged. If the shard is no longer listed as lost, returns success:
+    /// the command may already have been applied.
     async fn accept_loss_of(&self, mut lost: loss::LostShard) -> Result<(), AdminError> {
         let mut tries = 0;
         loop {

@@ -37,7 +37,8 @@ impl ClusterReport {
         replicas.filter_map(|own| own.shard_bytes.get(&shard.shard).copied()).max()
     }
 
-    /// Returns the bytes that a new replica of the shard must copy, which excludes shared objects.
+    /// Returns the bytes that a new replica of the shard must copy, excluding data that replicas share in the
+    /// object store.
     pub(super) fn bytes_to_copy(&self, shard: &ShardEntry) -> Option<u64> {
         let replicas = shard.entry.old.iter().filter_map(|member| self.own.get(&member.node));
         let of = |own: &OwnStatus| {
@@ -223,7 +224,7 @@ fn is_fully_replicated(shard: &ShardStatus, replicas_wanted: usize) -> bool {
     shard.replicas.len() >= replicas_wanted && all.all(|replica| replica.state == ReplicaState::Active)
 }
 
-/// Returns a message for each membership problem of the meta group.
+/// Returns a message for each membership problem of the metadata Raft group.
 fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
     let members = &gathered.meta.members;
     let voters = members.iter().filter(|member| member.role != MetaRole::Learner).count();

@@ -1,6 +1,7 @@
-//! Client for the two RPCs of a shard move, each batched over all moving shards. `fence` installs the joint
-//! configurations on a store and returns the end of its WAL; `caught_up` returns the shards that the store
-//! has replicated up to the fence (PROTOCOL, M2 and M3).
+//! Client for the two RPCs of a shard move, each batched over all moving shards (PROTOCOL, M2 and M3).
+//!
+//! `fence` makes an old replica reject the previous epoch and returns the end position of its WAL.
+//! `caught_up` checks whether a new replica has replicated up to those positions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +23,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Configurations of the shards being moved.
 pub type ShardConfigs = BTreeMap<Shard, ShardConfig>;
 
-/// Clears a member's per-shard join epoch, so that requests for different shards can be grouped by store.
+/// Returns `member` with its per-shard `since_epoch` cleared. The result identifies only the store, and
+/// serves as a key for batching RPCs across shards.
 pub fn store(member: &Member) -> Member {
     Member { since_epoch: Default::default(), ..*member }
 }
@@ -35,8 +37,9 @@ pub struct MoveClient {
 }
 
 impl MoveClient {
-    /// Installs shard configurations on `member` (PROTOCOL, M2). Returns the shards for which it is in the
-    /// old replica set and the end of its WAL, or `None` on failure.
+    /// Installs new shard configurations on `member`, which then rejects older epochs (PROTOCOL, M2). Returns
+    /// the shards that it already replicated before the move, and the end position of its WAL; `None` on
+    /// failure.
     pub async fn fence(&self, member: Member, entries: ShardConfigs) -> Option<(BTreeSet<Shard>, LogPrefix)> {
         let mut carried = BTreeSet::new();
         loop {
@@ -51,8 +54,8 @@ impl MoveClient {
         }
     }
 
-    /// Returns the shards that `member` has replicated up to the fence positions; empty on failure
-    /// (PROTOCOL, M3).
+    /// Returns the moving shards for which `member` has caught up to the old replicas' WAL positions in
+    /// `fenced`; empty on failure (PROTOCOL, M3).
     pub async fn caught_up(
         &self,
         member: Member,

@@ -26,8 +26,8 @@ use crate::moves::layouts::open_next;
 use crate::moves::steps::{MoveResponses, PendingSteps, next_command, pending_steps};
 use crate::peers::positions::Positions;
 
-/// Maximum concurrent shard moves in the cluster. Copying many shards from one store costs about as much as
-/// copying one, and a store copies from one peer at a time.
+/// Maximum concurrent shard moves in the cluster. The limit can be high: shards share segment files, so
+/// copying many costs about as much as copying one. Each store also copies from only one peer at a time.
 pub const MOVES_MAX: usize = 64;
 
 /// Polling intervals of the driver, while moves are in progress and while idle.
@@ -40,14 +40,14 @@ const SHARD_SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum cluster feature level that allows several commands in one Raft log entry.
 const SINCE_LEVEL: u32 = 6;
 
-/// Drives all moves of the cluster.
+/// Starts and advances the cluster's shard moves. Active only on the metadata Raft leader.
 pub struct Driver {
     pub env: Env,
     pub meta: MetaHandle,
     pub client: MoveClient,
 }
 
-/// The fence and catch-up requests to send to one store, by shard.
+/// The shard move RPCs due for one store: new configurations to install, and shards whose catch-up to check.
 #[derive(Default)]
 struct StoreRequests {
     fence: ShardConfigs,
@@ -173,8 +173,8 @@ impl Driver {
         answers
     }
 
-    /// Proposes the commands as one Raft entry if the cluster supports it. Watchers then see a single change,
-    /// and replacing a lost disk takes only a few entries.
+    /// Proposes the commands as one Raft entry if all nodes support that, otherwise one by one. Batching
+    /// avoids a metadata update per shard when many shards move, as after a disk loss.
     async fn propose_all(&self, state: &ClusterState, mut commands: Vec<Command>) {
         if state.feature_level >= SINCE_LEVEL && commands.len() > 1 {
             commands = vec![Command::Each { commands }];

@@ -1,5 +1,5 @@
-//! Opens the shards of a new layout for writes once every quorum of the old shards knows about them
-//! (PROTOCOL, LAYOUTS).
+//! Completes a change of the shard count. The new shards become writable once a majority of each old shard's
+//! replicas knows about the change (PROTOCOL, LAYOUTS).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,9 @@ use oteld_ids::{ReplicaId, Shard};
 
 use crate::moves::client::{MoveClient, ShardConfigs, store};
 
-/// Sends the end time of the previous layout's shards to their replicas. Returns the command that opens the
-/// next layout once a majority of each shard has confirmed; otherwise, or if no layout is pending, `None`.
+/// Advances a pending change of the shard count by sending the cutover time to the old shards' replicas. Once
+/// a majority of each old shard has confirmed, returns the command that makes the new shards writable;
+/// otherwise `None`.
 pub(super) async fn open_next(state: &ClusterState, client: &MoveClient) -> Option<Command> {
     let (last, next) = state.next_to_open()?;
     let mut stores: BTreeMap<Member, ShardConfigs> = BTreeMap::new();

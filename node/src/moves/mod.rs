@@ -1,4 +1,4 @@
-//! Shard moves, driven by the leader of the meta group (PROTOCOL, MOVE).
+//! Shard moves, driven by the leader of the metadata Raft group (PROTOCOL, MOVE).
 
 pub mod steps;
 pub mod client;

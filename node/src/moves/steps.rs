@@ -15,21 +15,26 @@ pub struct PendingSteps {
     /// Old replicas that must still adopt the joint configuration and report their WAL position
     /// (PROTOCOL, M2).
     pub fence: BTreeSet<Member>,
-    /// Replicas of the new set to ask whether they have caught up to the fence (PROTOCOL, M3).
+    /// Replicas in the move's target set, to be polled until they have all writes from before the move
+    /// (PROTOCOL, M3).
     pub holds: BTreeSet<Member>,
-    /// The old replicas' WAL positions at the fence, which the new replicas must catch up to.
+    /// The WAL positions at which the old replicas stopped accepting the previous epoch. The new replicas
+    /// must catch up to them.
     pub positions: Positions,
 }
 
-/// The replicas' responses for one moving shard: fence positions, and which replicas have caught up.
+/// Responses for one moving shard: the old replicas' WAL positions at the epoch change, and which new
+/// replicas have caught up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveResponses {
     pub fenced: Positions,
     pub holds: BTreeSet<ReplicaId>,
 }
 
-/// Returns the replicas to contact next; empty if the shard is not moving. Old replicas are fenced even after
-/// a majority has been, so that one can substitute if a member of that majority is permanently lost.
+/// Returns the replicas to contact next; empty if the shard is not moving.
+///
+/// A move needs WAL positions from only a majority of the old replicas. The rest are still contacted, so that
+/// the move can finish if one of that majority is lost.
 pub fn pending_steps(shard: &ShardEntry) -> PendingSteps {
     let (Some(moving), Some(new)) = (&shard.moving, &shard.entry.new) else { return PendingSteps::default() };
     let positions = positions(moving);

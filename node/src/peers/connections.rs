@@ -23,8 +23,8 @@ pub const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (16 << 20);
 /// Longest wait for a node to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Idle time before an HTTP/2 keepalive ping. Longer than the probe and long-poll intervals, so an idle
-/// cluster sends few pings. Query connections use a shorter time, because a user is waiting on them.
+/// Idle time before an HTTP/2 keepalive ping. Health probes and long polls are more frequent than this, so
+/// pings are rarely needed. Query connections ping sooner, to detect a dead node while a user waits.
 const PING_AFTER: Duration = Duration::from_secs(6);
 const QUERIES_PING_AFTER: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
@@ -33,13 +33,14 @@ const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// 200) and unread bytes, so slow or bursty traffic would block latency-sensitive calls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// The append stream, which an overloaded node stops reading.
+    /// The stream of replicated writes. It needs its own connection because an overloaded node stops reading
+    /// it.
     Appends,
     /// WAL tailing and snapshot transfers between replicas.
     Replication,
-    /// Query requests from fronts to storage nodes.
+    /// Query requests from front nodes to storage nodes.
     Queries,
-    /// Short RPCs: position checks, status requests and shard move steps.
+    /// Short RPCs: WAL position checks, status requests and shard move steps.
     Calls,
 }
 

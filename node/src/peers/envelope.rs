@@ -8,7 +8,8 @@ use oteld_ids::{ClusterId, ReplicaId, Shard};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{Envelope, Refusal, ShardEpoch};
 
-/// Builds a message envelope. `from` is `None` if the sender is not a replica, such as a front.
+/// Builds the header of an RPC between nodes. `from` is `None` if the caller is not a storage replica, such
+/// as a front node.
 pub fn envelope(
     cluster: ClusterId,
     from: Option<ReplicaId>,
@@ -36,7 +37,8 @@ pub fn shard_epochs<'a>(
     entries.into_iter().map(shard_epoch).collect()
 }
 
-/// Returns the shards whose configuration the refusing replica needs in the next request.
+/// Returns the shards whose configuration a replica reported missing when it rejected a request. The retry
+/// must include these configurations.
 pub fn needed_configs(refusal: &Refusal) -> BTreeSet<Shard> {
     match refusal.reason() {
         Reason::NeedEntry => refusal.shards.iter().map(|shard| Shard(shard.shard)).collect(),
@@ -54,12 +56,13 @@ pub fn epoch_only(shard: Shard, entry: &ShardConfig) -> ShardEpoch {
     ShardEpoch { shard: shard.0, epoch: entry.epoch.0, entry: Bytes::new() }
 }
 
-/// Builds a refusal with an empty shard list.
+/// Builds an RPC error response that carries no per-shard details.
 pub fn refuse(reason: Reason, message: String) -> Refusal {
     Refusal { reason: reason.into(), message, shards: Vec::new() }
 }
 
-/// Parses a replica id from a message. Returns `None` unless it has 16 bytes; fronts send an empty id.
+/// Parses a replica id from a message. Returns `None` unless it has 16 bytes; callers that are not replicas
+/// send an empty id.
 pub fn replica_of(bytes: &Bytes) -> Option<ReplicaId> {
     Some(ReplicaId(u128::from_be_bytes(bytes[..].try_into().ok()?)))
 }

@@ -16,8 +16,8 @@ use tracing::{info, warn};
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 
-/// Interval between probes. The longer interval applies while all nodes respond, because probing is
-/// all-to-all.
+/// Interval between health probes while any node is failing them. Every node probes the others, so a healthy
+/// cluster uses a longer interval to reduce traffic.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ const WARN_AFTER: u32 = 15;
 /// Maps the name of each unreachable node to its address.
 pub type Unreachable = BTreeMap<String, String>;
 
-/// Probes the cluster's storage nodes and meta members for reachability.
+/// Probes the cluster's storage nodes and metadata Raft members for reachability.
 pub struct FailureDetector {
     own_name: String,
     founders: Vec<Founder>,
@@ -153,7 +153,7 @@ pub fn names(unreachable: &Unreachable) -> String {
     names.join(", ")
 }
 
-/// Readiness check for a front: fails if no shard has a reachable majority of replicas.
+/// Readiness check for a front node: fails if no shard has a reachable majority of replicas.
 pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Result<(), String> {
     let answers = state.nodes.values().filter(|node| !unreachable.contains_key(&node.name));
     let replicas: BTreeSet<ReplicaId> = answers.filter_map(|node| node.replica).collect();

@@ -9,6 +9,6 @@ pub mod own_status;
 
 use std::time::Duration;
 
-/// Read barrier timeout: how long a replica may spend syncing with its peers before the front queries another
-/// replica.
+/// How long a replica may spend syncing with its peers before a read. After this, the front node sends the
+/// query to another replica.
 pub const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(5);

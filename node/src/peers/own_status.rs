@@ -12,17 +12,19 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct OwnStatus {
     pub name: String,
-    /// Replica id of the node's open store. A new id may not be in the requester's metadata yet.
+    /// Replica id of the node's open store. If the store was just replaced, the cluster metadata may still
+    /// list the old id.
     pub replica: Option<ReplicaId>,
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
     /// Approximate data size of each shard, in bytes.
     pub shard_bytes: BTreeMap<Shard, u64>,
-    /// The portion of `shard_bytes` stored in objects shared between replicas, which a move does not copy.
+    /// The portion of `shard_bytes` that replicas share in the object store. A shard move does not copy it.
     pub shared_bytes: BTreeMap<Shard, u64>,
     /// Statistics of the data in the node's segments, by signal and tenant.
     pub stored: Vec<SegmentUsage>,
-    /// Items accepted per second by this front, averaged over the last few seconds.
+    /// Data points, log records and spans accepted per second by this node, averaged over the last few
+    /// seconds.
     pub ingest_items_per_second: Option<f64>,
     /// Why the store is read-only; `None` if it accepts writes.
     pub read_only: Option<String>,

@@ -7,7 +7,8 @@ use oteld_proto::node::{FencedShard, LogPosition as WirePosition, ReplicaPositio
 
 use crate::peers::envelope::{replica_bytes, replica_of};
 
-/// Maps each replica of a moving shard to the end of its WAL at the time it was fenced.
+/// Maps each replica of a moving shard to the end of its WAL when it stopped accepting writes of the old
+/// epoch.
 pub type Positions = BTreeMap<ReplicaId, LogPrefix>;
 
 /// Converts a WAL position from its protobuf message.
@@ -23,7 +24,7 @@ pub fn from_wire(prefix: WirePosition) -> LogPrefix {
     LogPrefix { boot: prefix.boot, nonce: prefix.nonce, sequence: prefix.sequence }
 }
 
-/// Converts a shard's fence positions to their protobuf message.
+/// Converts to protobuf the WAL positions that a moving shard's new replicas must catch up to.
 pub fn fenced_to_wire(shard: Shard, positions: &Positions) -> FencedShard {
     let position = |(replica, at): (&ReplicaId, &LogPrefix)| ReplicaPosition {
         replica: replica_bytes(*replica),
@@ -32,8 +33,8 @@ pub fn fenced_to_wire(shard: Shard, positions: &Positions) -> FencedShard {
     FencedShard { shard: shard.0, positions: positions.iter().map(position).collect() }
 }
 
-/// Converts a shard's fence positions from protobuf. Malformed ones are skipped and do not count towards the
-/// majority.
+/// Parses the WAL positions that a moving shard's new replicas must catch up to. Malformed positions are
+/// skipped.
 pub fn fenced_from_wire(fenced: &FencedShard) -> Positions {
     let position = |at: &ReplicaPosition| Some((replica_of(&at.replica)?, from_wire(at.position?)));
     fenced.positions.iter().filter_map(position).collect()

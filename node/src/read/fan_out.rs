@@ -1,5 +1,5 @@
-//! Query fan-out: sends one leaf request per storage node, and retries failed shards on other replicas until
-//! every shard has responded or has no replica left.
+//! Query fan-out: sends one subquery (leaf request) per storage node, and retries failed shards on other
+//! replicas until every shard has responded or has no replica left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,17 +27,18 @@ use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, needed_configs, shard_epochs};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
 
-/// Read barrier timeout for retries after one replica failed to catch up in time. Short, because an
-/// up-to-date replica needs less, and another lagging replica would double the query's delay.
+/// How long a fallback replica may sync with its peers before a read, after the first replica failed to. An
+/// up-to-date replica needs little time, and a full timeout on another lagging one would double the query's
+/// delay.
 const RETRY_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for receiving the metadata of a new shard layout that a query has discovered.
+/// How long a query waits for the new shard map after discovering that the shard count changed.
 const LAYOUT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a node is deprioritized after a failed leaf request.
+/// How long a storage node is deprioritized after a query to it fails.
 const SUSPECT_DURATION: Duration = Duration::from_secs(5);
 
-/// Sends the leaf requests of a query to storage nodes.
+/// Distributes a query to the storage nodes and collects their results.
 pub struct FanOut {
     stages: Arc<Stages>,
     view: ClusterView,
@@ -67,11 +68,13 @@ struct RetryState {
     /// For each shard, a replica that can return a partial result if no replica returns a complete one.
     incomplete: BTreeMap<Shard, Member>,
     failures: Failures,
-    /// Read barrier timeout for the next leaf requests.
+    /// How long a storage node may spend syncing with its peers before scanning, in the next round of
+    /// requests.
     complete_wait: Duration,
 }
 
-/// Errors of a query's leaf requests: each distinct message, with the names of the nodes that failed with it.
+/// Errors from the storage nodes during one query: each distinct message, with the names of the nodes that
+/// failed with it.
 #[derive(Default)]
 struct Failures(BTreeMap<String, BTreeSet<String>>);
 
@@ -96,7 +99,7 @@ impl FanOut {
         FanOut { stages, view, connections, limits, memory, suspects: Mutex::default() }
     }
 
-    /// Returns the memory pool for query results on this front.
+    /// Returns the memory pool for query results on this front node.
     pub fn memory(&self) -> &Arc<QueryMemory> {
         &self.memory
     }
@@ -125,7 +128,7 @@ impl FanOut {
         (leaves, exhausted)
     }
 
-    /// Returns the shards that may hold the traces of a lookup by id; `None` for other requests.
+    /// For a lookup by trace id, returns the shards that may hold the traces; `None` for other requests.
     fn shards_of_traces(&self, tenant: &Tenant, request: &LeafRequest) -> Option<BTreeSet<Shard>> {
         let LeafRequest::Trace(traceql::LeafRequest::Traces(request)) = request else { return None };
         let splits = self.view.splits()?;
@@ -143,8 +146,10 @@ impl FanOut {
         deadline: Instant,
         budget: &ScanBudget,
     ) -> Result<LeafPart, LeafError> {
-        let address =
-            self.view.address(member.node).ok_or_else(|| LeafError::text("node address is unknown"))?;
+        let address = self
+            .view
+            .address(member.node)
+            .ok_or_else(|| LeafError::text("cannot query the storage node: its address is unknown"))?;
         let shards = shard_epochs(shards.iter().map(|(shard, entry)| (shard, entry)), carried);
         let cluster = self.view.cluster_id().unwrap_or_default();
         let envelope = envelope(cluster, None, member.replica, shards);
@@ -175,7 +180,7 @@ impl FanOut {
         };
         part.replies = packed.into_iter().map(unpack).collect::<Result<_, _>>()?;
         if part.replies.is_empty() {
-            return Err(LeafError::text("empty query response"));
+            return Err(LeafError::text("the storage node sent an empty query response"));
         }
         Ok(part)
     }
@@ -184,7 +189,7 @@ impl FanOut {
         self.suspects.lock().insert(member.node, (doubt, Instant::now() + SUSPECT_DURATION));
     }
 
-    /// Sends all leaf requests concurrently and yields the results as they arrive.
+    /// Queries the assigned storage nodes concurrently and yields the results as they arrive.
     fn query_leaves<'a>(
         &'a self,
         leaves: Leaves,
@@ -257,7 +262,8 @@ impl FanOut {
         Ok(())
     }
 
-    /// Updates the retry state after a failed leaf request. Returns an error if the query itself is at fault.
+    /// Updates the retry state after a query to a storage node fails. Returns an error if the query itself is
+    /// at fault.
     fn record_failure(
         &self,
         member: Member,
@@ -326,7 +332,10 @@ impl LeafClient for FanOut {
     ) -> Result<LeafResponses, QueryError> {
         let _timer = self.stages.time(Stage::FanOut);
         let internal = |error| {
-            QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the leaf request: {error}"))
+            QueryError::new(
+                QueryErrorKind::Internal,
+                format!("cannot serialize the storage node query: {error}"),
+            )
         };
         let shards = || match self.shards_of_traces(tenant, &request) {
             Some(shards) => shards,
@@ -394,7 +403,7 @@ impl LeafClient for FanOut {
         }
         if self.view.lacks_shards() {
             answer.incomplete.push(
-                "the newest rows may be missing: this front has not received the new shard layout yet"
+                "the newest rows may be missing: this node has not received the new shard layout yet"
                     .to_owned(),
             );
         }
@@ -418,7 +427,7 @@ impl QueryDeadline {
     }
 }
 
-/// Outcome of a leaf request: the replica, its assigned shards and the result.
+/// Outcome of querying one storage node: the replica, its assigned shards and the result.
 type LeafOutcome = (Member, Vec<(Shard, ShardConfig)>, Result<LeafPart, LeafError>);
 
 #[derive(Default)]

@@ -26,7 +26,8 @@ pub struct LeafResponses {
 /// Consistency and timeout options of a query sent to storage nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeafOptions {
-    /// Skips the read barrier. Faster, but may miss recently acknowledged writes.
+    /// Reads from a replica without first syncing it with a quorum. Faster, but may miss recently
+    /// acknowledged writes.
     pub eventual: bool,
     /// Request timeout, capped by the configured query timeout.
     pub timeout_ms: Option<u64>,

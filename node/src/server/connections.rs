@@ -42,7 +42,8 @@ const DEFAULT_MAX: u64 = 8192;
 /// File descriptors reserved for files and outgoing connections.
 const OTHER_FILES: u64 = 96;
 
-/// Approximate number of listening sockets per process: `oteld dev` has three for its front and one per node.
+/// Approximate number of listening sockets that share the process's file descriptor limit. Sized for
+/// `oteld dev`, which has three client ports plus one port per node.
 const SOCKETS: u64 = 8;
 
 /// Tracks and limits the open connections of one listening socket.

@@ -29,7 +29,8 @@ pub(super) struct Front {
 }
 
 impl Front {
-    /// Builds the front. `local` is set to this node's own storage once it has joined the cluster.
+    /// Builds the ingest and query components of a front node. `local` is set to this node's own storage once
+    /// it has joined the cluster.
     pub(super) fn new(
         env: &Env,
         config: &Config,
@@ -71,7 +72,7 @@ impl Front {
         Front { receive, read, query_memory, restore }
     }
 
-    /// Returns the handler for other fronts' retry detection requests about identical log exports.
+    /// Returns the RPC handler that other front nodes call to check whether a log request is a retry.
     pub(super) fn claim_handler(&self) -> ClaimHandler {
         let repeats = self.receive.retry_detector.clone();
         Arc::new(move |request| repeats.handle_claim(request))

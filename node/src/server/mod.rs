@@ -187,7 +187,7 @@ impl Node {
         self.meta.state()
     }
 
-    /// Returns the Raft status of this node's meta member; `None` if the node runs no member.
+    /// Returns this node's status in the metadata Raft group; `None` if it is not a member.
     pub fn meta_member(&self) -> Option<Status> {
         self.meta.own_status()
     }
@@ -286,7 +286,8 @@ pub fn retention_text(state: &ClusterState) -> String {
     Signal::ALL.map(text).join(", ")
 }
 
-/// Returns the initial members of the meta group: `meta.members`, or only this node if that is empty.
+/// Returns the initial members of the metadata Raft group: `meta.members`, or only this node if that is
+/// empty.
 fn founders(config: &Config) -> Vec<Founder> {
     let mut founders: Vec<Founder> = (config.meta.members.iter())
         .filter_map(|member| member.split_once('='))

@@ -1,4 +1,4 @@
-//! Metrics and status of a node, read from the counters of its parts.
+//! Metrics and status of a node, read from the counters of its components.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -73,8 +73,8 @@ impl NodeMetrics {
         self.0.sockets.lock().push(connections);
     }
 
-    /// Returns the metric source for `/metrics` and the exporter. It holds a weak reference, because the exporter
-    /// outlives node restarts.
+    /// Returns the metric source for `/metrics` and the exporter. The exporter outlives in-process node
+    /// restarts, so the source uses a weak reference to avoid keeping a stopped node alive.
     pub(super) fn source(&self) -> MetricSource {
         let inner = Arc::downgrade(&self.0);
         MetricSource::new(move || inner.upgrade().map(|inner| inner.metrics()).unwrap_or_default())

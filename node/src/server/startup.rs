@@ -102,7 +102,7 @@ impl Startup {
         }
     }
 
-    /// Waits until the cluster is bootstrapped, reporting unreachable nodes in the readiness meanwhile.
+    /// Waits until the cluster is bootstrapped. Meanwhile, the readiness status lists the unreachable nodes.
     async fn wait_for_cluster(&self) -> Option<ClusterId> {
         let (mut changes, mut unreachable) = (self.view.changes(), self.unreachable.clone());
         loop {
@@ -119,15 +119,15 @@ impl Startup {
         }
     }
 
-    /// Keeps the readiness up to date after joining. A node is not ready if its meta member stopped. A front
-    /// also needs a reachable quorum for at least one shard, so that load balancers avoid fronts that cannot
-    /// write.
+    /// Keeps the readiness status up to date after joining. A node is not ready if its metadata Raft member
+    /// stopped. A front node also needs a reachable quorum for at least one shard, so that load balancers
+    /// avoid nodes that cannot write.
     async fn follow_reachability(&self) {
         let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
         let mut said = None;
         loop {
             let can_serve = match (&*stopped.borrow_and_update(), self.config.has(Role::Front)) {
-                (Some(why), _) => Err(format!("the meta member stopped: {why}")),
+                (Some(why), _) => Err(format!("this node's metadata Raft member stopped: {why}")),
                 (None, true) => {
                     failure_detector::can_serve(&self.view.state(), &unreachable.borrow_and_update())
                 }
@@ -152,8 +152,8 @@ impl Startup {
         }
     }
 
-    /// Warns if the configured `retention` differs from the cluster's, because the key applies only at
-    /// bootstrap.
+    /// Warns if `retention` in the configuration differs from the cluster's current retention. The configured
+    /// value applies only at bootstrap and is ignored afterwards.
     fn compare_retention(&self, state: &ClusterState) {
         if self.config.has(Role::Meta) && is_retention_ignored(&self.config.retention, state) {
             warn!(

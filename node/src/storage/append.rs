@@ -1,5 +1,5 @@
-//! The storage side of a write: checks the epoch fence, appends, and replies per part
-//! (PROTOCOL, A1 to A4 and E).
+//! Handles a write on a storage node: checks the shard epochs, appends the batch, and returns one result per
+//! request and shard (PROTOCOL, A1 to A4 and E).
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl Appender {
         Appender { stages, store, fence }
     }
 
-    /// Appends a batch. Returns once every acknowledged part is durable on this node.
+    /// Appends a batch. Returns once all rows that the reply acknowledges are durable on this node.
     pub async fn append(&self, request: AppendRequest) -> AppendReply {
         let _timer = self.stages.time(Stage::Append);
         let sequence = request.sequence;

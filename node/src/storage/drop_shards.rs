@@ -16,8 +16,8 @@ use crate::storage::fence::Fence;
 /// Backoff before retrying a failed deletion.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Debounce interval for shard deletion, and the maximum total delay. Shards move away one after another, and
-/// each deletion flushes the store and rewrites its segments.
+/// Debounce interval for shard deletion, and the maximum total delay. Each deletion flushes the store and
+/// rewrites its segments, so shards that move away in quick succession are deleted together.
 const QUIET: Duration = Duration::from_secs(1);
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(10);
 

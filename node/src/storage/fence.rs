@@ -37,7 +37,7 @@ pub enum LearnError {
     Store(#[from] StoreError),
     #[error(
         "shard {shard} has conflicting replica sets at epoch {epoch}: the cluster metadata of this \
-         node has diverged from the sender's"
+         node has diverged from another node's"
     )]
     Conflict { shard: Shard, epoch: Epoch },
 }
@@ -60,9 +60,9 @@ struct Inner {
     waiting: Mutex<BTreeMap<Shard, ShardConfig>>,
     /// Held while shard configurations are being persisted.
     raising: tokio::sync::Mutex<()>,
-    /// Appends hold the read lock from the epoch check until their rows are published; new configurations
-    /// take effect under the write lock. So no rows of an older epoch are published after an epoch change,
-    /// which moves rely on (PROTOCOL, M2).
+    /// Orders appends against epoch changes. Appends hold the read lock from the epoch check until their rows
+    /// are visible; a new epoch takes effect under the write lock. Shard moves rely on no rows of an older
+    /// epoch appearing afterwards (PROTOCOL, M2).
     gate: tokio::sync::RwLock<()>,
 }
 
@@ -149,13 +149,13 @@ impl Fence {
         if envelope.cluster[..] != self.cluster.0.to_be_bytes() {
             return Err(refuse(
                 Reason::WrongCluster,
-                format!("this node belongs to cluster {}", self.cluster),
+                format!("the request is for another cluster: this node belongs to cluster {}", self.cluster),
             ));
         }
         if envelope.to_replica[..] != self.me.0.to_be_bytes() {
             return Err(refuse(
                 Reason::WrongReplica,
-                format!("wrong replica id: this is replica {}", self.me),
+                format!("the request has the wrong replica id: this is replica {}", self.me),
             ));
         }
         let mut entries = BTreeMap::new();
@@ -181,8 +181,8 @@ impl Fence {
         self.check_rows(shard, epoch, 0)
     }
 
-    /// Like [`Fence::check`], but also rejects rows newer than the shard's end time. Such rows come from a
-    /// front that has not yet seen a change of the shard count (PROTOCOL, LAYOUTS).
+    /// Like [`Fence::check`], but also rejects rows newer than the shard's end time. A shard gets an end time
+    /// when the shard count changes, so such rows were routed with an outdated shard map (PROTOCOL, LAYOUTS).
     pub fn check_rows(&self, shard: Shard, epoch: Epoch, max_time_unix_nano: u64) -> Verdict {
         let entries = self.inner.configs.read();
         let own = entries.get(&shard);
@@ -223,7 +223,7 @@ impl Fence {
             }
         }
         if !stale.is_empty() {
-            let message = "the sender's shard map is stale".to_owned();
+            let message = "request rejected: the calling node's shard map is stale".to_owned();
             return Err(Refusal { reason: Reason::Stale.into(), message, shards: stale });
         }
         if !need.is_empty() {
@@ -231,7 +231,12 @@ impl Fence {
             return Err(Refusal { reason: Reason::NeedEntry.into(), message, shards: need });
         }
         if !strangers.is_empty() {
-            return Err(refuse(Reason::NotMember, format!("not a replica of shards {strangers:?}")));
+            return Err(refuse(
+                Reason::NotMember,
+                format!(
+                    "request rejected: the calling or receiving node is not a replica of shards {strangers:?}"
+                ),
+            ));
         }
         Ok(shards)
     }

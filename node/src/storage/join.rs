@@ -40,8 +40,9 @@ pub enum JoinError {
     Store(#[from] oteld_store::StoreError),
 }
 
-/// Opens the node's store; a new directory gets a new replica id. A store that lost synced data is
-/// quarantined and replaced by an empty one with a different id, to which the leader then moves its shards.
+/// Opens the node's store; a new directory gets a new replica id. A store that lost fsynced data is
+/// quarantined and replaced by an empty one. The metadata leader then moves the affected shards to the
+/// replacement.
 pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
     let (data_dir, objects, config) = (&config.node.data_dir, &config.object_store, &config.storage);
     let tiering = open_objects(env, data_dir, objects, config.min_free_bytes).await?;
@@ -182,8 +183,8 @@ pub fn spawn_quarantine_cleanup(
     env.tasks.spawn(stop.run_until_cancelled_owned(predecessors.run()));
 }
 
-/// Keeps the store updated with the formats that all nodes support and the current replicas, until the
-/// metadata channel closes.
+/// Passes cluster metadata changes to the store: which storage formats all nodes support, and which replicas
+/// still exist. Runs until the metadata channel closes.
 async fn follow_metadata(store: Store, view: ClusterView) {
     let mut changes = view.changes();
     loop {

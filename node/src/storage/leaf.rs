@@ -37,11 +37,11 @@ const SCANS_PER_CORE: usize = 8;
 /// Minimum number of shards per task when a scan is parallelized.
 const PARTITION_SHARDS_MIN: usize = 4;
 
-/// Maximum retries of a scan that keeps discovering missing objects. Objects already known to be missing cost
-/// no retry.
+/// Maximum retries of a scan that fails on tiered segments missing from the object store. Each retry skips
+/// the segments found missing so far.
 const LOST_TRIES: usize = 8;
 
-/// The serialized results of a leaf query, with scan statistics.
+/// The serialized results of a leaf (storage node) query, with scan statistics.
 pub struct LeafResult {
     /// MessagePack-encoded `oteld_query::LeafReply` values, one per subset of the shards.
     pub replies: Vec<Bytes>,
@@ -65,8 +65,8 @@ impl Leaf {
         Leaf { env, barrier, scans: Arc::new(scans), idle_cores: Arc::new(idle_cores) }
     }
 
-    /// Executes a leaf request. The result covers all acknowledged writes unless the request allows stale or
-    /// partial results.
+    /// Executes this storage node's share of a query. The result covers all acknowledged writes unless the
+    /// request allows stale or partial results.
     ///
     /// # Errors
     /// Returns the refusal to send to the caller, which may wrap a query error.
@@ -79,8 +79,8 @@ impl Leaf {
         };
         let envelope = request.envelope.unwrap_or_default();
         let shards = self.barrier.fence.admit_all(&envelope).await?;
-        let query: oteld_query::LeafRequest = deserialize(&request.request, "the leaf request")?;
-        let limits: Limits = deserialize(&request.limits, "the limits")?;
+        let query: oteld_query::LeafRequest = deserialize(&request.request, "the query")?;
+        let limits: Limits = deserialize(&request.limits, "the query limits")?;
         let pin = match request.eventual || oteld_env::mutant("completeness-unchecked") {
             true => self.barrier.store.pin(),
             false => {
@@ -152,8 +152,8 @@ impl Leaf {
         (parts, cores)
     }
 
-    /// Converts a scan error to a refusal. Only errors in the query itself are final; for others the front
-    /// can try another replica.
+    /// Converts a scan error to an RPC error response. Errors in the query itself are final; after any other
+    /// error, the coordinating node can try another replica.
     fn refuse_failed_scan(&self, error: &QueryError) -> Refusal {
         match self.barrier.store.lost() {
             Some(lost) => refuse(Reason::Lost, lost),
@@ -166,8 +166,8 @@ impl Leaf {
     }
 }
 
-/// Runs the query while skipping unreadable tiered data: first only missing objects, then the entire object
-/// store. Recent rows are local and unaffected.
+/// Runs the query, skipping tiered data that cannot be read. First skips only the segments missing from the
+/// object store; if the scan still fails, reads local data only.
 fn execute_on_readable_data<T>(
     pin: &Pin,
     budget: &ScanBudget,
@@ -194,7 +194,7 @@ fn deserialize<'a, T: Deserialize<'a>>(bytes: &'a Bytes, what: &str) -> Result<T
         .map_err(|error| refuse(Reason::Malformed, format!("cannot deserialize {what}: {error}")))
 }
 
-/// Wraps a query error in a refusal, to be sent to the front.
+/// Wraps a query error in an RPC error response for the node that coordinates the query.
 pub fn refuse_query(error: &QueryError) -> Refusal {
     let message = serde_json::to_string(error).expect("a query error is serializable");
     refuse(Reason::Query, message)

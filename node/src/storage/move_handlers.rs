@@ -11,8 +11,9 @@ use crate::storage::fence::Fence;
 use crate::storage::replication::fetchers::Fetchers;
 use std::collections::BTreeSet;
 
-/// Adopts a move's joint configurations and returns the end of this store's WAL (PROTOCOL, M2). They are
-/// durable and in effect before the position is read, so no write of an earlier epoch can follow it.
+/// Fences the old epoch for a shard move: persists the joint (old and new replica set) configurations, then
+/// returns the end position of this store's WAL. No write of an earlier epoch can follow that position
+/// (PROTOCOL, M2).
 pub(super) async fn handle_fence(
     store: &Store,
     fence: &Fence,
@@ -28,8 +29,8 @@ pub(super) async fn handle_fence(
     Ok(FenceReply { refusal: None, position, complete })
 }
 
-/// Returns the moving shards for which this store durably holds all writes from before the fence
-/// (PROTOCOL, M3).
+/// Returns the moving shards that have caught up: this store durably holds all their writes from before the
+/// move's epoch change (PROTOCOL, M3).
 pub(super) async fn handle_caught_up(
     store: &Store,
     fence: &Fence,
@@ -50,9 +51,9 @@ pub(super) async fn handle_caught_up(
     Ok(CaughtUpReply { refusal: None, caught_up })
 }
 
-/// Whether a store has replicated a majority of the old replicas up to their fence positions. Any majority
-/// works, because each contains every acknowledged write. `covers` tells whether the store has replicated a
-/// member's WAL up to a position.
+/// Whether a store has every write acknowledged before a shard move. It must have replicated the WALs of any
+/// majority of the old replicas up to `positions`, where they stopped accepting the old epoch. `covers`
+/// performs that check for one replica.
 pub(super) fn holds_fenced(
     entry: &ShardConfig,
     positions: &Positions,
@@ -78,7 +79,7 @@ mod tests {
         ShardConfig { epoch: Epoch(7), old: old.iter().map(member).collect(), new: None, until: None }
     }
 
-    /// Builds a distinct fence position for each of `replicas`.
+    /// Builds a distinct WAL position for each of `replicas`, as reported at the start of a shard move.
     fn fenced(replicas: &[u128]) -> Positions {
         let position = |r: &u128| (ReplicaId(*r), LogPrefix { boot: 1, nonce: 2, sequence: *r as u64 });
         replicas.iter().map(position).collect()

@@ -68,7 +68,9 @@ pub(super) fn find(disk: &dyn Disk, data_dir: &Path) -> io::Result<StoreDirs> {
         }
     }
     if next > NUMBER_MAX {
-        return Err(io::Error::other(format!("there are {NUMBER_MAX} store directories already")));
+        return Err(io::Error::other(format!(
+            "cannot create a store: all {NUMBER_MAX} directory names are used"
+        )));
     }
     Ok(StoreDirs { current: path(data_dir, next), lost })
 }

@@ -1,6 +1,6 @@
-//! The read barrier that a leaf passes before scanning (PROTOCOL, R1 to R4). It ensures that the pinned
-//! snapshot contains every write acknowledged before the query, and that every row in it is durable on a
-//! quorum.
+//! The read barrier that a storage node passes before scanning (PROTOCOL, R1 to R4). It ensures that the
+//! pinned snapshot contains every write acknowledged before the query, and that every row in it is durable on
+//! a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::peers::positions::{from_wire, to_wire};
 use crate::storage::fence::Fence;
 use crate::storage::replication::fetchers::Fetchers;
 
-/// Hedging delay: without a quorum after this long, another round starts with the replicas that have
-/// responded since.
+/// Hedging delay. If a read barrier attempt has no quorum after this long, a new attempt starts that includes
+/// the replicas that responded in the meantime.
 const HEDGE: Duration = Duration::from_millis(250);
 
 /// Synchronizes a replica with a read quorum before a query, so that the query sees all acknowledged writes.
@@ -39,37 +39,39 @@ pub struct ReadBarrier {
     pub connections: Peers,
 }
 
-/// One attempt at the barrier: a pinned snapshot, and the write-backs that make it durable on a quorum
+/// One attempt at the read barrier: a pinned snapshot, and the progress of replicating its rows to a quorum
 /// (PROTOCOL, R3).
 struct Round {
     pin: Pin,
-    /// Replicas that were sent a write-back: all that this store had caught up with when it pinned the
-    /// snapshot.
+    /// Peers that were asked to replicate the pinned snapshot's rows. These are the peers that this store had
+    /// caught up with before pinning.
     asked: BTreeSet<Member>,
-    /// Replicas known to hold every row of the snapshot: this store, and peers that completed the write-back.
+    /// Replicas known to hold every row of the pinned snapshot, including this store.
     agreed: BTreeSet<ReplicaId>,
     has_failed: bool,
 }
 
-/// Result of a position check or write-back on a peer replica.
+/// Result of one read barrier step: catching up with a peer (`Checked`), or having the peer catch up with
+/// this store (`WrittenBack`).
 enum Step {
     Checked(Member, Result<(), StepError>),
     WrittenBack(usize, Member, Result<(), StepError>),
 }
 
-/// In-flight position checks and write-backs.
+/// The read barrier's in-flight operations on peer replicas.
 type Steps<'a> = FuturesUnordered<BoxFuture<'a, Step>>;
 
 impl ReadBarrier {
     /// Returns a snapshot of `shards` that contains all acknowledged writes and is durable on a quorum.
     ///
     /// Catches up with the peers, pins a snapshot, then has those peers replicate it (write-back). If that
-    /// fails or is slow, pins again and includes peers that have responded since. The quorum S (PROTOCOL, R1)
-    /// is thus chosen dynamically.
+    /// fails or is slow, pins again and includes peers that have responded since. The read quorum is thus
+    /// chosen dynamically (PROTOCOL, R1).
     ///
     /// # Errors
-    /// A refusal with newer shard configurations, on which the front must restart; or `INCOMPLETE` with the
-    /// shards that lack a quorum, on which the front tries other replicas (PROTOCOL, R4).
+    /// - Newer shard configurations exist: the front node must restart the query.
+    /// - `INCOMPLETE`, listing the shards without a quorum: the front node tries other replicas
+    ///   (PROTOCOL, R4).
     pub async fn complete(&self, shards: &[Shard], deadline: Instant) -> Result<Pin, Refusal> {
         let deadline = deadline.min(Instant::now() + READ_BARRIER_TIMEOUT);
         let entries: BTreeMap<Shard, ShardConfig> =
@@ -150,8 +152,8 @@ impl ReadBarrier {
         Ok(())
     }
 
-    /// Fails if an epoch changed since the query began. Rows that arrived after a move's fence are not
-    /// covered by the move and must not be returned.
+    /// Fails if a shard's epoch changed since the query began. The snapshot could then hold rows that a shard
+    /// move does not copy to the new replicas, and a later query could miss them.
     fn check_epochs_unchanged(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), Refusal> {
         let raised = entries.iter().filter_map(|(shard, entry)| {
             let own = self.fence.shard_config(*shard).filter(|own| own.epoch != entry.epoch)?;
@@ -289,7 +291,8 @@ impl ReadBarrier {
         result.await
     }
 
-    /// Builds the envelope for a message to `member`, listing the shards that both replicate.
+    /// Builds the RPC header for a message to `member`, listing the shards that it has in common with this
+    /// store.
     fn envelope(
         &self,
         member: Member,

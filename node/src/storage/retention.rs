@@ -1,4 +1,5 @@
-//! Applies the retention floors in the cluster metadata to this node's store.
+//! Applies the cluster's retention floors (the event times before which rows are expired) to this node's
+//! store.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -74,12 +74,13 @@ pub struct NodeService {
     stop: CancellationToken,
 }
 
-/// Handler for the `Claim` RPC, which fronts use to detect retried log requests (PROTOCOL, F4).
+/// Handler for the `Claim` RPC, which front nodes send each other to detect retried log requests
+/// (PROTOCOL, F4).
 pub type ClaimHandler = Arc<dyn Fn(&ClaimRequest) -> ClaimReply + Send + Sync>;
 
 impl NodeService {
-    /// Creates the service. The claim handler is set only on fronts. `stop` ends append streams and long
-    /// polls, which would otherwise block shutdown.
+    /// Creates the service. `claim_handler` serves retry detection RPCs and is set only on front nodes.
+    /// `stop` ends append streams and long polls, which would otherwise block shutdown.
     pub fn new(
         env: Env,
         parts: Arc<OnceLock<StorageParts>>,
@@ -92,7 +93,7 @@ impl NodeService {
     }
 
     fn parts(&self) -> Result<&StorageParts, Refusal> {
-        let reason = "this node does not serve storage (yet): it has another role, or is still starting";
+        let reason = "this node does not serve storage requests: it lacks the storage role or is starting";
         self.parts.get().ok_or_else(|| refuse(Reason::NotReady, reason.into()))
     }
 
@@ -124,8 +125,8 @@ impl NodeService {
         Ok(page_to_wire(&page))
     }
 
-    /// Converts a tail error to a refusal. A member's cursor beyond the end of the WAL proves that this store
-    /// lost synced data, so the store is marked as lost (PROTOCOL, LOSS).
+    /// Converts a WAL tailing error to an RPC error response. If a peer has replicated past the current end
+    /// of this WAL, fsynced data was lost, and the store is taken out of service (PROTOCOL, LOSS).
     async fn cannot_tail(&self, error: TailError, after: LogPrefix, envelope: &Envelope) -> Refusal {
         let reason = match error {
             TailError::BelowStart { .. } => Reason::BelowStart,
@@ -151,8 +152,12 @@ impl NodeService {
     ) -> Result<(ReplicaId, BTreeSet<Shard>), Refusal> {
         let (sender, shards) = self.admitted(envelope).await?;
         let sender = sender.filter(|_| !shards.is_empty());
-        let sender = sender
-            .ok_or_else(|| refuse(Reason::NotMember, "the sender is not a replica of the shard".into()))?;
+        let sender = sender.ok_or_else(|| {
+            refuse(
+                Reason::NotMember,
+                "snapshot request rejected: the caller is not a replica of the shard".into(),
+            )
+        })?;
         Ok((sender, shards))
     }
 
@@ -169,7 +174,8 @@ impl NodeService {
         }
     }
 
-    /// Validates a message's envelope and returns its sender and shards.
+    /// Validates the cluster id, recipient and shard epochs in an RPC header. Returns the calling replica, if
+    /// any, and the listed shards.
     async fn admitted(
         &self,
         envelope: Option<Envelope>,
@@ -182,8 +188,9 @@ impl NodeService {
     async fn handle_write_back(&self, request: WriteBackRequest) -> Result<(), Refusal> {
         let (sender, shards) = self.admitted(request.envelope.clone()).await?;
         let position = request.position.map(from_wire).unwrap_or_default();
-        let sender = sender
-            .ok_or_else(|| refuse(Reason::Malformed, "the write-back request has no sender id".into()))?;
+        let sender = sender.ok_or_else(|| {
+            refuse(Reason::Malformed, "the read barrier request lacks the caller's replica id".into())
+        })?;
         let deadline = Instant::now() + READ_BARRIER_TIMEOUT;
         let StorageParts { fetchers, store, .. } = self.parts()?;
         let held = tokio::select! {
@@ -193,7 +200,10 @@ impl NodeService {
             reason = store.until_read_only() => return Err(refuse(Reason::ReadOnly, reason)),
         };
         if !held {
-            return Err(refuse(Reason::NotReady, "could not pull the sender's rows in time".into()));
+            return Err(refuse(
+                Reason::NotReady,
+                "read barrier timed out replicating rows from the querying replica".into(),
+            ));
         }
         // Recheck the epochs. Rows that arrived after a move's fence need not reach the new replicas, so they
         // must not be returned. Any `STALE` restarts the read (PROTOCOL, R3).
@@ -337,8 +347,9 @@ impl Node for NodeService {
     }
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {
-        let answer =
-            self.claim_handler.as_ref().ok_or_else(|| Status::unavailable("this node is not a front"))?;
+        let answer = self.claim_handler.as_ref().ok_or_else(|| {
+            Status::unavailable("cannot check for a retried request: this node lacks the front role")
+        })?;
         Ok(Response::new(answer(&request.into_inner())))
     }
 

@@ -1,5 +1,6 @@
-//! The write path of a front: receive → admit → decode → route → replicate. `retry_detection` distinguishes
-//! retries from separate requests with identical bodies. The three middle stages are in [`oteld_ingest`].
+//! The write path of a front node: receive → admit → decode → route → replicate. Admission, decoding and
+//! routing are in [`oteld_ingest`]. `retry_detection` distinguishes retries from separate requests with
+//! identical bodies.
 
 pub mod receive;
 pub mod retry_detection;

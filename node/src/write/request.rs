@@ -16,8 +16,8 @@ pub struct WriteRequest {
     pub digest: u64,
     /// Length of the uncompressed body.
     pub bytes: usize,
-    /// Time since the request started to arrive. Deducted from the write timeout, because the client has a
-    /// timeout too.
+    /// Time since the request started to arrive. Deducted from the write timeout, so that the response is
+    /// sent before the client times out.
     pub age: Duration,
     /// For rows restored from a backup, their original shard layout and shard. If the layout is unchanged,
     /// they return to that shard and are deduplicated against its rows.
@@ -46,8 +46,8 @@ pub trait Ingest: Send + Sync {
 /// Result of a write that reached a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteOutcome {
-    /// Whether a replica in the quorum already had part of the request. The earlier copy may have come from
-    /// this front, another front or a peer replica.
+    /// Whether a replica in the quorum had already stored rows under this request id. The earlier copy may
+    /// have come from any front node or from a peer replica.
     pub was_duplicate: bool,
 }
 

@@ -70,7 +70,10 @@ async fn receive(
     let answer = async {
         // CSRF protection: browsers cannot send this content type without a preflight.
         if headers.get(header::CONTENT_TYPE).is_none_or(|found| found != SEGMENT_TYPE) {
-            return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("the body has to be {SEGMENT_TYPE}")));
+            return Err((
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                format!("the Content-Type of a restore request has to be {SEGMENT_TYPE}"),
+            ));
         }
         let shards: Result<BTreeSet<Shard>, _> =
             shards.split(',').map(|shard| shard.parse().map(Shard)).collect();
@@ -192,7 +195,8 @@ impl Restore {
         }
     }
 
-    /// Writes one page as one request. Returns the numbers of stored rows and of rows past retention.
+    /// Restores one segment page as one write request. Returns the number of rows stored and the number
+    /// dropped as older than the retention period.
     async fn write_page(
         &self,
         file: Arc<UploadedSegment>,

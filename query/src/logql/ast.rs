@@ -199,7 +199,7 @@ pub enum RangeOp {
     Rate,
     Bytes,
     BytesRate,
-    /// `sum_over_time`. The variants from `Sum` to `Last` require `unwrap`.
+    /// `sum_over_time`: the sum of the label values that the `unwrap` stage extracts.
     Sum,
     Avg,
     Min,
@@ -222,7 +222,8 @@ impl RangeOp {
         matches!(self, RangeOp::Sum | RangeOp::Avg | RangeOp::Min | RangeOp::Max) || self.needs_values()
     }
 
-    /// Returns whether the operation needs every sample in a window, so leaves cannot pre-aggregate.
+    /// Returns whether the operation needs every individual sample of a range window. If so, storage nodes
+    /// cannot pre-aggregate the samples.
     pub fn needs_values(self) -> bool {
         use RangeOp::{First, Last, Quantile, RateCounter, StdDev, StdVar};
         matches!(self, StdDev | StdVar | Quantile | First | Last | RateCounter)

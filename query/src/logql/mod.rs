@@ -1,7 +1,7 @@
 //! LogQL: Loki's query language over OpenTelemetry logs.
 //!
-//! Text → [`parse()`] → [`plan()`] (build the leaf request) → [`leaf()`] (select, filter and count one node's
-//! rows) → [`evaluate`] (merge and compute on the front). Unsupported features fail with
+//! Text → [`parse()`] → [`plan()`] (build the storage node request) → [`leaf()`] (select, filter and count
+//! one node's rows) → [`evaluate`] (merge and compute on the front node). Unsupported features fail with
 //! [`QueryErrorKind::NotSupported`](crate::QueryErrorKind) instead of returning an empty result.
 
 pub mod ast;

@@ -1,4 +1,4 @@
-//! Plans a LogQL query: turns its text and time range into a leaf request.
+//! Plans a LogQL query: turns its text and time range into a storage node request.
 
 use super::ast::{Grouping, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp};
 use super::leaf::LeafReply;
@@ -24,7 +24,8 @@ pub enum QueryTime {
     Range { start_unix_nano: u64, end_unix_nano: u64, step_nanos: u64 },
 }
 
-/// An executable query. Send [`Plan::request`] to all leaves and pass their replies to [`Plan::finish`].
+/// An executable query. Send [`Plan::request`] to all storage nodes and pass their replies to
+/// [`Plan::finish`].
 #[derive(Clone, Debug)]
 pub enum Plan {
     Entries(EntriesRequest),
@@ -32,7 +33,7 @@ pub enum Plan {
 }
 
 impl Plan {
-    /// The request for every leaf; `None` when the query needs no rows.
+    /// The request for every storage node; `None` when the query needs no rows.
     pub fn request(&self) -> Option<LeafRequest> {
         match self {
             Plan::Entries(request) => Some(LeafRequest::Entries(request.clone())),
@@ -41,7 +42,7 @@ impl Plan {
         }
     }
 
-    /// Merges the leaves' replies, in any order, and computes the query result.
+    /// Merges the storage nodes' replies, in any order, and computes the query result.
     pub fn finish(&self, replies: Vec<LeafReply>, limits: &Limits) -> Result<QueryResult, QueryError> {
         match self {
             Plan::Entries(request) => evaluate::entries(request, replies),
@@ -141,8 +142,8 @@ fn checked_steps(start: u64, end: u64, step_nanos: u64, limits: &Limits) -> Resu
 }
 
 /// Lowers an expression to a plan node, moving its range aggregations into `ranges`. The grouping of a `sum`
-/// directly above an additive range aggregation is pushed down to the leaves, since partial sums can be
-/// added.
+/// directly above an additive range aggregation is pushed down to the storage nodes, since partial sums can
+/// be added.
 fn lower(expression: MetricExpr, sum: Option<&Grouping>, ranges: &mut Vec<RangeAggregation>) -> Node {
     match expression {
         MetricExpr::Scalar(value) => Node::Scalar(value),

@@ -1,4 +1,5 @@
-//! The output of planning: the requests sent to leaves, and the expression that the front evaluates.
+//! The output of planning: the requests sent to storage nodes, and the expression that the front node
+//! evaluates.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -17,7 +18,7 @@ pub enum Direction {
     Backward,
 }
 
-/// A LogQL request to a leaf. Times are nanoseconds since the Unix epoch.
+/// A LogQL request to a storage node. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeafRequest {
     Entries(EntriesRequest),

@@ -41,7 +41,7 @@ fn row_of(resource: Resource, scope: Scope, record: LogRecord, request: u128) ->
     LogRow { stream: Arc::new(stream), request: RequestId(request), ordinal: 0, record }
 }
 
-/// Runs a query with `rows` distributed round-robin over `leaves` leaves.
+/// Runs a query with `rows` distributed round-robin over `leaves` storage nodes.
 fn run_over(
     leaves: u32,
     rows: &[LogRow],
@@ -340,7 +340,7 @@ fn a_log_query_as_an_instant_query_is_refused() {
 }
 
 proptest! {
-    /// A log query's result does not depend on how the rows are distributed over leaves.
+    /// A log query's result does not depend on how the rows are distributed over storage nodes.
     #[test]
     fn result_is_independent_of_row_distribution(
         times in proptest::collection::vec(0_u64..6, 0..30), limit in 1_usize..12, forward: bool, leaves in 2_u32..5,

@@ -19,8 +19,8 @@ pub type Labels = BTreeMap<String, String>;
 /// Suffix appended to a label name that is already in use.
 pub(super) const EXTRACTED: &str = "_extracted";
 
-/// Maximum number of [`EXTRACTED`] suffixes on one name. Thousands of attributes of a record could map to the
-/// same label name.
+/// Maximum number of `_extracted` suffixes appended to resolve a label name collision. Without a limit, a
+/// record with thousands of colliding attributes would produce very long names.
 const EXTRACTED_MAX: usize = 4;
 
 /// The service name label, which every stream has.
@@ -68,8 +68,8 @@ const STREAM_ATTRIBUTES: [&str; 19] = [
     "k8s.job.name",
 ];
 
-/// Cache key of a stream view: the stream id and the dropped-attribute counts of the resource and scope,
-/// which the id does not cover.
+/// Cache key for a stream's labels and metadata: (stream id, dropped attribute counts of the resource and
+/// scope). Streams with the same id can differ in these counts.
 pub(super) type StreamKey = (StreamId, u32, u32);
 
 pub(super) fn key_of(stream: &Stream) -> StreamKey {
@@ -115,7 +115,8 @@ impl StreamView {
     }
 
     /// Builds a row's structured metadata from its record, scope and resource, in that order of precedence.
-    /// `wanted` restricts the names; if it contains `x_extracted`, it must also contain `x`.
+    /// If `wanted` is set, other labels may be omitted. To get a label that a name collision renamed to
+    /// `x_extracted`, `wanted` must also list `x`.
     pub(super) fn metadata(&self, row: &LogRow, line: &str, wanted: Option<&BTreeSet<String>>) -> Labels {
         let record = &row.record;
         let mut metadata = Metadata::new(&self.labels, wanted);
@@ -145,14 +146,14 @@ pub(super) fn may_become(key: &str, wanted: &BTreeSet<String>) -> bool {
     wanted.iter().any(|name| name.starts_with(&*label))
 }
 
-/// Returns whether all these labels depend only on a record's stream and severity number, unless a record
-/// attribute supplies them.
+/// Returns whether every label in `names` can be computed from just a record's stream and severity number,
+/// assuming that no record attribute sets the label.
 pub(super) fn follow_from_severity(names: &BTreeSet<String>) -> bool {
     names.iter().all(|name| !RECORD_FIELDS.iter().any(|field| name.starts_with(field)))
 }
 
-/// Returns whether all `names` are labels that every stream has, which therefore never come from structured
-/// metadata.
+/// Returns whether every label in `names` is a stream label present on all streams. Such labels never come
+/// from structured metadata.
 pub(super) fn are_stream_labels(names: &BTreeSet<String>) -> bool {
     names.iter().all(|name| name == SERVICE_NAME)
 }
@@ -247,8 +248,8 @@ impl<'a> Metadata<'a> {
         }
     }
 
-    /// Adds all attributes not listed in `except`. Keys that are already valid label names go first, so
-    /// `user_id` keeps its name even if `user.id` precedes it.
+    /// Adds all attributes not listed in `except` as labels. Keys that are already valid label names are
+    /// added first and win name collisions: the label `user_id` goes to the key `user_id`, not to `user.id`.
     fn push_attributes(&mut self, attributes: &Attributes, except: &[&str]) {
         let mut renamed = Vec::new();
         for (key, value) in attributes.iter().filter(|(key, _)| !except.contains(key)) {

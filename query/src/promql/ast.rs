@@ -102,8 +102,8 @@ pub(crate) enum AbsentOf {
 }
 
 impl Node {
-    /// Returns the selector index if this node evaluates each selected series independently, that is, if it
-    /// is an instant selector or a function of a range selector.
+    /// If this node is an instant selector or a function of a range selector, returns the selector's index in
+    /// the query plan. Such nodes evaluate each series independently.
     pub(crate) fn own_selector(&self) -> Option<usize> {
         match self {
             Node::Select { selector, .. } | Node::OverRange { range: Range::Select { selector, .. }, .. } => {
@@ -326,7 +326,7 @@ impl Operator {
 /// Vector matching of a binary operator: the labels that pair up series, and the match cardinality.
 #[derive(Clone, Debug)]
 pub(crate) struct Matching {
-    /// `on` when true, else `ignoring`.
+    /// True for `on (labels)`, false for `ignoring (labels)`.
     pub(crate) on: bool,
     pub(crate) labels: Vec<String>,
     pub(crate) side: Side,

@@ -16,8 +16,8 @@ use super::series_labels::labels_for;
 use crate::text::value_text;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
-/// OpenMetrics limit on the total length of an exemplar's labels. Filtered attributes are omitted if they
-/// would exceed it.
+/// OpenMetrics limit on the total characters in an exemplar's labels. The exemplar's OTLP
+/// `filtered_attributes` are omitted if they would exceed it.
 const EXEMPLAR_CHARACTERS_MAX: usize = 128;
 
 /// The exemplars of one series, sorted by time.
@@ -142,7 +142,8 @@ fn in_order(all: BTreeMap<Labels, Vec<PromExemplar>>) -> Vec<ExemplarSeries> {
     sorted.collect()
 }
 
-/// Merges the exemplars from all leaves. Fails if a reply has the wrong type or the sample limit is exceeded.
+/// Merges the exemplars from all storage nodes. Fails if a reply has the wrong type or the sample limit is
+/// exceeded.
 pub fn merge_exemplars(replies: Vec<LeafReply>, limits: &Limits) -> Result<Vec<ExemplarSeries>, QueryError> {
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let mut count = 0;
@@ -150,7 +151,7 @@ pub fn merge_exemplars(replies: Vec<LeafReply>, limits: &Limits) -> Result<Vec<E
         let LeafReply::Exemplars(found) = reply else {
             return Err(QueryError::new(
                 QueryErrorKind::Internal,
-                "a storage node's reply does not match the request type",
+                "exemplar query failed: a storage node sent the wrong reply type",
             ));
         };
         for series in found {

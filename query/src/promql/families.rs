@@ -13,8 +13,8 @@ use super::translate::is_untyped_prometheus;
 pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
     known: HashMap<(Arc<str>, Arc<str>, MetricKind, bool), Family>,
-    /// Cache keyed by the metric's address, since series from one source share their `Arc<Metric>`. Holding
-    /// the `Arc` prevents address reuse.
+    /// Name matching results, keyed by the address of the `Arc<Metric>` that many series share. Each entry
+    /// holds the `Arc` to prevent reuse of the address.
     by_address: HashMap<usize, (Arc<Metric>, Family)>,
 }
 
@@ -24,8 +24,8 @@ pub(crate) struct Family {
     pub(crate) names: Option<Arc<Names>>,
     /// A label set with only `__name__`, used for gauges and sums.
     pub(crate) name: Arc<Labels>,
-    /// The family name if the selector requests the `_bucket` series of an exponential histogram, which has
-    /// none.
+    /// The metric family name to warn about if the selector requests `_bucket` series of an exponential
+    /// histogram. Such histograms have no `_bucket` series.
     pub(crate) without_buckets: Option<Arc<str>>,
 }
 

@@ -1,4 +1,4 @@
-//! Disambiguates OpenTelemetry streams that map to the same Prometheus labels. Runs on the front; see
+//! Disambiguates OpenTelemetry streams that map to the same Prometheus labels. Runs on the front node; see
 //! `docs/adr/0010-label-collisions.md`.
 //!
 //! Streams with equal labels form one series if one succeeds the other, as after a deployment. If they
@@ -11,11 +11,12 @@ use super::translate::{INSTANCE, JOB, SCOPE_NAME, TARGET_INFO};
 use super::{LeafSeries, Selector};
 use crate::QueryError;
 
-/// Last-resort label for streams that no other label can distinguish, such as ones with `user.id=1` and
-/// `user_id=1`.
+/// Label that holds an OpenTelemetry stream's id. It is added only if no other label can distinguish two
+/// streams, for example when attributes `user.id=1` and `user_id=1` map to the same label.
 pub(crate) const STREAM_ID: &str = "otel_stream_id";
 
-/// Labels to prefer when several could distinguish colliding streams, because users recognize them.
+/// Well-known labels, preferred when choosing an extra label to distinguish streams with identical label
+/// sets.
 const PREFERRED_LABELS: [&str; 9] = [
     "k8s_pod_name",
     "k8s_container_name",
@@ -134,8 +135,8 @@ struct Disambiguator {
     of_targets: HashMap<Labels, BTreeSet<String>>,
     /// Scope labels to add, per metric, because other metrics may come from other scopes.
     of_metrics: HashMap<Labels, BTreeSet<String>>,
-    /// Caches the labels chosen for each set of colliding sources, since the same sources collide in every
-    /// metric.
+    /// Caches the distinguishing label names per set of colliding (resource, scope) pairs, given as indexes
+    /// into `sources`. The same pairs usually collide in many metrics.
     cache: HashMap<BTreeSet<u32>, Vec<String>>,
 }
 

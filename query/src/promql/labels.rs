@@ -135,7 +135,8 @@ impl LabelPredicate {
     }
 }
 
-/// Compiles a regular expression from a leaf request. `.` also matches newlines, which older fronts rely on.
+/// Compiles a label matcher's regular expression. For compatibility with requests from older front nodes, `.`
+/// also matches newlines.
 fn compile(pattern: &str) -> Result<Regex, QueryError> {
     regexp::build(&format!("(?s:{pattern})"))
         .map_err(|error| QueryError::bad(format!("error parsing regexp: {error}")))

@@ -1,4 +1,4 @@
-//! The leaf side of PromQL: selects series, translates them to the Prometheus data model and extracts
+//! The storage node side of PromQL: selects series, translates them to the Prometheus data model and extracts
 //! samples.
 
 use std::cell::RefCell;
@@ -92,8 +92,8 @@ type Source = (Arc<Resource>, Arc<Scope>, u32);
 struct Sources {
     labels: Vec<Labels>,
     indexes: HashMap<Labels, u32>,
-    /// Cache keyed by the addresses of the resource and scope, which many series share. Holding the `Arc`s
-    /// prevents address reuse.
+    /// Caches each (resource, scope) pair's index in the reply's label table, keyed by the addresses of the
+    /// two `Arc`s. Each entry holds the `Arc`s to prevent reuse of the addresses.
     by_address: HashMap<(usize, usize), Source>,
 }
 
@@ -118,7 +118,8 @@ impl Sources {
 struct SeriesMatcher<'m> {
     families: Families<'m>,
     labels: LabelReader<'m>,
-    /// Whether a histogram or summary matched by name, which requires a second scan.
+    /// Whether a histogram or summary matched the selector's metric name. The first scan reads only gauges
+    /// and sums, so these types need a second scan.
     matched_distributions: bool,
 }
 

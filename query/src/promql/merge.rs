@@ -1,4 +1,4 @@
-//! Merges the leaves' series by label set on the front.
+//! Merges the storage nodes' series by label set on the front node.
 //!
 //! Concurrent OpenTelemetry streams first get distinguishing labels ([`super::identity`]). Streams that still
 //! have equal labels are consecutive and are merged by time. Duplicate timestamps are resolved independently
@@ -52,14 +52,14 @@ impl Series {
     }
 }
 
-/// The merged replies of all leaves: the series of each selector, sorted by labels.
+/// The merged replies of all storage nodes: the series of each selector, sorted by labels.
 #[derive(Default)]
 pub(crate) struct MergedReplies {
     pub(crate) selected: Vec<Vec<Series>>,
     pub(crate) warnings: BTreeSet<String>,
 }
 
-/// Merges the leaves' replies to a sample request for `selectors`.
+/// Merges the storage nodes' replies to a sample request for `selectors`.
 pub(crate) fn merge(
     replies: Vec<LeafReply>,
     selectors: &[Selector],
@@ -73,13 +73,13 @@ pub(crate) fn merge(
         let LeafReply::Samples { selected, warnings: more, mut sources, .. } = reply else {
             return Err(QueryError::new(
                 QueryErrorKind::Internal,
-                "a storage node's reply does not match the request type",
+                "PromQL query failed: a storage node sent the wrong reply type",
             ));
         };
         if selected.len() != selectors.len() {
             return Err(QueryError::new(
                 QueryErrorKind::Internal,
-                "a storage node's reply has the wrong number of selectors",
+                "PromQL query failed: a storage node returned results for the wrong number of selectors",
             ));
         }
         warnings.extend(more);
@@ -99,7 +99,7 @@ pub(crate) fn merge(
                 one.source = *sources.get(one.source as usize).ok_or_else(|| {
                     QueryError::new(
                         QueryErrorKind::Internal,
-                        "a storage node's reply has an invalid resource index",
+                        "PromQL query failed: a storage node returned a series with an invalid resource index",
                     )
                 })?;
                 all.push(one);

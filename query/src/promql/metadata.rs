@@ -133,10 +133,12 @@ pub(crate) fn leaf(
     Ok(catalog)
 }
 
-/// The series shapes seen so far. Used to skip series that cannot contribute new label names.
+/// The combinations of metric kind and attribute keys seen so far. A series that repeats a combination adds
+/// no new label names and is skipped.
 #[derive(Default)]
 struct Shapes {
-    /// Shapes seen per resource address. Holding the `Arc` prevents address reuse.
+    /// The combinations of metric kind and attribute keys seen for each resource, keyed by the resource's
+    /// address. Each entry holds the `Arc` to prevent reuse of the address.
     known: HashMap<usize, (Arc<Resource>, HashSet<Shape>)>,
 }
 
@@ -195,8 +197,8 @@ fn add_by_points(
     failed.map_or(Ok(()), Err)
 }
 
-/// Returns the label sets of the Prometheus series in `parts` that match any selector, or all of them if
-/// there are no selectors.
+/// Builds a label set for each derived series in `parts` (`_sum`, `_count`, a bucket and so on), and returns
+/// those that match any selector. An empty selector list matches all.
 fn labels_of(series: &Series, names: &Names, parts: &[Part], selectors: &[Matchers]) -> BTreeSet<Labels> {
     if selectors.is_empty() {
         let base = series_labels(series);
@@ -217,8 +219,8 @@ fn matches_any(selectors: &[Matchers], labels: &Labels) -> bool {
     selectors.is_empty() || selectors.iter().any(|matchers| matchers.matches(labels))
 }
 
-/// Returns one representative [`Part`] per series name of this metric kind, with an arbitrary bound or
-/// quantile.
+/// Returns the kinds of Prometheus series derived from this metric kind, such as `_bucket`, `_sum` and
+/// `_count`. Bucket bounds and quantiles in the result are placeholders.
 fn usual_parts(kind: MetricKind) -> &'static [Part] {
     const UPPER: Part = Part::Bucket { upper_bound: f64::INFINITY.to_bits() };
     const QUANTILE: Part = Part::Quantile { quantile: 0.5_f64.to_bits() };
@@ -271,7 +273,7 @@ fn metadata_of(metric: &Metric) -> MetadataEntry {
     }
 }
 
-/// Merges the catalogs of all leaves.
+/// Merges the catalogs of all storage nodes.
 ///
 /// # Errors
 /// [`QueryErrorKind::Limit`] if the series limit is exceeded; [`QueryErrorKind::Internal`] if a reply has the
@@ -294,7 +296,7 @@ pub fn merge_catalogs(
             _ => {
                 return Err(QueryError::new(
                     QueryErrorKind::Internal,
-                    "a storage node's reply does not match the request type",
+                    "metric metadata query failed: a storage node sent the wrong reply type",
                 ));
             }
         }

@@ -1,9 +1,9 @@
 //! PromQL over OpenTelemetry metrics.
 //!
-//! On the front, [`Plan`] parses and validates a query and determines the samples it needs. On each storage
-//! node, [`leaf()`] selects, translates ([`translate`]) and extracts them. Back on the front, [`evaluate()`]
-//! merges the replies and evaluates all steps at once, series by series. The inputs of aggregations are
-//! computed on the leaves (module `push_down`).
+//! On the front node, [`Plan`] parses and validates a query and determines the samples it needs. On each
+//! storage node, [`leaf()`] selects, translates ([`translate`]) and extracts them. Back on the front node,
+//! [`evaluate()`] merges the replies and evaluates all steps at once, series by series. The inputs of
+//! aggregations are computed on the storage nodes (module `push_down`).
 //!
 //! Differences from a Prometheus that receives the same metrics:
 //! - Streams that Prometheus would mix into one series stay separate (module `identity`).
@@ -86,20 +86,20 @@ impl Windows {
 pub struct Selector {
     pub matchers: Vec<Matcher>,
     pub windows: Windows,
-    /// If set, leaves return `target_info` for every resource of a matching `job` and `instance`, so the
-    /// front can pick the newest. Older fronts do not set this.
+    /// If set, a match on one `target_info` series also returns all others with the same `job` and
+    /// `instance`. The front node needs them all to pick the newest. Older front nodes do not set this.
     #[serde(default)]
     pub whole_targets: bool,
-    /// Whether the front supports the compact sample encoding in [`LeafSeries::packed`].
+    /// Whether the front node supports the compact sample encoding in [`LeafSeries::packed`].
     #[serde(default)]
     pub packed: bool,
-    /// An expression for leaves to evaluate per series, returning per-step values instead of samples. Older
-    /// leaves ignore it.
+    /// An expression for storage nodes to evaluate per series, returning per-step values instead of samples.
+    /// Older storage nodes ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushed_down: Option<PushedDown>,
 }
 
-/// A PromQL request to a leaf.
+/// A PromQL request to a storage node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafRequest {
     /// Fetches the samples for a query's selectors.
@@ -121,7 +121,7 @@ pub enum CatalogWhat {
     Metadata(Option<String>),
 }
 
-/// A leaf's reply to a PromQL request. The variant matches the request's variant.
+/// A storage node's reply to a PromQL request. The variant matches the request's variant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafReply {
     Samples {
@@ -144,7 +144,7 @@ pub enum LeafReply {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeafSeries {
     pub labels: Labels,
-    /// The low 64 bits of the OpenTelemetry series id; 0 from older leaves.
+    /// The low 64 bits of the OpenTelemetry series id; 0 from older storage nodes.
     #[serde(default)]
     pub stream: u64,
     /// Index of the series' resource and scope in the reply's `sources`.
@@ -159,12 +159,12 @@ pub struct LeafSeries {
     pub values: Vec<f64>,
     /// The native histogram at each timestamp. Empty if all samples are floats.
     pub histograms: Histograms,
-    /// Times at which the counter started from zero: the point start times that are later than the preceding
-    /// sample.
+    /// Times at which the counter started from zero. A data point's start time is listed if it is later than
+    /// the preceding sample.
     #[serde(default)]
     pub births: Vec<i64>,
-    /// All `times`, then all `values`, as 8-byte little-endian words. Replaces the two lists, which dominate
-    /// a reply, if [`Selector::packed`] is set.
+    /// Compact encoding of the samples: all timestamps, then all values, as 8-byte little-endian words. Sent
+    /// instead of `times` and `values` if the request sets [`Selector::packed`].
     #[serde(default)]
     pub packed: Bytes,
 }

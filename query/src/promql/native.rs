@@ -16,7 +16,8 @@ use super::number::format_short;
 /// The highest schema (resolution) that Prometheus supports. Finer histograms are downscaled to it.
 const SCHEMA_MAX: i32 = 8;
 
-/// The lowest accepted schema. Below it, all numbers fall into two buckets and shifts would overflow.
+/// The lowest accepted native histogram schema (resolution). Lower schemas would put all values in two
+/// buckets and overflow the bit shifts on bucket indexes.
 const SCHEMA_MIN: i32 = -11;
 
 /// Zero bucket threshold for histograms that do not specify one; Prometheus' default.

@@ -13,14 +13,14 @@ pub fn format_float(value: f64) -> String {
     }
 }
 
-/// Formats a sample value for the HTTP API: like [`format_float`], but with an exponent below 1e-6 and from
-/// 1e21 (Prometheus' `util/jsonutil`).
+/// Formats a sample value for the HTTP API, like Prometheus' `util/jsonutil`. Uses scientific notation if the
+/// magnitude is below 1e-6 or at least 1e21, otherwise [`format_float`].
 pub fn format_sample(value: f64) -> String {
     with_exponent_outside(value, 1e-6..1e21)
 }
 
-/// Formats like Go's `%g`, with an exponent below 1e-4 and from 1e6. Used to render histograms as label
-/// values.
+/// Formats like Go's `%g`, in scientific notation if the magnitude is below 1e-4 or at least 1e6. Used to
+/// render histograms as label values.
 pub(crate) fn format_short(value: f64) -> String {
     with_exponent_outside(value, 1e-4..1e6)
 }

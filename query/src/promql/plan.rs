@@ -1,4 +1,4 @@
-//! PromQL planning on the front: validates an expression and determines which samples it needs.
+//! PromQL planning on the front node: validates an expression and determines which samples it needs.
 
 use std::time::{Duration, SystemTime};
 
@@ -66,7 +66,7 @@ impl Timeline {
     }
 }
 
-/// A validated query: the request for the leaves and the expression to evaluate on their replies.
+/// A validated query: the request for the storage nodes and the expression to evaluate on their replies.
 #[derive(Debug)]
 pub struct Plan {
     pub(crate) root: Root,
@@ -86,7 +86,7 @@ pub(crate) enum Root {
 }
 
 impl Plan {
-    /// The request for every leaf; `None` when the query needs no samples.
+    /// The request for every storage node; `None` when the query needs no samples.
     pub fn leaf_request(&self) -> Option<LeafRequest> {
         let LeafRequest::Samples(mut selectors) = self.sample_request() else { return None };
         for (selector, pushed) in selectors.iter_mut().zip(self.pushed_down.iter().flatten()) {

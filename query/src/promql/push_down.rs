@@ -1,9 +1,9 @@
-//! Pushes per-series evaluation down to the leaves. An aggregation needs only each series' value per step, so
-//! raw samples and most labels need not be sent to the front.
+//! Pushes per-series evaluation down to the storage nodes. An aggregation needs only each series' value per
+//! step, so raw samples and most labels need not be sent to the front node.
 //!
-//! The result equals evaluation on the front as long as no two series have equal labels. Merging or
-//! disambiguating such streams ([`super::identity`]) needs their samples. Leaves therefore send a hash of
-//! each series' labels, and the front retries with a sample request if two hashes are equal.
+//! The result equals evaluation on the front node as long as no two series have equal labels. Merging or
+//! disambiguating such streams ([`super::identity`]) needs their samples. Storage nodes therefore send a hash
+//! of each series' labels, and the front node retries with a sample request if two hashes are equal.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::series_labels::SeriesLabels;
 use super::{LeafReply, STALE, Selector};
 use crate::{Limits, QueryError, QueryErrorKind};
 
-/// An expression that a leaf evaluates for each series of a selector.
+/// An expression that a storage node evaluates for each series of a selector.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PushedDown {
     /// The range function to apply; `None` for an instant selector.
@@ -35,7 +35,7 @@ pub struct PushedDown {
     by: Option<Vec<String>>,
 }
 
-/// A leaf's pushdown result for one selector: each series' value at every step.
+/// A storage node's pushdown result for one selector: each series' value at every step.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StepValues {
     /// The label sets of the aggregation groups, which series reference by index.
@@ -142,7 +142,7 @@ impl Planner {
 }
 
 impl PushedDown {
-    /// Validates the step width and step count received from the front.
+    /// Validates the step width and step count received from the front node.
     pub(crate) fn check(&self, limits: &Limits) -> Result<(), QueryError> {
         let Timeline { start_ms, end_ms, step_ms } = self.timeline;
         let is_valid =
@@ -153,7 +153,7 @@ impl PushedDown {
     }
 }
 
-/// Evaluates a pushed-down expression for each series of a selector on a leaf.
+/// Evaluates a pushed-down expression for each series of a selector on a storage node.
 pub(crate) struct StepEvaluator<'a> {
     pushed: &'a PushedDown,
     groups: Vec<Labels>,
@@ -171,8 +171,9 @@ impl<'a> StepEvaluator<'a> {
         StepEvaluator { pushed, groups, group_indexes, series, count: 0, histograms, notes }
     }
 
-    /// Evaluates and appends a series, returning the bytes used. A series without values is still added,
-    /// because its labels may collide with another series. `samples.labels` must include the metric name.
+    /// Evaluates a series and appends it to the reply, returning the bytes used. Even a series without values
+    /// is appended: the front node needs its label hash to detect duplicate label sets. `samples.labels` must
+    /// include the metric name.
     pub(crate) fn add(&mut self, labels: &SeriesLabels<'_>, samples: Samples<'_>) -> usize {
         let keeps_name = self.pushed.function.is_none_or(RangeFunction::keeps_name);
         let name = if keeps_name { samples.labels.get(METRIC_NAME) } else { "" };
@@ -231,13 +232,13 @@ impl<'a> StepEvaluator<'a> {
     }
 }
 
-/// The outcome of merging the leaves' replies to a request that may have been pushed down.
+/// The outcome of merging the storage nodes' replies to a request that may have been pushed down.
 pub(crate) enum Merge {
-    /// Pushdown succeeded: the per-step values of each selector, and the leaves' warnings.
+    /// Pushdown succeeded: the per-step values of each selector, and the storage nodes' warnings.
     Stepped(Vec<MergedStepValues>, BTreeSet<String>),
-    /// All leaves returned raw samples.
+    /// All storage nodes returned raw samples.
     Samples,
-    /// The replies are unusable (label collision or mixed versions). The front must request raw samples.
+    /// The replies are unusable (label collision or mixed versions). The front node must request raw samples.
     Insufficient,
 }
 
@@ -275,11 +276,11 @@ pub(crate) fn merge(replies: &mut [LeafReply], plan: &Plan, limits: &Limits) -> 
     Ok(Merge::Stepped(merged, all_warnings))
 }
 
-/// The per-step values of one selector from all leaves. No two series have equal labels.
+/// The per-step values of one selector from all storage nodes. No two series have equal labels.
 pub(crate) struct MergedStepValues {
     parts: Vec<StepValues>,
-    /// (label hash, index into `parts`, series index) for each series. Sorted so that floating-point sums do
-    /// not depend on reply order.
+    /// One entry per series: (label hash, index of the storage node's result in `parts`, series index within
+    /// that result). Sorted so that floating-point sums do not depend on reply order.
     order: Vec<(u64, u32, u32)>,
     /// Size of one series record in bytes.
     size: usize,
@@ -287,7 +288,8 @@ pub(crate) struct MergedStepValues {
 }
 
 impl MergedStepValues {
-    /// Validates and indexes the leaves' results. Returns `None` if two series have the same label hash.
+    /// Validates and indexes the storage nodes' results. Returns `None` if two series have the same label
+    /// hash.
     fn new(mut parts: Vec<StepValues>, steps: usize, limits: &Limits) -> Result<Option<Self>, QueryError> {
         let size = HEAD_BYTES + 8 * steps;
         let mut notes = Annotations::default();
@@ -300,7 +302,7 @@ impl MergedStepValues {
             if !series.remainder().is_empty() || series.clone().any(|one| group_of(one) >= groups) {
                 return Err(QueryError::new(
                     QueryErrorKind::Internal,
-                    "a storage node's reply contains malformed series values",
+                    "PromQL query failed: a storage node returned malformed series values",
                 ));
             }
             let has_value =

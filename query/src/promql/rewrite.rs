@@ -70,9 +70,9 @@ pub(super) fn unescape_pattern(packed: &str) -> String {
     pattern
 }
 
-/// Escapes a regular expression to a literal so that `promql-parser` does not interpret it. The prefix
-/// character keeps the parser from rejecting the matcher as one that matches the empty string, for both `=~`
-/// and `!~`.
+/// Escapes a regular expression to a literal so that `promql-parser` does not interpret it. The parser
+/// rejects a selector whose matchers all match the empty string; a prefix character is added to avoid that
+/// check.
 fn escape_pattern(pattern: &str, negated: bool) -> String {
     format!("{}{}", if negated { '|' } else { 'x' }, regex::escape(pattern))
 }

@@ -65,7 +65,8 @@ impl Names {
         format!("{}{suffix}", self.family)
     }
 
-    /// Returns whether the matchers select the `_bucket` series of an exponential histogram, which has none.
+    /// Returns whether this metric is an exponential histogram and the matchers request its nonexistent
+    /// `_bucket` series.
     pub(crate) fn selects_classic_buckets(&self, matchers: &Matchers) -> bool {
         matches!(self.kind, MetricKind::ExponentialHistogram { .. })
             && matchers.matches_name(&format!("{}_bucket", self.family))
@@ -81,7 +82,8 @@ impl Names {
         }
     }
 
-    /// Returns `base` plus the metric name and the `le` or `quantile` label of `part`.
+    /// Returns the labels of the derived series `part`, such as a histogram bucket: `base` plus the metric
+    /// name and any `le` or `quantile` label.
     pub(crate) fn labels(&self, base: &Labels, part: Part) -> Labels {
         let mut labels = base.clone();
         labels.set(METRIC_NAME, &self.of_part(part));
@@ -281,14 +283,14 @@ pub(crate) fn extract(
 struct Parts {
     series: Vec<Option<LeafSeries>>,
     indexes: BTreeMap<Part, usize>,
-    /// The previous point's parts with their series indexes. Avoids lookups, since the next point usually has
-    /// the same layout.
+    /// Lookup cache: the derived series (buckets, `_sum`, `_count`) of the previous data point, each with its
+    /// index among the output series. The next point usually yields the same series in the same order.
     last: Vec<(Part, usize)>,
 }
 
 impl Parts {
-    /// Returns the series for `part`, creating it with `make` if needed. `nth` is the part's position in its
-    /// point and is incremented.
+    /// Returns the output series for `part` (a bucket, `_sum` and so on), creating it with `make` if needed.
+    /// `nth` counts the calls for the current data point and indexes the lookup cache.
     fn find(
         &mut self,
         part: Part,

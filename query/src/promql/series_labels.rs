@@ -1,5 +1,5 @@
-//! Reads series labels directly from their attributes. A leaf tests many series but materializes the labels
-//! of only a few.
+//! Reads series labels directly from their attributes. A storage node tests many series but materializes the
+//! labels of only a few.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -19,7 +19,7 @@ use crate::text::value_text;
 /// The source of a label's value.
 #[derive(Clone, Copy, Debug)]
 enum LabelSource {
-    /// The series attribute at this index.
+    /// The value comes from `series.attributes` at this index.
     Attribute(usize),
     Job,
     Instance,
@@ -32,17 +32,19 @@ pub(crate) struct Shape {
     target: TargetShape,
     /// Each label's name and source, sorted by name. Excludes the metric name.
     labels: Vec<(Arc<str>, LabelSource)>,
-    /// The source of each matcher's label; `None` if the series lacks the label.
+    /// For each matcher of the selector, where to read the label that it tests; `None` if the series lacks
+    /// the label.
     matched: Vec<Option<LabelSource>>,
-    /// Sources of the labels that the matchers require. Empty ones are looked up in the resource and scope.
+    /// Where to read each label that must be non-empty for the selector to match. If a value is empty, the
+    /// label is looked up in the resource and scope attributes instead.
     required: Vec<LabelSource>,
     /// Whether the labels must be materialized, because several attributes map to one label or a required
     /// label must be looked up in the resource and scope.
     must_materialize: bool,
 }
 
-/// Whether a resource has a `job`, and whether its `instance` is explicit (`Some(true)`), inferred
-/// (`Some(false)`) or missing.
+/// Which target labels a resource provides, as (has `job`, origin of `instance`). The origin is `Some(true)`
+/// for `service.instance.id`, `Some(false)` for a fallback attribute, and `None` if there is no instance.
 type TargetShape = (bool, Option<bool>);
 
 fn shape_of(target: &Target) -> TargetShape {
@@ -177,7 +179,8 @@ pub(crate) struct LabelReader<'m> {
     /// Cached `job` and `instance` per resource address. Holding the `Arc` prevents address reuse.
     targets: HashMap<usize, (Arc<Resource>, Target)>,
     shapes: Vec<Shape>,
-    /// Maps a hash of attribute keys to indexes into `shapes`.
+    /// Maps the hash of a series' attribute keys to the cached attribute-to-label mappings, as indexes into
+    /// `self.shapes`.
     by_keys: HashMap<u64, Vec<usize>>,
     last: usize,
 }
@@ -188,10 +191,8 @@ impl<'m> LabelReader<'m> {
         LabelReader { matchers, targets, shapes: Vec::new(), by_keys, last: 0 }
     }
 
-    /// Returns a series' labels, including any resource and scope labels that the matchers require.
-    ///
-    /// Those labels normally appear only when needed to distinguish series, but a query that names one must
-    /// always find it.
+    /// Returns a series' labels. Resource and scope attributes, which are normally omitted, are included if a
+    /// matcher requires them, so that queries can filter on them.
     pub(crate) fn of<'a>(&'a mut self, series: &'a Series) -> SeriesLabels<'a> {
         let address = Arc::as_ptr(&series.resource) as usize;
         let (_, target) = self

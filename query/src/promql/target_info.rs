@@ -66,7 +66,7 @@ pub(crate) fn leaf(
 }
 
 /// Keeps only the last sample per `STEP_MS` interval, so the merged result does not depend on the number of
-/// leaves.
+/// storage nodes.
 pub(crate) fn keep_last_per_interval(times: &mut Vec<i64>, values: &mut Vec<f64>) {
     let last = |at: usize| {
         times.get(at + 1).is_none_or(|next| next.div_euclid(STEP_MS) != times[at].div_euclid(STEP_MS))

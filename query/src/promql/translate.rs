@@ -20,7 +20,7 @@ use crate::text::value_text;
 /// The metric that carries a resource's attributes.
 pub const TARGET_INFO: &str = "target_info";
 
-/// The labels that identify a resource.
+/// The `job` label, which together with `instance` identifies a resource.
 pub(crate) const JOB: &str = "job";
 pub(crate) const INSTANCE: &str = "instance";
 
@@ -46,8 +46,8 @@ const INSTANCE_NAMES: [&str; 9] = [
     "k8s.node.name",
 ];
 
-/// Returns whether a name is exempt from escaping, which would make it unreadable or ambiguous: it has
-/// non-Latin letters, or no letters or digits.
+/// Returns whether a name is left unescaped: true if it has non-Latin letters, or no letters or digits at
+/// all. Escaping such a name to underscores would make it unreadable or ambiguous.
 fn is_exempt_from_escaping(name: &str) -> bool {
     const LATIN_END: char = '\u{250}';
     name.chars().any(|c| c >= LATIN_END && c.is_alphanumeric()) || !name.chars().any(is_name_char)
@@ -219,8 +219,8 @@ pub fn target_info_labels(resource: &Resource) -> Option<Labels> {
     Some(labels)
 }
 
-/// Converts all resource and scope attributes to labels, such as `k8s_pod_name` and `otel_scope_name`, named
-/// as Prometheus names promoted attributes.
+/// Converts all resource and scope attributes to labels such as `k8s_pod_name` and `otel_scope_name`. The
+/// names follow Prometheus' rules for promoted attributes.
 pub fn source_labels(resource: &Resource, scope: &Scope) -> Labels {
     let mut labels = translate(resource, &resource.attributes, &[]).without(&[JOB, INSTANCE]);
     for (key, value) in scope.attributes.iter() {

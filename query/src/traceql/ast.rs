@@ -1,4 +1,5 @@
-//! The TraceQL abstract syntax tree. It is serializable, so the front can send it to leaves unchanged.
+//! The TraceQL abstract syntax tree. It is serializable, so the front node can send it to storage nodes
+//! unchanged.
 
 use serde::{Deserialize, Serialize};
 
@@ -199,7 +200,7 @@ pub enum ArithmeticOp {
     Sub,
     Mul,
     Div,
-    /// The remainder.
+    /// The modulo operator, `%`.
     Mod,
     Pow,
 }

@@ -20,15 +20,15 @@ pub struct TracesRequest {
     pub time_unix_nano: Range<u64>,
 }
 
-/// The spans found by one leaf, with a deduplicated table of their streams (resource and scope).
+/// The spans found by one storage node, with a deduplicated table of their streams (resource and scope).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TracesReply {
     streams: Vec<(StreamId, Arc<Resource>, Arc<Scope>)>,
-    /// Spans, each with the index of its stream.
+    /// The spans, each with the index of its resource and scope in `streams`.
     spans: Vec<(u32, Span)>,
 }
 
-/// Reads this leaf's spans of the requested traces.
+/// Reads this storage node's spans of the requested traces.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<TracesReply, QueryError> {
     let scope = super::scope_of(context, &request.time_unix_nano);
     let mut reply = TracesReply::default();
@@ -49,8 +49,8 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result
     Ok(reply)
 }
 
-/// Merges the leaves' spans by trace id, deduplicated and sorted by (start, span id, kind). Fails above
-/// [`SPANS_MAX`].
+/// Merges the storage nodes' spans by trace id, deduplicated and sorted by (start, span id, kind). Fails
+/// above [`SPANS_MAX`].
 pub fn merge(replies: Vec<TracesReply>) -> Result<BTreeMap<[u8; 16], Vec<SpanRow>>, QueryError> {
     let mut streams: BTreeMap<StreamId, Arc<Stream>> = BTreeMap::new();
     let mut spans: BTreeMap<_, SpanRow> = BTreeMap::new();
@@ -66,7 +66,7 @@ pub fn merge(replies: Vec<TracesReply>) -> Result<BTreeMap<[u8; 16], Vec<SpanRow
             let Some(stream) = known.get(index as usize).cloned() else {
                 return Err(QueryError::new(
                     QueryErrorKind::Internal,
-                    "a storage node's reply has a span with an invalid stream index",
+                    "trace lookup failed: a storage node returned a span with an invalid stream index",
                 ));
             };
             let key = (span.trace_id, span.start_time_unix_nano, span.span_id, span.kind);

@@ -52,8 +52,8 @@ pub(super) fn each(
     Ok(())
 }
 
-/// Builds a predicate that at least one scanned span of every matching trace satisfies. Multiple span filters
-/// are combined with OR, because some matching spans may lie outside the scan range.
+/// Builds the span predicate used to find candidate traces. The query's span filters are combined with OR,
+/// even for `{a} && {b}`: the span that matches one filter may lie outside the scanned time range.
 fn predicate(query: &Spanset) -> Result<Predicate<'_>, QueryError> {
     Ok(match query {
         Spanset::Filter(expr) => of_expr(expr)?,
@@ -99,7 +99,8 @@ fn test(op: Op, value: &Value) -> Result<Test<'_>, QueryError> {
     })
 }
 
-/// Builds a scan predicate that applies `test` to `field`. `only` is the required string of an equality test.
+/// Builds a scan predicate that applies `test` to `field`. If `test` is a string equality, `only` is the
+/// expected string.
 fn of_field<'a>(field: &'a Field, only: Option<&'a str>, test: Test<'a>) -> Predicate<'a> {
     match field {
         Field::Name => Predicate::Name(Box::new(move |name| test(Item::Text(name)))),
@@ -161,8 +162,9 @@ pub(super) fn exact(query: &Spanset) -> Option<Predicate<'_>> {
     if is_exact(expr) { of_expr(expr).ok() } else { None }
 }
 
-/// Returns whether the predicate from [`of_expr`] has no false positives. Span attributes do not qualify
-/// because keys can repeat, nor do negated attribute tests, which apply to all elements of an array.
+/// Returns whether the scan predicate for `expr` has no false positives. Tests on span attributes are inexact
+/// because a span can have duplicate keys. Negated attribute tests are inexact because TraceQL requires all
+/// elements of an array to pass, while the scan accepts any.
 fn is_exact(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) => true,

@@ -29,7 +29,7 @@ pub struct DependenciesReply {
     pub calls: BTreeMap<(String, String), u64>,
 }
 
-/// Counts the calls between services in this leaf's traces.
+/// Counts the calls between services in this storage node's traces.
 pub(super) fn leaf(
     context: &LeafContext<'_>,
     request: &DependenciesRequest,
@@ -80,7 +80,7 @@ fn bounded(reply: &DependenciesReply) -> Result<(), QueryError> {
     ))
 }
 
-/// Adds up the call counts of all leaves. Fails above [`LINKS_MAX`] pairs.
+/// Adds up the call counts of all storage nodes. Fails above [`LINKS_MAX`] pairs.
 pub fn merge(replies: Vec<DependenciesReply>) -> Result<DependenciesReply, QueryError> {
     let mut merged = DependenciesReply::default();
     for reply in replies {

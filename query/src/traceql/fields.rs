@@ -142,8 +142,8 @@ impl Parts {
         parts
     }
 
-    /// Calls `visit` for each combination of the span's events and links that the expression needs, or once
-    /// if there are none.
+    /// Calls `visit` once per (event, link) combination of the span. Events and links are iterated only if
+    /// the expression references them. `visit` is called at least once.
     pub(super) fn each<'a>(
         self,
         subject: Subject<'a>,

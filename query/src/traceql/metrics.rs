@@ -1,7 +1,7 @@
 //! TraceQL metrics: time series computed from spans, such as rates and duration quantiles.
 //!
-//! A span is counted in the interval in which it starts. Leaves compute counts, sums and histograms, from
-//! which the front builds the requested series.
+//! A span is counted in the interval in which it starts. Storage nodes compute counts, sums and histograms,
+//! from which the front node builds the requested series.
 
 mod by_columns;
 
@@ -21,7 +21,8 @@ use super::projection::SpanProjection;
 use super::trace::{TraceFacts, appears_complete};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Batch size for re-reading partially scanned traces in full.
+/// Number of traces fetched per batch when re-reading traces that may have spans outside the scanned time
+/// range.
 const REFETCH_BATCH: usize = 512;
 
 /// Histogram buckets per power of two, which bounds the quantile error at about 2%.
@@ -83,7 +84,7 @@ impl Intervals {
     }
 }
 
-/// A leaf request for a TraceQL metrics query.
+/// A storage node request for a TraceQL metrics query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MetricsRequest {
     pub query: Spanset,
@@ -97,7 +98,7 @@ pub struct MetricsRequest {
 /// The grouping key of a series: one value per `by` field, or `None` if the spans lack that field.
 pub type Group = Vec<Option<(ValueKind, String)>>;
 
-/// A leaf's partial aggregates for a TraceQL metrics query.
+/// A storage node's partial aggregates for a TraceQL metrics query.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsReply {
     /// The aggregates per group and interval index.
@@ -163,8 +164,8 @@ impl Summary {
         bucket.map_or(self.max, |(count, sum)| sum / *count as f64)
     }
 
-    /// Returns, for each populated bucket, the exponent of the smallest power of two not below its values.
-    /// May repeat exponents.
+    /// Rounds the upper bound of each non-empty bucket up to a power of two and yields the exponent.
+    /// Exponents may repeat.
     pub fn powers(&self) -> impl Iterator<Item = i32> {
         self.buckets.keys().map(|bucket| power_of(*bucket))
     }
@@ -180,7 +181,7 @@ fn power_of(bucket: i32) -> i32 {
     (f64::from(bucket) / BUCKETS_PER_DOUBLING).ceil() as i32
 }
 
-/// Computes the partial aggregates of a metrics query from this leaf's traces.
+/// Computes the partial aggregates of a metrics query from this storage node's traces.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<MetricsReply, QueryError> {
     if let Some(reply) = by_columns::leaf(context, request)? {
         return Ok(reply);
@@ -301,7 +302,7 @@ fn each_item(subject: Subject<'_>, field: &Field, visit: &mut dyn FnMut(Item<'_>
     });
 }
 
-/// Merges the partial aggregates of all leaves.
+/// Merges the partial aggregates of all storage nodes.
 pub fn merge(replies: Vec<MetricsReply>) -> MetricsReply {
     let mut merged = MetricsReply::default();
     for reply in replies {

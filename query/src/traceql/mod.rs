@@ -1,9 +1,9 @@
 //! Trace queries for the Jaeger and Tempo APIs: TraceQL, lookup by id, tag names and values, and service
 //! dependencies.
 //!
-//! All spans of a trace are in one shard, so filters over a whole trace run on one leaf. The exception is a
-//! trace that was in progress when the shard count changed: it is split over two shards, and each leaf
-//! evaluates only the spans it has.
+//! All spans of a trace are in one shard, so filters over a whole trace run on one storage node. The
+//! exception is a trace that was in progress when the shard count changed: it is split over two shards, and
+//! each storage node evaluates only the spans it has.
 
 pub mod ast;
 mod lexer;
@@ -40,7 +40,7 @@ pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
 pub use parser::{parse, parse_metrics, parse_unfinished};
 pub use search::{SearchReply, SearchRequest, SpanSummary, TraceSummary};
 
-/// A trace query request to a leaf.
+/// A trace query request to a storage node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafRequest {
     Search(SearchRequest),
@@ -50,7 +50,7 @@ pub enum LeafRequest {
     Metrics(MetricsRequest),
 }
 
-/// A leaf's reply to a trace query. The variant matches the request's variant.
+/// A storage node's reply to a trace query. The variant matches the request's variant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafReply {
     Search(SearchReply),

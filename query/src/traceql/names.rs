@@ -18,7 +18,7 @@ use super::trace::{TraceFacts, service_name};
 use crate::text::value_text;
 use crate::{LeafContext, QueryError};
 
-/// Maximum number of spans that a leaf scans to list names.
+/// Maximum number of spans that a storage node scans to list names.
 pub const SPANS_INSPECTED_MAX: u64 = 1_000_000;
 
 /// Maximum number of names in a reply.
@@ -91,7 +91,7 @@ pub struct NamesReply {
     pub incomplete: Option<String>,
 }
 
-/// Collects the requested names from this leaf's spans and streams.
+/// Collects the requested names from this storage node's spans and streams.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<NamesReply, QueryError> {
     let mut names = Names { reply: NamesReply::default(), spans: 0 };
     let time = &request.time_unix_nano;
@@ -127,7 +127,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<
     Ok(names.reply)
 }
 
-/// Merges the names from all leaves, sorted and deduplicated. Truncating to `limit` does not set
+/// Merges the names from all storage nodes, sorted and deduplicated. Truncating to `limit` does not set
 /// `incomplete`.
 pub fn merge(replies: Vec<NamesReply>, limit: usize) -> NamesReply {
     let mut merged = NamesReply::default();

@@ -112,8 +112,8 @@ impl Parser {
         result
     }
 
-    /// Counts one more level of tree depth against `DEEPER_MAX` and returns `left`. Depth is limited because
-    /// fronts and leaves walk the tree recursively.
+    /// Records that the syntax tree grew by one level, and returns `left` unchanged. Fails above `DEEPER_MAX`
+    /// levels, which protects recursive tree walks from stack overflow.
     fn deepened<T>(&mut self, left: T) -> Result<T, QueryError> {
         self.deeper += 1;
         if self.deeper > DEEPER_MAX {

@@ -23,8 +23,8 @@ pub const SPANS_PER_TRACE_MAX: usize = 100;
 /// Maximum number of spansets in a trace summary. `by()` can split a trace into many.
 pub const SETS_PER_TRACE_MAX: usize = 100;
 
-/// Batch size for re-reading partially scanned traces in full. Larger batches waste reads when a search
-/// reaches its limit early.
+/// Number of traces fetched per batch when re-reading traces that may have spans outside the scanned time
+/// range. Larger batches waste reads if the search reaches its limit early.
 const REFETCH_BATCH: usize = 512;
 
 /// A search for matching traces with at least one span that overlaps the time range.
@@ -42,7 +42,7 @@ pub struct SearchRequest {
     pub spans_per_trace: usize,
 }
 
-/// The traces that one leaf found.
+/// The traces that one storage node found.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SearchReply {
     pub traces: Vec<TraceSummary>,
@@ -97,12 +97,12 @@ pub struct SpanSummary {
     pub attributes: Vec<(String, AnyValue)>,
 }
 
-/// Runs a search on this leaf. Traces that may extend beyond the time range are re-read in full.
+/// Runs a search on this storage node. Traces that may extend beyond the time range are re-read in full.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<SearchReply, QueryError> {
     if request.limit > context.limits.entries_max {
         return Err(QueryError::new(
             QueryErrorKind::Limit,
-            format!("limit is {}, more than entries_max of {}", request.limit, context.limits.entries_max),
+            format!("search limit {} exceeds entries_max of {}", request.limit, context.limits.entries_max),
         ));
     }
     let mut search = Search {
@@ -136,7 +136,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
     }
 }
 
-/// Merges the search results of all leaves, keeping the `limit` newest traces.
+/// Merges the search results of all storage nodes, keeping the `limit` newest traces.
 pub fn merge(replies: Vec<SearchReply>, limit: usize) -> SearchReply {
     let mut merged = SearchReply::default();
     for reply in replies {
@@ -223,8 +223,9 @@ impl Search<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Reads all pending partial traces in full and evaluates them. Batched because a lookup in memtables and
-    /// pages costs the same for one trace as for many.
+    /// Fetches all spans of the traces queued as possibly incomplete, and evaluates the query on them. The
+    /// traces are fetched together, since one storage lookup costs about the same for many trace ids as for
+    /// one.
     fn read_whole(&mut self) -> Result<(), QueryError> {
         let latest: BTreeMap<[u8; 16], u64> = self.in_part.drain(..).collect();
         if latest.is_empty() {

@@ -1,4 +1,4 @@
-//! Builds the result series of a TraceQL metrics query from the leaves' aggregates.
+//! Builds the result series of a TraceQL metrics query from the storage nodes' aggregates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub struct Series {
     pub samples: BTreeMap<u64, f64>,
 }
 
-/// Builds the leaf request for a metrics query.
+/// Builds the storage node request for a metrics query.
 pub fn request(query: &MetricsQuery, intervals: Intervals) -> MetricsRequest {
     MetricsRequest {
         query: query.of.clone(),
@@ -32,8 +32,8 @@ pub fn request(query: &MetricsQuery, intervals: Intervals) -> MetricsRequest {
     }
 }
 
-/// Computes a query's series from the merged reply of all leaves. Fails if the series or sample limit is
-/// exceeded.
+/// Computes a query's series from the merged reply of all storage nodes. Fails if the series or sample limit
+/// is exceeded.
 pub fn series(
     query: &MetricsQuery,
     reply: &MetricsReply,

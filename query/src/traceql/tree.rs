@@ -199,8 +199,9 @@ fn in_order(parents: &mut [Option<usize>]) -> Vec<usize> {
     order
 }
 
-/// Returns unique (span id, parent id) pairs for clients that identify spans by id alone; a zero parent id
-/// means none. If two spans share an id, the parent keeps it and the other gets the next unused id.
+/// Returns a (span id, parent id) pair per span, with duplicate span ids replaced for API clients that need
+/// unique ids. If a parent and its child share an id, the child gets the next unused id. Roots have a zero
+/// parent id.
 pub fn distinct_ids(spans: &[SpanRow]) -> Vec<([u8; 8], [u8; 8])> {
     let sent = |row: &SpanRow| (row.span.span_id, row.span.parent_span_id);
     let mut taken: BTreeSet<[u8; 8]> = spans.iter().map(|row| row.span.span_id).collect();

@@ -161,7 +161,8 @@ impl Tree {
         Ok(Tree { parents, columns })
     }
 
-    /// Returns, for each tree node, how many values a row ending at that node has in `column`.
+    /// Returns, for each node of the key prefix tree, how often the key of `column` occurs on the path from
+    /// the root to that node.
     fn counts_of(&self, column: usize) -> Vec<usize> {
         let mut counts = vec![0; self.parents.len() + 1];
         for (node, (parent, of)) in self.parents.iter().zip(&self.columns).enumerate() {
@@ -199,8 +200,8 @@ impl Tree {
         Ok(selected.collect())
     }
 
-    /// Adds to `counts` the number of values that `rows` have in each column. A row contributes one value for
-    /// each node on its path.
+    /// Adds to `counts` the number of values that `rows` have in each attribute column. Each row is given as
+    /// its node in the key prefix tree.
     fn count_values(&self, rows: &[usize], counts: &mut [u64]) {
         let mut through = vec![0_u64; self.parents.len() + 1];
         for node in rows {

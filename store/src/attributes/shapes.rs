@@ -10,7 +10,7 @@ use crate::model::{AnyValue, Attributes};
 pub(super) struct Shapes<'a> {
     pub(super) columns: Vec<Column<'a>>,
     pub(super) nodes: Vec<Node>,
-    /// For each row, the tree node at which its key sequence ends.
+    /// For each row, the index in `nodes` of the prefix tree node that represents the row's attribute keys.
     pub(super) rows: Vec<u32>,
     column_of: HashMap<(&'a str, u8), u32>,
     node_of: HashMap<(u32, u32), u32>,

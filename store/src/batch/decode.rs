@@ -10,22 +10,24 @@ use crate::entities;
 use crate::model::{Series, SeriesList, Signal, Stream};
 use crate::page::{OpenPage, PageColumns, PageDictionary};
 
-/// The series or streams that the rows of a batch reference by index, and the offset of the row data.
+/// The decoded series or streams of a batch, which its rows reference by index. Also records where the row
+/// data starts.
 #[derive(Debug)]
 pub(super) struct BatchDictionary {
     items: Items,
-    /// Offset of the page within the body.
+    /// Byte offset of the encoded rows within the batch body.
     page_start: usize,
 }
 
 #[derive(Debug)]
 enum Items {
-    /// The concatenation of all series lists, and the lists themselves, which are shared between batches.
+    /// The series of a metrics batch, both as one flat list and as the per-metric lists shared between
+    /// batches.
     Series(Vec<Arc<Series>>, Vec<SeriesList>),
     Streams(Vec<Arc<Stream>>),
 }
 
-/// Opens the batch as a page, with the rows in `ranges` selected.
+/// Opens the batch for column reads, like a segment page, restricted to the row indices in `ranges`.
 pub(super) fn open(
     batch: &Inner,
     ranges: impl IntoIterator<Item = Range<usize>>,

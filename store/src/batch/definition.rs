@@ -11,7 +11,7 @@ use crate::column::{FormatError, Reader, Selection, TableFormat};
 use crate::entities::{self, collect};
 use crate::model::{Resource, Scope, Series, SeriesList};
 
-/// The type of entity that a definition encodes.
+/// What a definition encodes: a resource, an instrumentation scope or a list of series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Resource = 1,
@@ -19,8 +19,8 @@ pub(crate) enum Subject {
     SeriesList = 3,
 }
 
-/// Entity type and encoding format of a definition. Each definition records both, because it is sent and
-/// stored separately from the batches that reference it.
+/// Entity type and encoding format of a resource, scope or series definition. A definition can outlive the
+/// batch that delivered it, so it records its own format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub(crate) subject: Subject,
@@ -46,9 +46,9 @@ impl Kind {
         kinds.find(|kind| kind.code() == code)
     }
 
-    /// Computes the hash that identifies a definition: BLAKE3 truncated to 128 bits (XXH3 in older formats).
-    /// With BLAKE3, a sender needs about 2^64 hashes to make two of its own definitions collide, and 2^128 to
-    /// collide with another sender's.
+    /// Computes the content hash that identifies an encoded definition: BLAKE3 truncated to 128 bits (XXH3 in
+    /// older formats). With BLAKE3, a malicious client needs about 2^64 attempts to find any collision, and
+    /// 2^128 to collide with a given definition.
     fn hash_of(self, bytes: &[u8]) -> u128 {
         if self.format < TableFormat::NamedByBlake3 {
             return xxh3_128_with_seed(bytes, self.code().into());
@@ -103,8 +103,8 @@ impl Definition {
         Definition { kind: self.kind, hash: self.hash, bytes, content: self.content.clone() }
     }
 
-    /// Decodes the definition on first use and caches the result. `before` contains the preceding definitions
-    /// of the batch, which include every definition that this one references.
+    /// Returns the decoded resource, scope or series list, caching it on first use. A series list looks up
+    /// its resource and scope in `before`, the batch's previously decoded definitions.
     fn content(&self, before: &Contents) -> Result<Content, FormatError> {
         match self.content.get() {
             Some(content) => Ok(content.clone()),
@@ -149,12 +149,12 @@ fn find<T>(definitions: &HashMap<u128, Arc<T>>, hash: u128) -> Result<Arc<T>, Fo
     definitions.get(&hash).cloned().ok_or(FormatError::Invalid { what: "reference to a definition" })
 }
 
-/// The decoded definitions of a batch, grouped by type, in batch order.
+/// The decoded resources, scopes and series lists of a batch, each in batch order.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) resources: Vec<Arc<Resource>>,
     pub(super) scopes: Vec<Arc<Scope>>,
-    /// The concatenation of all series lists.
+    /// All series of the batch: the concatenation of `lists`.
     pub(super) series: Vec<Arc<Series>>,
     pub(super) lists: Vec<SeriesList>,
     resource_of: HashMap<u128, Arc<Resource>>,

@@ -1,4 +1,5 @@
-//! A cache of definitions, which lets batches reference them by hash instead of including them.
+//! A cache of resource, scope and series definitions. Batches can reference a cached definition by hash
+//! instead of including it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,12 +9,13 @@ use crate::batch::{Batch, Definition, FormatError};
 /// Estimated memory overhead per cached definition, in addition to its encoded bytes.
 const OVERHEAD_BYTES: usize = 128;
 
-/// Two-generation LRU cache of definitions, keyed by hash. After an eviction, the sender must resend the
-/// definition. Unflushed batches are unaffected, because they hold their own references.
+/// Two-generation LRU cache of resource, scope and series definitions, keyed by content hash. An evicted
+/// definition must be resent with the next batch that uses it. Memtable batches hold their own references and
+/// are unaffected by eviction.
 #[derive(Debug)]
 pub(crate) struct DefinitionCache {
     bytes_max: usize,
-    /// The current generation: definitions used since the last rotation into `older`.
+    /// The current LRU generation. When it reaches half the cache capacity, it replaces `older`.
     recent: HashMap<u128, Arc<Definition>>,
     recent_bytes: usize,
     older: HashMap<u128, Arc<Definition>>,

@@ -1,4 +1,4 @@
-//! Batch encoding: deduplicated definitions, followed by the rows of all parts in columnar form.
+//! Encodes a batch: its distinct resources, scopes and series, followed by all its rows in columnar form.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Requests {
     }
 }
 
-/// Collects the distinct definitions and streams of the batch being encoded.
+/// Collects the distinct resources, scopes, series lists and streams of the batch being encoded.
 struct Encoder {
     format: TableFormat,
     entities: Entities,
@@ -87,7 +87,7 @@ struct Encoder {
     /// Maps a resource index in `entities` to its index in `definitions`; `scopes` does the same for scopes.
     resources: HashMap<u32, u32>,
     scopes: HashMap<u32, u32>,
-    /// Total number of series in the lists added so far. `list_starts` has the start index of each list.
+    /// Total number of series added to the batch so far, which is also the index of the next series.
     series: u32,
     list_starts: HashMap<u32, u32>,
     streams: StreamSet,
@@ -101,7 +101,8 @@ impl Encoder {
         Encoder { format, entities, definitions, by_hash, resources, scopes, series, list_starts, streams }
     }
 
-    /// Adds a definition unless an identical one exists, and returns its index.
+    /// Adds an encoded resource, scope or series list unless already present. Returns its index in
+    /// `definitions`.
     fn define(&mut self, subject: Subject, bytes: Vec<u8>) -> u32 {
         let definition = Definition::new(Kind::new(subject, self.format), bytes.into());
         *self.by_hash.entry(definition.hash).or_insert_with(|| {
@@ -110,9 +111,10 @@ impl Encoder {
         })
     }
 
-    /// Appends to `names` each row's series index in the concatenated series lists. There is one list per
-    /// metric, sorted by series id, so reporting the same series again in any order produces a list that the
-    /// replicas have already cached.
+    /// Adds the series of `rows` to the batch and appends each row's batch-wide series index to `names`.
+    ///
+    /// Series are grouped into one list per metric and sorted by id. The same series then always produce the
+    /// same list, which replicas can cache.
     fn index_series(&mut self, rows: &[MetricRow], names: &mut Vec<u32>) {
         let mut series = SeriesSet::default();
         let of_rows: Vec<u32> =
@@ -138,7 +140,8 @@ impl Encoder {
         names.extend(of_rows.into_iter().map(|index| slot[index as usize]));
     }
 
-    /// Adds a series list unless an identical one exists, and returns the index of its first series.
+    /// Adds a series list to the batch unless already present. Returns the batch-wide index of its first
+    /// series.
     fn define_list(&mut self, owner: Owner, items: &[&Series]) -> u32 {
         let (resource, scope) = self.define_owner(owner);
         let mut bytes = Vec::new();
@@ -158,8 +161,8 @@ impl Encoder {
         self.streams.index(stream, &mut self.entities)
     }
 
-    /// Appends the stream table to `body`. Each stream references its resource and scope by index among the
-    /// definitions of that type.
+    /// Appends the stream table to `body`. Each stream stores an index into the batch's resources and an
+    /// index into its scopes.
     fn put_streams(&mut self, body: &mut Vec<u8>) {
         let streams = std::mem::take(&mut self.streams.items);
         for (_, owner) in &streams {
@@ -183,7 +186,7 @@ impl Encoder {
         entities::encode_streams(body, Effort::Fast, self.format, &table);
     }
 
-    /// Adds definitions for the resource and scope of `owner` if missing, and returns their indices.
+    /// Adds the resource and scope of `owner` to `definitions` if missing, and returns their indices there.
     fn define_owner(&mut self, owner: Owner) -> (u32, u32) {
         let resource = match self.resources.get(&owner.resource) {
             Some(known) => *known,

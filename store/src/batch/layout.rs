@@ -1,4 +1,5 @@
-//! The header of a batch: its definitions, requests and parts, with lengths and checksums.
+//! The batch header. It lists the batch's resource, scope and series definitions, its write requests, and
+//! each request's row count per shard, with lengths and checksums.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +24,12 @@ const FIXED: usize = PREFIX + 8;
 const DEFINITION_MIN: usize = 18;
 const REQUEST_MIN: usize = 25;
 
-/// Header entry for a definition that the batch references.
+/// Batch header entry for a resource, scope or series definition that the batch uses.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reference {
     pub(super) kind: Kind,
     pub(super) hash: u128,
-    /// Length of the encoded definition in bytes; `None` if the batch omits it.
+    /// Length of the encoded definition in bytes; `None` if the batch contains only its hash.
     pub(super) len: Option<usize>,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct Request {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
-    /// Index of the part's request in `Layout::requests`.
+    /// Index in `Layout::requests` of the write request that these rows belong to.
     pub(super) request: u32,
     pub(super) shard: Shard,
     pub(super) epoch: u64,
@@ -185,17 +186,17 @@ impl Layout {
     }
 }
 
-/// Column ids of the part table in a batch header.
+/// Column ids of the batch header's table of request parts, which has one row per (request, shard).
 mod part {
     use crate::column::Column;
 
-    /// Index of the part's request in the header's request list.
+    /// Column of indices into the batch header's list of write requests.
     pub(super) const REQUEST: Column = Column::first(1);
     pub(super) const SHARD: Column = Column::first(2);
     pub(super) const EPOCH: Column = Column::first(3);
     pub(super) const ROWS: Column = Column::first(4);
     pub(super) const FIRST_TIME: Column = Column::first(5);
-    /// Nanoseconds between the earliest and the latest event of the part.
+    /// Column of nanoseconds between the earliest and latest event time of a request's rows for one shard.
     pub(super) const TIME_SPAN: Column = Column::first(6);
 }
 

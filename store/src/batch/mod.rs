@@ -1,5 +1,6 @@
-//! A batch contains the encoded parts of one or more requests. The same bytes are sent to replicas, written
-//! to the WAL and held in the memtable. `docs/format/batch.md` specifies the format.
+//! A batch contains the encoded rows of one or more write requests, grouped into *request parts* by request
+//! and shard. The same bytes are sent to replicas, written to the WAL and held in the memtable.
+//! `docs/format/batch.md` specifies the format.
 
 mod definition;
 pub(crate) mod definition_cache;
@@ -33,7 +34,7 @@ pub struct PartRows {
     pub digest: u64,
     pub tenant: Tenant,
     pub shard: Shard,
-    /// The shard's epoch according to the shard map of the front node that routed the rows.
+    /// Version of the shard's replica configuration that the front node used to route these rows.
     pub epoch: u64,
     pub rows: Rows,
 }
@@ -46,7 +47,7 @@ pub struct PartHeader {
     pub tenant: Tenant,
     pub shard: Shard,
     pub epoch: u64,
-    /// The part's range of row indices within the batch.
+    /// Indices, within the batch, of this request's rows for this shard.
     pub rows: Range<u32>,
     /// Earliest event time; 0 if there are no rows.
     pub min_time_unix_nano: u64,
@@ -54,14 +55,15 @@ pub struct PartHeader {
     pub max_time_unix_nano: u64,
 }
 
-/// Encoded parts of one signal, sorted by (shard, request). Cheap to clone.
+/// Encoded rows of one signal from one or more write requests, sorted by (shard, request). Cheap to clone.
 #[derive(Clone)]
 pub struct Batch(Arc<Inner>);
 
 struct Inner {
     bytes: Bytes,
     layout: Layout,
-    /// One entry per definition reference in `layout`; `None` if the reference is unresolved.
+    /// The resource, scope and series definitions listed in the batch header. An entry is `None` while only
+    /// its hash is known.
     definitions: Vec<Option<Arc<Definition>>>,
     /// Byte range of the streams and rows within `bytes`.
     body: Range<usize>,
@@ -80,7 +82,8 @@ impl Batch {
     /// Sorts `parts` by (shard, request) and encodes them as a batch.
     ///
     /// # Panics
-    /// If a part has rows of a different signal, or the batch reaches 4 GiB. The front prevents both.
+    /// If any rows belong to a different signal, or the batch reaches 4 GiB. Request validation on the front
+    /// node prevents both.
     pub fn encode(signal: Signal, parts: Vec<PartRows>) -> Batch {
         Batch::encode_as(TableFormat::default(), signal, parts)
     }
@@ -99,8 +102,8 @@ impl Batch {
     }
 
     /// Parses a batch from untrusted bytes. Validates the magic number, version, checksums and header bounds,
-    /// but does not decode rows or resolve omitted definitions. Allocates at most a small multiple of the
-    /// header size.
+    /// but does not decode rows or look up definitions referenced by hash. Allocates at most a small multiple
+    /// of the header size.
     pub fn parse(bytes: Bytes) -> Result<Batch, FormatError> {
         let (layout, header_len) = Layout::parse(&bytes)?;
         let payload = layout.payload_len().and_then(|len| header_len.checked_add(len));
@@ -147,17 +150,18 @@ impl Batch {
         &self.0.headers
     }
 
-    /// Number of rows in all parts.
+    /// Returns the total number of rows in the batch.
     pub fn row_count(&self) -> u32 {
         self.0.row_count()
     }
 
-    /// Returns the hashes of all definitions that the batch references.
+    /// Returns the content hashes of all resource, scope and series definitions that the batch uses.
     pub fn definition_hashes(&self) -> impl Iterator<Item = u128> {
         self.0.layout.definitions.iter().map(|definition| definition.hash)
     }
 
-    /// Returns the encoded batch, omitting each definition whose hash the receiver already `knows`.
+    /// Encodes the batch for sending to a replica. Omits each resource, scope or series definition that the
+    /// replica has cached, as reported by `knows(hash)`.
     pub fn bytes_for(&self, knows: &dyn Fn(u128) -> bool) -> Bytes {
         let inner = &*self.0;
         let mut layout = inner.layout.clone();
@@ -168,11 +172,12 @@ impl Batch {
         Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()]).bytes().clone()
     }
 
-    /// Returns this batch with its definitions resolved through `find`. Included definitions are replaced by
-    /// identical shared copies from `find`. The encoded bytes do not change.
+    /// Returns this batch with its resource, scope and series definitions looked up by hash through `find`.
+    /// Definitions embedded in the batch are replaced by identical shared copies. The encoded bytes do not
+    /// change.
     ///
     /// # Errors
-    /// `MissingDefinitions` if a definition is neither included nor returned by `find`.
+    /// `MissingDefinitions` if a definition is neither embedded nor returned by `find`.
     pub(crate) fn resolve(
         &self,
         mut find: impl FnMut(u128, Option<&Arc<Definition>>) -> Option<Arc<Definition>>,
@@ -197,22 +202,23 @@ impl Batch {
         Ok(Batch::assemble(inner.bytes.clone(), inner.layout.clone(), definitions))
     }
 
-    /// Returns the resolved definitions that the batch references by hash without including their bytes.
+    /// Returns the resource, scope and series definitions that were looked up by hash instead of being
+    /// embedded in the batch.
     pub(crate) fn omitted_definitions(&self) -> impl Iterator<Item = &Arc<Definition>> {
         let references = self.0.layout.definitions.iter().zip(&self.0.definitions);
         references.filter_map(|(reference, known)| known.as_ref().filter(|_| reference.len.is_none()))
     }
 
-    /// Decodes the rows of one part, in their original order. Rows of the same batch share their resources,
-    /// scopes and metrics.
+    /// Decodes one request part (a request's rows for one shard), preserving row order. Rows of the same
+    /// batch share their resources, scopes and metrics.
     ///
     /// # Panics
-    /// If `part` is out of range.
+    /// If `part` is not an index into [`Batch::parts`].
     pub fn decode(&self, part: usize) -> Result<Rows, FormatError> {
         self.decode_parts(&[part])
     }
 
-    /// Decodes and concatenates the rows of the given parts. Other parts are skipped cheaply.
+    /// Decodes and concatenates the rows of the request parts at the given indices in [`Batch::parts`].
     ///
     /// # Panics
     /// If an index is out of range or `parts` is not ascending.
@@ -221,7 +227,7 @@ impl Batch {
         page.read(&page.rows, &Projection::ALL)
     }
 
-    /// Opens the rows of the given parts as a page, for reading individual columns.
+    /// Opens the request parts at the given indices in [`Batch::parts`] for reading individual columns.
     ///
     /// # Panics
     /// If an index is out of range or `parts` is not ascending.
@@ -235,7 +241,8 @@ impl Batch {
         decode::series_lists(&self.0)
     }
 
-    /// Returns a batch with only the given parts, in their original order, and all definitions included.
+    /// Returns a self-contained batch with only the request parts at the given indices in [`Batch::parts`],
+    /// in their original order.
     ///
     /// # Errors
     /// `Invalid` if an index is out of range, or any decoding error.
@@ -254,7 +261,8 @@ impl Batch {
         Ok(Batch::encode_as(self.0.layout.format, self.signal(), rows.collect::<Result<_, FormatError>>()?))
     }
 
-    /// Returns a self-contained copy of the batch that includes every definition it references.
+    /// Returns a self-contained copy of the batch that embeds every resource, scope and series definition it
+    /// uses.
     pub(crate) fn with_definitions(&self) -> Result<Batch, FormatError> {
         let inner = &*self.0;
         let mut layout = inner.layout.clone();
@@ -274,8 +282,8 @@ impl Batch {
         Ok(Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()]))
     }
 
-    /// Returns a copy with the epoch of each part set to `epoch_of(shard)`. Definitions and rows are
-    /// unchanged.
+    /// Returns a copy of the batch whose header records `epoch_of(shard)` as each shard's configuration
+    /// epoch. The data is unchanged.
     pub fn with_epoch(&self, epoch_of: &dyn Fn(Shard) -> u64) -> Batch {
         let inner = &*self.0;
         let mut layout = inner.layout.clone();
@@ -285,7 +293,8 @@ impl Batch {
         Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()])
     }
 
-    /// Serializes a batch: the header, each definition that has a length in `layout`, then `body`.
+    /// Serializes a batch: the header, the definitions that `layout` marks as embedded, then the rows in
+    /// `body`.
     fn build(layout: Layout, definitions: Vec<Option<Arc<Definition>>>, body: &[u8]) -> Batch {
         let mut bytes = layout.encode();
         bytes.reserve_exact(layout.payload_len().expect("a batch is below 4 GiB"));

@@ -48,7 +48,7 @@ fn assert_holds(batch: &Batch, parts: &[PartRows]) {
     assert_eq!(bits(&batch.decode_parts(&every_other).unwrap()), expected);
 }
 
-/// Returns the byte ranges of the definitions included in the batch.
+/// Returns the byte ranges of the resource, scope and series definitions embedded in the batch.
 fn carried(batch: &Batch) -> Vec<Range<usize>> {
     let lengths: Vec<usize> =
         batch.0.layout.definitions.iter().filter_map(|reference| reference.len).collect();

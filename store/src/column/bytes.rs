@@ -22,8 +22,8 @@ const DICTIONARY: u8 = 1;
 const LZ4: u8 = 2;
 /// Flag for template encoding (see [`super::templates`]). Never combined with other flags.
 const TEMPLATES: u8 = 4;
-/// Minimum number of strings for trying template encoding. If the result is smaller than
-/// `1 / TEMPLATES_SHARE` of the raw size, it is used without comparing it to lz4.
+/// Minimum number of strings in a column for trying template encoding. A result below `1 / TEMPLATES_SHARE`
+/// of the raw size is accepted without also trying lz4.
 const TEMPLATES_MIN: usize = 64;
 const TEMPLATES_SHARE: usize = 4;
 /// Maximum ratio of decoded to stored size, for both lz4 and template encoding.
@@ -85,8 +85,8 @@ fn put_by_templates(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     }
 }
 
-/// Appends a column without dictionary encoding. Use it for values that are deep-copied when decoded: a
-/// dictionary would let a small input expand without bound.
+/// Appends a column without dictionary encoding. Use it for values that the decoder deep-copies for each row.
+/// With a dictionary, many rows could reference one large entry and exhaust memory.
 pub fn encode_plain(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     if !values.is_empty() {
         put_strings(out, effort, 0, values);
@@ -183,7 +183,7 @@ struct StringColumn<'a, 's> {
 }
 
 enum Rows<'s> {
-    /// For each selected row, the index of its string.
+    /// Dictionary encoding: for each selected row, the index of its string among the decoded strings.
     Entries(Vec<usize>),
     /// No dictionary: string `i` belongs to row `i`.
     Plain(&'s Selection),

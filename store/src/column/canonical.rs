@@ -44,9 +44,11 @@ impl<'r> From<&'r SpanRow> for RowRef<'r> {
     }
 }
 
-/// Returns the canonical encoding of a row's value. Among rows with the same key, the greatest encoding wins
-/// in both storage and query results (PROTOCOL, failure 14). For a point it covers the value, start time,
-/// flags and exemplars; for a span or log record, all fields plus the resource and scope.
+/// Returns the canonical encoding of a row's value, for conflict resolution. Among rows with the same key,
+/// the lexicographically greatest encoding wins (PROTOCOL, failure 14).
+///
+/// For a point it covers the value, start time, flags and exemplars; for a span or log record, all fields
+/// plus the resource and scope.
 pub fn value_bytes<'r>(row: impl Into<RowRef<'r>>) -> Vec<u8> {
     let mut out = Vec::new();
     match row.into() {

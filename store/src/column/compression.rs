@@ -1,5 +1,5 @@
-//! zstd compression of encoded columns, for long-lived segments. zstd exploits repetition across blocks and
-//! strings, which the column encodings handle one at a time.
+//! zstd compression of encoded columns, for long-lived segments. Column encodings see one block or string at
+//! a time; zstd also removes repetition between them.
 
 use std::fmt;
 
@@ -11,7 +11,8 @@ use super::FormatError;
 const LEVEL: i32 = 3;
 /// zstd level for estimating compressed sizes when comparing two encodings.
 const QUICK_LEVEL: i32 = 1;
-/// Minimum column size in bytes for compression, which must also save `1 / SAVED_MIN` of the size.
+/// Columns smaller than this many bytes are not compressed, nor are those that would shrink by less than
+/// `1 / SAVED_MIN`.
 const BYTES_MIN: usize = 48;
 const SAVED_MIN: usize = 16;
 /// Guards against decompression bombs: the output is limited to this many bytes or `EXPANSION_MAX` times the

@@ -13,12 +13,13 @@ pub enum FormatError {
     Version { what: &'static str, version: u8 },
     #[error("checksum mismatch in {what}")]
     Checksum { what: &'static str },
-    #[error("invalid {what}")]
+    #[error("cannot decode data: invalid {what}")]
     Invalid { what: &'static str },
     /// Reading the bytes from storage failed. Contains the underlying error message.
     #[error("{0}")]
     ReadFailed(String),
-    /// Hashes of definitions that the batch references but does not include, and that are not cached locally.
+    /// The batch references resource, scope or series definitions that this node has not cached. Contains
+    /// their hashes.
     #[error("cannot decode batch: {} referenced resource, scope or series definitions are missing", .0.len())]
     MissingDefinitions(Vec<u128>),
 }

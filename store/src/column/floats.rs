@@ -76,7 +76,7 @@ fn encode_block(out: &mut Vec<u8>, effort: Effort, values: &[f64]) {
     integers::encode_block(out, effort, block);
 }
 
-/// The integer that gives exactly `value` when divided by `power`.
+/// Returns the integer `n` for which `n / power` is exactly `value`, if there is one.
 fn decimal(value: f64, power: f64) -> Option<i64> {
     let scaled = (value * power).round();
     let exact = scaled.abs() <= EXACT && (scaled as i64 as f64 / power).to_bits() == value.to_bits();

@@ -29,7 +29,7 @@ const PACKED_EXCEPTIONS: u8 = 2;
 const DELTA: u8 = 3;
 const DELTA_EXCEPTIONS: u8 = 4;
 const SCALED: u8 = 5;
-/// Powers of ten to try for scaled blocks, largest first.
+/// Decimal exponents to try, largest first, when factoring a common power of ten out of a block.
 const EXPONENTS: [u8; 3] = [9, 6, 3];
 const EXPONENT_MAX: u8 = 18;
 
@@ -136,7 +136,7 @@ pub fn decode_as<T: Narrow>(reader: &mut Reader<'_>, selection: &Selection) -> R
     decode_between(reader, selection, T::MIN, T::MAX)
 }
 
-/// Reads a column of indices below `limit`.
+/// Decodes the selected values as indices. Fails if any is not below `limit`.
 pub fn decode_indices(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -162,8 +162,8 @@ fn decode_between<T: Narrow>(
     })
 }
 
-/// Decodes a column of list lengths. Returns the lengths of the selected rows and the corresponding selection
-/// in the flattened item columns. Fails if the remaining input is too short for the items.
+/// Decodes the per-row lengths of a list column. Returns the lengths of the selected rows, and a selection of
+/// their elements among all rows' elements. Fails if the remaining input is too short for that many elements.
 pub fn decode_counts(
     reader: &mut Reader<'_>,
     selection: &Selection,
@@ -244,7 +244,8 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     }
 }
 
-/// Reads the exponent `e` of a scaled block and returns 10^e. Rejects nested scaled blocks.
+/// Reads the exponent `e` of a block whose values were divided by 10^e, and returns 10^e. Fails if the block
+/// is scaled twice.
 fn read_power(reader: &mut Reader<'_>) -> Result<i64, FormatError> {
     let exponent = reader.byte()?;
     if exponent > EXPONENT_MAX || reader.peek() == Some(SCALED) {

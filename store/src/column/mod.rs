@@ -27,11 +27,12 @@ pub use table::{Column, Table, TableFormat, TableWriter};
 /// Trade-off between encoding speed and encoded size. The same decoders read every level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// For batches: byte-aligned integers, no compression.
+    /// Fastest encoding, used for write batches: byte-aligned integers and no compression.
     Fast,
     /// For segments: bit packing, delta and decimal encoding, lz4.
     Small,
-    /// Same as `Small`, plus template encoding of strings, which the oldest releases cannot read.
+    /// Same as `Small`, but also splits strings into templates and variables. The oldest releases cannot read
+    /// it.
     Smallest,
     /// For columns that will be compressed with zstd: like `Smallest`, but byte-aligned and without lz4.
     Compressed,

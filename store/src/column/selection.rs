@@ -9,7 +9,7 @@ pub struct Selection {
     count: usize,
     /// Selected positions, as sorted, non-empty, non-adjacent ranges.
     ranges: Vec<Range<usize>>,
-    /// Number of values in the ranges.
+    /// Number of selected values: the total length of `ranges`.
     len: usize,
 }
 

@@ -12,14 +12,17 @@ use std::ops::Range;
 
 use super::{Effort, FormatError, Reader, Selection, integers, put_varint};
 
-/// Table format version: determines how columns are located and which columns can exist. A new column needs a
-/// new version that older nodes reject, because they would drop the column when writing segments.
+/// Table format version: determines how columns are located and which columns can exist.
+///
+/// Adding a data column requires a new version. Otherwise older nodes would accept the data and silently drop
+/// that column when writing segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableFormat {
     /// Legacy format: columns have no ids and are identified by their position.
     Positional,
     ById,
-    /// Same as `ById`, but batches hash definitions with BLAKE3, because XXH3 is not collision-resistant.
+    /// Same as `ById`, but resource, scope and series definitions are identified by a collision-resistant
+    /// BLAKE3 hash instead of XXH3.
     NamedByBlake3,
     /// Same as `NamedByBlake3`, plus template encoding of string columns in segments.
     Templates,
@@ -52,8 +55,8 @@ pub struct Column {
 }
 
 impl Column {
-    /// Declares a column that exists in every format. Such columns must be written and read in the order of
-    /// the positional format.
+    /// Declares a column that has existed since the first table format. That format has no column ids, so
+    /// these columns must be written and read in a fixed order.
     pub const fn first(id: u32) -> Self {
         Column { id, since: TableFormat::Positional }
     }
@@ -160,7 +163,7 @@ pub(crate) fn write_encoded(out: &mut Vec<u8>, columns: &[(u32, Cow<'_, [u8]>)])
     columns.iter().for_each(|(_, bytes)| out.extend_from_slice(bytes));
 }
 
-/// Returns the id and byte range of each column of an encoded table. Not valid for the positional format.
+/// Returns the id and byte range of each column of an encoded table. Requires a table format with column ids.
 pub(crate) fn column_ranges(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, FormatError> {
     let mut reader = Reader::new(bytes, "table");
     let count = reader.varint()?;
@@ -191,7 +194,7 @@ pub(crate) trait ColumnSource: Debug {
 #[derive(Debug)]
 pub struct Table<'r, 'a> {
     columns: Columns<'r, 'a>,
-    /// Number of input bytes after the end of the table. Unused in the positional format.
+    /// Number of input bytes after the end of the table. Unused for legacy tables without column ids.
     rest: usize,
     what: FormatError,
 }
@@ -264,14 +267,15 @@ impl<'r, 'a> Table<'r, 'a> {
         if rest == 0 { Ok(()) } else { Err(self.invalid()) }
     }
 
-    /// Excludes columns, so that reading them yields default values. Has no effect in the positional format.
+    /// Hides the `unwanted` columns, so that reading them yields default values. Has no effect on legacy
+    /// tables without column ids.
     pub fn exclude(&mut self, unwanted: &[Column]) {
         if let Columns::ById(columns) = &mut self.columns {
             columns.retain(|(id, _)| unwanted.iter().all(|column| column.id != *id));
         }
     }
 
-    /// Returns whether the table's directory lists `column`. Always false in the positional format.
+    /// Returns whether the table contains `column`. Always false for legacy tables without column ids.
     pub fn has(&self, column: Column) -> bool {
         match &self.columns {
             Columns::Positional(_) => false,
@@ -332,8 +336,9 @@ impl<'r, 'a> Table<'r, 'a> {
         }
     }
 
-    /// Decodes a column of list lengths. Returns the lengths of the selected rows and the corresponding
-    /// selection in the flattened column `items`. Fails if `items` is too short for that many values.
+    /// Decodes `column`, which holds each row's list length. Returns the lengths of the selected rows, and a
+    /// selection of their elements in the column `items`. Fails if `items` is too short for that many
+    /// elements.
     pub fn counts(
         &mut self,
         column: Column,

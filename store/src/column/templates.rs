@@ -26,19 +26,20 @@ const HOLE: u8 = 0;
 /// `NUMBER + n` a lowercase hexadecimal integer of exactly `n` digits.
 const TEXT: u8 = 0;
 const NUMBER: u8 = 1;
-/// Maximum number of decimal digits (hexadecimal for `DIGITS_MAX`) that always fit in 64 bits.
+/// Maximum number of decimal digits in a template variable that is stored as a 64-bit integer. `DIGITS_MAX`
+/// is the hexadecimal equivalent.
 const DECIMALS_MAX: usize = 18;
 const DIGITS_MAX: usize = 16;
 
-/// Template encoding is abandoned once the template count exceeds this value plus one per
-/// `TEXTS_PER_TEMPLATE` strings seen.
+/// Initial limit on the number of templates in a column. The limit grows by one per `TEXTS_PER_TEMPLATE`
+/// strings; exceeding it aborts template encoding.
 const TEMPLATES_MIN: usize = 16;
 const TEXTS_PER_TEMPLATE: usize = 8;
 
 /// Encoder state for the strings that share one template.
 #[derive(Default)]
 struct Group<'a> {
-    /// Variable values of all strings in the group, string by string.
+    /// The values of the template's variables: all values of the first string, then of the second, and so on.
     values: Vec<&'a [u8]>,
     texts: usize,
 }

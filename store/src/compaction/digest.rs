@@ -24,8 +24,8 @@ pub struct ShardDigest {
     pub hash: u128,
 }
 
-/// Adds one window's unexpired rows to `digests`, filtered on event time by `take`. Blocking; an error from
-/// `take` aborts the scan.
+/// Hashes the unexpired rows of one time window's segments into the per-shard `digests`. Includes only rows
+/// whose event time `take` accepts; an error from `take` aborts the scan. Blocking.
 pub(crate) fn add_window(
     engine: &Engine,
     inputs: &[Arc<OpenSegment>],

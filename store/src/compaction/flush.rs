@@ -1,4 +1,4 @@
-//! Flushes memtables to sorted, deduplicated level-0 segments, one per signal and window.
+//! Flushes memtables to sorted, deduplicated level-0 segments, one per signal and time window.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -265,8 +265,8 @@ impl From<StoreError> for FlushError {
     }
 }
 
-/// Writes the segments of a memtable into `written`, skipping the quarantined parts in `aside`. On error,
-/// `written` contains the segments completed so far.
+/// Writes the segments of a memtable into `written`, skipping the quarantined request parts in `aside`. On
+/// error, `written` contains the segments completed so far.
 fn write_segments(
     engine: &Engine,
     memtable: &Memtable,
@@ -289,10 +289,11 @@ fn write_segments(
     Ok(())
 }
 
-/// Memtable parts keyed by shard and tenant, which is the order of row groups in a segment.
+/// Memtable request parts keyed by shard and tenant, which is the order of row groups in a segment.
 type Groups = BTreeMap<(Shard, Tenant), Vec<MemPart>>;
 
-/// Groups a memtable's parts by signal and window. A part appears under every window in which it has rows.
+/// Groups a memtable's request parts by signal and time window. A part appears under every window in which it
+/// has rows.
 fn parts_by_window(
     memtable: &Memtable,
     aside: &Quarantine,
@@ -314,8 +315,8 @@ fn parts_by_window(
     Ok(windows)
 }
 
-/// Splits `groups` into consecutive runs that each fit in memory. A batch spans many shards, so decoding it
-/// once per run is cheaper than once per group.
+/// Splits `groups` (one per shard and tenant) into consecutive runs that each fit in memory. A flush then
+/// decodes each batch once per run instead of once per group.
 fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     let mut runs = Vec::new();
     let mut run = Vec::new();
@@ -332,7 +333,8 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     runs
 }
 
-/// Decodes a run's rows, filtered on tenant and event time by `take`. Returns one row buffer per group.
+/// Decodes the rows of several shard and tenant pairs (`run`) into one sort buffer per pair. Keeps only rows
+/// whose tenant and event time `take` accepts.
 fn sorted_rows(
     run: &[(&Shard, &Tenant, &Vec<MemPart>)],
     format: TableFormat,
@@ -360,9 +362,9 @@ fn sorted_rows(
     Ok(sorted)
 }
 
-/// Collects the ids of the requests with rows in a window, for the segment index. A part that spans several
-/// windows is listed in each, so a replica can tell from one segment's ids whether it lacks rows of that
-/// segment (PROTOCOL, T2).
+/// Collects the ids of the requests with rows in one time window, for the segment index. A request that spans
+/// several windows is listed in each. This lets a replica tell from a segment's ids alone whether it needs
+/// that segment (PROTOCOL, T2).
 fn ids_of(groups: &Groups) -> Vec<AppliedId> {
     let mut requests: BTreeMap<(RequestId, u64), BTreeSet<Shard>> = BTreeMap::new();
     for part in groups.values().flatten() {
@@ -377,7 +379,7 @@ fn ids_of(groups: &Groups) -> Vec<AppliedId> {
     ids.collect()
 }
 
-/// Writes the segment of one signal and window. Returns `None` if every row has expired.
+/// Writes the segment of one signal and time window. Returns `None` if every row has expired.
 fn write_segment(
     engine: &Engine,
     signal: Signal,

@@ -156,8 +156,8 @@ impl ShardSelection<'_> {
     }
 }
 
-/// Merges segments of one window into a new segment, omitting expired rows. Returns `None` if no rows remain.
-/// The caller must sync the directory.
+/// Merges segments of one time window into a new segment, omitting expired rows. Returns `None` if no rows
+/// remain. The caller must sync the directory.
 pub(crate) fn write(
     engine: &Engine,
     target: &Target<'_>,
@@ -227,7 +227,7 @@ pub(crate) fn segment_read_error(segment: &OpenSegment, error: &SegmentError) ->
     }
 }
 
-/// Visits the merged, deduplicated rows of one window's segments in the key order of `format`, skipping
+/// Visits the merged, deduplicated rows of one time window's segments in the key order of `format`, skipping
 /// expired rows.
 pub(crate) fn each_row(
     engine: &Engine,

@@ -1,4 +1,4 @@
-//! Compaction: merges the segments of a window as a set union, so order and duplicates do not affect the
+//! Compaction: merges the segments of a time window as a set union, so order and duplicates do not affect the
 //! result. Submodules implement flushing, retention and the background tasks.
 
 pub(crate) mod digest;
@@ -156,7 +156,7 @@ impl Engine {
         self.env.tasks.blocking(move || empty_trash(&*engine.env.disk, &engine.home.trash)).await;
     }
 
-    /// Picks the inputs of the next compaction in one signal and window, or `None` if none is due.
+    /// Picks the inputs of the next compaction in one signal and time window, or `None` if none is due.
     pub(crate) fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
         let (fan_in, bytes_max) = (self.options.compact_fan_in, self.options.compact_bytes_max);
         let candidate = |segment: &Arc<OpenSegment>| {
@@ -184,8 +184,7 @@ impl Engine {
         Some(window.iter().filter(|segment| picked.contains(&segment.meta.id)).cloned().collect())
     }
 
-    /// Returns true if a window has received no rows recently, so that a full compaction is unlikely to be
-    /// repeated.
+    /// Returns true if a time window's segments have received no new rows for `full_compaction_after`.
     pub(crate) fn is_idle(&self, window: &[Arc<OpenSegment>]) -> bool {
         self.is_idle_for(window, self.options.full_compaction_after)
     }
@@ -260,7 +259,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Replaces segments in the manifest, then in the published state.
+    /// Removes and adds segments in one manifest commit, then makes the change visible to readers.
     pub(crate) async fn commit_segments(
         self: &Arc<Self>,
         removed: BTreeSet<u64>,

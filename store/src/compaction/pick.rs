@@ -1,4 +1,4 @@
-//! The compaction picker: pure functions that select which segments of a window to merge next.
+//! The compaction picker: pure functions that select which segments of a time window to merge next.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ pub(crate) struct Candidate {
     pub bytes: u64,
 }
 
-/// Picks the smallest segments of the lowest level in which at least `fan_in` segments fit in `bytes_max`.
-/// Returns their ids, or `None` if no compaction is due.
+/// Picks the next compaction inputs. Finds the lowest level with at least `fan_in` segments that total at
+/// most `bytes_max`, and takes its smallest segments. Returns their ids, or `None` if no compaction is due.
 pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Option<Vec<u64>> {
     let mut levels: BTreeMap<u32, Vec<Candidate>> = BTreeMap::new();
     for segment in segments {
@@ -40,8 +40,8 @@ pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Opt
 /// inputs.
 const SIZE_RATIO_MAX: u64 = 8;
 
-/// Picks the inputs for a full compaction of an idle window, or `None` if none is due. A large segment is not
-/// rewritten just to absorb a little late data.
+/// Picks the inputs for a full compaction of an idle time window, or `None` if none is due. A large segment
+/// is not rewritten just to absorb a little late data.
 pub(crate) fn pick_full_compaction(segments: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
     let mut segments = segments.to_vec();
     segments.sort_by_key(|segment| (segment.bytes, segment.id));

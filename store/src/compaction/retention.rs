@@ -14,7 +14,7 @@ use crate::segment::open::OpenSegment;
 pub(crate) const EXPIRY_GRACE_NANOS: u64 = 3_600_000_000_000;
 
 impl Engine {
-    /// Deletes segments whose window is below the retention floor of every tenant in the segment.
+    /// Deletes segments whose time window is below the retention floor of every tenant in the segment.
     pub(crate) async fn delete_expired(self: &Arc<Self>) -> Result<(), StoreError> {
         let (segments, floors) = {
             let state = self.state.lock();

@@ -1,5 +1,5 @@
-//! The index of the replication log that peers tail. Maps each log position to a published part and its
-//! location in the WAL.
+//! The index of the replication log that peers tail. Maps each log position to a committed request part and
+//! its location in the WAL.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::wal::writer::WalFile;
 /// Maximum number of log entries scanned per call, which bounds the lock hold time when few entries match.
 const SCANNED_ENTRIES_MAX: usize = 64 << 10;
 
-/// A replication log entry, which identifies one published part.
+/// A replication log entry. It identifies one committed request part (a request's rows for one shard).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TailEntry {
     pub position: LogPosition,
     pub signal: Signal,
-    /// The window of the part's first row.
+    /// The time window of the request part's first row.
     pub window: Window,
     pub request: RequestId,
     pub digest: u64,
@@ -48,15 +48,18 @@ impl TailEntry {
 pub struct TailPage {
     /// Log entries of the requested shards, in position order.
     pub entries: Vec<TailEntry>,
-    /// Snapshot installs of the requested shards in this page's range, in position order.
+    /// The snapshots that this store installed within this page's log range, for the requested shards, in log
+    /// order.
     pub installs: Vec<TailInstall>,
-    /// The log prefix covered by this page and earlier pages. The next request resumes here.
+    /// The point up to which the log has been read, including this page. The peer's next request resumes
+    /// there.
     pub covered: LogPrefix,
     /// True if the log continues after `covered`.
     pub has_more: bool,
 }
 
-/// The internal form of a [`TailPage`], before boot nonces are added to its positions.
+/// A page of replication log entries as the index returns it. The caller converts it to a [`TailPage`] for
+/// the peer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     pub entries: Vec<TailEntry>,
@@ -65,13 +68,13 @@ pub(crate) struct Page {
     pub has_more: bool,
 }
 
-/// The location of a part's batch in the WAL.
+/// The location of a request part's batch in the WAL.
 #[derive(Clone, Debug)]
 pub(crate) struct LogLocation {
     pub wal: WalFile,
     pub batch_offset: u64,
     pub batch_len: u32,
-    /// Index of the part within the batch.
+    /// Index of the request part within the batch.
     pub part: u32,
 }
 
@@ -82,7 +85,7 @@ pub(crate) struct IndexEntry {
     batch_offset: u64,
     batch_len: u32,
     part: u32,
-    /// True if all of the part's rows fall in the same window.
+    /// True if all of the request part's rows fall in the same time window.
     is_in_one_window: bool,
 }
 
@@ -112,9 +115,10 @@ impl From<TailError> for PageError {
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
     files: VecDeque<IndexedFile>,
-    /// Truncations and snapshot installs, whose rows have no log entries. Each install starts a new WAL file.
+    /// Where the log lacks entries for stored rows: after a truncation or a snapshot install. Each install
+    /// starts a new WAL file.
     gaps: LogGaps,
-    /// True if the index was cleared, so that the log restarts at the next file.
+    /// True if all WAL files were removed from the index. The log then starts at the next file added.
     is_cleared: bool,
 }
 
@@ -122,7 +126,7 @@ pub(crate) struct LogIndex {
 struct IndexedFile {
     wal: WalFile,
     summary: FileSummary,
-    /// The file's log entries, or `None` if they (and the file's definitions) are not loaded.
+    /// The WAL file's log entries, or `None` if they are not loaded into memory.
     entries: Option<Arc<Vec<IndexEntry>>>,
 }
 
@@ -221,12 +225,13 @@ impl LogIndex {
         self.gaps.installs.push(install);
     }
 
-    /// Removes the log gaps recorded for dropped shards.
+    /// Forgets the log truncations and snapshot installs recorded for the dropped `shards`.
     pub(crate) fn drop_shards(&mut self, shards: &BTreeSet<Shard>) {
         self.gaps.drop_shards(shards);
     }
 
-    /// Returns the ids of the parts logged after [`LogIndex::start`] whose rows all fall in one window.
+    /// Returns the ids of the request parts logged after [`LogIndex::start`] whose rows all fall in one time
+    /// window.
     pub(crate) fn ids_in_one_window(&self) -> Result<Vec<PartId>, UnloadedFile> {
         let start = self.start();
         let counted = self.files.iter().filter(|file| file.wal.start >= start);
@@ -246,7 +251,8 @@ impl LogIndex {
         self.files.back().map(IndexedFile::end).unwrap_or_default()
     }
 
-    /// The position after which every published part has a log entry.
+    /// Returns the position from which the log is complete: the start of the oldest WAL file or the last
+    /// snapshot install, whichever is later.
     pub(crate) fn start(&self) -> LogPosition {
         let install = self.gaps.installs.last().map(|install| install.position).unwrap_or_default();
         self.first().max(install)
@@ -306,7 +312,7 @@ impl LogIndex {
         Ok(page)
     }
 
-    /// Returns the WAL location of the part at `position`, or `None` if it is not in the log.
+    /// Returns the WAL location of the request part at `position`, or `None` if it is not in the log.
     pub(crate) fn locate(&self, position: LogPosition) -> Result<Option<LogLocation>, UnloadedFile> {
         let file = self.files.iter().rev().find(|file| file.wal.start < position);
         let Some(file) = file.filter(|file| file.wal.start.boot == position.boot) else { return Ok(None) };
@@ -319,8 +325,8 @@ impl LogIndex {
         }))
     }
 
-    /// Returns true if unflushed entries (in files from `floor` on) precede the last install. A snapshot
-    /// would miss them: they are neither in a segment nor after [`LogIndex::start`].
+    /// Returns true if unflushed WAL files (numbered `floor` or higher) precede the last snapshot install. A
+    /// new snapshot must then flush first: peers tail only from that install and would miss the earlier rows.
     pub(crate) fn hides_unflushed(&self, floor: u64) -> bool {
         let unflushed = self.files.iter().find(|file| file.wal.seq >= floor);
         let install = self.gaps.installs.last();

@@ -76,12 +76,12 @@ pub(crate) struct Engine {
     /// True once the object store has been checked for objects left by earlier processes.
     pub has_seen_objects: AtomicBool,
     pub object_verification: Mutex<ObjectVerification>,
-    /// True while disk space is low, so that idle windows are tiered regardless of age.
+    /// True while disk space is low, so that idle time windows are tiered regardless of age.
     pub is_disk_low: AtomicBool,
-    /// True once all replicas run a version that supports shared objects.
+    /// True once every replica's version supports sharing tiered segments in the object store.
     pub may_share: AtomicBool,
-    /// Held by tiering while it writes local files, so that closing the store waits for these writes but not
-    /// for uploads.
+    /// Held by tiering while it writes local files. Closing the store waits for this lock, so it is not held
+    /// during slow uploads.
     pub tiering_files: Mutex<()>,
     /// The data directory lock. Released on close, even if other references to the engine remain.
     pub lock: Mutex<Option<DirectoryLock>>,
@@ -124,7 +124,7 @@ impl Engine {
         }
     }
 
-    /// Returns true if the active memtable exceeds its limit on bytes, windows or parts.
+    /// Returns true if the active memtable exceeds its limit on bytes, time windows or request parts.
     pub(crate) fn is_memtable_full(&self, state: &State) -> bool {
         state.memtable.bytes() > self.options.memtable_bytes_max
             || state.memtable.window_count() > self.options.memtable_windows_max
@@ -166,8 +166,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the table format for a new segment: the newest of the input formats and the configured format.
-    /// The configured format may be stale after startup, and an older format would lose columns.
+    /// Returns the table format for a new segment: the newest among the inputs' formats and the configured
+    /// one. Writing an older format than an input's would lose columns, and the configured format can lag
+    /// just after startup.
     pub(crate) fn table_format_over(&self, inputs: impl Iterator<Item = TableFormat>) -> TableFormat {
         inputs.fold(*self.table_format.lock(), TableFormat::max)
     }
@@ -200,7 +201,7 @@ impl Engine {
         self.lock.lock().take();
     }
 
-    /// See [`crate::Store::lose`].
+    /// Durably records that this store has lost synced data; see [`crate::Store::lose`].
     pub(crate) async fn lose(self: &Arc<Self>, what: &str) -> Result<(), StoreError> {
         record_loss(&self.home.loss, || what.to_owned());
         self.record_loss().await

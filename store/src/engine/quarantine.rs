@@ -21,11 +21,11 @@ use crate::options::StoreOptions;
 /// File extension of quarantined batches.
 const EXTENSION: &str = "batch";
 
-/// The quarantined parts of a memtable, which a flush skips.
+/// The set of undecodable request parts in a memtable. A flush skips them.
 #[derive(Debug, Default)]
 pub(crate) struct Quarantine(HashSet<(*const u8, usize)>);
 
-/// A batch with parts that cannot be decoded, and the decoding error.
+/// A batch with request parts that cannot be decoded, and the decoding error.
 #[derive(Debug)]
 pub(crate) struct UndecodableBatch {
     pub batch: Batch,
@@ -46,7 +46,8 @@ impl Quarantine {
         self.0.contains(&(part.batch.bytes().as_ptr(), part.index))
     }
 
-    /// Saves a batch to the quarantine directory and excludes its undecodable parts from the flush. Blocking.
+    /// Saves a batch to the quarantine directory and excludes its undecodable request parts from the flush.
+    /// Blocking.
     ///
     /// # Errors
     /// Fails on a disk error or if the batch was corrupted in memory. The parts then stay in the memtable.
@@ -125,8 +126,8 @@ mod tests {
         )
     }
 
-    /// Makes `batch` undecodable by registering wrong definitions under its hashes, as a hash collision
-    /// would.
+    /// Makes `batch` undecodable by caching garbage under the hashes of its stream definitions, which
+    /// simulates a hash collision.
     fn plant(store: &Store, batch: &Batch) -> Batch {
         let planted = batch.resolve(|_, carried| {
             let real = carried?;

@@ -21,25 +21,27 @@ pub(crate) enum Command {
     Cursor(CursorAdvance),
     /// Atomically rotate the WAL and freeze the active memtable.
     Freeze(oneshot::Sender<Result<Arc<FrozenMemtable>, StoreError>>),
-    /// Commit and publish segments received from a peer, at a dedicated log position.
+    /// Commit segments received from a peer and make them visible. The install takes up one log position.
     Install(Install),
     /// Reject further writes and stop the group commit task.
     Close(oneshot::Sender<()>),
 }
 
-/// A queued append whose part ids are already reserved.
+/// An append waiting for group commit. Its request ids are already reserved, so concurrent duplicates wait
+/// for it.
 #[derive(Debug)]
 pub(crate) struct QueuedAppend {
     pub batch: Batch,
     pub accepted: Vec<usize>,
     pub reservation: Reservation,
     pub reply: oneshot::Sender<Result<(), AppendError>>,
-    /// The append's share of the queue's byte budget, released when its parts are published.
+    /// The append's share of the queue's byte budget, released once the append is committed.
     #[expect(dead_code, reason = "held, not used")]
     pub room: OwnedSemaphorePermit,
 }
 
-/// A reservation of part ids for an in-flight append. Dropping it unpublished lets a retry reserve them.
+/// Marks the request parts of an append as in flight, so that duplicates wait. If the append fails, dropping
+/// the reservation lets a retry proceed.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     state: Arc<Mutex<State>>,
@@ -58,7 +60,7 @@ impl Reservation {
     }
 
     /// Releases the reserved ids and wakes waiting duplicates. Call under the same lock that inserts the
-    /// parts into the memtable.
+    /// request parts into the memtable.
     pub(crate) fn publish(&mut self, state: &mut State) {
         for id in self.ids.drain(..) {
             state.ids.release(&id);
@@ -90,7 +92,7 @@ pub(crate) struct ReceivedSegments {
 #[derive(Debug)]
 pub(crate) struct Install {
     pub arrived: ReceivedSegments,
-    /// Prevents shards from being dropped until the segments are published, even if the caller is cancelled.
+    /// Prevents shards from being dropped until the segments are committed, even if the caller is cancelled.
     pub loading: OwnedMutexGuard<()>,
     pub reply: oneshot::Sender<Result<LogPosition, StoreError>>,
 }

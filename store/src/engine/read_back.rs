@@ -20,8 +20,8 @@ use crate::wal::group::HEADER_BYTES;
 use crate::wal::record::Record;
 use crate::wal::writer::WalFile;
 
-/// The log entries loaded from a flushed WAL file, with the definitions that its batches reference. Cheap to
-/// clone.
+/// The log entries loaded from a flushed WAL file, with the series and stream definitions that its batches
+/// reference. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadedEntries {
     pub entries: Arc<Vec<IndexEntry>>,
@@ -78,7 +78,8 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
 }
 
 impl Engine {
-    /// Calls `look` with the locked state, loading each WAL file that it reports as unloaded and retrying.
+    /// Calls `look` with the store's state locked. If `look` needs a WAL file whose entries are not in
+    /// memory, loads them and calls it again.
     ///
     /// # Errors
     /// Fails on temporary resource exhaustion. A missing or corrupt file is not an error: the log is

@@ -1,4 +1,4 @@
-//! Request deduplication: tracks in-flight parts and caches request id lookups in segments
+//! Request deduplication: tracks in-flight request parts and caches request id lookups in segments
 //! (PROTOCOL, A1 to A3).
 //!
 //! A part's id belongs to the signal and window of its first row. It is persisted in the WAL, and later in
@@ -16,23 +16,24 @@ use crate::model::{AppliedBodies, RequestId, Shard, Signal, Window};
 /// Maximum number of cached request id lookups in segments.
 const CACHED_LOOKUPS_MAX: usize = 64 << 10;
 
-/// The kind of sender that a part came from.
+/// Whether an append came from a client or from another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A client write, sent by a front. A different body under a known request id is a conflict
+    /// A client write, sent by a front node. A different body under a known request id is a conflict
     /// (PROTOCOL, A2).
     Client,
-    /// A replica that already accepted the part. It is stored even if its request id is known with a
-    /// different body, and rows are deduplicated by key (PROTOCOL, failure 14).
+    /// A write pulled from another replica, which has already accepted it. It never conflicts: a different
+    /// body under a known request id is stored too, and rows are deduplicated by key (PROTOCOL, failure 14).
     Peer,
 }
 
-/// The result of checking whether a part is a duplicate.
+/// The result of checking whether a request part is a duplicate.
 #[derive(Debug)]
 pub(crate) enum Check {
-    /// The part is new. The caller must reserve it in the same critical section.
+    /// The request part is not a duplicate. The caller must mark it as in flight before releasing the state
+    /// lock.
     New,
-    /// The part is already durable and published.
+    /// The request part is already durable and visible to readers.
     Applied,
     /// A client reused a known request id with a different body.
     Conflict,
@@ -42,13 +43,13 @@ pub(crate) enum Check {
     Unread(RequestKey),
 }
 
-/// Identifies a request within one window, so that all of its parts share one segment lookup.
+/// The key for looking up a request id in the segments of one signal and time window.
 pub(crate) type RequestKey = (Signal, Window, RequestId);
 
 /// Requests known to be absent from all segments. Valid only while the state lock is held.
 pub(crate) type AbsentRequests = HashSet<RequestKey>;
 
-/// The ids of in-flight parts, and a cache of request id lookups in segments.
+/// The ids of in-flight request parts, and a cache of request id lookups in segments.
 #[derive(Debug, Default)]
 pub(crate) struct RequestIds {
     reserved: HashMap<(Signal, RequestId), Vec<InFlightPart>>,
@@ -56,7 +57,7 @@ pub(crate) struct RequestIds {
     looked_up: HashMap<(u64, RequestId), AppliedBodies>,
 }
 
-/// An in-flight part. `outcome` becomes true when the part is published.
+/// An in-flight request part. `outcome` becomes true when the part is committed.
 #[derive(Debug)]
 struct InFlightPart {
     digest: u64,
@@ -65,8 +66,8 @@ struct InFlightPart {
 }
 
 impl RequestIds {
-    /// Returns the outcome of an in-flight append that `part` must wait for: the same part or, for client
-    /// writes, a different body under the same request id.
+    /// Finds an in-flight append that `part` must wait for and returns a receiver for its outcome. That is an
+    /// append of the same request part or, for client writes, of a different body under the same request id.
     pub(crate) fn blocking_append(&self, part: &PartId, origin: Origin) -> Option<watch::Receiver<bool>> {
         let reserved = self.reserved.get(&(part.signal, part.request)).map_or(&[][..], Vec::as_slice);
         let in_the_way = reserved.iter().find(|other| match other.digest == part.digest {
@@ -76,14 +77,14 @@ impl RequestIds {
         in_the_way.map(|other| other.outcome.clone())
     }
 
-    /// Marks a part as in flight. Call after [`Check::New`].
+    /// Marks a request part as in flight. Call after [`Check::New`].
     pub(crate) fn reserve(&mut self, part: &PartId, outcome: watch::Receiver<bool>) {
         let reserved = self.reserved.entry((part.signal, part.request)).or_default();
         assert!(!reserved.iter().any(|other| other.is(part)), "a part is reserved only once");
         reserved.push(InFlightPart { digest: part.digest, shard: part.shard, outcome });
     }
 
-    /// Releases a part's reservation, whether or not the part was published.
+    /// Releases a request part's reservation, whether or not the part was committed.
     pub(crate) fn release(&mut self, part: &PartId) {
         let key = (part.signal, part.request);
         if let Some(reserved) = self.reserved.get_mut(&key) {

@@ -1,4 +1,4 @@
-//! The published state of a store: its memtables, its live segments, and whether it accepts writes.
+//! The in-memory state of a store: its memtables, its live segments, and whether it accepts writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,14 +44,14 @@ impl WriteState {
 #[derive(Debug)]
 pub(crate) struct FrozenMemtable {
     pub memtable: Memtable,
-    /// WAL files numbered below this are fully flushed once this memtable is.
+    /// Once this memtable is flushed, WAL files numbered below this value hold no unflushed data.
     pub wal_floor: u64,
     /// The memtable's segments, once written but not yet committed. Reused if the commit is retried.
     pub written: Mutex<Option<Vec<Arc<OpenSegment>>>>,
 }
 
-/// The store's published in-memory state. One lock guards it, so a part, its id and its log position become
-/// visible atomically (PROTOCOL, A4).
+/// The store's in-memory state, as readers see it. One lock guards it, so a write's rows, request id and log
+/// position become visible atomically (PROTOCOL, A4).
 #[derive(Debug)]
 pub(crate) struct State {
     pub ids: RequestIds,
@@ -60,16 +60,16 @@ pub(crate) struct State {
     pub frozen: Vec<Arc<FrozenMemtable>>,
     pub segments: Arc<SegmentSet>,
     pub log: LogIndex,
-    /// The latest published log position.
+    /// The log position of the latest committed write.
     pub position: LogPosition,
     pub floors: Arc<Floors>,
     pub dropped: Arc<DroppedShards>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
     pub cluster: Option<u128>,
-    /// The final sequence number of each earlier boot, keyed by boot counter.
+    /// The final sequence number of each earlier boot (process run), keyed by boot counter.
     pub ends: BTreeMap<u64, u64>,
-    /// The nonce of every boot including the current one, keyed by boot counter.
+    /// The nonce of every boot (process run) including the current one, keyed by boot counter.
     pub nonces: BTreeMap<u64, u64>,
     /// Whether writes are accepted. A watch channel, so that tasks can wait for a change.
     pub writes: watch::Sender<WriteState>,
@@ -107,8 +107,8 @@ impl State {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain([&self.memtable])
     }
 
-    /// Checks whether a part is a duplicate. `in_no_segment` caches negative lookups while the state stays
-    /// locked.
+    /// Checks whether a request part is a duplicate. `in_no_segment` caches negative lookups while the state
+    /// stays locked.
     pub(crate) fn check(&self, part: &PartId, origin: Origin, in_no_segment: &mut AbsentRequests) -> Check {
         let mut has_other_body = false;
         for bodies in self.memtables().filter_map(|memtable| memtable.bodies(part)) {
@@ -142,8 +142,8 @@ impl State {
         self.ids.blocking_append(part, origin).map_or(Check::New, Check::Wait)
     }
 
-    /// Returns the prefix of this store's log that ends at `position`, or `None` if the position's boot is
-    /// unknown.
+    /// Returns the prefix of this store's log that ends at `position`, or `None` if the position's boot
+    /// (process run) is unknown.
     pub(crate) fn prefix(&self, position: LogPosition) -> Option<LogPrefix> {
         match position.boot {
             0 => Some(LogPrefix::default()),
@@ -151,7 +151,7 @@ impl State {
         }
     }
 
-    /// See [`crate::Store::cursor`].
+    /// Returns how far `peer`'s log has been replicated for `shard`; see [`crate::Store::cursor`].
     pub(crate) fn cursor(&self, peer: ReplicaId, shard: Shard, since: u64) -> LogPrefix {
         let cursor = self.cursors.get(&peer).and_then(|cursors| cursors.get(&shard));
         cursor.filter(|cursor| cursor.since == since).map(|cursor| cursor.held).unwrap_or_default()

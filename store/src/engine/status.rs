@@ -32,8 +32,8 @@ pub struct StoreStatus {
     pub ids: u64,
     /// Memory used by the segments' request id filters, in bytes.
     pub id_filter_bytes: u64,
-    /// Memory used by the segment metadata cache, in bytes. Includes data shared by all stores in the
-    /// process.
+    /// Memory used by the segment metadata cache, in bytes. Some of it is shared with other stores in the
+    /// same process.
     pub segment_cache_bytes: u64,
     pub flushes: u64,
     pub compactions: u64,

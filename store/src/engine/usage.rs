@@ -19,7 +19,7 @@ pub struct SegmentUsage {
     /// The tenant; `None` for segments with too many tenants to list individually.
     pub tenant: Option<Tenant>,
     pub rows: u64,
-    /// Stored bytes by window age: under 1 day, 1 to 7 days, 7 to 30 days, and older.
+    /// Stored bytes by time window age: under 1 day, 1 to 7 days, 7 to 30 days, and older.
     pub bytes_by_age: [u64; 4],
     /// The portion of the stored bytes that is in the object store.
     #[serde(default)]
@@ -27,7 +27,7 @@ pub struct SegmentUsage {
     /// True if the data is in objects shared between replicas, in which case every replica reports it.
     #[serde(default)]
     pub is_shared: bool,
-    /// Start time of the oldest window that has rows.
+    /// Start time of the oldest time window that has rows.
     pub oldest_unix_nano: u64,
 }
 

@@ -19,8 +19,8 @@ pub(crate) struct Owner {
     pub(crate) metric: u32,
 }
 
-/// Distinct resources, scopes and metrics, in order of first use. They are compared by their full encoding,
-/// so differences that ids ignore (schema URLs, descriptions, attribute order) are preserved.
+/// Distinct resources, scopes and metrics, in order of first use. Deduplication compares their full encoding,
+/// so it preserves differences in schema URL, description and attribute order.
 #[derive(Debug)]
 pub(crate) struct Entities {
     format: TableFormat,
@@ -69,7 +69,7 @@ impl Entities {
 #[derive(Debug)]
 pub(crate) struct EntitySet<T> {
     pub(crate) items: Vec<Arc<T>>,
-    /// Each item encoded as a single-row table, the form used in batches.
+    /// The encoded bytes of each entry of `items`, as embedded in a batch.
     pub(crate) encoded: Vec<Vec<u8>>,
     by_pointer: HashMap<*const T, u32>,
     by_content: HashMap<u128, u32>,
@@ -121,16 +121,16 @@ impl<T> EntitySet<T> {
     }
 }
 
-/// The distinct series of a batch part or of a shard in a segment.
+/// A set of distinct series, collected while encoding one shard's rows for a batch or segment.
 #[derive(Debug, Default)]
 pub(crate) struct SeriesSet {
     pub(crate) items: Vec<(Arc<Series>, Owner)>,
     /// Index in `items` of the first series with each id.
     by_id: HashMap<SeriesId, u32>,
-    /// Indices of additional series with the same id that differ in other fields, such as the description.
+    /// Indices in `items` of further variants of a series: same id, but for example a different description.
     further: HashMap<SeriesId, Vec<u32>>,
-    /// Lookup by address for copies of a series in `items`. Holds each `Arc` so that its address is not
-    /// reused.
+    /// Maps the address of each duplicate series already seen to its index in `items`. Holding the `Arc`
+    /// prevents reuse of the address.
     equal: HashMap<*const Series, (Arc<Series>, u32)>,
 }
 
@@ -167,7 +167,7 @@ impl SeriesSet {
     }
 }
 
-/// The distinct streams of a batch or of a shard in a segment.
+/// A set of distinct log or span streams, collected while encoding a batch or one shard of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct StreamSet {
     pub(crate) items: Vec<(Arc<Stream>, Owner)>,

@@ -1,5 +1,5 @@
-//! Table encodings of resources, scopes, metrics, series and streams. A batch stores a separate table per
-//! definition; a segment stores one table per entity type.
+//! Columnar table encodings of resources, scopes, metrics, series and streams. A batch encodes each resource,
+//! scope and series list separately; a segment has one table per entity type.
 
 mod group;
 
@@ -186,7 +186,7 @@ mod named {
     pub(super) const ID: Column = Column::first(1);
     /// Attributes of a series.
     pub(super) const ATTRIBUTES: Column = Column::first(2);
-    /// Index of a stream's resource.
+    /// Column with each stream's index into the resource list of the batch or segment.
     pub(super) const RESOURCE: Column = Column::first(3);
     pub(super) const SCOPE: Column = Column::first(4);
 }

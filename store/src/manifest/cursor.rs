@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cursor {
-    /// The epoch at which this store became a replica of the shard. A cursor from an earlier membership is
-    /// invalid, because that data was dropped (PROTOCOL, M5).
+    /// The configuration epoch at which this store joined the shard's replica set. If the store leaves and
+    /// rejoins, older cursors are invalid: leaving deleted the shard's data (PROTOCOL, M5).
     pub since: u64,
     pub held: LogPrefix,
 }
 
 impl Cursor {
-    /// Advances to `to` if it is further ahead or from a later membership. Returns true if the cursor
-    /// changed.
+    /// Moves the cursor to `to` if `to` is further along in the peer's log, or dates from after this store
+    /// rejoined the shard. Returns true if the cursor changed.
     pub(crate) fn advance(&mut self, to: Cursor) -> bool {
         let further = to.since > self.since
             || to.since == self.since && to.held != self.held && to.held.covers(&self.held);

@@ -9,7 +9,7 @@ use crate::model::Shard;
 use crate::segment::open::OpenSegment;
 use crate::segment::{AppliedId, SegmentMeta};
 
-/// A segment is rewritten once at least 1/N of its shards are dropped.
+/// A segment is rewritten to reclaim space once at least `1 / REWRITE_SHARE` of its shards have been dropped.
 const REWRITE_SHARE: usize = 4;
 
 /// Tombstones of dropped shards. Maps each shard to a segment id; the shard's rows and request ids are
@@ -23,8 +23,8 @@ pub(crate) struct DroppedShards(pub BTreeMap<Shard, u64>);
 pub struct DroppedBefore(BTreeMap<Shard, u64>);
 
 impl DroppedBefore {
-    /// Checks that the tombstones of `shards` are unchanged. Catch-up skips segments whose rows are already
-    /// stored, so a concurrent drop could leave parts incomplete.
+    /// Checks that none of `shards` was dropped since this copy of their tombstones was taken. Catch-up does
+    /// not copy rows that are already stored. If a drop has deleted such rows, the copy is incomplete.
     ///
     /// # Errors
     /// Fails if one of the shards has since been dropped.
@@ -45,19 +45,19 @@ impl DroppedShards {
         )
     }
 
-    /// Returns true if `shard` must be ignored in `segment`: it was dropped, or this replica never adopted it
-    /// from the shared object.
+    /// Returns true if the rows of `shard` in `segment` must be ignored. Either the shard was dropped, or the
+    /// segment is shared between replicas and this replica uses only its other shards.
     pub(crate) fn has(&self, segment: &SegmentMeta, shard: Shard) -> bool {
         !segment.counts_for(shard) || self.0.get(&shard).is_some_and(|below| segment.id < *below)
     }
 
-    /// Returns the shards in `segment` that are dropped or were never adopted.
+    /// Returns the shards in `segment` whose rows this replica must ignore; see [`DroppedShards::has`].
     pub(crate) fn of(&self, segment: &SegmentMeta) -> BTreeSet<Shard> {
         segment.info.shards.iter().filter(|shard| self.has(segment, **shard)).copied().collect()
     }
 
-    /// Returns the fraction of a segment's bytes attributed to this store: the live shards' share of a shared
-    /// object, or 1 for any other segment.
+    /// Returns the fraction of a segment's bytes that counts toward this store's usage. This is 1, except for
+    /// a segment shared between replicas, where only the shards that this store uses count.
     pub(crate) fn share_of(&self, segment: &OpenSegment) -> f64 {
         if !segment.meta.is_shared() {
             return 1.0;

@@ -9,11 +9,11 @@ use crate::segment::SegmentMeta;
 const MAGIC: &[u8; 8] = b"OTELDMF1";
 /// The newest manifest format version. Increment it when an older reader would misinterpret the new format.
 const VERSION: u32 = 6;
-/// Format version written if segments are tiered but none is shared. Its readers must not see shared objects,
-/// which they would delete while other replicas need them.
+/// Manifest version written if some segments are tiered but none is shared between replicas. Sharing requires
+/// a newer version, since releases limited to this one would delete objects that other replicas need.
 const VERSION_OWN_OBJECTS: u32 = 5;
-/// Format version written if no segment is tiered. Its readers must not see tiered segments, which they would
-/// report as lost.
+/// Manifest version written if all segments are on local disk. Tiering requires a newer version, since
+/// releases limited to this one would report tiered segments as lost.
 const VERSION_ALL_LOCAL: u32 = 4;
 /// Size of the header: magic, version, reserved bytes, sequence number and payload length.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 8 + 8;
@@ -67,7 +67,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     }
     header.advance(4);
     if header.get_u64_le() != seq || header.get_u64_le() != payload.len() as u64 {
-        return Err(corrupt("the header does not match the file name or length"));
+        return Err(corrupt("the manifest header does not match the file name or length"));
     }
     rmp_serde::from_slice(payload).map_err(|error| FrameError::Corrupt(error.to_string()))
 }

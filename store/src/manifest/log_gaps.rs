@@ -36,13 +36,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::Shard;
 
-/// Identifies the snapshot that installed rows came from.
+/// The origin of an installed snapshot: the replica that sent it, that replica's log position, and the
+/// shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub replica: ReplicaId,
     /// End of the source replica's log when the snapshot was taken.
     pub held: LogPrefix,
-    /// The installed shards, each with the epoch at which the source became its replica.
+    /// The installed shards, each with the epoch at which the snapshot's sender joined the shard's replica
+    /// set.
     pub shards: BTreeMap<Shard, u64>,
 }
 
@@ -56,7 +58,7 @@ pub(crate) struct InstallRecord {
 /// A snapshot install as reported to a tailing peer, restricted to the shards that the peer requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailInstall {
-    /// The log prefix just before the install.
+    /// The end of the installing store's log just before it installed the snapshot.
     pub before: LogPrefix,
     pub source: Source,
 }
@@ -114,7 +116,8 @@ impl LogGaps {
         self.installs.retain(|install| install.position > start);
     }
 
-    /// Removes the gaps of dropped `shards`, since peers can no longer need their rows from this store.
+    /// Forgets the log truncations and snapshot installs of `shards`. Call when the shards are dropped and no
+    /// longer served to peers.
     pub(crate) fn drop_shards(&mut self, shards: &BTreeSet<Shard>) {
         self.gone_of.retain(|shard, _| !shards.contains(shard));
         self.installs

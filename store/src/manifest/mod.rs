@@ -23,7 +23,7 @@ use crate::model::{Shard, Signal, Tenant};
 use crate::segment::SegmentMeta;
 use crate::wal::WalEnd;
 
-/// A shard's fence: the shard configuration with the highest epoch that this store has seen
+/// The newest configuration of a shard that this store has seen. It fences off messages from older epochs
 /// (PROTOCOL, STATE).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceEntry {
@@ -36,18 +36,18 @@ pub struct FenceEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootRecord {
     pub nonce: u64,
-    /// The boot's final sequence number, or `None` until the next boot records it.
+    /// The last log sequence number of this run of the store, or `None` until the next startup records it.
     pub end: Option<u64>,
 }
 
 /// Summary of a WAL file, available without reading the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileSummary {
-    /// Number of log positions in the file, one per part.
+    /// Number of log positions in the file, one per request part.
     pub positions: u64,
     /// The offset at which the file's last batch ends.
     pub bytes: u64,
-    /// Shards with at least one part in the file.
+    /// Shards with at least one request part in the file.
     pub shards: BTreeSet<Shard>,
 }
 
@@ -116,17 +116,17 @@ impl Manifest {
         }
     }
 
-    /// Returns the most recent boot, or `None` for a new store.
+    /// Returns the most recent boot (process run), or `None` for a new store.
     pub(crate) fn last_boot(&self) -> Option<Boot> {
         self.boots.last_key_value().map(|(counter, record)| Boot { counter: *counter, nonce: record.nonce })
     }
 
-    /// Returns the final sequence number of each finished boot, keyed by boot counter.
+    /// Returns the final sequence number of each finished boot (process run), keyed by boot counter.
     pub(crate) fn ends(&self) -> BTreeMap<u64, u64> {
         self.boots.iter().filter_map(|(counter, record)| Some((*counter, record.end?))).collect()
     }
 
-    /// Returns the nonce of each boot, keyed by boot counter.
+    /// Returns the nonce of each boot (process run), keyed by boot counter.
     pub(crate) fn nonces(&self) -> BTreeMap<u64, u64> {
         self.boots.iter().map(|(counter, record)| (*counter, record.nonce)).collect()
     }

@@ -1,11 +1,11 @@
-//! Tracks which parts of a request have been applied, by body digest and shard.
+//! Tracks the shards that a write request has been applied to, for deduplicating retries.
 
 use std::collections::BTreeSet;
 
 use oteld_ids::Shard;
 
-/// The request bodies applied under one request id, usually just one. If a client reuses an idempotency key,
-/// replicas may accept different bodies, and replication then copies all of them to each replica.
+/// The body digests applied under one request id, each with its shards. There is usually one. There can be
+/// several if a client reuses an idempotency key and different replicas accept different bodies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedBodies(Vec<(u64, ShardSet)>);
 

@@ -63,8 +63,8 @@ id128!(
     StreamId
 );
 
-/// Maximum number of shards that one resource's metrics or one stream's logs are spread over. Changing it
-/// requires a new `Split::version`, because a retry must map to the same shards as the original request.
+/// Maximum number of shards that one resource's metrics or one stream's logs are spread over. Retries must
+/// map to the same shards as the original request, so changing this value requires a new `Split::version`.
 const SPREAD: u64 = 4;
 
 /// A sharding rule: deterministically hashes rows to a contiguous range of shards.
@@ -72,18 +72,18 @@ const SPREAD: u64 = 4;
 pub struct Split {
     /// Version of the sharding algorithm; always 1.
     pub version: u32,
-    /// First shard of the contiguous range.
+    /// The lowest shard number that this sharding rule assigns rows to.
     pub first: Shard,
     /// The number of shards.
     pub shards: u32,
 }
 
-/// Sharding rules by event time. A change of the shard count applies only to future windows, so a retried
-/// request maps to the same shards before and after the change.
+/// The history of sharding rules, looked up by a row's event time. A new shard count applies only to future
+/// time windows, so a retried request maps to the same shards before and after the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Splits {
     pub first: Split,
-    /// Subsequent sharding rules in chronological order, each with the first window that it applies to.
+    /// The sharding rules after `first`, oldest first, each with the time window in which it takes effect.
     pub later: Vec<(Window, Split)>,
 }
 
@@ -153,9 +153,10 @@ pub fn request_id_of_key(tenant: &Tenant, signal: Signal, idempotency_key: &str)
     RequestId(hash.finish_128())
 }
 
-/// Computes the id under which log records are stored if their request has an idempotency key. It includes
-/// the body digest: a replica that missed the key's first use may accept a different body, whose records must
-/// not be mistaken for duplicates.
+/// Computes the deduplication id for the log records of a request with an idempotency key.
+///
+/// If a client reuses the key, replicas may accept different bodies for it. Hashing in the body digest keeps
+/// their records from being discarded as duplicates of each other.
 pub fn records_id_of(request: RequestId, digest: u64) -> RequestId {
     let mut hash = CanonicalHash::new(b"request-records");
     hash.raw(&request.0.to_be_bytes());

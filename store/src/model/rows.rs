@@ -27,8 +27,8 @@ pub struct LogRow {
     pub record: LogRecord,
 }
 
-/// A span and its stream. The deduplication key is (trace id, span id, kind), because the client and server
-/// sides of a call may share a span id.
+/// A span and its stream (resource and scope). The deduplication key is (trace id, span id, kind). The kind
+/// distinguishes the client and server spans of a call, which may share a span id.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SpanRow {
     pub stream: Arc<Stream>,
@@ -99,8 +99,8 @@ impl Rows {
         }
     }
 
-    /// The event time that decides the window of row `index`: a point's time, a record's effective time, a
-    /// span's start.
+    /// Returns the event time of row `index`: a point's timestamp, a log record's timestamp (observed time if
+    /// unset) or a span's start.
     pub fn event_time_unix_nano(&self, index: usize) -> u64 {
         match self {
             Rows::Metrics(rows) => rows[index].point.time_unix_nano,

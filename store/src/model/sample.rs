@@ -19,7 +19,7 @@ pub struct Sample {
     pub tenant: Tenant,
     /// Half-open range of event times. Must be non-empty and must not start at 0.
     pub time_unix_nano: Range<u64>,
-    /// Request id of the generated log rows. Their ordinals start at 0.
+    /// Request id assigned to the generated log records, which are numbered from 0 within that request.
     pub request: RequestId,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::model::Signal;
 
-/// Column names, indexed by column id minus one. The ids are defined in the sibling module of each signal.
+/// Display names of the columns of a metrics page, indexed by column id minus one.
 const METRICS: [&str; 7] = ["series", "time", "start time", "flags", "value", "exemplar counts", "exemplars"];
 const LOGS: [&str; 14] = [
     "stream",

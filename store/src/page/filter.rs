@@ -147,8 +147,8 @@ impl OpenPage<'_> {
         Ok(selection)
     }
 
-    /// Narrows `rows` to the `count` oldest (or `newest`) log records, including ties. Returns `rows`
-    /// unchanged for the positional format.
+    /// Narrows `rows` to the `count` oldest (or `newest`) log records, including ties. Does nothing for pages
+    /// in the legacy positional format.
     pub(crate) fn first_in_time(
         &self,
         rows: Selection,
@@ -166,8 +166,8 @@ impl OpenPage<'_> {
         Ok(rows.narrow(|row| rank(times[row]) <= last))
     }
 
-    /// Returns the dictionary indices of the series or streams with a matching row; `None` for the positional
-    /// format.
+    /// Returns the series or streams that have a matching row, as indices into the page's dictionary. Returns
+    /// `None` for legacy positional pages, which cannot be filtered.
     pub(crate) fn selected_references(
         &self,
         filter: &mut RowFilter<'_>,
@@ -199,8 +199,8 @@ pub(super) fn times(
     Ok(times)
 }
 
-/// Memoizes predicate results by dictionary index. Uses a vector, because a page's indices are close
-/// together.
+/// Caches whether each stream of a page matches a filter. A page's stream indices span a narrow range, so a
+/// vector replaces a hash map.
 struct MatchCache {
     first: usize,
     results: Vec<Option<bool>>,

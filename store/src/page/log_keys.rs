@@ -8,7 +8,8 @@ use crate::model::RequestId;
 /// Specifies which log columns a count query needs.
 pub(crate) struct LogKeysProjection<'a> {
     pub(crate) severity: bool,
-    /// If any attribute key in the page matches this predicate, the caller must read full rows instead.
+    /// Matches the attribute keys that affect the query. If the page has such a key, the count-only fast path
+    /// is disabled and full rows must be read.
     pub(crate) unless_key: Option<&'a dyn Fn(&str) -> bool>,
     /// Whether to read record ids, which are needed to remove duplicates.
     pub(crate) ids: bool,
@@ -16,13 +17,14 @@ pub(crate) struct LogKeysProjection<'a> {
 
 /// Columns of the selected log records. Requested columns have one value per record; the others are empty.
 pub(crate) struct LogKeys {
-    /// The selected rows of the page.
+    /// The rows of the page that matched the filter.
     pub(crate) rows: Selection,
-    /// Stream dictionary index of each record.
+    /// For each log record, the index of its stream in the page's stream dictionary.
     pub(crate) stream_indices: Vec<usize>,
     pub(crate) times: Vec<u64>,
     pub(crate) severities: Vec<u8>,
-    /// Whether each body is a string. Other bodies pass the line filter unchecked.
+    /// For each log record, whether its body is a string. The line filter has not been applied to other
+    /// bodies.
     pub(crate) are_texts: Vec<bool>,
     pub(crate) ids: Vec<(RequestId, u32)>,
 }

@@ -47,20 +47,20 @@ pub(super) fn decode(
 
 /// Selects metric points by series and time range.
 pub(crate) struct PointFilter<'a> {
-    /// Maps each series' dictionary index to its slot (index in the scan result), or to [`UNSELECTED`].
+    /// For each series in the page's dictionary, its index in the scan result, or [`UNSELECTED`] to skip it.
     pub slots: &'a [u32],
     pub time_unix_nano: Range<u64>,
     /// Whether to decode exemplars. If false, points are returned without them.
     pub exemplars: bool,
 }
 
-/// Sentinel slot for a series that the scan does not select.
+/// Marks a series that the scan does not select, in place of its index in the scan result.
 pub(crate) const UNSELECTED: u32 = u32::MAX;
 
-/// Sorted row ranges of the selected series, each with the series' slot (index in the scan result).
+/// Sorted row ranges of the selected series, each paired with the series' index in the scan result.
 pub(crate) type SlotRanges = Vec<(Range<usize>, u32)>;
 
-/// The selected rows of a page, with the series slot and timestamp of each.
+/// The selected rows of a metrics page, each with its timestamp and its series' index in the scan result.
 struct SelectedRows {
     rows: Selection,
     slots: Vec<u32>,
@@ -68,8 +68,8 @@ struct SelectedRows {
 }
 
 impl OpenPage<'_> {
-    /// Visits each matching point with the result slot of its series. `placed` gives the row ranges of the
-    /// selected series, if known.
+    /// Calls `visit` for each matching point, passing its series' index in the scan result. `placed` gives
+    /// the row ranges of the selected series, if known.
     pub(crate) fn each_point(
         &self,
         placed: Option<&SlotRanges>,
@@ -86,8 +86,8 @@ impl OpenPage<'_> {
         })
     }
 
-    /// Returns the matching gauge and sum samples in columnar form. See [`OpenPage::each_point`] for
-    /// `placed`.
+    /// Returns the matching gauge and sum samples in columnar form. `placed` gives the row ranges of the
+    /// selected series, if known.
     pub(crate) fn scalar_samples(
         &self,
         placed: Option<&SlotRanges>,
@@ -110,8 +110,8 @@ impl OpenPage<'_> {
     }
 }
 
-/// Selects rows by series and time. Reads columns in storage order, so it also supports the positional
-/// format.
+/// Selects rows by series and time. Reads columns in storage order, as legacy pages without column ids
+/// require.
 fn select_rows(
     table: &mut Table<'_, '_>,
     all: &Selection,
@@ -142,7 +142,7 @@ fn select_rows(
     Ok(SelectedRows { rows, slots, times })
 }
 
-/// Returns the rows that reference a selected series, and the series slot of each row.
+/// Returns the rows that belong to a selected series and, for each, the series' index in the scan result.
 fn select_by_series(
     table: &mut Table<'_, '_>,
     rows: &Selection,

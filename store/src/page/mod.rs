@@ -94,12 +94,13 @@ pub(crate) fn attribute_keys(
 }
 
 /// Specifies which fields of log records and spans to decode. Streams, timestamps and row keys are always
-/// decoded. Excluded fields are left empty, except that the positional format may still return them.
+/// decoded. Excluded fields are left empty, although pages in the legacy positional format may still return
+/// them.
 #[derive(Clone, Copy)]
 pub struct Projection<'a> {
     /// Whether to decode log bodies.
     pub body: bool,
-    /// Whether to decode the other log record fields, such as severity, event name and trace id.
+    /// Whether to decode log record fields other than body and attributes, such as severity and trace id.
     pub fields: bool,
     /// Selects the attributes to decode by key; `None` decodes all.
     pub attributes: Option<&'a dyn Fn(&str) -> bool>,
@@ -132,8 +133,8 @@ pub(crate) enum PageColumns<'a> {
     Lazy(Box<dyn ColumnSource + 'a>),
 }
 
-/// A segment page or a batch, opened for reading with its series or stream dictionary. Columns can be read
-/// individually, except in the positional format.
+/// A segment page or a write batch, opened for reading together with the series or streams that its rows
+/// reference. Columns can be read individually, except in the legacy positional page format.
 pub(crate) struct OpenPage<'a> {
     pub(crate) columns: PageColumns<'a>,
     pub(crate) format: TableFormat,
@@ -143,9 +144,10 @@ pub(crate) struct OpenPage<'a> {
     /// Earliest and latest event time, if available from the segment directory.
     pub(crate) times: Option<RangeInclusive<u64>>,
     pub(crate) dictionary: PageDictionary<'a>,
-    /// The rows as runs of (series or stream index, row count), if available from the segment directory.
+    /// Run-length encoding of each row's series or stream, as (index in `dictionary`, row count) pairs;
+    /// `None` if the segment metadata does not provide it.
     pub(crate) runs: Option<Vec<(usize, usize)>>,
-    /// The rows of the page that reads and filters operate on.
+    /// The visible rows: all rows of a segment page, or the requested subset of a batch.
     pub(crate) rows: Selection,
 }
 
@@ -163,7 +165,7 @@ impl OpenPage<'_> {
         }
     }
 
-    /// Returns the dictionary index of the series or stream of each of `rows`.
+    /// Returns, for each selected row, the index of its series or stream in `self.dictionary`.
     fn references(&self, table: &mut Table<'_, '_>, rows: &Selection) -> Result<Vec<usize>, FormatError> {
         let Some(runs) = &self.runs else {
             return table.read_required(REFERENCE, rows, |reader, rows| {

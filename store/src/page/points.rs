@@ -117,8 +117,10 @@ mod histogram {
     pub(super) const MIN: Column = Column::first(3);
     pub(super) const MAX: Column = Column::first(4);
     pub(super) const BUCKETS: Column = Column::first(5);
-    /// Bucket bounds, eight bytes each. Not dictionary-encoded if any histogram has more bounds than buckets,
-    /// because the decoder uses the bucket count to limit dictionary expansion.
+    /// Column of histogram bucket bounds, eight bytes each.
+    ///
+    /// To limit memory, the decoder rejects a dictionary that expands to far more bounds than buckets. The
+    /// encoder therefore uses no dictionary if any histogram has more bounds than buckets.
     pub(super) const BOUNDS: Column = Column::first(6);
 
     // Columns of exponential histograms only.

@@ -15,7 +15,7 @@ pub type ValueTest<'a> = Box<dyn Fn(&str, Scalar<'_>) -> bool + 'a>;
 pub type IdTest<'a> = Box<dyn Fn(&[u8; 16]) -> bool + 'a>;
 
 /// A pushdown predicate on a log record or span. False excludes the row; true means only that the row may
-/// match. Span predicates are true for log records, and vice versa.
+/// match. A test of a field that the row's signal lacks evaluates to true.
 pub enum Predicate<'a> {
     /// True for every row.
     True,
@@ -44,7 +44,8 @@ pub enum Predicate<'a> {
 }
 
 impl Predicate<'_> {
-    /// Evaluates the predicate for each of `rows`. The positional format has no pushdown and yields all true.
+    /// Evaluates the predicate for each of `rows`. Legacy positional pages do not support pushdown, so all
+    /// their rows pass.
     pub(super) fn evaluate(&self, page: &OpenPage<'_>, rows: &Selection) -> Result<Vec<bool>, FormatError> {
         let other = if page.signal == Signal::Logs { Signal::Traces } else { Signal::Logs };
         if page.format == TableFormat::Positional || rows.is_empty() || self.signal() == Some(other) {
@@ -67,8 +68,8 @@ impl Predicate<'_> {
         }
     }
 
-    /// Short-circuit step of AND and OR: evaluates the predicate only for rows whose result still equals
-    /// `open`.
+    /// Evaluates one operand of an AND or OR and updates `answers`, skipping rows that are already decided.
+    /// `open` is the value of undecided rows: true for AND, false for OR.
     fn decide(
         &self,
         page: &OpenPage<'_>,

@@ -75,7 +75,7 @@ impl ScalarSamples {
     }
 }
 
-/// The scalar samples of a page, each with the slot of its series in the scan result.
+/// The gauge and sum samples of a page, each with its series' index in the scan result.
 #[derive(Debug, Default)]
 pub(crate) struct PageSamples {
     pub(crate) slots: Vec<u32>,

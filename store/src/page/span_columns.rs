@@ -35,7 +35,8 @@ pub(crate) struct SpanCandidates<'a> {
 }
 
 impl OpenPage<'_> {
-    /// Reads the columns of the spans that pass the filter; `None` for the positional format.
+    /// Reads the columns of the spans that pass the filter. Returns `None` for legacy positional pages, whose
+    /// columns cannot be read individually.
     pub(crate) fn span_columns(
         &self,
         filter: &mut RowFilter<'_>,

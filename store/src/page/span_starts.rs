@@ -51,8 +51,8 @@ impl OpenPage<'_> {
         Ok(())
     }
 
-    /// Fallback for the positional format: decodes full rows to get the trace id and start of each span in
-    /// the time range.
+    /// Decodes full rows to get the trace id and start time of each span in the time range. Used for legacy
+    /// pages whose columns cannot be read individually.
     fn starts_from_rows(&self, filter: &RowFilter<'_>) -> Result<Vec<SpanStart>, FormatError> {
         let Rows::Traces(found) = self.read(&self.rows, &Projection::ALL)? else { return Ok(Vec::new()) };
         let chosen = found.into_iter().map(|row| row.span).filter(|span| filter.matches_span(span));

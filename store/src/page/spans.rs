@@ -78,8 +78,8 @@ pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
 
 type SpanId = [u8; 8];
 
-/// Encodes parent span ids. Compressed segments store row distances instead, because the spans of a trace are
-/// adjacent and the parent is usually in the same page.
+/// Encodes each span's parent. In compressed segments, a parent in the same page is stored as a row offset
+/// instead of an 8-byte id. Spans are sorted by trace, so this is the common case.
 fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
     let mut orphans: Vec<&SpanRow> = rows.iter().collect();
     if table.is_compressed() {

@@ -11,7 +11,7 @@ use crate::error::StoreError;
 use crate::model::Shard;
 
 impl Engine {
-    /// See [`crate::Store::digests`].
+    /// Computes a digest of each shard's rows; see [`crate::Store::digests`].
     pub(crate) async fn digests(
         self: &Arc<Self>,
         shards: BTreeSet<Shard>,

@@ -83,7 +83,8 @@ impl ShardDrop<'_> {
 }
 
 impl Engine {
-    /// See [`crate::Store::prepare_drop`].
+    /// Flushes, then blocks flushes and compactions so that shards can be dropped; see
+    /// [`crate::Store::prepare_drop`].
     pub(crate) async fn prepare_drop(self: &Arc<Self>) -> Result<ShardDrop<'_>, StoreError> {
         // Take this lock first, so that flushes are not blocked while a long compaction finishes.
         let compacting = self.compacting.lock().await;
@@ -99,7 +100,7 @@ impl Engine {
         Ok(ShardDrop { engine: self, _locks: [compacting, flushing] })
     }
 
-    /// See [`crate::Store::held_shards`].
+    /// Returns the shards that have rows in this store.
     pub(crate) fn held_shards(&self) -> BTreeSet<Shard> {
         let state = self.state.lock();
         let parts = state.memtables().flat_map(Memtable::parts);

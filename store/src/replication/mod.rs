@@ -33,11 +33,12 @@ impl Store {
         self.engine().snapshot().await
     }
 
-    /// Offers a peer the rows of `shards` in the given snapshot segments.
+    /// Returns the segments that a peer must copy to get the rows of `shards` from the given snapshot
+    /// `segments`.
     ///
-    /// If at most half of a window's shards are requested (with `is_exact`, fewer than all), they are
-    /// exported to a temporary segment, which is offered instead. It lives until the next call or until the
-    /// snapshot is dropped.
+    /// If the peer wants at most half of a time window's shards, they are extracted into a smaller temporary
+    /// segment. With `is_exact`, any unwanted shard triggers the extraction. Temporary segments live until
+    /// the next call or until the snapshot is dropped.
     ///
     /// # Errors
     /// Fails if a segment is corrupt or not in the snapshot.
@@ -63,7 +64,7 @@ impl Store {
         self.engine().may_want(offer, shards)
     }
 
-    /// Returns the ids of the stored parts of `shards` that have rows in `window`.
+    /// Returns the ids of the stored request parts of `shards` that have rows in `window`.
     ///
     /// # Errors
     /// Fails if a segment's request ids cannot be read.
@@ -98,8 +99,9 @@ impl Store {
         self.engine().receive(info).await
     }
 
-    /// Deletes received segments that await installation, except the `offered` segments and segments of the
-    /// windows in `later`, which have yet to be offered.
+    /// Deletes segments left over from earlier snapshot transfers. Keeps the segments that the peer has
+    /// `offered` again, and all segments of the time windows in `later`, which the current transfer has not
+    /// reached yet.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -145,8 +147,8 @@ impl Store {
         self.engine().shares_with(offers).await
     }
 
-    /// Stages a peer's shared object for installation without copying its rows. `end` is the encoded segment
-    /// index.
+    /// Prepares to install a peer's segment that is already in the common object store. Only its encoded
+    /// segment index, `end`, is written to local disk.
     ///
     /// # Errors
     /// Fails on a disk error or if the index does not match the offered segment.
@@ -154,11 +156,11 @@ impl Store {
         self.engine().receive_shared(offer.clone(), end).await
     }
 
-    /// Stages a received segment in the object store if its window is cold, so that catch-up can receive more
-    /// data than fits on disk.
+    /// Moves a segment received from a peer to the object store if it is old enough for tiering. This lets
+    /// catch-up receive more data than fits on local disk.
     ///
     /// # Errors
-    /// Fails on a disk or object store error. The segment then remains in one of the two.
+    /// Fails on a disk or object store error. The segment is then still on disk or in the object store.
     pub async fn stage_received(&self, info: &SegmentInfo) -> Result<(), StoreError> {
         self.engine().stage_received(info).await
     }
@@ -205,7 +207,7 @@ impl Store {
 
     /// Returns true if this store durably holds all data of `shards` that `replica` held at log prefix
     /// `prefix`. `replica` may be this store. `shards` maps each shard to the epoch at which this store
-    /// became its replica.
+    /// joined the shard's replica set.
     pub fn holds_log(&self, replica: ReplicaId, prefix: &LogPrefix, shards: &BTreeMap<Shard, u64>) -> bool {
         let state = self.engine().state.lock();
         // Only a cursor in the same boot is proof. A later boot may have started from an older copy of the

@@ -23,7 +23,7 @@ use crate::segment::is_missing_or_truncated;
 use crate::store::Store;
 use crate::wal::record::CursorAdvance;
 
-/// Maximum number of parts looked up per acquisition of the state lock.
+/// Maximum number of request parts looked up per acquisition of the state lock.
 const LOOKUPS_PER_LOCK: usize = 1024;
 
 impl Store {
@@ -52,8 +52,8 @@ impl Store {
         page.map_err(|error| TailError::Unreadable { reason: error.to_string() })?
     }
 
-    /// Reads the parts at the given log positions. Returns one batch per stored batch, reduced to the
-    /// requested parts.
+    /// Reads the request parts at the given log positions from the WAL. Parts that were written in the same
+    /// batch are returned together in one batch.
     ///
     /// # Errors
     /// Fails if a position is not in the log or the WAL cannot be read.
@@ -93,8 +93,8 @@ impl Store {
         }
     }
 
-    /// Returns true if the given part is durable and published in this store. `window` is the window of its
-    /// first row.
+    /// Returns true if the given request part is durable and visible to readers in this store. `window` is
+    /// the time window of its first row.
     ///
     /// # Errors
     /// Fails if the window's request ids cannot be read.
@@ -110,7 +110,7 @@ impl Store {
         Ok(self.have_parts(&[part]).await? == [true])
     }
 
-    /// Returns, for each part, whether it is durable and published in this store.
+    /// Returns, for each request part, whether it is durable and visible to readers in this store.
     async fn have_parts(&self, parts: &[PartId]) -> Result<Vec<bool>, StoreError> {
         loop {
             let (mut have, mut unread) = (Vec::with_capacity(parts.len()), BTreeSet::new());
@@ -131,7 +131,7 @@ impl Store {
         }
     }
 
-    /// Returns the entries of a peer's log whose parts this store does not have.
+    /// Filters `entries` from a peer's log down to the writes that this store does not have yet.
     ///
     /// # Errors
     /// Fails if request ids cannot be read from a segment.
@@ -147,9 +147,9 @@ impl Store {
     }
 
     /// Records that `peer`'s log has been replicated up to `to` for `shards` (PROTOCOL, T1). `shards` maps
-    /// each shard to the epoch at which this store became its replica.
+    /// each shard to the epoch at which this store joined the shard's replica set.
     ///
-    /// Within one membership, cursors only advance. The update is persisted by a later group commit; if it is
+    /// Cursors never regress for the same epoch. The update is persisted by a later group commit; if it is
     /// lost, the entries are pulled again.
     ///
     /// # Errors
@@ -195,7 +195,7 @@ impl Engine {
     }
 }
 
-/// See [`Store::tail`].
+/// Returns one page of replication log entries for a peer; see [`Store::tail`].
 fn page(
     state: &State,
     after: LogPrefix,
@@ -224,7 +224,7 @@ fn page(
     Ok(TailPage { entries: page.entries, installs, covered: own(page.covered), has_more: page.has_more })
 }
 
-/// Reads one batch from the WAL and selects the requested parts.
+/// Reads one batch from the WAL and selects the given request parts.
 fn read_parts(disk: &dyn Disk, location: &LogLocation, mut parts: Vec<usize>) -> Result<Batch, StoreError> {
     let what = || format!("WAL file {} at offset {}", location.wal.seq, location.batch_offset);
     let io = |error: io::Error| match is_missing_or_truncated(&error) {

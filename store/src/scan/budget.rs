@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::ScanError;
 
-/// Memory pool shared by all queries on a store or a front. Accounts for their intermediate and final
-/// results.
+/// Memory pool shared by all queries on a storage node or front node. Accounts for their intermediate and
+/// final results.
 #[derive(Debug)]
 pub struct QueryMemory {
     /// Name of the configuration key that sets `bytes_max`, for error messages.
@@ -120,8 +120,8 @@ impl ScanBudget {
         ScanBudget { used: Arc::new(Usage { rows, bytes, cancelled, memory, held }), ..*self }
     }
 
-    /// Returns a budget with the same counters and a limit of `series_max` series. A metrics scan buffers all
-    /// its series before returning the first.
+    /// Returns a budget that shares this one's usage counters and also limits the scan to `series_max`
+    /// series. The limit bounds memory, since a metrics scan buffers all matching series.
     #[must_use]
     pub fn with_series_max(&self, series_max: usize) -> Self {
         ScanBudget { series_max: series_max as u64, used: self.used.clone(), ..*self }
@@ -143,8 +143,8 @@ impl ScanBudget {
         Ok(())
     }
 
-    /// Fails if the query was cancelled. Call between rows, because processing a row can take longer than
-    /// reading it.
+    /// Fails if the query was cancelled. Call it between rows, so that slow per-row processing does not delay
+    /// cancellation.
     pub(super) fn check(&self) -> Result<(), ScanError> {
         if self.used.cancelled.load(Ordering::Relaxed) { Err(ScanError::Cancelled) } else { Ok(()) }
     }

@@ -4,12 +4,12 @@ use foldhash::HashMap;
 
 use crate::model::RequestId;
 
-/// A set of (request id, ordinal) log record keys. Uses one bitmap per request, because ordinals are dense
-/// and start at zero.
+/// The log records seen so far, each identified by its request id and its position in that request. Stores
+/// one bitmap of positions per request.
 #[derive(Debug, Default)]
 pub(super) struct DedupSet {
     slots: HashMap<RequestId, usize>,
-    /// One bitmap per request, indexed by record ordinal.
+    /// One bitmap per write request. Bit `n` is set if the request's `n`th log record has been seen.
     ordinals: Vec<Vec<u64>>,
     last: Option<(RequestId, usize)>,
 }

@@ -1,4 +1,5 @@
-//! Scans logs for count queries: yields runs grouped by stream and severity, without materializing rows.
+//! Scans logs for count queries. Yields groups of records with the same stream and severity (*runs*) instead
+//! of full rows.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
@@ -15,28 +16,33 @@ use crate::page::{LogKeys, LogKeysProjection, OpenPage, PageDictionary, Predicat
 pub enum LogRun<'a> {
     /// Timestamps of records with the same stream and severity. `severity_number` is 0 if not requested.
     Times { stream: &'a Arc<Stream>, severity_number: u8, unix_nanos: &'a [u64] },
-    /// A count of records in one stream that can all be treated as having the timestamp `unix_nano`.
+    /// A count of log records in one stream whose exact timestamps do not affect the query. `unix_nano`
+    /// stands in for all of them.
     Alike { stream: &'a Arc<Stream>, unix_nano: u64, rows: u64 },
-    /// A materialized record, returned if stream, time and severity are not enough to evaluate the query.
+    /// A full log record, returned if stream, time and severity are not enough to evaluate the query, for
+    /// example if a line filter meets a non-string body.
     Row(LogRow),
 }
 
-/// Specifies how log records are grouped into runs, in addition to by stream.
+/// Specifies which log record properties, besides the stream, a count query needs to distinguish.
 #[derive(Clone, Copy)]
 pub struct RunsBy<'a> {
-    /// Whether to group by severity number. If set, records with a severity outside 1 to 24 are returned as
-    /// full rows. Records with a non-string body are always returned as rows if there is a line filter.
+    /// Whether to group log records by severity number. If set, records with a severity outside 1 to 24 are
+    /// returned individually as [`LogRun::Row`].
     pub severity: bool,
-    /// Pages with an attribute key that matches this predicate are returned as full rows.
+    /// Matches the attribute keys that affect the query. Records in a page with such a key are returned as
+    /// full rows instead of being grouped.
     pub unless_key: Option<&'a dyn Fn(&str) -> bool>,
-    /// Returns true if the query treats all timestamps in the range alike, so that a row count is sufficient.
+    /// Returns true if the query cannot distinguish timestamps within the given range, for example because
+    /// they fall in one step. The scan can then return just a count.
     pub are_alike: &'a dyn Fn(&RangeInclusive<u64>) -> bool,
 }
 
 /// OpenTelemetry's severity numbers (logs data model, "SeverityNumber").
 const SEVERITIES: RangeInclusive<u8> = 1..=24;
 
-/// Visits the matching log records of all sources as runs, deduplicated and in unspecified order.
+/// Visits the matching log records of all memtables and segments, grouped into [`LogRun`]s, deduplicated and
+/// in unspecified order.
 pub(super) fn each_run(
     sources: &Sources<'_>,
     chunks: Vec<ScanChunk<'_>>,

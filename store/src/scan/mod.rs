@@ -56,7 +56,8 @@ pub enum Order {
 pub struct LogFilter<'a> {
     /// Selects the streams to scan. Called once per stream.
     pub streams: &'a mut dyn FnMut(&Stream) -> bool,
-    /// Filter on string bodies. Records with other bodies, and all records in legacy pages, pass unchecked.
+    /// Best-effort filter on log lines. It is not applied to non-string bodies or to pages in the legacy
+    /// format, so the caller must check those records.
     pub line: Option<TextFilter<'a>>,
     /// Best-effort pushdown predicate: the scan may still return records that do not match.
     pub predicate: &'a Predicate<'a>,
@@ -154,7 +155,7 @@ impl SelectSeries for OnlyScalars<'_> {
     }
 }
 
-/// A pinned, immutable view of a node's rows.
+/// Read access to an immutable snapshot of a node's metrics, logs and traces.
 pub trait Scan: Send + Sync {
     /// Returns the series that match `select` and have a point in scope, sorted by id. `select` is called
     /// once per series, in unspecified order.
@@ -199,8 +200,9 @@ pub trait Scan: Send + Sync {
         budget: &ScanBudget,
     ) -> Result<Vec<Arc<Stream>>, ScanError>;
 
-    /// Visits the matching log rows, sorted by (effective time, observed time, request id, ordinal), which
-    /// approximates the send order for equal timestamps. `NewestFirst` is the exact reverse of `OldestFirst`.
+    /// Visits the matching log records in timestamp order. Ties are broken by observed time, request id and
+    /// position in the request, which approximates the send order. `NewestFirst` is the exact reverse of
+    /// `OldestFirst`.
     fn logs(
         &self,
         scope: &ScanScope,
@@ -240,9 +242,10 @@ pub trait Scan: Send + Sync {
         condition: &Predicate<'_>,
     ) -> Result<Vec<[u8; 16]>, ScanError>;
 
-    /// Visits the matching in-scope spans in columnar form, deduplicated and in unspecified order. Returns
-    /// false if full rows are needed, because of a legacy page or conflicting versions of a span; the caller
-    /// must then discard the visited data.
+    /// Visits the matching spans within `scope` in columnar form, deduplicated and in unspecified order.
+    ///
+    /// Returns false on reaching a legacy-format page or conflicting versions of a span. The caller must then
+    /// discard what it received and scan full rows instead.
     fn span_columns(
         &self,
         _scope: &ScanScope,

@@ -2,7 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-/// Sorted, disjoint time ranges that are covered by more than one scan source.
+/// Sorted, disjoint time ranges that more than one segment or memtable covers, and that may contain
+/// duplicates.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Overlaps(Vec<RangeInclusive<u64>>);
 

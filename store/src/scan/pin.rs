@@ -68,7 +68,8 @@ impl Pin {
         self.with_segments(|segment| !segment.is_tiered())
     }
 
-    /// Returns a copy that excludes segments whose objects are missing or corrupt; `None` if there are none.
+    /// Returns a copy of the snapshot without the segments that are missing or corrupt in the object store;
+    /// `None` if no segment is affected.
     pub fn without_lost_objects(&self) -> Option<Pin> {
         let left = self.with_segments(|segment| !segment.lacks_rows.load(Ordering::Relaxed));
         (left.segments.0.len() < self.segments.0.len()).then_some(left)
@@ -91,7 +92,8 @@ impl Pin {
         bytes
     }
 
-    /// Returns, for each shard, the bytes stored in objects shared between replicas.
+    /// Returns, for each shard, the size in bytes of its data in object store segments shared between
+    /// replicas.
     pub fn shared_bytes(&self) -> BTreeMap<Shard, u64> {
         let mut bytes = BTreeMap::new();
         self.add_shard_bytes(&mut bytes, |segment| segment.meta.is_shared());
@@ -108,7 +110,7 @@ impl Pin {
         }
     }
 
-    /// Returns the memtable parts and segments to scan for `signal` and `scope`, excluding expired rows.
+    /// Returns the memtable batches and segments to scan for `signal` and `scope`, excluding expired rows.
     fn sources<'a>(&'a self, signal: Signal, scope: &'a ScanScope, budget: &'a ScanBudget) -> Sources<'a> {
         let floor = floor_of(&self.floors, signal, &scope.tenant);
         Sources::new(self, signal, scope, Times::new(signal, &scope.time_unix_nano, floor), budget)
@@ -387,7 +389,7 @@ fn may_hold(
     }
 }
 
-/// Returns the scan chunks that may contain rows of the selected log streams.
+/// Returns the memtable batches and segment pages that may contain rows of the selected log streams.
 fn log_chunks<'a, F: FnMut(&Stream) -> bool>(
     sources: &'a Sources<'_>,
     taken: &mut CachedFilter<StreamId, F>,

@@ -1,4 +1,5 @@
-//! Deduplicating row sets. For each key, the greatest canonical encoding wins, regardless of insertion order.
+//! Row sets that deduplicate by key. If rows with the same key differ, the one whose canonical bytes sort
+//! last wins, regardless of insertion order.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use crate::column::canonical::value_bytes;
 use crate::model::{LogRow, MetricRow, Point, RequestId, Rows, Series, SpanRow, weight};
 use crate::page::{OpenPage, PointFilter, SlotRanges};
 
-/// The points collected by a scan, grouped by series slot, in insertion order.
+/// The metric points collected by a scan, with one unsorted list per selected series.
 #[derive(Default)]
 pub(super) struct PointSet {
     of_series: Vec<Vec<Point>>,
@@ -71,8 +72,8 @@ impl PointSet {
         points.push(point);
     }
 
-    /// Returns each non-empty series in id order, with its points sorted and deduplicated by time. `series`
-    /// is indexed by slot.
+    /// Returns each non-empty series in id order, with its points sorted and deduplicated by time.
+    /// `series[i]` must be the series of the `i`th point list.
     pub(super) fn into_series(self, series: Vec<Arc<Series>>) -> impl Iterator<Item = SeriesPoints> {
         let found = series.into_iter().zip(self.of_series).filter(|(_, points)| !points.is_empty());
         let mut found: Vec<_> = found.collect();
@@ -116,7 +117,7 @@ pub(super) fn rank(order: Order, time_unix_nano: u64) -> u64 {
 pub(super) struct LogSet {
     order: Order,
     rows: BTreeMap<(u64, RequestId, u32), LogRow>,
-    /// Remaining rows with the timestamp currently being popped, in reverse output order.
+    /// Buffer of the next rows to return, which all have the same timestamp. The next row is last.
     taken: Vec<LogRow>,
 }
 
@@ -134,8 +135,8 @@ impl LogSet {
         keep_greatest(self.rows.entry(key), row, |row| value_bytes(row));
     }
 
-    /// Pops the next row if its [`rank`] is below `limit`. After a row is popped, no more rows with its
-    /// timestamp may be added.
+    /// Pops the next log row if its time sort key ([`rank`]) is below `limit`. The caller must not add
+    /// further rows with a timestamp that was already popped.
     pub(super) fn pop_below(&mut self, limit: Option<u64>) -> Option<LogRow> {
         if self.taken.is_empty() {
             let ((rank, ..), _) = self.rows.first_key_value()?;

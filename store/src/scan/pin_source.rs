@@ -1,4 +1,4 @@
-//! Scan sources: prunes a pin to the memtable parts and segment pages that may contain rows in scope.
+//! Finds the memtable batches and segment pages of a pinned snapshot that a scan needs to read.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,14 +26,14 @@ use crate::segment::{Group, PageInfo, Segment, SegmentError};
 /// Number of segments to prefetch from the object store ahead of the scan.
 const PREFETCH_SEGMENTS: usize = 16;
 
-/// The unit of decoding in a scan: some parts of a memtable batch, or one segment page.
+/// The unit of decoding in a scan: the selected rows of one memtable batch, or one segment page.
 pub(super) enum ScanChunk<'a> {
     Parts(&'a MemParts),
     Page(PageRef<'a>),
 }
 
-/// Reference to a segment page. The segment's metadata is loaded only on first access and held until drop,
-/// because a scan may queue a year's worth of pages.
+/// Lightweight reference to a segment page. A scan may queue a year's worth of pages, so the segment's
+/// metadata is not loaded until the page is accessed.
 pub(super) struct PageRef<'a> {
     segment: &'a OpenSegment,
     pub(super) index: usize,
@@ -73,7 +73,8 @@ impl ScanChunk<'_> {
     }
 }
 
-/// The memtable parts and segments that may contain rows for one signal and scan scope.
+/// The memtable batches and segments that may contain rows for a scan's signal, tenant, shards and time
+/// range.
 pub(super) struct Sources<'a> {
     scope: &'a ScanScope,
     budget: &'a ScanBudget,
@@ -81,7 +82,8 @@ pub(super) struct Sources<'a> {
     rows_read: &'a AtomicU64,
     parts: Vec<MemParts>,
     segments: Vec<&'a OpenSegment>,
-    /// The shards to scan, by segment id, for segments from which some in-scope shards have been dropped.
+    /// Overrides the set of shards to scan, by segment id. Used for segments that still contain rows of
+    /// shards that this node has dropped.
     narrowed: BTreeMap<u64, BTreeSet<Shard>>,
     /// Id and open file of the current segment, reused across its pages. Only one file is kept open.
     file: RefCell<Option<(u64, Arc<dyn DiskFile>)>>,
@@ -136,12 +138,12 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Returns the shards to scan in `segment`: the scope's shards minus any dropped from the segment.
+    /// Returns the requested shards, minus those whose rows in `segment` are logically deleted.
     fn shards(&self, segment: &OpenSegment) -> &BTreeSet<Shard> {
         shards_in(&self.narrowed, self.scope, segment)
     }
 
-    /// Returns the scan's time bounds, clamped to the retention floor.
+    /// Returns the scan's time bounds, narrowed to exclude expired rows.
     pub(super) fn times(&self) -> &Times {
         &self.times
     }
@@ -151,8 +153,7 @@ impl<'a> Sources<'a> {
         start_prefetch(self.segments.iter().copied())
     }
 
-    /// Returns the chunks to scan: all in-scope memtable parts, and the in-scope pages that `may_hold`
-    /// accepts.
+    /// Returns the memtable batches and segment pages to scan. Pages that `may_hold` rejects are skipped.
     pub(super) fn chunks(&'a self, may_hold: MayHold<'_>) -> Result<Vec<ScanChunk<'a>>, ScanError> {
         Ok(self.parts.iter().map(ScanChunk::Parts).chain(self.pages(may_hold)?).collect())
     }
@@ -184,8 +185,8 @@ impl<'a> Sources<'a> {
         self.budget.check()
     }
 
-    /// Returns the time ranges that may contain duplicate rows. They include the whole memtable range,
-    /// because a row can be in several memtable parts.
+    /// Returns the time ranges that may contain duplicate rows. Memtables are not deduplicated, so their
+    /// whole time range is always included.
     pub(super) fn overlaps(&self) -> Overlaps {
         let headers = || self.parts.iter().flat_map(MemParts::headers);
         let first = headers().map(|part| part.min_time_unix_nano).min();
@@ -269,7 +270,8 @@ impl<'a> Sources<'a> {
         Ok(found)
     }
 
-    /// Visits the series or streams that have an in-scope row in the given chunks, as (dictionary, index).
+    /// Calls `visit` for each series or stream that has a row in `chunks` within the scan's time range.
+    /// Passes the chunk's dictionary and the entry's index in it.
     fn each_reference<'p>(
         &self,
         chunks: impl IntoIterator<Item = ScanChunk<'p>>,
@@ -382,8 +384,8 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// Applies the series filter to each series with a point in scope. For segments and batches that are
-    /// entirely in scope, reads only the dictionary.
+    /// Applies the series filter to each series with a point in the scan's scope. If the scope covers a whole
+    /// segment or batch, reads its series list instead of its rows.
     pub(super) fn filter_series(&self, series: &mut SeriesFilter<'_>) -> Result<(), ScanError> {
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
             self.budget.spend(0, 0)?;
@@ -408,8 +410,8 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// Visits each stream with a row in scope, possibly more than once. For segments that are entirely in
-    /// scope, reads only the dictionary.
+    /// Visits each stream with a row in the scan's scope, possibly more than once. If the time range covers a
+    /// whole segment, reads its stream list instead of its rows.
     pub(super) fn each_stream(&self, visit: &mut dyn FnMut(&Arc<Stream>)) -> Result<(), ScanError> {
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
             self.budget.spend(0, 0)?;
@@ -434,7 +436,7 @@ impl<'a> Sources<'a> {
         Ok(streams.filter(|stream| take(stream)).map(|stream| stream.id.0).collect())
     }
 
-    /// True when all rows of a batch are in scope.
+    /// Returns whether the scan's tenant, shards and time range cover every row of a memtable batch.
     fn has_whole_batch(&self, parts: &MemParts) -> bool {
         parts.parts.len() == parts.batch.parts().len()
             && parts
@@ -491,8 +493,8 @@ fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
 
 /// Returns a function that converts a read error of `segment` into the error shown to the query's client.
 ///
-/// A tiered segment is described by signal and window instead of its local path. That tells the user which data is
-/// affected, and all replicas produce the same text, which lets the front deduplicate it.
+/// For a segment in the object store, the message names the affected signal and time range instead of a local
+/// path. All replicas then report the same text, and the query coordinator can show it once.
 fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
     move |error: SegmentError| {
         let cause = match (&segment.meta.tiered, &error) {

@@ -63,7 +63,7 @@ impl Run {
 pub(super) struct ScalarSampleSet {
     pages: Vec<ScalarSamples>,
     runs: Vec<Run>,
-    /// For each series slot, whether the series has at least one sample.
+    /// For each selected series, whether the scan has found at least one sample.
     seen: Vec<bool>,
     count: usize,
     grown: usize,
@@ -107,7 +107,8 @@ impl Gather for ScalarSampleSet {
 }
 
 impl ScalarSampleSet {
-    /// Visits the merged samples of each series. `series` is indexed by slot.
+    /// Visits the merged samples of each series. `series` lists the scan's series in the order of their
+    /// selection.
     pub(super) fn each_series(
         mut self,
         series: &[Arc<Series>],
@@ -140,7 +141,8 @@ fn is_ascending(times: &[u64]) -> bool {
     times.is_sorted_by(|a, b| a < b)
 }
 
-/// Merges the runs of one series into `merged`, sorted and deduplicated by time.
+/// Merges one series' samples from several page ranges (`runs`) into `merged`, sorted and deduplicated by
+/// time.
 fn merge(series: &Arc<Series>, pages: &[ScalarSamples], runs: &mut [Run], merged: &mut ScalarSamples) {
     runs.sort_by_key(|run| pages[run.page as usize].times[run.rows.start as usize]);
     merged.clear();

@@ -16,16 +16,17 @@ use crate::segment::{Group, Segment, SegmentError};
 /// index among the matches.
 pub(super) struct SeriesFilter<'a> {
     select: &'a mut dyn SelectSeries,
-    /// The most recently evaluated metric and its result. Holding the `Arc` prevents reuse of its address.
+    /// The most recently tested metric and whether it matched. It is compared by address, so the `Arc` is
+    /// held to prevent address reuse.
     last_metric: Option<(Arc<Metric>, bool)>,
     selected: Vec<Arc<Series>>,
     slots: HashMap<SeriesId, u32>,
-    /// Cached slots per series list, keyed by the list's address, which the pin keeps valid. Batches share
-    /// lists, and most reference hundreds that were already evaluated.
+    /// Cached filter results for whole series lists, which many memtable batches share. Keyed by list
+    /// address; the scan's snapshot keeps the lists alive.
     lists: HashMap<*const Arc<Series>, ListSlots>,
 }
 
-/// The result slot of each series in a list; `None` if no series is selected.
+/// For each series in a list, its index in the scan result; `None` if no series in the list matches.
 type ListSlots = Option<Box<[u32]>>;
 
 impl<'a> SeriesFilter<'a> {
@@ -49,7 +50,7 @@ impl<'a> SeriesFilter<'a> {
         self.selected
     }
 
-    /// Returns the slot of `series` in the scan result, or [`UNSELECTED`] if it does not match.
+    /// Returns the index of `series` in the scan result, or [`UNSELECTED`] if it does not match.
     pub(super) fn slot(&mut self, series: &Arc<Series>) -> u32 {
         if !self.matches_metric(&series.metric) {
             return UNSELECTED;
@@ -63,8 +64,8 @@ impl<'a> SeriesFilter<'a> {
         })
     }
 
-    /// Fills `places` with the result slot of each series in the concatenated `lists`. Returns whether any is
-    /// selected.
+    /// Filters all series in `lists`, and fills `places` with each one's index in the scan result or
+    /// [`UNSELECTED`]. Returns whether any series matched.
     pub(super) fn of_lists(&mut self, lists: &[SeriesList], places: &mut Vec<u32>) -> bool {
         places.clear();
         let mut any = false;
@@ -80,7 +81,8 @@ impl<'a> SeriesFilter<'a> {
         any
     }
 
-    /// Returns the result slot of each series in `list`, evaluating the list on first use.
+    /// Filters the series in `list` and returns each one's index in the scan result. The outcome is cached
+    /// per list.
     pub(super) fn of_list(&mut self, list: &SeriesList) -> &ListSlots {
         let address = list.as_ptr();
         if !self.lists.contains_key(&address) {
@@ -94,8 +96,8 @@ impl<'a> SeriesFilter<'a> {
         &self.lists[&address]
     }
 
-    /// Returns the result slot for each dictionary index of `segment`. Series outside `groups` are
-    /// unselected. Blocks on I/O if the series are not loaded.
+    /// Filters the series of `segment` and returns each one's index in the scan result. Series that do not
+    /// match or are outside the (shard, tenant) `groups` get [`UNSELECTED`]. May block on I/O.
     pub(super) fn of_segment<'s>(
         &mut self,
         segment: &LoadedSegment<'_>,
@@ -133,8 +135,8 @@ impl SeriesVisitor for OfSegment<'_, '_> {
     }
 }
 
-/// Returns the row ranges of the selected series, relative to `group`; `None` if the segment lacks per-series
-/// row counts.
+/// Returns the row ranges of the selected series within one (shard, tenant) group of a segment; `None` if the
+/// segment lacks per-series row counts.
 pub(super) fn slot_ranges(segment: &Segment, group: &Group, places: &[u32]) -> Option<SlotRanges> {
     let ends = Some(segment.row_ends()).filter(|ends| ends.are_known())?;
     let mut placed = SlotRanges::new();

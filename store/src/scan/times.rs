@@ -28,7 +28,7 @@ impl Times {
         (self.event.clone(), self.end_min)
     }
 
-    /// True when a point or a log record of this time is in scope.
+    /// Returns whether a metric point or log record with this timestamp is within the scan's time bounds.
     pub(super) fn has(&self, time_unix_nano: u64) -> bool {
         self.event.contains(&time_unix_nano)
     }
@@ -37,12 +37,13 @@ impl Times {
         self.event.contains(&span.start_time_unix_nano) && span.last_time_unix_nano() >= self.end_min
     }
 
-    /// Returns whether any row may be in scope, given the rows' event time range and their latest end time.
+    /// Returns whether a page or segment may overlap the scan's time bounds, given its event time range and
+    /// its latest span end time.
     pub(super) fn may_have(&self, event: RangeInclusive<u64>, last_end: u64) -> bool {
         *event.start() < self.event.end && *event.end() >= self.event.start && last_end >= self.end_min
     }
 
-    /// Returns whether every row with an event time in `event` is in scope, regardless of its duration.
+    /// Returns whether the scan's time bounds include every row whose timestamp or span start is in `event`.
     pub(super) fn have_all(&self, event: RangeInclusive<u64>) -> bool {
         let first = self.event.start.max(self.end_min);
         *event.start() >= first && *event.end() < self.event.end

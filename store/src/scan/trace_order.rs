@@ -11,7 +11,7 @@ use crate::page::SpanStart;
 pub(super) struct TraceOrder {
     slots: HashMap<[u8; 16], usize>,
     traces: Vec<Trace>,
-    /// Index of the most recently updated trace, cached because the spans of a trace are usually adjacent.
+    /// Index in `traces` of the last trace updated. Saves a hash lookup for consecutive spans of one trace.
     last: Option<usize>,
 }
 

@@ -1,5 +1,5 @@
-//! A bounded cache of segment metadata (page directories and series or stream dictionaries). The segment
-//! count grows with retention, and most segments are rarely queried.
+//! A size-bounded cache of segment metadata: page directories and series or stream dictionaries. With long
+//! retention, keeping the metadata of every segment would use too much memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,9 +140,9 @@ impl CacheState {
         Some(entry)
     }
 
-    /// Picks the entry to evict. Entries not accessed during the last N insertions, with N the entry count,
-    /// go first; ties go to the oldest window. A query over months therefore does not evict the recent data
-    /// that dashboards use.
+    /// Picks the entry to evict: idle entries first, then the one with the oldest time window. An entry is
+    /// idle if it was not accessed during the last N insertions, where N is the entry count. Unlike plain
+    /// LRU, this keeps a long-range query from evicting the recent data that dashboards use.
     fn eviction_candidate(&self) -> Option<u64> {
         let is_recent = |entry: &Entry| entry.accessed_at + self.segments.len() as u64 >= self.insertions;
         let (key, _) =

@@ -53,8 +53,8 @@ impl SegmentDictionary {
         }
     }
 
-    /// Returns whether ids are unique within each (shard, tenant) group. Entries with the same id have
-    /// interleaved rows.
+    /// Returns whether series or stream ids are unique within each (shard, tenant) group. If not, the rows of
+    /// a dictionary entry may not be contiguous.
     pub(super) fn has_unique_ids(&self, groups: &[Group]) -> bool {
         match self {
             SegmentDictionary::Series(series) => has_unique_ids(series, groups, |series| series.id),
@@ -159,7 +159,8 @@ pub(super) fn decode(
     Ok(SegmentDictionary::Streams(streams))
 }
 
-/// Decodes the selected series. The positional table format supports only selecting all of them.
+/// Decodes the selected series of a segment. For the legacy positional table format, `selection` must include
+/// every series.
 pub(super) fn decode_series(
     reader: &mut Reader<'_>,
     format: TableFormat,
@@ -207,14 +208,14 @@ pub(super) fn decode_series(
     })
 }
 
-/// The metrics of a segment, and the metric index and id of each of its series.
+/// Lists a segment's metrics and, for each series, its id and the metric it belongs to.
 pub(super) struct SeriesOwners {
     pub(super) metrics: Vec<Arc<Metric>>,
     pub(super) of_metric: Vec<usize>,
     pub(super) ids: Vec<SeriesId>,
 }
 
-/// Decodes the metric and id of each series, skipping attributes. Not valid for the positional table format.
+/// Decodes the metric and id of each series, skipping attributes. Requires a table format with column ids.
 pub(super) fn decode_owners(
     bytes: &[u8],
     format: TableFormat,

@@ -45,7 +45,8 @@ mod group {
     pub(super) const TENANT: Column = Column::first(2);
     pub(super) const PAGES: Column = Column::first(3);
     pub(super) const ENTRIES: Column = Column::first(4);
-    /// Row count of each series or stream. Needs no new format version: without it, readers scan the rows.
+    /// Optional column with the row count of each series or stream. If it is absent, readers locate a series
+    /// by scanning rows, so adding it required no new format version.
     pub(super) const ENTRY_ROWS: Column = Column::added(5, TableFormat::ById);
 }
 
@@ -60,25 +61,25 @@ mod page {
     pub(super) const LAST_ID: Column = Column::first(5);
     pub(super) const FIRST_TIME: Column = Column::first(6);
     pub(super) const LAST_TIME: Column = Column::first(7);
-    /// Latest span end time in the page (traces only). Needs no new format version: if an older writer omits
-    /// it, readers fall back to [`super::SPAN_NANOS_ASSUMED`].
+    /// Optional column with the latest span end time of each trace page. Older writers omit it; readers then
+    /// assume that spans last at most [`super::SPAN_NANOS_ASSUMED`].
     pub(super) const LAST_END: Column = Column::added(8, TableFormat::ById);
-    /// Number of columns in each page; the `COLUMN_*` columns give their ids, stored lengths and checksums.
-    /// Needs no new format version: without them, pages are read in full.
+    /// Optional column with the number of data columns in each page. The `COLUMN_*` columns give their ids,
+    /// lengths and checksums. If these are absent, readers load whole pages.
     pub(super) const COLUMNS: Column = Column::added(9, TableFormat::ById);
     pub(super) const COLUMN_ID: Column = Column::added(10, TableFormat::ById);
     pub(super) const COLUMN_BYTES: Column = Column::added(11, TableFormat::ById);
     pub(super) const COLUMN_CHECKSUM: Column = Column::added(12, TableFormat::ById);
-    /// Number of distinct row attribute keys in each page plus one, or 0 if not recorded. `KEY` lists the
-    /// keys.
+    /// Column that stores `n + 1` for a page with `n` distinct attribute keys, or 0 if its keys are not
+    /// recorded. The keys themselves are in `KEY`.
     pub(super) const KEYS: Column = Column::added(13, TableFormat::ById);
     pub(super) const KEY: Column = Column::added(14, TableFormat::ById);
     /// Uncompressed length of each page column; 0 if the column is not compressed.
     pub(super) const COLUMN_UNCOMPRESSED: Column = Column::added(15, TableFormat::Compressed);
 }
 
-/// Maximum span duration (one hour) assumed for pages that do not record their latest span end. Longer spans
-/// in such pages may be found only by their start time.
+/// Maximum span duration (one hour) assumed for old pages that do not record span end times. A query may miss
+/// a longer span unless its time range includes the span's start.
 const SPAN_NANOS_ASSUMED: u64 = 3_600_000_000_000;
 
 /// Length and checksum of a contiguous section of a segment file.
@@ -101,8 +102,8 @@ pub(super) struct Directory {
     pub(super) signal: Signal,
     pub(super) window: Window,
     pub(super) definitions: Section,
-    /// `Some` if the segment is compressed: the uncompressed length of the definitions section, or 0 if that
-    /// section is stored uncompressed.
+    /// Decompressed size in bytes of the series or stream definitions section. `None` if the segment does not
+    /// use compression; `Some(0)` if it does, but not for this section.
     pub(super) compressed: Option<u64>,
     pub(super) ids: Section,
     pub(super) id_count: u64,
@@ -118,7 +119,7 @@ impl Directory {
         self.pages.last().map_or(HEADER_LEN, |page| page.offset + page.bytes)
     }
 
-    /// Number of series or streams in all groups.
+    /// Returns the total number of series or stream entries in the segment's dictionary.
     pub(super) fn dictionary_len(&self) -> usize {
         self.groups.last().map_or(0, |group| group.entries.end)
     }

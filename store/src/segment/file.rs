@@ -1,4 +1,4 @@
-//! A segment file: its directory, and the reads that do not need the series or stream dictionary.
+//! Low-level access to a segment file: its page directory, request ids and raw bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,9 +22,10 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// A tiered segment whose pages total less than this many bytes is prefetched in full, in one request.
 const WHOLE_BYTES_MAX: u64 = 4 << 20;
 
-/// A segment file with its directory in memory; all other sections are read on demand. The file is open only
-/// during reads, because the segment count depends on client-supplied event times and can far exceed the file
-/// descriptor limit.
+/// A segment file with its page directory in memory; all other sections are read on demand.
+///
+/// No file descriptor is kept between reads. Clients that send widely scattered timestamps can create far
+/// more segments than the descriptor limit allows.
 #[derive(Debug)]
 pub struct SegmentFile {
     location: SegmentLocation,
@@ -120,7 +121,8 @@ impl SegmentFile {
         self.location.path()
     }
 
-    /// Prefetches the definitions section from the object store, and also the pages if the segment is small.
+    /// Prefetches the series or stream definitions from the object store, and also the pages if the segment
+    /// is small.
     pub(crate) fn prefetch_dictionary(&self) {
         let (start, names) = (self.directory.pages_end(), self.directory.definitions);
         let start = if start < WHOLE_BYTES_MAX { 0 } else { start };
@@ -142,7 +144,7 @@ impl SegmentFile {
         series.map_err(SegmentError::corrupt(self.path()))
     }
 
-    /// Reads the metric and id of each series. Requires a file that records [`SegmentFile::row_ends`].
+    /// Reads the metric and id of each series. Supported only for files that record per-series row counts.
     pub(super) fn read_series_owners(&self) -> Result<SeriesOwners, SegmentError> {
         let (bytes, count) = (self.read_definitions()?, self.directory.dictionary_len());
         definitions::decode_owners(&bytes, self.format, count).map_err(SegmentError::corrupt(self.path()))
@@ -173,8 +175,8 @@ impl SegmentFile {
         self.directory.compressed.is_some()
     }
 
-    /// Returns the requests applied to this segment, sorted by (request, digest). Reads the file on every
-    /// call.
+    /// Returns the segment's write request deduplication records, sorted by (request id, body digest). Reads
+    /// the file on every call.
     pub fn ids(&self) -> Result<Vec<AppliedId>, SegmentError> {
         self.ids_of(|_| true)
     }
@@ -202,7 +204,7 @@ impl SegmentFile {
         &self.directory.groups
     }
 
-    /// Zone maps of the pages, in the order of the rows.
+    /// Returns the metadata of each page, including its id and time ranges, in file order.
     pub fn pages(&self) -> &[PageInfo] {
         &self.directory.pages
     }
@@ -216,7 +218,7 @@ impl SegmentFile {
         self.groups().iter().filter(move |group| group.tenant == *tenant && shards.contains(&group.shard))
     }
 
-    /// Pages of a tenant in these shards, with their indices.
+    /// Returns the pages of `tenant` in `shards`, each with its index in [`SegmentFile::pages`].
     pub fn pages_of<'a>(
         &'a self,
         tenant: &'a Tenant,
@@ -226,8 +228,9 @@ impl SegmentFile {
         pages.map(|page| (page, &self.directory.pages[page]))
     }
 
-    /// Returns the end row of each series or stream within its group; empty if the file does not record it.
-    /// Dictionary entries that share an id have interleaved rows, so only their combined range is meaningful.
+    /// Returns where each series' or stream's rows end within its (shard, tenant) group; empty if the file
+    /// does not record it. If several dictionary entries have the same id, their rows are interleaved and
+    /// only the last entry's end is meaningful.
     pub(crate) fn row_ends(&self) -> &RowEnds {
         &self.row_ends
     }

@@ -1,4 +1,5 @@
-//! The request id section of a segment: the applied requests, sorted by id and digest.
+//! The segment section that lists applied write requests for deduplicating retries, sorted by request id and
+//! body digest.
 
 use super::AppliedId;
 use crate::column::{

@@ -16,7 +16,8 @@ static SERIES: LazyLock<Interner<SeriesId, Series>> =
 static STREAMS: LazyLock<Interner<StreamId, Stream>> =
     LazyLock::new(|| Interner::new(|stream| stream.id, |_| size_of::<Stream>() + ENTRY_BYTES));
 
-/// Process-wide interner for metric descriptors, keyed by name hash: a name rarely has several descriptors.
+/// Process-wide interner for metric descriptors, keyed by a hash of the metric name. Only one descriptor per
+/// name is interned; others are rare.
 static METRICS: LazyLock<Interner<u64, Metric>> =
     LazyLock::new(|| Interner::new(|metric| xxh3_64(metric.name.as_bytes()), |_| 256));
 
@@ -50,8 +51,8 @@ pub(super) fn release_metrics(metrics: &mut Vec<Arc<Metric>>) {
     METRICS.release(metrics);
 }
 
-/// Removes entries of series that finished queries were the last to reference. Returns false if it skipped
-/// the sweep because there are too few candidates.
+/// Removes interned series that are no longer referenced, if enough may have accumulated. Returns whether the
+/// sweep ran.
 pub(super) fn sweep_if_due() -> bool {
     SERIES.sweep_if_due()
 }
@@ -83,7 +84,8 @@ struct InternTable<I, T> {
     items: HashMap<I, (Weak<T>, usize)>,
     /// Entry count that triggers the next sweep of unreferenced items.
     sweep_at: usize,
-    /// Number of items that were still referenced elsewhere when released, since the last sweep.
+    /// Upper estimate of the dead entries since the last sweep. Counts the items that a segment released
+    /// while a query or another segment still held them.
     sweep_candidates: usize,
 }
 
@@ -117,7 +119,8 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
         }
     }
 
-    /// Sweeps unreferenced items if they may exceed a quarter of all entries. Returns whether it swept.
+    /// Removes unreferenced items if their estimated count exceeds a quarter of all entries. Returns whether
+    /// the sweep ran.
     fn sweep_if_due(&self) -> bool {
         let mut known = self.table.lock();
         let is_due = known.sweep_candidates * 4 > known.items.len();

@@ -24,12 +24,12 @@ use crate::model::{Shard, Signal, Window};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TieredSegment {
     pub object: Object,
-    /// File number of the local index file.
+    /// The number in the name of the local file that holds this tiered segment's index.
     pub file: u64,
     /// Byte offset of the segment index (request ids, directory, footer) within the segment.
     pub end_start: u64,
-    /// For an object shared by all replicas, the shards that this store reads from it; `None` for a private
-    /// object.
+    /// If replicas share the segment's object, the shards that this replica reads from it; `None` if the
+    /// object belongs to this replica alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_for: Option<BTreeSet<Shard>>,
 }
@@ -47,17 +47,18 @@ impl TieredSegment {
     }
 }
 
-/// Returns the object store prefix of a replica's private objects.
+/// Returns the object store key prefix for segments that belong to `replica` alone.
 pub(crate) fn objects_folder(cluster: u128, replica: ReplicaId) -> String {
     format!("{cluster:032x}/{replica}")
 }
 
-/// Derives the prefix of the cluster's shared objects from the prefix of one replica.
+/// Returns the object store key prefix for segments shared between replicas, given any replica's own prefix.
 pub(crate) fn shared_folder(of_replica: &str) -> String {
     format!("{}/shared", of_replica.split('/').next().unwrap_or_default())
 }
 
-/// Parses the signal and window from the name of a shared object; `None` for other names.
+/// Parses the signal and time window from the object store key of a segment shared between replicas; `None`
+/// for other keys.
 pub(crate) fn window_of(name: &str) -> Option<(Signal, Window)> {
     let (signal, window) = name.split('/').nth(2)?.split_once('-')?;
     let signal = Signal::ALL.into_iter().find(|known| known.name() == signal)?;

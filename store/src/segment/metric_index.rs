@@ -19,8 +19,8 @@ pub(super) struct MetricIndex {
     metrics: Vec<MetricEntry>,
     /// Total number of series in the segment.
     series_count: usize,
-    /// The ids of all series. Dropped by the first lookup, which retains only the ids of the matching
-    /// metrics.
+    /// The ids of all series in the segment, kept to save the first lookup a file read. That lookup copies
+    /// the ids it needs and frees the rest.
     ids: Mutex<Option<Ids>>,
     /// The series loaded so far. Copy-on-write, so that readers do not hold the lock while iterating.
     series: Mutex<Arc<LoadedSeries>>,
@@ -28,13 +28,13 @@ pub(super) struct MetricIndex {
     load_lock: Mutex<()>,
 }
 
-/// (dictionary index, series) pairs, sorted by index.
+/// The series loaded so far, each with its index in the segment's series dictionary, sorted by that index.
 type LoadedSeries = Vec<(u32, Arc<Series>)>;
 
 #[derive(Debug)]
 struct MetricEntry {
     metric: Arc<Metric>,
-    /// Dictionary indices of the metric's series, as sorted ranges. Series in the same shard are contiguous.
+    /// Positions of this metric's series in the segment's series dictionary, as sorted ranges.
     ranges: Vec<Range<u32>>,
     /// Ids of the metric's series, loaded on first use.
     ids: OnceLock<Ids>,
@@ -58,8 +58,8 @@ impl Drop for Ids {
 }
 
 impl MetricEntry {
-    /// Intersects this metric's series with the sorted index ranges `named`. Yields each resulting range with
-    /// its series ids.
+    /// Returns this metric's series that lie within `named`, a sorted list of ranges in the segment's series
+    /// dictionary. Yields (index range, series ids) pairs.
     fn intersect<'a>(
         &'a self,
         named: &'a [Range<usize>],
@@ -80,8 +80,8 @@ impl MetricEntry {
 }
 
 impl MetricIndex {
-    /// Builds the index. Returns `None` if the segment needs its full dictionary, because it lacks per-series
-    /// row counts or has duplicate series ids.
+    /// Builds the per-metric series index of `file`. Returns `None` if series cannot be loaded on demand: the
+    /// file lacks per-series row counts or has duplicate series ids.
     pub(super) fn of(file: &SegmentFile) -> Result<Option<Self>, SegmentError> {
         if !file.row_ends().are_known() {
             return Ok(None);
@@ -107,8 +107,8 @@ impl MetricIndex {
         Ok(Some(MetricIndex { metrics, series_count: of_metric.len(), ids, series, load_lock }))
     }
 
-    /// Visits each series that is within the sorted index ranges `named` and whose metric matches the
-    /// visitor. Blocks on I/O if the series are not loaded.
+    /// Visits the series of the metrics that `filter` accepts, restricted to the sorted ranges `named` of the
+    /// segment's series dictionary. Blocks on I/O if the series are not loaded.
     pub(super) fn each_series(
         &self,
         file: &SegmentFile,
@@ -169,7 +169,8 @@ impl MetricIndex {
         Ok(())
     }
 
-    /// Loads any missing series among the sorted dictionary indices `names`, and returns all loaded series.
+    /// Ensures that the series at the sorted dictionary indices `names` are loaded. Returns all series loaded
+    /// so far.
     fn read_series(&self, file: &SegmentFile, names: &[u32]) -> Result<Arc<LoadedSeries>, SegmentError> {
         let known = || {
             let known = self.series.lock().clone();

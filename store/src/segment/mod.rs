@@ -110,8 +110,8 @@ pub(crate) struct SegmentMeta {
     /// Summary statistics; `None` if an older release wrote the manifest.
     #[serde(default)]
     pub outline: Option<SegmentSummary>,
-    /// When new rows were last added to this segment or its compaction inputs; 0 in manifests of older
-    /// releases.
+    /// When the newest rows of this segment were added to the store. Compaction preserves the value. 0 if an
+    /// older release wrote the manifest.
     #[serde(default)]
     pub added_unix_nano: u64,
     /// Location in the object store; `None` if the segment has not been tiered.
@@ -129,13 +129,13 @@ impl SegmentMeta {
         self.tiered.as_ref().map_or(self.info.bytes, TieredSegment::local_bytes)
     }
 
-    /// Returns whether the segment is stored in an object shared by all replicas.
+    /// Returns whether all replicas share one copy of the segment in the object store.
     pub(crate) fn is_shared(&self) -> bool {
         self.shared_for().is_some()
     }
 
-    /// Returns whether this store owns the segment's rows for `shard`. A shared object can also contain other
-    /// shards.
+    /// Returns whether this replica should use the segment's rows for `shard`. A segment shared through the
+    /// object store can also contain shards that only other replicas use.
     pub(crate) fn counts_for(&self, shard: Shard) -> bool {
         self.shared_for().is_none_or(|shards| shards.contains(&shard))
     }
@@ -148,7 +148,8 @@ impl SegmentMeta {
 /// Summary statistics of a segment, available without opening its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SegmentSummary {
-    /// Latest span end time (estimated for old files), or the latest event time for other signals.
+    /// For traces, the latest span end time (estimated for old files). For metrics and logs, the latest event
+    /// time.
     pub last_end_unix_nano: u64,
     /// Stored size of each shard's pages in bytes, in the order of [`SegmentInfo::shards`].
     pub shard_bytes: Vec<u64>,
@@ -192,7 +193,7 @@ pub struct Group {
     pub shard: Shard,
     pub tenant: Tenant,
     pub rows: u64,
-    /// Index range of the group's pages.
+    /// The pages of this shard and tenant, as a range of indices into [`SegmentFile::pages`].
     pub pages: Range<usize>,
     /// Index range of the group's series or streams in the segment's dictionary.
     pub(crate) entries: Range<usize>,
@@ -203,7 +204,7 @@ pub struct Group {
 pub struct PageInfo {
     /// Index of the page's (shard, tenant) group in [`SegmentFile::groups`].
     pub group: usize,
-    /// Index of the page's first row within its group.
+    /// Number of rows in the segment's earlier pages for the same shard and tenant.
     pub(crate) first_row: u64,
     pub rows: u64,
     /// Stored size of the page in bytes.
@@ -212,7 +213,8 @@ pub struct PageInfo {
     pub ids: RangeInclusive<u128>,
     /// Earliest and latest event time in the page.
     pub time_unix_nano: RangeInclusive<u64>,
-    /// Latest span end time (estimated for old files), or the latest event time for other signals.
+    /// For traces, the latest span end time (estimated for old files). For metrics and logs, the latest event
+    /// time.
     pub last_end_unix_nano: u64,
     offset: u64,
     checksum: u64,
@@ -255,9 +257,10 @@ pub(crate) fn is_missing_or_truncated(error: &io::Error) -> bool {
 }
 
 impl SegmentError {
-    /// Returns whether the error means data loss: the file is missing, truncated or corrupt. Other I/O errors
-    /// may be transient. A decoding failure despite a valid checksum is a software bug that would affect all
-    /// replicas.
+    /// Returns whether the error means data loss: the file is missing, truncated or fails a checksum.
+    ///
+    /// Other I/O errors do not count, as they may be transient. Neither do decoding failures with a valid
+    /// checksum, which indicate a software bug that would affect all replicas.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             SegmentError::Io { source, .. } => is_missing_or_truncated(source),
@@ -270,7 +273,8 @@ impl SegmentError {
         }
     }
 
-    /// Returns whether row data or definitions failed their checksum or are missing from the object store.
+    /// Returns whether the segment's rows, series or streams failed a checksum or are missing from the object
+    /// store.
     pub(crate) fn is_row_data_loss(&self) -> bool {
         let rows = ["page", "column", "definitions", "segment"];
         match self {

@@ -1,4 +1,4 @@
-//! The open segments of a store. An obsolete segment's file is deleted once no pin references it.
+//! The open segments of a store. An obsolete segment's file is deleted once no read snapshot uses it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,7 +25,7 @@ use crate::segment::{AppliedId, Segment, SegmentError, SegmentFile, SegmentMeta,
 /// Unreferenced files, to be deleted by the next maintenance pass.
 pub(crate) type Trash = Arc<Mutex<BTreeSet<PathBuf>>>;
 
-/// Publishes a description of the first detected loss of fsynced data (PROTOCOL, LOSS).
+/// Watch channel that reports the store's first detected loss of fsynced data (PROTOCOL, LOSS).
 pub(crate) type Loss = Arc<watch::Sender<Option<String>>>;
 
 /// Records a data loss unless one is already recorded. Returns true if this is the first.
@@ -61,7 +61,7 @@ pub(crate) fn file_number(path: &Path) -> Option<u64> {
 
 /// File extension of a segment that was fully received from a peer but is not installed yet.
 pub(crate) const RECEIVED: &str = "received";
-/// File extension of the local index of a received segment that is staged in the object store.
+/// Extension of the local index file of a peer's segment that awaits installation in the object store.
 pub(crate) const STAGED: &str = "shelved";
 /// File extension of a segment that is still being downloaded from a peer.
 pub(crate) const PARTIAL: &str = "part";
@@ -113,27 +113,27 @@ impl SegmentContext {
     }
 }
 
-/// Handle to a segment that the manifest or a pin references. The page directory and the series or stream
+/// Handle to a segment in the manifest or in a pinned snapshot. The page directory and the series or stream
 /// dictionary are loaded on demand and cached.
 #[derive(Debug)]
 pub(crate) struct OpenSegment {
     pub meta: SegmentMeta,
-    /// Key in the metadata cache. Not the segment id, which stays the same when tiering moves the data.
+    /// Unique key in the metadata cache. The segment id is unsuitable: local and tiered copies share it.
     cache_key: u64,
     location: SegmentLocation,
     context: SegmentContext,
     obsolete: AtomicBool,
     /// Membership filter of the segment's request ids. Loaded on demand, and again after eviction.
     filter: Mutex<Option<Arc<RequestFilter>>>,
-    /// True if the request filter has been used since the last eviction pass.
+    /// True if the request id membership filter has been used since the last filter eviction pass.
     is_filter_used: AtomicBool,
-    /// The most recently loaded metadata, reusable while any reader holds it. Locked during loading.
+    /// Lets readers share loaded metadata even after cache eviction. The lock serializes loading.
     in_use: Mutex<Weak<Segment>>,
     /// A tenant that still had unexpired rows in this segment at the last retention check.
     retained_for: Mutex<Option<Tenant>>,
     /// True once all rows of the segment have expired on every replica.
     has_expired: AtomicBool,
-    /// True if the last check or read found the segment's object missing or corrupt.
+    /// True if the last check or read found the segment missing or corrupt in the object store.
     pub lacks_rows: AtomicBool,
 }
 
@@ -142,7 +142,7 @@ pub(crate) trait SeriesVisitor {
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool;
     /// Returns whether the visitor has already evaluated any series, for example in another segment.
     fn has_cached(&self) -> bool;
-    /// Reuses the earlier result for series `id`. Returns false if the series has not been evaluated yet.
+    /// Applies the cached filter result for series `id`. Returns false if there is no cached result.
     fn visit_cached(&mut self, name: usize, id: SeriesId) -> bool;
     fn visit(&mut self, name: usize, series: &Arc<Series>);
 }
@@ -168,8 +168,8 @@ impl LoadedSegment<'_> {
         &self.segment
     }
 
-    /// Visits the series in the sorted index ranges `names`; may skip metrics that the visitor rejects.
-    /// Blocks on I/O if the series are not loaded.
+    /// Visits the series in the sorted ranges `names` of the segment's series dictionary. May skip metrics
+    /// that `filter` rejects. Blocks on I/O if the series are not loaded.
     pub(crate) fn each_series(
         &self,
         names: &[Range<usize>],
@@ -232,7 +232,7 @@ impl OpenSegment {
         }
     }
 
-    /// Opens a new segment that is not in the manifest yet, so corruption is not data loss. Blocks on I/O.
+    /// Opens a segment that is not in the manifest yet. Errors do not count as data loss. Blocks on I/O.
     pub(crate) fn adopt(
         mut meta: SegmentMeta,
         path: &Path,
@@ -317,7 +317,7 @@ impl OpenSegment {
         LoadedSegment { open: self, segment }
     }
 
-    /// Returns the latest span end time (estimated for old files), or the latest event time of other rows.
+    /// Returns the latest span end time (estimated for old files); for metrics and logs, the latest time.
     pub(crate) fn last_end_unix_nano(&self) -> u64 {
         let summary = self.meta.outline.as_ref();
         summary.map_or(self.meta.info.max_time_unix_nano, |summary| summary.last_end_unix_nano)
@@ -336,7 +336,7 @@ impl OpenSegment {
         Ok(shares.into_iter().map(|share| share.tenant).collect())
     }
 
-    /// Returns whether the segment is below the retention floor of all its tenants. May block on I/O.
+    /// Returns whether the segment is past the retention period of all its tenants. May block on I/O.
     pub(crate) fn is_expired(&self, floor_of: impl Fn(&Tenant) -> u64) -> Result<bool, SegmentError> {
         let end = self.meta.info.window.end_unix_nano();
         let mut kept_for = self.retained_for.lock();
@@ -407,9 +407,9 @@ impl OpenSegment {
         Ok(bytes)
     }
 
-    /// Returns `read` unchanged, but first records corruption of a live segment as data loss, so that the
-    /// replica serves no later request. A missing or corrupt object marks only this segment as lost, because
-    /// failing the replica would also discard all its other segments.
+    /// Returns `read` unchanged, recording any data loss that it reveals. Corruption of a live local file
+    /// takes the whole replica out of service. A missing or corrupt object in the object store marks only
+    /// this segment as lost, which keeps the replica's other segments usable.
     fn check_loss<T>(&self, read: Result<T, SegmentError>) -> Result<T, SegmentError> {
         if let Err(error) = &read
             && !self.obsolete.load(Ordering::Acquire)
@@ -428,7 +428,7 @@ impl OpenSegment {
         self.obsolete.store(true, Ordering::Release);
     }
 
-    /// Marks the segment as expired on all replicas, so that its shared object is deleted with it.
+    /// Marks the segment as expired on all replicas, which allows deleting its shared object store copy.
     pub(crate) fn expire(&self) {
         self.has_expired.store(true, Ordering::Release);
     }
@@ -533,25 +533,25 @@ impl SegmentSet {
         SegmentSet(segments)
     }
 
-    /// Iterates over the segments, grouped by signal and window.
+    /// Iterates over the segments, grouped by signal and time window.
     pub(crate) fn windows(&self) -> impl Iterator<Item = &[Arc<OpenSegment>]> {
         self.0.chunk_by(|one, other| one.key() == other.key())
     }
 
-    /// The segments of one window.
+    /// Returns the segments of one signal and time window.
     pub(crate) fn of(&self, signal: Signal, window: Window) -> &[Arc<OpenSegment>] {
         let start = self.0.partition_point(|segment| segment.key() < (signal, window));
         let len = self.0[start..].partition_point(|segment| segment.key() == (signal, window));
         &self.0[start..start + len]
     }
 
-    /// Returns the memory usage of all loaded request filters in bytes.
+    /// Returns the memory usage of all loaded request id membership filters in bytes.
     pub(crate) fn filter_bytes(&self) -> usize {
         self.0.iter().filter_map(|segment| Some(segment.filter.lock().as_ref()?.bytes())).sum()
     }
 
-    /// Evicts request filters in excess of `bytes_max`, oldest window first. Filters used since the previous
-    /// call are retained, because every append to their windows needs them.
+    /// Evicts request id filters in excess of `bytes_max`, oldest time window first. Filters used since the
+    /// previous call are kept: ongoing writes need them for deduplication.
     pub(crate) fn trim_filters(&self, bytes_max: usize) {
         let mut segments: Vec<&Arc<OpenSegment>> = self.0.iter().collect();
         segments.sort_by_key(|segment| std::cmp::Reverse(segment.meta.info.window));

@@ -35,7 +35,7 @@ impl Deref for Segment {
 }
 
 impl Segment {
-    /// Opens a file and reads its directory and definitions.
+    /// Opens a segment file and reads its page directory and its series or stream definitions.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, SegmentError> {
         Segment::of(Arc::new(SegmentFile::open(disk, path)?))
     }
@@ -57,8 +57,8 @@ impl Segment {
         }))
     }
 
-    /// Visits series through [`MetricIndex::each_series`]. Returns false, visiting nothing, if the dictionary
-    /// is fully loaded.
+    /// If this segment loads series on demand, visits them with [`MetricIndex::each_series`] and returns
+    /// true. Otherwise does nothing and returns false.
     pub(super) fn each_lazy_series(
         &self,
         named: &[Range<usize>],
@@ -104,8 +104,9 @@ impl Segment {
         if let SegmentDictionary::Series(series) = &self.dictionary { series } else { &[] }
     }
 
-    /// Returns the rows of a page as runs of (series or stream index, row count). Returns `None` if the file
-    /// lacks row counts, has duplicate ids, or contains spans, which are sorted by trace.
+    /// Returns which series or stream each row of a page belongs to, as run-length pairs of (dictionary
+    /// index, row count). Returns `None` for trace segments, and for files with duplicate ids or without
+    /// per-series row counts.
     ///
     /// # Panics
     /// If `page` is out of range.
@@ -129,7 +130,7 @@ impl Segment {
         Some(runs)
     }
 
-    /// Returns the stream at a dictionary index from [`Segment::runs`]; `None` for a metrics segment.
+    /// Returns the stream at `index` in the segment's stream dictionary; `None` for a metrics segment.
     pub(crate) fn stream(&self, index: usize) -> Option<&Arc<Stream>> {
         if let SegmentDictionary::Streams(streams) = &self.dictionary { streams.get(index) } else { None }
     }

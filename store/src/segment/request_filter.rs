@@ -7,12 +7,12 @@ use xorf::{BinaryFuse32, Filter};
 
 use crate::model::RequestId;
 
-/// Tests whether a segment may contain a request. The false positive rate is only 2^-32, because each hit
-/// reads all request ids from the file.
+/// Tests whether a segment may contain a request id. A false positive costs a read of all request ids from
+/// the file, so the rate is kept at 2^-32.
 pub(crate) struct RequestFilter(Keys);
 
 enum Keys {
-    /// A sorted list of keys, which is smaller than a filter for small sets.
+    /// A sorted list of request id hashes. For small sets it uses less memory than a binary fuse filter.
     Few(Vec<u64>),
     Many(BinaryFuse32),
     /// Building the filter failed, so every lookup reports a possible match.

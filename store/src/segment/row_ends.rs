@@ -9,13 +9,13 @@ use super::Group;
 #[derive(Debug, Default)]
 pub(crate) struct RowEnds(Box<[Run]>);
 
-/// Consecutive series or streams of one group that all have the same row count.
+/// Consecutive series or streams of one shard and tenant that all have the same row count.
 #[derive(Clone, Copy, Debug)]
 struct Run {
-    /// Dictionary index of the first series or stream in the run.
+    /// Index in the segment's dictionary of the first series or stream that this run-length entry covers.
     first_entry: u32,
     rows_each: u32,
-    /// Index of the run's first row within the group.
+    /// Number of rows of the same shard and tenant that precede this run.
     start: u64,
 }
 
@@ -49,7 +49,8 @@ impl RowEnds {
         !self.0.is_empty()
     }
 
-    /// Returns the end row for each dictionary index in `names`, which must lie within one group.
+    /// Returns the exclusive end row of each series or stream in the dictionary index range `names`. All must
+    /// belong to the same shard and tenant.
     pub(crate) fn of(&self, names: Range<usize>) -> impl Iterator<Item = u64> {
         let mut run = self.run_of(names.start);
         names.map(move |name| {
@@ -60,7 +61,8 @@ impl RowEnds {
         })
     }
 
-    /// Returns the first dictionary index in a group's range `names` whose rows end after `row`.
+    /// Returns the dictionary index of the series or stream that contains `row`, or `names.end` if none does.
+    /// `names` is the dictionary index range of one shard and tenant.
     pub(super) fn after(&self, names: Range<usize>, row: u64) -> usize {
         let mut at = names.start;
         let mut run = self.run_of(at);

@@ -1,4 +1,5 @@
-//! Staging area for segments received from peers, which wait in the object store until they are installed.
+//! Tracks segments copied from peer replicas that are already in the object store but not yet in this store's
+//! manifest.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +12,8 @@ use super::open::{STAGED, file_number};
 use super::{SegmentInfo, TieredSegment};
 use crate::model::{Signal, Window};
 
-/// Received segments that are staged in the object store, keyed by [`content_name`].
+/// Segments copied from peer replicas that are in the object store but not yet in the manifest, keyed by
+/// [`content_name`].
 #[derive(Debug, Default)]
 pub(crate) struct StagingArea(Mutex<BTreeMap<String, StagedSegment>>);
 
@@ -43,7 +45,8 @@ impl StagingArea {
         self.0.lock().remove(&content_name(info))
     }
 
-    /// Removes and returns the staged segments for whose content name `is_kept` returns false.
+    /// Removes and returns every staged segment that `is_kept` rejects. `is_kept` receives the segment's
+    /// [`content_name`].
     pub(crate) fn take_others(&self, is_kept: impl Fn(&str) -> bool) -> Vec<StagedSegment> {
         self.0.lock().extract_if(.., |name, _| !is_kept(name)).map(|(_, staged)| staged).collect()
     }
@@ -77,7 +80,8 @@ impl StagingArea {
     }
 }
 
-/// Returns the content-derived name (signal, window, size, checksum) of a segment that is not installed yet.
+/// Returns a name built from a segment's signal, time window, size and checksum. It identifies a segment
+/// received from a peer until the segment has a local id.
 pub(crate) fn content_name(info: &SegmentInfo) -> String {
     format!("{}{}-{:016x}", content_name_prefix(info.signal, info.window), info.bytes, info.checksum)
 }

@@ -383,7 +383,7 @@ fn series_streams_and_pages_are_found_by_tenant_and_shard() {
     }
 }
 
-/// 40 series of a counter, scraped every 15 s for two hours less a minute.
+/// Generates 40 counter series, each with a sample every 15 s for 119 minutes.
 fn counters() -> Vec<(Arc<Series>, Vec<Point>)> {
     let resource = Arc::new(Resource {
         attributes: [("service.name", "cart"), ("host.name", "a")].into_iter().collect(),

@@ -21,8 +21,8 @@ use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
 use crate::page;
 
-/// Maximum number of attribute keys recorded per page. Above it, none are recorded: so many keys are usually
-/// generated dynamically.
+/// Maximum number of distinct attribute keys listed in a page's metadata. A page with more keys gets no list;
+/// such keys are usually generated dynamically.
 const PAGE_KEYS_MAX: usize = 256;
 /// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -35,7 +35,7 @@ pub struct SegmentWriter {
     signal: Signal,
     window: Window,
     entities: Entities,
-    /// Series of the completed (shard, tenant) groups; `streams` is the equivalent for logs and traces.
+    /// The series of all (shard, tenant) groups written so far. Empty for log and trace segments.
     series: Vec<(Arc<Series>, Owner)>,
     streams: Vec<(Arc<Stream>, Owner)>,
     groups: Vec<Group>,

@@ -1,5 +1,5 @@
-//! Coalesces segments that reference different shards of the same shared object. They arise when a replica
-//! receives its shards in several moves.
+//! Combines manifest entries that point to the same object in the object store, each for different shards.
+//! Such entries arise when a replica receives its shards in several moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tiering: moves cold windows to the object store, as one copy shared by all replicas. Only the segment
+//! Tiering: moves cold time windows to the object store, as one copy shared by all replicas. Only the segment
 //! indexes stay on local disks.
 //!
 //! # Safety
@@ -40,33 +40,35 @@ use crate::model::{Shard, Signal, Window};
 use crate::segment::open::{OpenSegment, PendingSegments};
 use reconcile::{Progress, TieringPass};
 
-/// Multiplier on the idle time required before late data in an already tiered window is uploaded, since each
-/// upload adds an object.
+/// Late data in an already tiered time window must be idle this many times longer than usual before it is
+/// uploaded. Each upload creates an object, so waiting avoids many small ones.
 const LATE_FACTOR: u32 = 24;
 
-/// How often a waiting replica polls for other replicas' uploads per upload takeover interval.
+/// How many times per `takeover_after` interval a replica checks whether another replica has uploaded a time
+/// window.
 const POLLS_PER_TAKEOVER: u32 = 6;
 
-/// Maximum number of tiered windows per manifest commit. Commits are batched, for at most `COMMIT_AFTER`,
-/// because each rewrites the whole manifest.
+/// Maximum number of tiered time windows per manifest commit. Each commit rewrites the whole manifest, so
+/// windows are batched for up to `COMMIT_AFTER`.
 const COMMIT_WINDOWS_MAX: usize = 64;
 const COMMIT_AFTER: Duration = Duration::from_secs(60);
 
-/// State of the tiering task: the windows currently being tiered.
+/// State of the tiering task: the time windows currently being tiered.
 #[derive(Debug, Default)]
 pub(crate) struct TieringState(BTreeMap<(Signal, Window), PendingWindow>);
 
-/// A window whose rows are not all in the object store yet.
+/// A time window whose rows are not all in the object store yet.
 #[derive(Debug)]
 struct PendingWindow {
     /// When this replica stops waiting for other replicas and uploads the remaining shards itself.
     upload_at: Instant,
-    /// When the next tiering pass over the window is due.
+    /// When the next tiering pass over the time window is due.
     next: Instant,
     backoff: Duration,
     /// The error of the last tiering pass, if it failed.
     failure: Option<StoreError>,
-    /// This replica's unshared segments of the window, which tiering will replace.
+    /// This replica's own segments of the time window. Tiering replaces them with objects that all replicas
+    /// share.
     inputs: Vec<Arc<OpenSegment>>,
     compared: DroppedBefore,
     progress: Progress,
@@ -84,7 +86,7 @@ struct TieredWindow {
 type DueWindows = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
 
 impl Engine {
-    /// Tiers cold windows to the object store until no more work is due.
+    /// Tiers cold time windows to the object store until no more work is due.
     pub(crate) async fn tier(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut tiering_state = TieringState::default();
         while let Some(shared) = self.tier_next(&mut tiering_state).await? {
@@ -93,8 +95,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Adopts or uploads the objects of the next due windows. Returns `None` if no window is ready to commit.
-    /// Cancel safe.
+    /// Tiers the next due time windows: reuses objects that other replicas have uploaded and uploads the
+    /// rest. Returns `None` if no window is ready for a manifest commit. Cancel safe.
     pub(crate) async fn tier_next(
         self: &Arc<Self>,
         tiering_state: &mut TieringState,
@@ -162,8 +164,8 @@ impl Engine {
         outcome
     }
 
-    /// Commits tiered windows to the manifest, replacing this replica's segments with shared objects. Not
-    /// cancel safe.
+    /// Commits tiered time windows to the manifest, replacing this replica's segments with shared objects.
+    /// Not cancel safe.
     pub(crate) async fn commit_tiered(self: &Arc<Self>, shared: TieredWindows) -> Result<(), StoreError> {
         let _compacting = self.compacting.lock().await;
         self.check_open()?;
@@ -213,8 +215,8 @@ impl Engine {
         committed
     }
 
-    /// Returns the unshared segments of each window that is due for tiering: old enough, idle and with no
-    /// compaction pending.
+    /// Returns the unshared segments of each time window that is due for tiering: old enough, idle and with
+    /// no compaction pending.
     fn due_windows(&self) -> DueWindows {
         if !self.may_share.load(Ordering::Relaxed) {
             return DueWindows::new();
@@ -253,7 +255,7 @@ impl Engine {
         segments.windows().filter(is_due).map(|window| (window[0].key(), own(window))).collect()
     }
 
-    /// Updates the pending windows to match `due`. Resets the progress of any window whose segments have
+    /// Updates the pending time windows to match `due`. Resets the progress of any window whose segments have
     /// changed.
     fn update_pending(&self, tiering_state: &mut TieringState, due: DueWindows) {
         tiering_state.0.retain(|key, _| due.contains_key(key));
@@ -279,8 +281,8 @@ impl Engine {
         }
     }
 
-    /// Returns this replica's zero-based rank in a window's upload order, among the replicas with which it
-    /// shares shards.
+    /// Returns this replica's zero-based rank in a time window's upload order, among the replicas with which
+    /// it shares shards.
     fn rank(&self, signal: Signal, window: Window) -> u32 {
         let hash = |replica| xxh3_64(format!("{}-{}-{replica}", signal.name(), window.0).as_bytes());
         let own = hash(self.replica);
@@ -295,8 +297,8 @@ impl Engine {
 }
 
 impl TieringState {
-    /// Returns the next window to process. Ordering by upload deadline makes replicas with a backlog start on
-    /// different windows.
+    /// Returns the pending time window with the earliest upload deadline, taking failed windows last.
+    /// Deadlines differ between replicas, which spreads a backlog across them.
     fn next(&self) -> Option<(Signal, Window)> {
         let now = Instant::now();
         let waiting = self.0.iter().filter(|(_, pending)| pending.next <= now);

@@ -24,11 +24,11 @@ use crate::model::Window;
 use crate::segment::location::{objects_folder, shared_folder, window_of};
 use crate::segment::open::{OpenSegment, record_loss};
 
-/// Interval between checks that all referenced objects exist. It is long because the listing may cover years
-/// of data.
+/// Interval between checks that all tiered segments still exist in the object store. A check may list years
+/// of data, so it runs rarely.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(3600);
-/// Delay before rechecking newly missing objects. They may be false alarms caused by a stale listing or stale
-/// retention floors.
+/// Delay before rechecking objects that were just found missing from the object store. The listing may have
+/// been stale, or the objects may have expired without this replica knowing yet.
 const RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// Disk space is considered low below this multiple of `min_free_bytes`.
@@ -52,7 +52,7 @@ pub(crate) struct UploadGuard {
 }
 
 impl UploadGuard {
-    /// Disarms the guard, once the object is referenced.
+    /// Cancels the deletion on drop. Call once a local file references the uploaded object.
     pub(crate) fn keep(&mut self) {
         self.is_kept = true;
     }
@@ -102,7 +102,8 @@ impl Engine {
         Some((self.home.objects.clone()?, objects_folder(cluster, self.replica)))
     }
 
-    /// Returns true if `window` is old enough to be tiered. While disk space is low, every window qualifies.
+    /// Returns true if `window` is old enough to be tiered. While disk space is low, every time window
+    /// qualifies.
     pub(crate) fn is_cold(&self, window: Window) -> bool {
         let after = self.options.tiering.as_ref().map(|tiering| tiering.after.as_nanos() as u64);
         let now = self.env.clock.now_unix_nanos();
@@ -181,7 +182,7 @@ impl Engine {
     }
 
     /// Schedules unreferenced objects for deletion: private objects left by this replica's earlier processes,
-    /// and shared objects of expired windows (such as uploads whose response was lost).
+    /// and shared objects of expired time windows (such as uploads whose response was lost).
     fn discard_unreferenced(&self, own: &ListingDiff, shared: &ListingDiff) {
         // Lock order: state before trash, because segments dropped under the state lock add their objects to
         // the trash.
@@ -251,8 +252,8 @@ impl Engine {
         tiered.map(|tiered| tiered.object.name.clone()).chain(staged).collect()
     }
 
-    /// Flags the segments whose object is missing, and clears the flag on all others, so that queries know
-    /// without a read.
+    /// Sets each tiered segment's `lacks_rows` flag to whether its object is in `missing`. Queries can then
+    /// detect the loss without contacting the object store.
     fn mark_missing_objects(&self, missing: &BTreeSet<String>) {
         let segments = self.state.lock().segments.clone();
         for segment in &segments.0 {
@@ -317,10 +318,10 @@ enum Ownership {
 
 /// The result of comparing an object store listing with the manifest.
 struct ListingDiff {
-    /// Names of the objects referenced before the listing.
+    /// Names of the objects that this store referenced before it listed the object store.
     before: BTreeSet<String>,
     found: BTreeSet<String>,
-    /// Number of objects referenced both before and after the listing.
+    /// Number of objects that this store referenced both before and after it listed the object store.
     referenced: usize,
     /// Referenced objects that are absent from the listing.
     missing: BTreeSet<String>,

@@ -23,7 +23,7 @@ pub struct ReplicaObjects {
 }
 
 impl Engine {
-    /// See [`crate::Store::objects_by_replica`].
+    /// Returns each replica's object store usage; see [`crate::Store::objects_by_replica`].
     pub(crate) async fn objects_by_replica(&self) -> Result<Vec<ReplicaObjects>, StoreError> {
         let Some((objects, folder)) = self.object_store() else { return Ok(Vec::new()) };
         let list = move || {
@@ -41,7 +41,7 @@ impl Engine {
         self.env.tasks.blocking(list).await
     }
 
-    /// See [`crate::Store::remove_objects_of`].
+    /// Deletes the objects of a permanently lost replica; see [`crate::Store::remove_objects_of`].
     pub(crate) async fn remove_objects_of(
         &self,
         replica: ReplicaId,

@@ -1,5 +1,5 @@
-//! One tiering pass over a window: adopts objects uploaded by other replicas and uploads the remaining
-//! shards.
+//! One tiering pass over a time window: reuses (adopts) objects that other replicas have uploaded if they
+//! match the local data, and uploads the remaining shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use crate::tiering::objects::{LIST_OBJECTS, failed, write};
 /// Number of failed reads after which another replica's object is skipped.
 const READ_ATTEMPTS_MAX: u32 = 3;
 
-/// Tiering progress of one window, carried from one pass to the next.
+/// Tiering progress of one time window, carried from one pass to the next.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Per-shard digests of this replica's rows, computed on first use.
     own: Option<BTreeMap<Shard, ShardDigest>>,
     /// Shards whose rows are all in the object store or expired.
     done: BTreeSet<Shard>,
-    /// Names of the objects already compared or uploaded.
+    /// Names of the objects that this replica has uploaded or has already compared with its local data.
     seen: BTreeSet<String>,
     read_failures: BTreeMap<String, u32>,
     /// The tiered segments that will replace this replica's own segments.
@@ -52,11 +52,11 @@ impl Progress {
     }
 }
 
-/// One tiering pass over a window. Its methods perform blocking I/O.
+/// One tiering pass over a time window. Its methods perform blocking I/O.
 pub(super) struct TieringPass {
     engine: Arc<Engine>,
     objects: Arc<dyn Objects>,
-    /// The window's folder in the object store.
+    /// The time window's folder in the object store.
     folder: String,
     inputs: Vec<Arc<OpenSegment>>,
     /// Shards with live rows in the input segments.
@@ -80,7 +80,7 @@ impl From<StoreError> for Failure {
     }
 }
 
-/// Identifies a part across replicas: request id, body digest and shard.
+/// Identifies a request part across replicas: request id, body digest and shard.
 type PartId = (RequestId, u64, Shard);
 
 impl TieringPass {
@@ -108,8 +108,9 @@ impl TieringPass {
         }
     }
 
-    /// Adopts matching objects from other replicas and, if `is_turn` is set, uploads the remaining shards.
-    /// Returns true once all of the window's rows are in the object store.
+    /// Reuses other replicas' objects that match the local data. If it is this replica's turn to upload
+    /// (`is_turn`), uploads the remaining shards. Returns true once all of the time window's rows are in the
+    /// object store.
     pub(super) fn run(&self, progress: &mut Progress, is_turn: bool) -> Result<bool, StoreError> {
         loop {
             // List again before each upload: uploads are slow, and other replicas may have added objects.
@@ -156,8 +157,9 @@ impl TieringPass {
         outcome
     }
 
-    /// Compares `object` with local data. Returns a segment that references the object for each of `shards`
-    /// whose rows and request ids match exactly, or `None` if no shard matches.
+    /// Compares another replica's uploaded `object` with local data, shard by shard. Returns a segment backed
+    /// by the object, limited to the `shards` whose rows and request ids match exactly, or `None` if none
+    /// match.
     fn compare(
         &self,
         object: &Object,
@@ -230,8 +232,9 @@ impl TieringPass {
         None
     }
 
-    /// Retains only the shards whose local request ids equal `theirs`. Adopting an extra id would mark that
-    /// request as stored even if its rows in other windows are missing.
+    /// Retains the `shards` whose local request ids equal the ids in another replica's object (`theirs`).
+    /// Even an extra id is a mismatch: it would mark a request as stored although its rows in other time
+    /// windows may be missing.
     fn retain_matching_shards(
         &self,
         shards: &mut BTreeSet<Shard>,
@@ -296,8 +299,8 @@ impl TieringPass {
         matches!(&self.inputs[..], [one] if one.meta.info.shards.iter().all(is_in))
     }
 
-    /// Uploads the rows of `shards` as one shared object. Returns the tiered segment, or `None` if all the
-    /// rows have expired.
+    /// Uploads the rows of `shards` as one object shared between replicas. Returns the tiered segment, or
+    /// `None` if all the rows have expired.
     fn upload(&self, shards: &BTreeSet<Shard>) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let engine = &self.engine;
         let source = if self.is_whole(shards) {

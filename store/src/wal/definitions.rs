@@ -1,5 +1,5 @@
-//! An index of the definition records in a WAL file. Batches may reference these definitions by hash. Each
-//! file stores all the definitions it needs, so it can be read without earlier files.
+//! An index of the series or stream definition records in a WAL file. Batches may reference these definitions
+//! by hash. Each file stores all the definitions it needs, so it can be read without earlier files.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::record::Record;
 use crate::batch::{Definition, Kind};
 
-/// The location of a definition's bytes in a WAL file.
+/// The location of a series or stream definition's bytes in a WAL file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DefinitionLocation {
     pub kind: Kind,
@@ -19,14 +19,14 @@ pub(crate) struct DefinitionLocation {
 }
 
 impl DefinitionLocation {
-    /// Returns the location of a definition whose record starts at `record_offset`.
+    /// Returns the location of a series or stream definition whose record starts at `record_offset`.
     pub(crate) fn of(definition: &Definition, record_offset: u64) -> Self {
         let offset = record_offset + Record::definition_offset() as u64;
         DefinitionLocation { kind: definition.kind, offset, len: definition.bytes.len() as u32 }
     }
 }
 
-/// An append-only map from definition hash to location, for one WAL file.
+/// An append-only map from series or stream definition hash to location, for one WAL file.
 #[derive(Debug, Default)]
 pub(crate) struct FileDefinitions(Mutex<HashMap<u128, DefinitionLocation>>);
 
@@ -39,8 +39,8 @@ impl FileDefinitions {
         self.0.lock().insert(hash, place);
     }
 
-    /// Reads the definition with `hash` from the indexed WAL file. Returns `None` if it is absent or fails
-    /// the hash check.
+    /// Reads the series or stream definition with `hash` from the indexed WAL file. Returns `None` if it is
+    /// absent or fails the hash check.
     ///
     /// # Errors
     /// Fails on a disk error.

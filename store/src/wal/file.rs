@@ -1,4 +1,4 @@
-//! WAL file naming, and reading headers and groups from a WAL file.
+//! WAL file naming, and reading headers and commit groups from a WAL file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub(crate) fn seq_of(path: &Path) -> Option<u64> {
     if digits.len() == 20 { digits.parse().ok() } else { None }
 }
 
-/// A WAL group with verified checksums. `payload` holds its encoded records.
+/// A WAL commit group with verified checksums. `payload` holds its encoded records.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
     pub header: GroupHeader,
@@ -41,7 +41,7 @@ impl Group {
         mut visit: impl FnMut(u64, Record) -> Result<(), String>,
     ) -> Result<(), String> {
         let Group { header, mut payload } = self;
-        let end = header.end().ok_or("WAL group length overflows the file offset")?;
+        let end = header.end().ok_or("WAL commit group length overflows the file offset")?;
         for _ in 0..header.records {
             let start = end - payload.len() as u64;
             visit(start, Record::decode(&mut payload)?)?;
@@ -49,7 +49,7 @@ impl Group {
         if payload.is_empty() {
             Ok(())
         } else {
-            Err("WAL group has trailing bytes after its last record".to_owned())
+            Err("WAL commit group has trailing bytes after its last record".to_owned())
         }
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn read_header(file: &dyn DiskFile, seq: u64) -> io::Result<Option<Fi
     Ok(FileHeader::decode(&bytes).filter(|header| header.seq == seq))
 }
 
-/// Reads the group at `offset`, reusing `spare` as the payload buffer. Returns `None` if the group is
+/// Reads the commit group at `offset`, reusing `spare` as the payload buffer. Returns `None` if the group is
 /// incomplete, corrupt, misplaced or does not follow `previous`.
 pub(crate) fn read_group(
     file: &dyn DiskFile,
@@ -96,8 +96,9 @@ fn read_group_header(file: &dyn DiskFile, seq: u64, offset: u64) -> io::Result<O
     Ok(GroupHeader::decode(&bytes).filter(|header| header.seq == seq && header.offset == offset))
 }
 
-/// Searches every offset after `from` for the first group header that satisfies `counts`. A genuine header
-/// proves that all data before it was synced.
+/// Scans a WAL file after offset `from` for the first valid commit group header that `counts` accepts. A
+/// group is written only after the previous one is synced, so a match proves that all earlier data was
+/// synced.
 pub(crate) fn find_group_after(
     file: &dyn DiskFile,
     seq: u64,
@@ -124,8 +125,8 @@ pub(crate) fn find_group_after(
     Ok(None)
 }
 
-/// Finds every occurrence of the group magic, including overlapping ones. Must be fast: startup searches a
-/// whole file, which is mostly zeros.
+/// Finds every occurrence of the commit group magic, including overlapping ones. Must be fast: startup
+/// searches a whole file, which is mostly zeros.
 fn find_all(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let mut from = 0;
     std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! Binary encoding of WAL file headers and group headers.
+//! Binary encoding of WAL file headers and commit group headers.
 
 use bytes::{Buf, BufMut};
 use oteld_ids::{Boot, ReplicaId};
@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::WalEnd;
 
-/// Size of a file header or a group header in bytes.
+/// Size of a file header or a commit group header in bytes.
 pub(crate) const HEADER_BYTES: usize = 96;
 const CHECKSUM_AT: usize = HEADER_BYTES - 8;
 const FILE_MAGIC: &[u8; 8] = b"OTELDWL1";
@@ -18,27 +18,27 @@ pub(crate) struct FileHeader {
     pub seq: u64,
     pub replica: ReplicaId,
     pub boot: Boot,
-    /// The last sequence number that `boot` assigned before this file, or 0 if none.
+    /// The last log sequence number assigned before this file in the same run of the store, or 0 if none.
     pub start_sequence: u64,
     /// The synced end of the previous WAL file. Any bytes after it were never acknowledged.
     pub previous: WalEnd,
 }
 
-/// The header of a WAL group, the records written with one fsync.
+/// The header of a WAL commit group, the records written with one fsync.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct GroupHeader {
     pub seq: u64,
     /// Offset of this header in the file.
     pub offset: u64,
     pub boot: Boot,
-    /// Sequence number of the group's first part.
+    /// Sequence number of the commit group's first request part.
     pub first_sequence: u64,
-    /// Number of log positions in the group, one per part.
+    /// Number of log positions in the commit group, one per request part.
     pub positions: u32,
     pub records: u32,
     pub payload_len: u64,
     pub payload_checksum: u64,
-    /// End of the previous group, which was synced before this group was written.
+    /// End of the previous commit group, which was synced before this group was written.
     pub previous: WalEnd,
 }
 
@@ -89,7 +89,7 @@ impl GroupHeader {
         seal(bytes)
     }
 
-    /// Decodes a group header. Returns `None` if the magic or checksum is wrong.
+    /// Decodes a commit group header. Returns `None` if the magic or checksum is wrong.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<GroupHeader> {
         let mut fields = check(bytes, GROUP_MAGIC)?;
         Some(GroupHeader {
@@ -105,7 +105,7 @@ impl GroupHeader {
         })
     }
 
-    /// Returns the file offset at which the group ends, or `None` on overflow.
+    /// Returns the file offset at which the commit group ends, or `None` on overflow.
     pub(crate) fn end(&self) -> Option<u64> {
         self.offset.checked_add(HEADER_BYTES as u64)?.checked_add(self.payload_len)
     }

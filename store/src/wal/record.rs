@@ -1,4 +1,4 @@
-//! Encoding of WAL records: batch parts, cursor updates and definitions.
+//! Encoding of WAL records: batch parts, cursor updates and series and stream definitions.
 
 use std::sync::Arc;
 
@@ -14,14 +14,15 @@ const KIND_DEFINITION: u8 = 3;
 /// Size of a record header, which holds the record kind and the body length.
 const RECORD_HEADER_BYTES: usize = 8;
 
-/// A record in a WAL group.
+/// A record in a WAL commit group.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Record {
-    /// A batch and the indexes of its accepted parts. Each accepted part gets the next log position.
+    /// An encoded batch, and the indexes within it of the request parts that the store accepted. Each
+    /// accepted part gets the next log position.
     Parts { batch: Bytes, accepted: Vec<u32> },
     /// An update of how far a peer's log has been replicated.
     Cursor(CursorAdvance),
-    /// A definition that later batches in the same file reference by hash.
+    /// A series or stream definition that later batches in the same file reference by hash.
     Definition(Arc<Definition>),
 }
 
@@ -30,11 +31,11 @@ pub(crate) enum Record {
 pub(crate) struct CursorAdvance {
     pub peer: ReplicaId,
     pub to: LogPrefix,
-    /// Each shard with the epoch at which this store became its replica.
+    /// Each shard with the epoch at which this store joined the shard's replica set.
     pub shards: Vec<(Shard, u64)>,
 }
 
-/// Encoded size of a cursor record's fixed fields: peer, boot, nonce and sequence.
+/// Encoded size of a cursor record's fixed fields: peer, boot (process run), nonce and sequence.
 const CURSOR_BYTES: usize = 16 + 3 * 8;
 /// Encoded size of one shard and epoch pair in a cursor record.
 const CURSOR_SHARD_BYTES: usize = 4 + 8;
@@ -58,7 +59,7 @@ impl Record {
         RECORD_HEADER_BYTES + 4 + 4 * accepted
     }
 
-    /// Offset of the definition's bytes in the encoded record.
+    /// Offset of the series or stream definition's bytes in the encoded record.
     pub(crate) fn definition_offset() -> usize {
         RECORD_HEADER_BYTES + 1
     }
@@ -103,7 +104,7 @@ impl Record {
         }
     }
 
-    /// Decodes and consumes the next record of a checksum-verified group payload.
+    /// Decodes and consumes the next record of a checksum-verified commit group payload.
     ///
     /// # Errors
     /// Fails if the record is truncated or of an unknown kind.
@@ -115,7 +116,7 @@ impl Record {
         payload.advance(3);
         let len = payload.get_u32_le() as usize;
         if payload.len() < len {
-            return Err("WAL record extends past the end of its group");
+            return Err("WAL record extends past the end of its commit group");
         }
         let mut body = payload.split_to(len);
         match kind {
@@ -150,11 +151,11 @@ impl Record {
 
 fn decode_list(body: &mut Bytes) -> Result<Vec<u32>, &'static str> {
     if body.len() < 4 {
-        return Err("WAL record has a truncated part count");
+        return Err("WAL record has a truncated count of request parts");
     }
     let count = body.get_u32_le() as usize;
     if body.len() / 4 < count {
-        return Err("WAL record has a truncated part list");
+        return Err("WAL record has a truncated list of request parts");
     }
     Ok((0..count).map(|_| body.get_u32_le()).collect())
 }

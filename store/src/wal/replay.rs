@@ -23,17 +23,18 @@ pub(crate) struct WalFacts {
     pub floor: u64,
     /// How far the WAL was synced when the manifest was written.
     pub end: WalEnd,
-    /// The nonce of each committed boot, keyed by boot counter.
+    /// The nonce of each committed boot (process run), keyed by boot counter.
     pub boots: BTreeMap<u64, u64>,
 }
 
-/// A visitor that receives the WAL's files and groups in order during replay.
+/// A visitor that receives the WAL's files and commit groups in order during replay.
 pub(crate) trait ReplayVisitor {
-    /// Called for a fully flushed file whose groups end at offset `end`. Its groups are not replayed.
+    /// Called for a fully flushed file whose commit groups end at offset `end`. Its groups are not replayed.
     fn flushed(&mut self, file: WalFile, end: u64) -> io::Result<()>;
-    /// Called at the start of each file whose groups are replayed.
+    /// Called at the start of each file whose commit groups are replayed.
     fn file(&mut self, file: WalFile);
-    /// Called for each checksum-verified group of the current file. Fails if the group cannot be decoded.
+    /// Called for each checksum-verified commit group of the current file. Fails if the group cannot be
+    /// decoded.
     fn group(&mut self, group: Group) -> Result<(), String>;
 }
 
@@ -42,10 +43,10 @@ pub(crate) trait ReplayVisitor {
 pub(crate) struct WalReplay {
     /// End of the newest WAL file, to be recorded in the next file's header.
     pub end: WalEnd,
-    /// The last sequence number of each replayed boot, keyed by boot counter. Always includes the newest
-    /// boot.
+    /// The last sequence number of each replayed boot (process run), keyed by boot counter. Always includes
+    /// the newest boot.
     pub ends: BTreeMap<u64, u64>,
-    /// Bytes truncated from a torn final group.
+    /// Bytes truncated from a torn final commit group.
     pub torn_bytes: u64,
 }
 
@@ -107,11 +108,11 @@ pub(crate) fn replay(
 struct ReadProgress {
     end: u64,
     last_sequence: u64,
-    /// End of the last group read, which the next group's header must match.
+    /// End of the last commit group read, which the next group's header must match.
     previous: WalEnd,
 }
 
-/// Visits a file's groups up to the first invalid group or offset `limit`.
+/// Visits a file's commit groups up to the first invalid group or offset `limit`.
 fn read_groups(
     found: &ReplayFile,
     file: &dyn DiskFile,
@@ -142,22 +143,23 @@ fn read_groups(
     Ok(read)
 }
 
-/// Fails if a valid group follows the end recorded by the next file: the group may have been acknowledged,
-/// and its positions were reused. A partial group left by a full disk is ignored.
+/// Fails if a WAL file has a valid commit group past its end as recorded in the next file's header. Such a
+/// group may have been acknowledged, yet the next file reuses its log positions. A partial group left by a
+/// full disk is ignored.
 fn refuse_group_at(found: &ReplayFile, file: &dyn DiskFile, read: &ReadProgress) -> Result<(), OpenError> {
     let group = file::read_group(file, &found.header, read.end, read.previous, &mut BytesMut::new())
         .map_err(OpenError::io(format!("cannot read {}", found.path.display())))?;
     match group {
         Some(_) => Err(loss_at(
             found,
-            &format!("the group at offset {} was written after the next file was started", read.end),
+            &format!("commit group at offset {} was written after the next file was started", read.end),
         )),
         None => Ok(()),
     }
 }
 
-/// Truncates the newest WAL file after its last valid group and returns the length of the torn tail. Fails if
-/// the invalid data had been synced.
+/// Truncates the newest WAL file after its last valid commit group and returns the length of the torn tail.
+/// Fails if the invalid data had been synced.
 fn finish_last(
     disk: &dyn Disk,
     found: &ReplayFile,
@@ -185,7 +187,7 @@ fn finish_last(
         return Err(loss_at(
             found,
             &format!(
-                "corrupt at offset {end}, which was synced before the group at offset {} was written",
+                "corrupt at offset {end}, which was synced before the commit group at offset {} was written",
                 behind.offset
             ),
         ));
@@ -286,7 +288,7 @@ fn open_file(
     let used = file::find_group_after(&*file, seq, 0, |_| true).map_err(io())?.is_some();
     if used || seq <= facts.end.seq && seq >= facts.floor || !is_newest && seq >= facts.floor {
         let what = if header.is_some() {
-            "was written by a boot that is not recorded in the manifest"
+            "was written by a process run that is not recorded in the manifest"
         } else {
             "has no valid header"
         };

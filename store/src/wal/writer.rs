@@ -1,4 +1,5 @@
-//! The WAL writer. Syncs once per group, and rotates to a new file when the current one is full or unusable.
+//! The WAL writer. Syncs once per commit group, and rotates to a new file when the current one is full or
+//! unusable.
 
 use std::collections::HashSet;
 use std::io;
@@ -24,13 +25,13 @@ pub(crate) struct WalOptions {
     pub dir: PathBuf,
     pub replica: ReplicaId,
     pub boot: Boot,
-    /// Preallocated size of a WAL file in bytes. A larger group gets a file sized to fit.
+    /// Preallocated size of a WAL file in bytes. A larger commit group gets a file sized to fit.
     pub file_bytes: u64,
     /// A write is rejected if it would leave fewer free bytes on disk than this.
     pub min_free_bytes: u64,
 }
 
-/// An error writing or syncing a WAL group.
+/// An error writing or syncing a WAL commit group.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
     /// A resource such as disk space ran out. Later writes may succeed.
@@ -39,8 +40,8 @@ pub(crate) enum WriteFailure {
     Failed(String),
 }
 
-/// Describes a WAL file without holding it open. Each flush starts a new file, so the files retained for
-/// peers may exceed the descriptor limit.
+/// Describes a WAL file without holding it open. Keeping all retained WAL files open could exceed the file
+/// descriptor limit.
 #[derive(Clone, Debug)]
 pub(crate) struct WalFile {
     pub seq: u64,
@@ -50,7 +51,7 @@ pub(crate) struct WalFile {
     pub definitions: Arc<FileDefinitions>,
 }
 
-/// Appends groups to the WAL. Its methods block, so call them on the blocking pool.
+/// Appends commit groups to the WAL. Its methods block, so call them on the blocking pool.
 #[derive(Debug)]
 pub(crate) struct WalWriter {
     disk: Arc<dyn Disk>,
@@ -111,8 +112,9 @@ impl WalWriter {
         self.last_sequence
     }
 
-    /// Writes and syncs a group, assigning its parts the next log positions. Skips definitions already in the
-    /// file. Returns the offsets of the part and cursor records in the current file (see [`WalWriter::end`]).
+    /// Writes and syncs a commit group, assigning its request parts the next log positions. Skips series and
+    /// stream definitions already in the file. Returns the offsets of the part and cursor records in the
+    /// current file (see [`WalWriter::end`]).
     pub(crate) fn write(&mut self, records: &[Record]) -> Result<Vec<u64>, WriteFailure> {
         let all_len = HEADER_BYTES as u64 + payload_len(records);
         self.check_space(all_len)?;
@@ -155,7 +157,8 @@ impl WalWriter {
         Ok(starts)
     }
 
-    /// Returns `records` without definitions that are duplicates or already in the current file.
+    /// Returns `records` without series and stream definitions that are duplicates or already in the current
+    /// file.
     fn without_known(&self, records: &[Record]) -> Vec<Record> {
         let mut new = HashSet::new();
         let is_new = |record: &&Record| match record {

@@ -1,5 +1,5 @@
-//! The append path: reserves part ids, queues the parts for group commit, and returns once they are published
-//! (PROTOCOL, A1 to A4).
+//! The append path: reserves request part ids, queues the parts for group commit, and returns once they are
+//! published (PROTOCOL, A1 to A4).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,33 +18,37 @@ use crate::model::{AppliedBodies, RequestId, Signal, Window};
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
 
-/// The outcome of appending one part.
+/// The outcome of appending one request part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
-    /// The part was new and is now durable and published.
+    /// The request part was new and is now durable and visible to readers.
     Applied,
-    /// The part was already durable and published.
+    /// The request part was already durable and visible to readers.
     Duplicate,
-    /// The part was discarded because all of its rows are below the retention floor.
+    /// The request part was discarded because all of its rows are below the retention floor.
     BelowFloor,
-    /// The part was rejected because its request id is known with a different body. Never returned for pulled
-    /// parts.
+    /// The request part was rejected: its request id was already used with a different body. Never returned
+    /// for writes pulled from a peer.
     Conflict,
 }
 
-/// The result of one duplicate check over an append's unresolved parts.
+/// The result of one round of duplicate checks over the request parts of an append that have no outcome yet.
 struct Round {
-    /// Indexes of the parts that were reserved and queued; `reply` delivers their outcome.
+    /// The new request parts that were queued for the WAL, as indexes into the append's `parts`. `reply`
+    /// delivers their outcome.
     reserved: Vec<usize>,
     reply: Option<oneshot::Receiver<Result<(), AppendError>>>,
-    /// Indexes of the parts blocked by an in-flight append, each with the outcome to wait for.
+    /// The request parts that must wait for another in-flight append: an index into this append's `parts`,
+    /// and a receiver for the other append's outcome.
     waiting: Vec<(usize, watch::Receiver<bool>)>,
-    /// Indexes of the parts that need a segment lookup, each with the request to look up.
+    /// The request parts whose duplicate check must read segments: an index into the append's `parts`, and
+    /// the request to look up.
     unread: Vec<(usize, RequestKey)>,
 }
 
 impl Engine {
-    /// See [`crate::Store::append`] and [`crate::Store::append_pulled`].
+    /// Durably appends request parts from a client or a peer; see [`crate::Store::append`] and
+    /// [`crate::Store::append_pulled`].
     pub(crate) async fn append(
         self: &Arc<Self>,
         batch: &Batch,
@@ -85,7 +89,8 @@ impl Engine {
         Ok(answers.into_iter().map(|answer| answer.expect("every part has an outcome")).collect())
     }
 
-    /// Checks the unresolved parts (`open`) for duplicates, then reserves and queues the new ones.
+    /// Checks the request parts that have no outcome yet (`open`) for duplicates. Marks the new ones as in
+    /// flight and queues them for the WAL.
     async fn reserve_round(
         self: &Arc<Self>,
         batch: &Batch,
@@ -172,7 +177,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the queue permits needed for a batch. One permit is 1 KiB, because permit counts are 32-bit.
+    /// Returns the number of WAL queue semaphore permits for a batch of `bytes` bytes. Permit counts are only
+    /// 32-bit, so one permit stands for 1 KiB.
     fn queue_units(&self, bytes: usize) -> u32 {
         let units = (bytes as u64).div_ceil(1024).clamp(1, queue_units_max(self.options.wal_queue_bytes_max));
         units as u32

@@ -86,8 +86,8 @@ impl Group {
         }
     }
 
-    /// Adds already queued commands to the group, up to `bytes_max`. Returns the first command that does not
-    /// belong in it.
+    /// Adds already queued commands to the commit group, up to `bytes_max`. Returns the first command that
+    /// does not belong in it.
     fn fill(&mut self, queue: &mut mpsc::Receiver<Command>, bytes_max: u64) -> Option<Command> {
         while self.bytes < bytes_max {
             match queue.try_recv().ok()? {
@@ -101,8 +101,8 @@ impl Group {
         None
     }
 
-    /// Builds the group's WAL records. Definitions precede the batch that references them (PROTOCOL, A3).
-    /// Cursors come last, after the appends that they cover.
+    /// Builds the commit group's WAL records. Definitions precede the batch that references them
+    /// (PROTOCOL, A3). Cursors come last, after the appends that they cover.
     fn records(&self) -> Vec<Record> {
         let parts = self.appends.iter().flat_map(|append| {
             let named = append.batch.omitted_definitions().cloned().map(Record::Definition);
@@ -115,7 +115,7 @@ impl Group {
     }
 }
 
-/// Writes and syncs a group, then publishes it. On failure, rejects every append in the group.
+/// Writes and syncs a commit group, then publishes it. On failure, rejects every append in the group.
 async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) {
     if let Err(error) = engine.check_writable() {
         return refuse(group, &error);
@@ -162,8 +162,8 @@ fn refuse(group: Group, error: &AppendError) {
     }
 }
 
-/// Runs `work` with the WAL writer on the write thread pool. Keeps the engine, and so the directory lock,
-/// alive until `work` finishes, even if the store is dropped.
+/// Runs `work` with the WAL writer on the write thread pool. The data directory stays locked until `work`
+/// finishes, even if the store is dropped.
 async fn with_wal<T: Send + 'static>(
     engine: &Arc<Engine>,
     wal: &mut Option<WalWriter>,
@@ -181,7 +181,8 @@ async fn with_wal<T: Send + 'static>(
     result
 }
 
-/// Publishes a durable group: its parts, ids and log position become visible atomically.
+/// Makes a synced WAL commit group visible to readers: its rows, request ids and log position appear
+/// atomically.
 fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, starts: &[u64]) {
     let _timer = engine.env.stages.time(Stage::Publish);
     let wal = wal.as_ref().expect("with_wal() restores the writer");
@@ -218,7 +219,7 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
     }
 }
 
-/// Rotates the WAL and freezes the active memtable, so that all of its parts are in sealed WAL files.
+/// Rotates the WAL and freezes the active memtable, so that all of its request parts are in sealed WAL files.
 async fn freeze(
     engine: &Arc<Engine>,
     wal: &mut Option<WalWriter>,

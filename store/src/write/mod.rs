@@ -1,4 +1,5 @@
-//! The write path of a store: reserve ids, group commit, publish.
+//! The write path of a store: deduplicates requests, group-commits them to the WAL and makes them visible to
+//! readers.
 
 pub(crate) mod append;
 pub(crate) mod group_commit;

@@ -56,8 +56,8 @@ fn bits(rows: &Rows) -> Vec<Vec<u8>> {
     rows.iter().map(row_bytes).collect()
 }
 
-/// Covers a definition first sent in an earlier WAL file, and a peer that pulls the batch before and after a
-/// flush.
+/// Checks that a batch can omit a stream definition that the store already has, even from an earlier WAL
+/// file. A peer must be able to pull that batch both before and after a flush.
 #[tokio::test]
 async fn a_definition_that_is_known_need_not_be_sent_again() {
     let mut world = World::new(4);
@@ -414,8 +414,8 @@ fn segment_versions(world: &World) -> Vec<u8> {
     segments.iter().map(|path| disk.read(path).unwrap()[4]).collect()
 }
 
-/// A store's view of the cluster's feature level may be missing or stale. Writing data in an older format
-/// than it arrived in could lose columns.
+/// A store must not write data in an older table format than it arrived in, which could lose columns. This
+/// applies even if the store's configured format is out of date.
 #[tokio::test]
 async fn segments_are_never_of_an_older_format_than_their_inputs() {
     let mut world = World::new(44);

@@ -16,7 +16,7 @@ use crate::world::{Request, SHARDS, World};
 const REPLICAS: u64 = 4;
 const SEEDS: std::ops::Range<u64> = 0..60;
 
-/// Maps each shard to the epoch at which the store became its replica.
+/// Maps each shard to the epoch at which the store joined the shard's replica set.
 type Memberships = BTreeMap<Shard, u64>;
 
 struct Replica {
@@ -31,7 +31,7 @@ struct Replica {
 struct Past {
     end: LogPrefix,
     since: Memberships,
-    /// The stored parts, as pairs of shard and request index.
+    /// The stored request parts, as pairs of shard and request index.
     held: BTreeSet<(Shard, usize)>,
 }
 

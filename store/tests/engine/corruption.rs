@@ -16,7 +16,8 @@ fn newest(world: &World, dir: &str) -> PathBuf {
     world.disk.list(Path::new(dir)).unwrap().pop().unwrap()
 }
 
-/// Appends three requests and crashes. Returns the world, the WAL file and the end offset of each request.
+/// Appends three requests and crashes. Returns the test fixture, the WAL file and the end offset of each
+/// request.
 async fn crashed(seed: u64) -> (World, PathBuf, Vec<u64>) {
     let mut world = World::new(seed);
     let store = world.open().await;

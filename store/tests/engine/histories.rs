@@ -35,7 +35,7 @@ const STEPS: [Step; 12] = [
     Step::Crash,
 ];
 
-/// A pin, and the number of parts that the reference model held when it was taken.
+/// A pinned snapshot of the store, and the number of request parts in the reference model when it was taken.
 struct Pinned {
     pin: Pin,
     held: usize,
@@ -76,7 +76,7 @@ async fn history(seed: u64, length: usize) {
     check_pinned(&world, pinned);
 }
 
-/// Checks that a pin still returns its original rows after later flushes and compactions.
+/// Checks that a pinned snapshot still returns its original rows after later flushes and compactions.
 fn check_pinned(world: &World, pinned: Option<Pinned>) {
     let Some(Pinned { pin, held }) = pinned else { return };
     let mut then = World::new(0);
@@ -134,7 +134,8 @@ async fn script(world: &mut World, store: &Store) -> Option<Request> {
     None
 }
 
-/// Adds to the reference model the parts of a failed request that were stored anyway.
+/// Updates the reference model after a failed append, adding any of the request's rows that were stored
+/// despite the error.
 async fn settle(world: &mut World, store: &Store, request: &Request) {
     for (shard, rows) in &request.parts {
         let times = (0..rows.len()).map(|index| rows.event_time_unix_nano(index));

@@ -44,7 +44,7 @@ impl Replicas {
         Replicas { worlds, stores, shards, objects }
     }
 
-    /// Appends the parts of a new request that belong to `replica`'s shards.
+    /// Appends a new request to `replica`, keeping only the rows in that replica's shards.
     async fn append(&mut self, replica: usize, request: &Request) {
         let parts = request.parts.iter().filter(|(shard, _)| self.shards[replica].contains(shard));
         let own = Request { parts: parts.cloned().collect(), ..request.clone() };
@@ -82,7 +82,7 @@ impl Replicas {
         self.stores.insert(replica, store);
     }
 
-    /// Counts the objects in each window's folder.
+    /// Counts the objects in each time window's folder.
     fn objects_by_window(&self) -> BTreeMap<String, usize> {
         let mut windows = BTreeMap::new();
         for name in self.objects.names() {

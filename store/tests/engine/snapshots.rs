@@ -146,7 +146,7 @@ pub(crate) fn world(seed: u64) -> World {
     world
 }
 
-/// Creates a store with `requests` flushed requests across several windows and levels, plus `logged`
+/// Creates a store with `requests` flushed requests across several time windows and levels, plus `logged`
 /// unflushed requests.
 pub(crate) async fn filled(world: &mut World, requests: usize, logged: usize) -> Store {
     let store = world.open().await;

@@ -47,7 +47,7 @@ impl Request {
         self.id.0 as u64
     }
 
-    /// Returns the parts whose shard satisfies `take`, ready to encode into a batch.
+    /// Returns the request parts whose shard satisfies `take`, ready to encode into a batch.
     pub(crate) fn part_rows(&self, take: impl Fn(Shard) -> bool) -> Vec<PartRows> {
         let parts = self.parts.iter().filter(|(shard, _)| take(*shard));
         parts
@@ -106,13 +106,14 @@ pub(crate) struct World {
     pub(crate) disk: SimDisk,
     pub(crate) random: Random,
     pub(crate) options: StoreOptions,
-    /// The reference model: the parts that scans must return.
+    /// The reference model: the request parts that scans must return.
     pub(crate) held: Vec<Part>,
-    /// Hashes of the definitions already sent. Later batches omit them, as a front would.
+    /// Hashes of the series and stream definitions already sent. Later batches omit them, as a front node
+    /// would.
     sent: BTreeSet<u128>,
 }
 
-/// Maps each shard to epoch 1, the epoch at which test stores become its replica.
+/// Maps each shard to epoch 1, the epoch at which test stores join the shard's replica set.
 pub(crate) fn members(shards: &BTreeSet<Shard>) -> BTreeMap<Shard, u64> {
     shards.iter().map(|shard| (*shard, 1)).collect()
 }
@@ -158,7 +159,7 @@ impl World {
         self.try_open().await.unwrap()
     }
 
-    /// A request of random size and signal, within a few windows.
+    /// A request of random size and signal, within a few time windows.
     pub(crate) fn request(&self) -> Request {
         let signal = Signal::ALL[self.random.in_range(0..3) as usize];
         let start = START + self.random.in_range(0..3) * Window::NANOS / 2;

@@ -72,8 +72,8 @@ struct Shared {
 }
 
 impl FaultyDisk {
-    /// Creates a disk with no faults armed. If `power_loss` is simulated, `seed` selects the writes to flush
-    /// early.
+    /// Creates a disk with no faults armed. With `power_loss`, unsynced writes are lost when the process
+    /// dies, except for a random subset chosen by `seed`.
     pub fn new(seed: u64, power_loss: bool) -> Self {
         FaultyDisk(Arc::new(Shared {
             real: RealDisk::new(),
@@ -225,7 +225,8 @@ impl Disk for FaultyDisk {
         }
     }
 
-    /// Locks the real file directly, since a buffered lock file would not exclude other processes.
+    /// Locks the file on the real file system, bypassing the in-memory write buffer so that other processes
+    /// see the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.0.real.lock(path)
     }

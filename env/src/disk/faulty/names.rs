@@ -13,7 +13,8 @@ use rustix::fs::{AtFlags, CWD, OFlags};
 use super::overlay::{Node, allocated_bytes};
 use crate::Random;
 
-/// One in this many directory changes flushes some of the pending changes early.
+/// On average, one in this many directory changes flushes some pending changes without a sync, like kernel
+/// writeback.
 const EARLY_ONE_IN: u64 = 16;
 
 /// The identity of a file: its device and inode.
@@ -36,7 +37,8 @@ struct Dir {
 
 #[derive(Debug)]
 enum Change {
-    /// Links a new file at this path. Until then it is unnamed (`O_TMPFILE`) and vanishes with the process.
+    /// Gives a newly created file this path. Until the change is applied, the file is unnamed (`O_TMPFILE`)
+    /// and is lost if the process dies.
     Create(PathBuf, Arc<Node>),
     Remove(PathBuf),
     Rename {
@@ -71,7 +73,7 @@ impl Namespace {
         }
     }
 
-    /// Like [`Namespace::find`], but opens the file read-only and does not start tracking it.
+    /// Like [`Namespace::find`], but opens the file read-only and does not add it to the table of open files.
     pub(super) fn find_to_read(&self, path: &Path) -> io::Result<Arc<Node>> {
         match self.changed(path) {
             Some(Some(node)) => Ok(node.clone()),

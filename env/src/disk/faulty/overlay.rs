@@ -12,7 +12,8 @@ use crate::Random;
 /// Granularity of torn writes, in bytes.
 const SECTOR_BYTES: u64 = 512;
 
-/// One in this many unsynced writes is flushed early, wholly or partly.
+/// On average, one in this many writes reaches the real file, wholly or partly, before a sync. Mimics kernel
+/// writeback.
 const EARLY_ONE_IN: u64 = 16;
 
 /// A real file and its buffered unsynced writes, shared by all handles of that file.
@@ -24,8 +25,8 @@ pub(super) struct Node {
 
 #[derive(Debug)]
 struct Pages {
-    /// Unsynced writes in order, which reads overlay on the real file. Writes flushed early stay in the list,
-    /// since reapplying them is harmless.
+    /// Unsynced writes, oldest first. A read applies them on top of the real file's content. Some may already
+    /// have reached the file; applying those again is harmless.
     pending: Vec<Pending>,
     /// File length including buffered writes. Only valid while `pending` is not empty.
     len: u64,
@@ -169,8 +170,8 @@ impl Pages {
         self.pending.iter_mut().for_each(|pending| pending.dirty = false);
     }
 
-    /// Clears the write buffer after a flush. If it holds writes lost by a failed sync, the whole list is
-    /// kept for reads, because later writes may overlap them.
+    /// Clears the write buffer after a flush, unless it contains writes dropped by a failed sync. Those must
+    /// stay readable, and so must later writes that overlap them, so in that case the whole buffer is kept.
     fn clean(&mut self) {
         if self.pending.iter().all(|pending| pending.dirty) {
             self.pending.clear();
@@ -208,8 +209,8 @@ impl Write {
     }
 }
 
-/// Randomly picks the byte range of a `len`-byte write to flush early: usually none, otherwise some sectors
-/// or all.
+/// Simulates kernel writeback: randomly picks the byte range of a `len`-byte write that reaches the disk
+/// before a sync. Usually returns `None`.
 fn early_run(random: &Random, len: u64) -> Option<(u64, u64)> {
     match random.in_range(0..EARLY_ONE_IN * 2) {
         0 => Some((0, len)),

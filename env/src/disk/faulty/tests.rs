@@ -23,8 +23,8 @@ fn after_a_kill(disk: FaultyDisk, path: &Path) -> Option<Vec<u8>> {
     real.exists(path).unwrap().then(|| real.read(path).unwrap())
 }
 
-/// Creates a temporary directory, a disk whose seed causes no early flushes, and a synced file with
-/// `content`.
+/// Creates a temporary directory, a faulty disk and a synced file with `content`. The disk's seed is chosen
+/// so that writes reach the real file only when synced.
 fn durable_file(content: &[u8]) -> (tempfile::TempDir, FaultyDisk, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
@@ -330,7 +330,8 @@ impl ModelFile {
         self.lens.insert(len);
     }
 
-    /// Marks the current content as the only possible one. Not valid after a failed sync.
+    /// Models a successful fsync: exactly the current content survives a kill. Must not be called after a
+    /// failed sync.
     fn sync(&mut self) {
         self.possible = self.current.iter().map(|byte| BTreeSet::from([*byte])).collect();
         self.lens = BTreeSet::from([self.current.len()]);
@@ -349,7 +350,8 @@ impl ModelFile {
 #[derive(Debug, Default)]
 struct Model {
     files: Vec<ModelFile>,
-    /// Files that had a failed sync, after which later syncs no longer guarantee their content.
+    /// Files on which a sync has failed. Even a later successful sync does not guarantee that their content
+    /// is durable.
     failed: BTreeSet<usize>,
     names: BTreeMap<usize, usize>,
     /// Possible directory listings after a kill: the synced one, and one after each unsynced change.

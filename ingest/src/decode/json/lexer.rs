@@ -242,7 +242,7 @@ impl<'a> Lexer<'a> {
             match token {
                 Token::Object | Token::Array => {
                     if open.len() == SKIP_DEPTH_MAX {
-                        return self.problem("values are nested too deep");
+                        return self.problem("JSON values are nested too deep");
                     }
                     open.push(token == Token::Object);
                     first = true;

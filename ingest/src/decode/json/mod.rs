@@ -50,7 +50,7 @@ pub(super) fn to_wire(
 ) -> Result<TranscodedRequest, DecodeError> {
     let text = std::str::from_utf8(text).map_err(|error| JsonError {
         path: String::new(),
-        message: "the text is not UTF-8".to_owned(),
+        message: "the request body is not UTF-8".to_owned(),
         offset: error.valid_up_to(),
     })?;
     let message = match signal {
@@ -287,7 +287,7 @@ impl<'a> Writer<'a, '_> {
             return self.expected("an object");
         }
         if depth == DEPTH_MAX {
-            return self.fail("values are nested too deep");
+            return self.fail("JSON values are nested too deep");
         }
         self.key(field.number, 2);
         // The length is filled in afterwards, in a varint of fixed width.
@@ -422,8 +422,8 @@ fn integer(text: &str) -> Option<i128> {
     exact.then_some(value as i128)
 }
 
-/// A parsed JSON integer. Values outside `i64` become the nearest double, which is what the same client sends
-/// in protobuf.
+/// A parsed JSON integer. Values outside `i64` become the nearest double, matching how clients encode such
+/// values in protobuf.
 enum JsonInteger {
     Integer(i64),
     Beyond(f64),

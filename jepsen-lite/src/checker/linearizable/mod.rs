@@ -17,7 +17,7 @@ const SHOWN_BEFORE: usize = 5;
 /// Maximum number of possible register values listed in a counterexample.
 const SHOWN_VALUES: usize = 8;
 
-/// The result for one register's history.
+/// The result of checking one register's history for linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Linearizability {
     Linearizable,
@@ -31,11 +31,12 @@ pub enum Linearizability {
 pub struct Counterexample {
     /// Number of operations in the non-linearizable prefix.
     pub operations: usize,
-    /// The few operations that completed just before `last`.
+    /// The few operations that completed just before the failing operation (`last`), shown as context.
     pub before: Vec<MetaOp>,
     /// The operation that makes the history non-linearizable.
     pub last: MetaOp,
-    /// Values the register could have held during `last`, given the other operations.
+    /// Values the register could have held while the failing operation (`last`) ran, given the other
+    /// operations.
     pub could_hold: Vec<Option<u64>>,
 }
 
@@ -54,7 +55,8 @@ enum Effect {
     Set { expect: Option<u64>, to: Option<u64> },
     /// A compare-and-set with an unknown outcome: it changed `expect` to `to`, or had no effect.
     MaySet { expect: Option<u64>, to: Option<u64> },
-    /// The response contradicts the request.
+    /// No register value can explain the response, such as a compare-and-set that fails but reports the
+    /// expected value.
     Impossible,
 }
 

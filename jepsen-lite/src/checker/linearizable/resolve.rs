@@ -22,7 +22,7 @@ use crate::history::event::MetaOp;
 
 type Value = Option<u64>;
 
-/// The register before its first operation.
+/// The initial value of every register: absent.
 pub(super) const INITIAL: Value = None;
 
 pub(super) fn resolve(operations: &[MetaOp]) -> Vec<Operation> {

@@ -15,16 +15,18 @@ const OPEN_MAX: usize = u128::BITS as usize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     value: Option<u64>,
-    /// Bitset, by slot, of the pending operations that are already linearized or can never take effect.
+    /// Bitset of the pending operations that are already linearized or can never take effect. Bit `i` stands
+    /// for `Search::slots[i]`.
     settled: u128,
 }
 
 struct Search<'a> {
     operations: &'a [Operation],
-    /// Indexes of the pending operations. `None` is a free slot.
+    /// The pending (invoked but not completed) operations, as indexes into `operations`. `None` is a free
+    /// slot.
     slots: Vec<Option<usize>>,
     slot_of: BTreeMap<usize, usize>,
-    /// Number of operations not yet invoked, by the value they write.
+    /// For each register value, the number of operations later in the history that write that value.
     to_come: BTreeMap<Option<u64>, usize>,
     states: BTreeSet<State>,
     left: u64,
@@ -36,11 +38,12 @@ struct Search<'a> {
 enum Step {
     Invoked,
     Ended,
-    /// An operation with an unknown outcome was observed by an operation that just completed.
+    /// The inferred completion of a write with an unknown outcome: another operation has just returned its
+    /// value, so the write must have taken effect by now.
     Seen,
 }
 
-/// Why the search did not get past an operation.
+/// The reason the linearizability search stopped before the end of the history.
 enum SearchError {
     /// No valid order exists. Holds the values the register could have had.
     NoOrder(Vec<Option<u64>>),
@@ -198,7 +201,8 @@ impl<'a> Search<'a> {
             || self.open(state).any(|(_, operation)| sets(operation))
     }
 
-    /// Returns the pending operations that are unresolved in `state`, with their slots.
+    /// Returns the pending operations that `state` has neither linearized nor discarded, each with its index
+    /// in `slots`.
     fn open(&self, state: State) -> impl Iterator<Item = (usize, &'a Operation)> {
         let operations = self.operations;
         let slots = self.slots.iter().enumerate();
@@ -208,8 +212,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Frees the slots of unknown-outcome operations that are resolved in every state, since they never
-    /// complete.
+    /// Stops tracking unknown-outcome operations that every candidate state has linearized or discarded. Such
+    /// operations have no completion event, so nothing else would free their slots.
     fn free_settled(&mut self) {
         let everywhere = self.states.iter().fold(u128::MAX, |all, state| all & state.settled);
         let mut freed = 0;

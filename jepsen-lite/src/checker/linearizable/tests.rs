@@ -141,8 +141,8 @@ struct Plan {
     effect_after: u64,
     ends_after: u64,
     cas: Option<(Option<u64>, Option<u64>)>,
-    /// 0: applied, no response; 1: not applied, no response; 2: definite failure; otherwise a normal
-    /// response.
+    /// Selects the operation's outcome. 0: applied, no response; 1: not applied, no response; 2: definite
+    /// failure; otherwise a normal response.
     fate: u8,
 }
 

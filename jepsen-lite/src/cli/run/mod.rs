@@ -131,7 +131,10 @@ fn kinds(
     possible: fn(FaultKind, &Topology, u32) -> Result<(), String>,
 ) -> Result<Vec<FaultKind>, String> {
     if rf as usize > topology.storage.len() {
-        return Err(format!("--rf {rf}: there are only {} storage nodes", topology.storage.len()));
+        return Err(format!(
+            "the replication factor (--rf {rf}) is too high: there are only {} storage nodes",
+            topology.storage.len()
+        ));
     }
     let asked: BTreeSet<FaultKind> = asked.iter().copied().collect();
     if asked.is_empty() {
@@ -140,7 +143,7 @@ fn kinds(
     }
     for kind in &asked {
         possible(*kind, topology, rf)
-            .map_err(|why| format!("--faults {kind}: {why}. Remove this fault kind"))?;
+            .map_err(|why| format!("cannot inject `{kind}` faults: {why}. Remove this kind from --faults"))?;
     }
     Ok(asked.into_iter().collect())
 }

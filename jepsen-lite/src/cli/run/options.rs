@@ -64,7 +64,8 @@ pub(super) struct LocalOptions {
     /// Start this many storage nodes [default: 5]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=32))]
     pub(super) nodes: Option<u32>,
-    /// Start this many dedicated meta nodes; with 0, the storage nodes form the meta group [default: 3]
+    /// Start this many dedicated meta nodes; with 0, the storage nodes form the metadata Raft group [default:
+    /// 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=7))]
     pub(super) meta: Option<u32>,
     /// Start this many front nodes [default: 2]
@@ -103,7 +104,7 @@ impl RunOptions {
             ("--nodes", nodes.is_some(), "the Compose file defines the nodes"),
             ("--meta", meta.is_some(), "the Compose file defines the nodes"),
             ("--fronts", fronts.is_some(), "the Compose file defines the nodes"),
-            ("--oteld", oteld.is_some(), "it tests an image: name it in OTELD_IMAGE"),
+            ("--oteld", oteld.is_some(), "set OTELD_IMAGE to the Docker image to test instead"),
         ];
         let of_compose = [
             ("--compose-file", !compose_file.is_empty(), "it runs processes, not containers"),
@@ -128,7 +129,7 @@ impl RunOptions {
 fn time(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text).ok().map(|duration| duration.as_secs()) {
         Some(seconds @ 10..=864_000) => Ok(Duration::from_secs(seconds)),
-        Some(seconds) => Err(format!("{seconds} s is not between 10 s and 10 days")),
+        Some(seconds) => Err(format!("run duration {seconds} s is not between 10 s and 10 days")),
         None => Err(format!("invalid duration `{text}`: expected a value such as 90s, 10m or 2h")),
     }
 }

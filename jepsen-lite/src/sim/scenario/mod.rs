@@ -24,7 +24,8 @@ pub struct Scenario {
     pub what: &'static str,
     pub(super) shape: fn() -> Shape,
     faults: fn(&mut Script<'_>),
-    /// Counters from [`crate::history::evidence`] that must be nonzero for the scenario to count.
+    /// Names of the [`crate::history::evidence`] counters that show the scenario had its intended effect. If
+    /// any stays zero, the result is inconclusive.
     pub proof: &'static [&'static str],
 }
 
@@ -95,7 +96,7 @@ impl Script<'_> {
         self.topology.storage.iter().map(|node| (front.to_owned(), node.clone())).collect()
     }
 
-    /// Returns all links from storage nodes to fronts.
+    /// Returns all links from storage nodes to front nodes.
     fn links_from_storage(&self) -> Vec<Link> {
         let fronts = &self.topology.fronts;
         let links = self.topology.storage.iter();

@@ -16,14 +16,15 @@ pub(super) fn says_again() -> Shape {
     Shape { plan: Plan { sends_identical_requests: true, ..shape.plan }, ..shape }
 }
 
-/// Four storage nodes, with moves so frequent that shards return to earlier replicas.
+/// A cluster of four storage nodes with frequent shard moves, so that shards often return to a node that
+/// hosted them before.
 pub(super) fn four() -> Shape {
     let shape = Shape { shards: 4, ..Shape::of(Topology::new(4, 0, 2), 3) };
     Shape { plan: Plan { move_pause_ms: 100..800, ..shape.plan }, ..shape }
 }
 
-/// Four storage nodes and one shard, so that a response is complete if that shard is. The shard moves once or
-/// twice per partition.
+/// A cluster of four storage nodes and a single shard, which moves once or twice during each network
+/// partition. With one shard, no other unreachable shard can make a response partial.
 pub(super) fn four_with_one_shard() -> Shape {
     let shape = Shape { shards: 1, ..Shape::of(Topology::new(4, 3, 2), 3) }.impatient();
     Shape { plan: Plan { move_pause_ms: 2_000..5_000, ..shape.plan }, ..shape }
@@ -53,8 +54,8 @@ pub(super) fn one_copy_or_three() -> Shape {
     Shape { plan: Plan { grow_one_in: 1, move_pause_ms: 100..600, ..shape.plan }, ..shape }
 }
 
-/// Four storage nodes whose shards move only on a drain, with no WAL retention. Requests have one item each
-/// and timeouts long enough to outlast the drain.
+/// A cluster of four storage nodes with no WAL retention, in which shards move only when a node is drained.
+/// Each request has one item and a timeout longer than the drain.
 pub(super) fn four_with_patient_clients() -> Shape {
     let shape = Shape { shards: 4, ..Shape::of(Topology::new(4, 3, 2), 3) };
     let wait = Duration::from_secs(20);
@@ -81,14 +82,15 @@ pub(super) fn single_copies() -> Shape {
     Shape::of(Topology::new(3, 3, 2), 1)
 }
 
-/// Replication factor 1, with moves so frequent that some shard is always at each step of a move.
+/// A cluster with replication factor 1 and very frequent shard moves, so that a fault at any moment hits
+/// every phase of a move.
 pub(super) fn single_copies_always_moving() -> Shape {
     let shape = Shape { shards: 24, ..single_copies() };
     Shape { plan: Plan { move_pause_ms: 50..250, ..shape.plan }, ..shape }
 }
 
-/// Constantly moving single replicas that never flush, so that a new replica can catch up from the WAL of a
-/// store with a full disk.
+/// A cluster with replication factor 1, constant shard moves and no memtable flushes. All data stays in the
+/// WAL, from which a new replica can copy it even if the source's disk is full.
 pub(super) fn single_copies_in_logs() -> Shape {
     Shape { memtable_bytes_max: 256 << 20, ..single_copies_always_moving() }
 }
@@ -111,13 +113,14 @@ pub(super) fn flushes_often_and_is_read_often() -> Shape {
     flushes_often().impatient()
 }
 
-/// WAL retention so short that a few seconds of writes truncate it, while an idle replica keeps its entries.
+/// A cluster with very short WAL retention. A replica that receives writes truncates its WAL within seconds;
+/// one that receives none keeps its entries.
 pub(super) fn short_logs() -> Shape {
     Shape { memtable_bytes_max: 4 << 10, wal_keep_bytes: 16 << 10, ..three() }.impatient()
 }
 
-/// A single shard, so that the queried replica has all rows and does not needlessly wait for another
-/// replica's disk.
+/// A three-node cluster with a single shard. One replica can then serve a whole query without waiting for
+/// another replica's slow disk.
 pub(super) fn one_shard() -> Shape {
     Shape { shards: 1, ..three() }.impatient()
 }

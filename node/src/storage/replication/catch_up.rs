@@ -1,5 +1,5 @@
 //! Snapshot catch-up, used when a peer's WAL no longer reaches back far enough. Finds the peer's segments
-//! that hold missing parts, copies and installs them, then resumes tailing (PROTOCOL, T2).
+//! that hold missing writes, copies and installs them, then resumes tailing the WAL (PROTOCOL, T2).
 //!
 //! An interrupted catch-up restarts with a new snapshot. Request ids are compared again, and segments that
 //! were already downloaded completely are reused.
@@ -37,17 +37,18 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Minimum interval between progress log messages.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Delay before rechecking writes that seem to be missing. Writes that were in flight at snapshot time
-/// usually arrive from the front and need no copy.
+/// Delay before rechecking writes that a peer's snapshot has and this store lacks. They are often still in
+/// flight from a front node, so waiting avoids copying segments.
 const IN_FLIGHT_WAIT: Duration = Duration::from_millis(500);
 
 /// With this many missing request ids, segments are copied without waiting for in-flight writes.
 const IDS_MAX: usize = 1 << 20;
 
-/// Target bytes per request for a peer to export selected shards from its segments.
+/// Target size of one export request, in which a peer extracts the needed shards from its segments into files
+/// for download.
 const EXPORT_BYTES_MAX: usize = 512 << 20;
 
-/// Cache of the request ids stored locally, by signal and window.
+/// Cache of the request ids stored locally, by signal and time window.
 type HeldWindows = BTreeMap<(Signal, Window), HeldIds>;
 
 /// Byte progress of the current segment transfer (0 when idle), and the throughput of the last one.
@@ -173,8 +174,9 @@ impl CatchUp<'_, '_> {
         Ok(caught_up)
     }
 
-    /// Tails the peer's WAL up to the snapshot, then adopts the peer's cursors for other replicas, which
-    /// avoids a snapshot from each of them. `of_peer` holds the epoch at which the peer joined each shard.
+    /// Tails the peer's WAL up to the snapshot, then copies the peer's replication cursors for the other
+    /// replicas. This store now has everything that the peer had from them, so it needs no snapshot from
+    /// each. `of_peer` holds the epoch at which the peer joined each shard.
     async fn adopt_cursors(
         &mut self,
         offered: &PeerSnapshot,
@@ -186,7 +188,10 @@ impl CatchUp<'_, '_> {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => self.fetcher.learn(error).await?,
                 Err(_) => {
-                    return Err(tonic::Status::deadline_exceeded("the peer did not respond in time").into());
+                    return Err(tonic::Status::deadline_exceeded(
+                        "snapshot catch-up from the peer timed out",
+                    )
+                    .into());
                 }
             }
         }
@@ -277,7 +282,8 @@ impl CatchUp<'_, '_> {
         Ok(lacking.into_iter().map(|(offer, _)| offer.clone()).collect())
     }
 
-    /// Removes from `ids` the request ids stored locally. `held` caches them per window and may be stale.
+    /// Removes from `ids` the request ids that are stored locally. `held` caches the local ids per time
+    /// window and may be stale.
     async fn retain_missing(
         &self,
         offer: &SegmentOffer,
@@ -358,9 +364,11 @@ impl CatchUp<'_, '_> {
         Ok(offers)
     }
 
-    /// Downloads the rows of `shards` in the `lacking` segments and returns the received files. Works a few
-    /// windows at a time, because exported files use the peer's disk until the next request. `shared`
-    /// segments need no download.
+    /// Downloads the rows of `shards` in the `lacking` segments and returns the received files. `shared`
+    /// segments are in the object store and need no download.
+    ///
+    /// The peer writes the rows to temporary files first. Requesting a few time windows at a time bounds its
+    /// disk usage.
     async fn copy(
         &mut self,
         snapshot: &Bytes,
@@ -396,8 +404,8 @@ impl CatchUp<'_, '_> {
         Ok(received)
     }
 
-    /// Adopts the segments that the peer keeps in shared objects, without copying their rows. Returns the
-    /// adopted segments and the remaining ones.
+    /// Adds references to the peer's segments that are in the shared object store, instead of copying their
+    /// rows. Returns those segments and the ones that still need copying.
     async fn adopt_shared(
         &mut self,
         snapshot: &Bytes,
@@ -483,8 +491,8 @@ fn bytes_of(offer: &SegmentOffer, shards: &BTreeSet<Shard>) -> u64 {
     offer.info.bytes * requested / (offer.info.shards.len() as u64).max(1)
 }
 
-/// Groups segments into batches with about `bytes_max` bytes of `shards`. A window is never split across
-/// batches.
+/// Groups segments into batches, each with about `bytes_max` bytes of data for `shards`. A time window is
+/// never split across batches.
 fn in_groups(
     mut offers: Vec<SegmentOffer>,
     shards: &BTreeSet<Shard>,
@@ -511,12 +519,13 @@ fn in_groups(
 async fn open_stream<T>(
     request: impl Future<Output = Result<tonic::Response<Streaming<T>>, tonic::Status>>,
 ) -> Result<Streaming<T>, FetchError> {
-    let silent = |_| tonic::Status::deadline_exceeded("the peer did not respond in time");
+    let silent = |_| tonic::Status::deadline_exceeded("snapshot catch-up from the peer timed out");
     Ok(timeout(OPEN_TIMEOUT, request).await.map_err(silent)??.into_inner())
 }
 
 async fn next<T>(replies: &mut Streaming<T>) -> Result<Option<T>, FetchError> {
-    let silent = |_| FetchError::Rpc(tonic::Status::deadline_exceeded("the stream from the peer timed out"));
+    let silent =
+        |_| FetchError::Rpc(tonic::Status::deadline_exceeded("the peer's snapshot stream timed out"));
     Ok(timeout(IDLE_TIMEOUT, replies.message()).await.map_err(silent)??)
 }
 

@@ -8,7 +8,7 @@ use oteld_store::model::Shard;
 /// Maps each shard to the epoch at which this store became its replica.
 pub type Memberships = BTreeMap<Shard, u64>;
 
-/// How far a fetch group has replicated the peer's WAL.
+/// How far a fetch group (shards that are replicated together) has read the peer's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GroupState {
     /// Nothing was fetched yet, so restarting the group loses no work.
@@ -19,17 +19,17 @@ pub enum GroupState {
     CaughtUp,
 }
 
-/// The fetch groups to keep, stop and start for one peer.
+/// Which WAL replication tasks to keep, stop and start for one peer. Each task serves one group of shards.
 #[derive(Debug, PartialEq, Eq)]
 pub struct GroupPlan {
     /// For each running group, whether it keeps running.
     pub keep: Vec<bool>,
-    /// Groups to start.
+    /// The shard groups that need a new replication task.
     pub start: Vec<Memberships>,
 }
 
-/// Plans one peer's fetch groups. Caught-up groups are merged, lagging groups continue separately, and all
-/// new shards share one group, so that they need only one snapshot.
+/// Groups the `wanted` shards into tasks that tail one peer's WAL. Caught-up groups are merged, and lagging
+/// groups continue separately. All new shards share one group, so that they need only one snapshot.
 pub fn arrange(wanted: &Memberships, running: &[(&Memberships, GroupState)]) -> GroupPlan {
     let is_wanted = |(shard, since): &(&Shard, &u64)| wanted.get(shard) == Some(since);
     let stays_whole = |group: &Memberships| group.iter().all(|held| is_wanted(&held));

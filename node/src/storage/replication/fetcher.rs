@@ -1,5 +1,5 @@
-//! A fetcher tails one peer: it lists the parts in the peer's WAL, fetches the missing ones, appends them
-//! locally and advances the cursor (PROTOCOL, T1).
+//! A fetcher tails one peer's WAL: it lists the entries, fetches the missing ones, appends them locally and
+//! advances the replication cursor (PROTOCOL, T1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +31,7 @@ use crate::storage::fence::Fence;
 /// Maximum WAL entries listed per `Tail` request.
 const ENTRIES_MAX: u32 = 4096;
 
-/// Maximum parts per `Fetch` request.
+/// Maximum WAL entries per `Fetch` request.
 const FETCH_MAX: usize = 256;
 
 /// Maximum fetched batches being appended to the WAL concurrently.
@@ -40,8 +40,8 @@ const APPENDS_MAX: usize = 64;
 /// Long-poll timeout: how long a peer may hold a `Tail` request while waiting for new entries.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// If the peer installed a third replica's snapshot, how long to wait for the same rows to arrive from that
-/// replica.
+/// How long to wait for rows to arrive directly from a third replica, when the peer got them by snapshot and
+/// so cannot serve them from its WAL. After this, a snapshot catch-up starts.
 const SOURCE_WAIT: Duration = Duration::from_secs(1);
 
 /// Result of one replication round with a peer.
@@ -87,7 +87,8 @@ pub struct Fetcher<'a> {
     pub client: NodeClient<Channel>,
     /// Incremented whenever a replication cursor advances, to wake waiting queries.
     pub changes: &'a watch::Sender<u64>,
-    /// Shards whose full configuration the peer asked to be included in requests.
+    /// Shards whose configuration the peer lacks. Later requests include the configuration, not just the
+    /// epoch.
     pub carried: BTreeSet<Shard>,
 }
 
@@ -99,7 +100,8 @@ impl Fetcher<'_> {
         cursors.min_by_key(LogPrefix::position).unwrap_or_default()
     }
 
-    /// Runs one replication round: lists the peer's next WAL entries and durably stores the missing parts.
+    /// Runs one replication round: lists the peer's next WAL entries and durably stores those missing
+    /// locally.
     pub async fn step(&mut self) -> Result<Progress, FetchError> {
         let after = self.cursor();
         let reply = self.page(after).await?;
@@ -144,8 +146,9 @@ impl Fetcher<'_> {
         Ok(if reply.has_more { Progress::More } else { Progress::CaughtUp })
     }
 
-    /// Handles a snapshot installation in the peer's WAL. Advances the cursor up to it, then waits for the
-    /// same rows to arrive from the snapshot's source replica, which usually has its own fetcher.
+    /// Handles a record in the peer's WAL that says it installed a third replica's snapshot. The snapshot's
+    /// rows are not in that WAL, so this advances the cursor up to the record and waits for them to arrive
+    /// from the third replica.
     async fn wait_for_install(&self, install: &TailInstall, after: LogPrefix) -> Result<(), FetchError> {
         if !after.covers(&install.before) {
             return self.advance(install.before).await;
@@ -158,8 +161,8 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Whether this store already has the rows of a snapshot that the peer installed, judging by the cursor
-    /// for its source.
+    /// Whether this store already has the rows that the peer installed from a third replica's snapshot.
+    /// Checks how far this store has replicated that third replica's WAL.
     fn holds(&self, install: &TailInstall) -> bool {
         let Source { replica, held, shards } = &install.source;
         let requested: BTreeSet<Shard> = shards.keys().copied().collect();
@@ -217,8 +220,8 @@ impl Fetcher<'_> {
         Ok(())
     }
 
-    /// Fetches the parts listed in `entries`. Adds to `came` each part that is now durable or below the
-    /// retention floor.
+    /// Fetches and appends the rows of the peer's WAL `entries`. Adds to `came` the key of each entry that is
+    /// now durable or was dropped as expired.
     async fn fetch(
         &mut self,
         entries: &[TailEntry],
@@ -235,7 +238,8 @@ impl Fetcher<'_> {
         Ok(())
     }
 
-    /// Appends the fetched parts that belong to the fetcher's shards, and returns their keys.
+    /// Appends the fetched WAL entries that belong to the fetcher's shards. Returns the request id, body
+    /// digest and shard of each.
     async fn append_fetched(
         &self,
         reply: Result<FetchReply, tonic::Status>,
@@ -257,8 +261,8 @@ impl Fetcher<'_> {
         Ok(parts.map(|part| (part.request, part.digest, part.shard)).collect())
     }
 
-    /// Builds a request envelope. It must list every tailed shard, because a cursor may advance only for
-    /// shards included in the request.
+    /// Builds the RPC header, listing all of the fetcher's shards. The peer returns entries only for listed
+    /// shards, so omitting one would advance its cursor past unfetched writes.
     pub(super) fn envelope(&self) -> Result<Envelope, FetchError> {
         let entry = |shard: &Shard| {
             Ok((*shard, self.fence.shard_config(*shard).ok_or(FetchError::NoConfig { shard: shard.0 })?))

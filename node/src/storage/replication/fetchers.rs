@@ -1,5 +1,5 @@
-//! Manages a storage node's fetchers: one task per peer and fetch group, started and stopped as the shard map
-//! changes.
+//! Manages the tasks that tail the peers' WALs: one per peer and group of shards, started and stopped as the
+//! shard map changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub struct Fetchers {
 }
 
 impl Fetchers {
-    /// Starts the fetchers, which follow the shard map until `stop`.
+    /// Starts replicating from the peers, adjusting to shard map changes until `stop` is cancelled.
     pub fn start(
         env: Env,
         store: Store,

@@ -195,11 +195,11 @@ impl Snapshots {
         }
     }
 
-    /// Streams a segment file in chunks, with backpressure. If `is_end` is set, sends only the locally stored
-    /// segment index.
+    /// Streams a segment file in chunks, with backpressure. If `is_end` is set, sends only the index at the
+    /// end of the file, which stays on local disk after tiering.
     ///
     /// # Errors
-    /// Returns a refusal if the lease expired.
+    /// Returns a refusal if the snapshot's lease expired.
     pub fn file(
         &self,
         snapshot: &Bytes,

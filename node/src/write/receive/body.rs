@@ -47,8 +47,8 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 /// Minimum growth of the decompression buffer, in bytes.
 const STEP: usize = 32 << 10;
 
-/// Timeout for discarding the body of a rejected request. Together with the wait for memory, it stays below
-/// the request timeout of exporters.
+/// Timeout for discarding the body of a rejected request. Kept short, so that an exporter that has already
+/// waited for memory still gets the error before its own timeout.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// Receives a whole body of at most `bytes_max` bytes.

@@ -90,7 +90,7 @@ pub struct ReceiveCount {
     pub bytes_received: u64,
     /// Bytes of valid bodies, uncompressed.
     pub bytes_decoded: u64,
-    /// Requests refused for size or memory.
+    /// Requests rejected for exceeding the size limit or the memory budget.
     pub refused: u64,
     /// Requests rejected as invalid or incomplete.
     pub invalid: u64,

@@ -195,8 +195,8 @@ struct PreparedWrite {
     ingested: IngestOutcome,
     /// Memory reservation for the body and its rows, held until the write is acknowledged.
     ticket: Ticket,
-    /// Retry detection state, for log requests only. Points and spans have unique keys and are deduplicated
-    /// by them.
+    /// Retry detection state; set only for log requests. Data points and spans do not need it: storage
+    /// deduplicates them by their unique keys.
     attempt: Option<AttemptGuard>,
     /// Whether any log record had no timestamp and was assigned the arrival time.
     uses_arrival_time: bool,

@@ -38,8 +38,10 @@ pub(super) struct Clocks {
 const SKEW_MAX: Duration = Duration::from_secs(300);
 
 impl Clocks {
-    /// Whether this node's clock is behind the cluster's agreed time. A fast clock cannot be detected: after
-    /// a long cluster outage, the agreed time takes a day to catch up.
+    /// Whether this node's clock is behind the time recorded in the cluster metadata.
+    ///
+    /// There is no matching check for a fast clock. The recorded time can lag for a day after a long outage,
+    /// which would make a correct clock look fast.
     fn is_behind(&self) -> bool {
         self.agreed_unix_nano.saturating_sub(self.unix_nano) > SKEW_MAX.as_nanos() as u64
     }
@@ -55,15 +57,17 @@ pub(super) struct OutOfRangeItems {
 }
 
 impl OutOfRangeItems {
-    /// Derives the request id of the remaining items, so that attempts that accept different items get
-    /// different ids. The low 64 bits select the shard of log records; they are preserved so that duplicates
-    /// reach the same shard.
+    /// Derives a request id for the items left after the out-of-range ones were removed. A retry that keeps
+    /// different items gets a different id, so it is not dropped as a duplicate.
+    ///
+    /// The low 64 bits of `request` are preserved, so every retry routes its log records to the same shard.
     pub(super) fn id_of_rest(&self, request: RequestId) -> RequestId {
         RequestId(request.0 ^ u128::from(self.digest) << 64)
     }
 }
 
-/// Removes items with timestamps outside the range in `times`. Fails if the rest touch too many windows.
+/// Removes items with timestamps outside the range in `times`. Fails if the remaining items span too many
+/// time windows.
 pub(super) fn validate(
     rows: &mut Rows,
     times: Option<&EventTimes>,

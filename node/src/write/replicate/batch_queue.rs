@@ -15,9 +15,8 @@ use crate::write::replicate::quorum_write::{QuorumFailure, QuorumWrite};
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, WriteOutcome};
 
-/// Maximum batches in flight per queue. Low enough that small requests are coalesced, high enough that large
-/// ones do not queue: queued rows leave the CPU cache before they are encoded, which cost 25% more CPU for
-/// metrics.
+/// Maximum batches in flight per queue. A higher limit coalesces fewer small requests. A lower limit makes
+/// large requests wait until their rows have left the CPU cache, which cost 25% more CPU for metrics.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// Maximum rows and request bytes per batch. A single request may exceed these limits.
@@ -114,8 +113,8 @@ impl BatchQueues {
         }
     }
 
-    /// Dequeues the requests for the next batch. If there are none, releases the caller's slot and returns
-    /// `None`.
+    /// Dequeues the requests for the next batch. If the queue is empty, decrements its in-flight count and
+    /// returns `None`.
     fn next(&self, key: &QueueKey) -> Option<Vec<QueuedWrite>> {
         let mut queues = self.0.queues.lock();
         let queue = queues.get_mut(key)?;

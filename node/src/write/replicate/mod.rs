@@ -1,4 +1,4 @@
-//! Writes a routed request to a majority of every part's replicas (PROTOCOL, F1 to F3).
+//! Splits a request by shard and writes each shard's rows to a majority of its replicas (PROTOCOL, F1 to F3).
 
 mod batch_queue;
 mod quorum_write;
@@ -29,7 +29,8 @@ use batch_queue::BatchQueues;
 use oteld_ingest::route::route;
 use replica_client::ReplicaClient;
 
-/// Replicates whole requests: the last step of a front's write path.
+/// Writes each request to a quorum of its shards' replicas. This is the last step of a front node's write
+/// path.
 pub struct Replicator {
     stages: Arc<Stages>,
     queues: BatchQueues,
@@ -37,12 +38,12 @@ pub struct Replicator {
     timeout: Duration,
 }
 
-/// The parts of a request for one replica set.
+/// A request's rows for one replica set, split into one part per shard.
 struct ReplicaSetWrite {
     parts: Vec<PartRows>,
-    /// Configuration of the shard of each part.
+    /// The shard configuration for each element of `parts`, in the same order.
     entries: Vec<ShardConfig>,
-    /// Size of the entire request in bytes, used as an upper bound on the size of these parts.
+    /// Size of the entire request in bytes, used as an upper bound on the size of this write.
     bytes: usize,
 }
 
@@ -103,7 +104,7 @@ impl Replicator {
         Replicator { stages: env.stages.clone(), queues: BatchQueues::new(env, replicas), view, timeout }
     }
 
-    /// Splits the request by shard and groups the parts by replica set.
+    /// Splits the request's rows by shard, then groups the shards by replica set.
     fn set_writes(
         &self,
         request: WriteRequest,

@@ -1,4 +1,5 @@
-//! A quorum write: one batch, sent until a majority of every part's replicas has it.
+//! A quorum write: sends one batch, with retries, until each shard in it is acknowledged by a majority of its
+//! replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub(super) struct QuorumWrite<'a> {
     begun: Instant,
     deadline: Instant,
     batch: Batch,
-    /// Quorum state of each part, in batch order.
+    /// Acknowledgement state of each request part (a request's rows for one shard), in batch order.
     parts: Vec<OpenPart>,
     requests: Vec<OpenRequest>,
 }
@@ -49,7 +50,7 @@ struct OpenPart {
 }
 
 struct OpenRequest {
-    /// Number of the request's parts that have not reached a quorum yet.
+    /// Number of shards written by this request that have not reached a quorum yet.
     open: usize,
     written: WriteOutcome,
     /// Channel for the request's result; `None` once the result was sent.
@@ -159,8 +160,8 @@ impl<'a> QuorumWrite<'a> {
         }
     }
 
-    /// Sends the batch to the replicas of all pending parts and counts the acknowledgements. Returns early
-    /// once every request has a result.
+    /// Sends the batch to the replicas of all shards that still lack a quorum, and counts the
+    /// acknowledgements. Returns early once every request has a result.
     async fn round(&mut self, with_entries: bool) -> Round {
         let mut sends: FuturesUnordered<_> = self
             .members()
@@ -198,7 +199,7 @@ impl<'a> QuorumWrite<'a> {
         round
     }
 
-    /// The replicas of all parts that have not reached a quorum yet.
+    /// The replicas of all shards in the batch that have not reached a quorum yet.
     fn members(&self) -> BTreeSet<Member> {
         let open = self.parts.iter().filter(|part| !part.tally.is_complete());
         open.flat_map(|part| part.tally.entry().members()).collect()
@@ -250,7 +251,8 @@ impl<'a> QuorumWrite<'a> {
         }
     }
 
-    /// Counts an acknowledgement. A request succeeds once all its parts have a quorum (PROTOCOL, F1 and F3).
+    /// Counts a replica's acknowledgement of a request's rows for one shard. The request succeeds once all
+    /// its shards have a quorum (PROTOCOL, F1 and F3).
     fn acknowledge(&mut self, part: usize, reply: &PartReply, replica: ReplicaId) {
         let OpenPart { request: index, tally } = &mut self.parts[part];
         if tally.is_complete() {
@@ -275,7 +277,8 @@ impl<'a> QuorumWrite<'a> {
         }
     }
 
-    /// Removes the parts that reached a quorum, or whose request has completed or was cancelled.
+    /// Removes the request parts that need no resend from the batch. A part is done once it has a quorum, or
+    /// its request has a result or was cancelled.
     fn drop_completed(&mut self) {
         for request in &mut self.requests {
             request.done.take_if(|done| done.is_closed());
@@ -314,7 +317,7 @@ impl<'a> QuorumWrite<'a> {
         newer
     }
 
-    /// Whether the unreachable replicas make a quorum impossible for any part.
+    /// Whether the unreachable replicas make a quorum impossible for any shard in the batch.
     fn is_unreachable(&self, round: &Round) -> bool {
         let possible = |part: &OpenPart| part.tally.entry().quorum().is_possible_without(&round.unreachable);
         !self.parts.iter().all(possible)

@@ -1,5 +1,5 @@
-//! Transport for appends from a front to one storage node: a long-lived gRPC stream, or a direct call if the
-//! store is in the same process.
+//! Transport for appends from a front node to one storage node: a long-lived gRPC stream, or a direct call if
+//! the store is in the same process.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -107,8 +107,8 @@ impl ReplicaClient {
         ReplicaClient { transport, credits: Arc::new(Semaphore::new(CREDIT_BYTES)), known: Arc::default() }
     }
 
-    /// Sends a batch, omitting definitions that the node already has. Resends it in full if the node reports
-    /// any missing.
+    /// Sends a batch, omitting the series, resource and scope definitions that the storage node already has.
+    /// Resends it in full if the node reports any missing.
     pub(super) async fn append(&self, envelope: Envelope, batch: Batch) -> Result<AppendReply, ReplicaError> {
         let reply = self.send(envelope.clone(), batch.clone()).await?;
         let refusal = reply.refusal.as_ref().map(|refusal| refusal.reason());
@@ -158,7 +158,8 @@ fn request(
     AppendRequest { sequence, envelope: Some(envelope), batch }
 }
 
-/// Records the definitions of an accepted batch as known to the node, even if the caller has stopped waiting.
+/// If the storage node accepted `batch`, remembers its series, resource and scope definitions so that later
+/// batches can omit them.
 fn learn(known: &Mutex<KnownDefinitions>, batch: &Batch, reply: &AppendReply) {
     if reply.refusal.is_none() {
         known.lock().learn(batch);
@@ -222,7 +223,7 @@ async fn run_stream(
     };
     let mut next = Some(first);
     let mut sequence = 0;
-    let closed = || ReplicaError::Broken(format!("{address} closed the stream"));
+    let closed = || ReplicaError::Broken(format!("storage node {address} closed the append stream"));
     loop {
         tokio::select! {
             biased;

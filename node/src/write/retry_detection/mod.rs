@@ -1,10 +1,12 @@
 //! Retry detection: distinguishes retries from separate log requests with identical bodies (PROTOCOL, F4).
 //!
 //! A program that logs the same line twice in one millisecond sends identical bodies, and both must be
-//! stored. A retry has an identical body too, but must be stored only once. Exporters retry after an error, a
-//! broken connection or a timeout, and never after receiving a success. So a front tracks whether its
-//! responses were delivered, and consults the other fronts when it sees an identical body or a replica
-//! reports a duplicate.
+//! stored. A retry has an identical body too, but must be stored only once. Replicas deduplicate by request
+//! id, so a retry must reuse the id of the original, and a separate request needs a new id.
+//!
+//! Exporters retry after an error, a broken connection or a timeout, and never after receiving a success.
+//! Each front node therefore tracks whether its responses were delivered. It consults the other front nodes
+//! when it sees an identical body or a replica reports a duplicate.
 //!
 //! An *occurrence* is one logical request. An *attempt* is one transmission of it: the original or a retry.
 
@@ -30,7 +32,8 @@ use self::search::{Search, before, from_proto, id_of, to_proto};
 pub use self::table::Occurrence;
 use self::table::{Arrival, ArrivalTimes, ClaimQuery, Classification, Ownership, RetryChain, Table};
 
-/// Tracks a front's recent log requests in order to recognize retries. Cheap to clone.
+/// Tracks the log requests that this node received recently, in order to recognize client retries. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct RetryDetector(Arc<Inner>);
 
@@ -38,7 +41,7 @@ struct Inner {
     tasks: Tasks,
     random: Random,
     table: Mutex<Table>,
-    /// Client for the other fronts; `None` if this is the only front.
+    /// RPC client for the other front nodes; `None` if this is the only one.
     others: Option<Box<dyn OtherFronts>>,
     counts: Counts,
 }
@@ -53,11 +56,12 @@ struct Counts {
 /// Counts of log requests whose body was identical to an earlier one, since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IdenticalRequestCounts {
-    /// Identical requests classified as retries.
+    /// Requests that repeated an earlier body and were deduplicated as retries.
     pub retries: u64,
-    /// Identical requests classified as new requests.
+    /// Requests that repeated an earlier body but were stored as separate requests.
     pub requests: u64,
-    /// Identical requests assumed to be retries because another front did not respond.
+    /// Requests that repeated an earlier body and could not be classified, because another front node did not
+    /// respond. They are treated as retries.
     pub unknown: u64,
 }
 
@@ -116,8 +120,8 @@ impl RetryDetector {
         AttemptGuard { own, first: id, is_answered: false }
     }
 
-    /// Handles a `Claim` RPC, by which another front checks whether its request is a retry of one received
-    /// here.
+    /// Handles a `Claim` RPC. Another front node sends it to check whether a request is a retry of one that
+    /// this node received.
     pub fn handle_claim(&self, request: &ClaimRequest) -> ClaimReply {
         let Some(body) = id_of(&request.body) else { return ClaimReply::default() };
         let requested = id_of(&request.held).map_or(ClaimQuery::Waiting(request.wait()), ClaimQuery::Owner);
@@ -139,15 +143,18 @@ impl RetryDetector {
 }
 
 impl AttemptGuard {
-    /// Returns the request id for the records, and the arrival time for records without a timestamp.
+    /// Returns the request id to store the log records under, and the arrival time to assign to records
+    /// without a timestamp.
     pub fn occurrence(&self) -> Occurrence {
         let RetryChain { id, arrived_unix_nano, .. } = self.own.occurrence;
         Occurrence { id, arrived_unix_nano }
     }
 
-    /// Determines whether the request is a retry; call before writing it. `is_dated` is true if any record
-    /// was assigned the arrival time. Returns true if the request id changed, in which case the body must be
-    /// decoded again.
+    /// Determines whether the request is a retry, and chooses its request id accordingly. Call before the
+    /// write. `is_dated` is true if any log record lacked a timestamp and was assigned the arrival time.
+    ///
+    /// Returns true if the id changed. The decoded rows depend on the id, so the body must then be decoded
+    /// again.
     pub async fn resolve(&mut self, is_dated: bool) -> bool {
         let before = self.own.occurrence;
         if is_dated && self.own.occurrence.id == self.first {
@@ -163,9 +170,11 @@ impl AttemptGuard {
         before.id != self.own.occurrence.id
     }
 
-    /// Checks whether the request id belongs to an identical request on another front. Call after the write;
-    /// `was_there` is true if a replica reported a duplicate. If this returns true, the request must be
-    /// decoded and written again.
+    /// Checks whether another front node used the same request id for a separate request with an identical
+    /// body. Call after the write; `was_there` is true if a replica reported a duplicate.
+    ///
+    /// If this returns true, the rows may have been wrongly deduplicated, and the request must be decoded and
+    /// written again.
     pub async fn is_owned_by_another_front(&mut self, was_there: bool) -> bool {
         if self.own.is_decided {
             return false;

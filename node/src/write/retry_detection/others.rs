@@ -1,4 +1,4 @@
-//! RPC client with which fronts query each other about identical log requests.
+//! RPC client that checks with the other front nodes whether a log request is a retry.
 
 use std::time::Duration;
 
@@ -11,24 +11,24 @@ use tokio::time::timeout;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 
-/// Timeout for a response from another front. Short, so that a dead front does not delay the clients failing
-/// over from it.
+/// Timeout for a retry detection RPC to another front node. When a node dies, its clients retry on other
+/// nodes, which then query the dead one. A short timeout limits the delay of those retries.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Access to the other fronts of the cluster. Tests implement this without a network.
+/// Sends retry detection RPCs to the other front nodes. Tests implement this without a network.
 #[async_trait]
 pub trait OtherFronts: Send + Sync {
-    /// The node name of this front.
+    /// The name of this node.
     fn own_name(&self) -> &str;
 
-    /// The node names of the other fronts.
+    /// The names of the other front nodes.
     fn names(&self) -> Vec<String>;
 
-    /// Sends `request` to the front `name`. Returns `None` on an error or timeout.
+    /// Sends a retry detection query to the front node `name`. Returns `None` on an error or timeout.
     async fn claim(&self, name: &str, request: ClaimRequest) -> Option<ClaimReply>;
 }
 
-/// gRPC client for the fronts listed in the cluster metadata.
+/// gRPC client for the front nodes listed in the cluster metadata.
 pub struct KnownFronts {
     own_name: String,
     view: ClusterView,

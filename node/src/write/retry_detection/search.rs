@@ -1,4 +1,4 @@
-//! Searches this front and the other fronts for the original attempt of a possible retry.
+//! Searches all front nodes for the original attempt of a request that may be a retry.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,22 +21,24 @@ pub(super) struct Search {
     pub(super) arrived_at: Instant,
     pub(super) occurrence: RetryChain,
     pub(super) classification: Classification,
-    /// Whether the other fronts still have to be queried for an earlier attempt.
+    /// Whether the other front nodes still have to be queried for an earlier attempt of this request.
     pub(super) needs_lookup: bool,
-    /// False while another front may still identify this request as a retry of one that it received.
+    /// Whether the search for an earlier attempt is finished or unnecessary. If false when the request fails,
+    /// the search runs in the background.
     pub(super) is_settled: bool,
-    /// Fallback if the search is inconclusive: a request on another front whose response may not have reached
-    /// its client.
+    /// An identical request on another front node, whose client may have missed the response. If the search
+    /// finds no match and some node did not respond, the current request is treated as its retry.
     pub(super) fallback: Option<RetryChain>,
-    /// Whether any front failed to respond during the search.
+    /// Whether any front node failed to respond during the search.
     pub(super) is_unsure: bool,
-    /// Whether the classification is final, regardless of responses from other fronts.
+    /// Whether the classification as a retry or a new request is final. If so, other front nodes are not
+    /// consulted after the write.
     pub(super) is_decided: bool,
 }
 
 impl Search {
-    /// Gives the request a new random id. If `is_to_ask` is set, a later search may still identify it as a
-    /// retry.
+    /// Gives the request a new random id. If `is_to_ask` is true, also schedules a search for an earlier
+    /// attempt, whose id would replace the random one.
     pub(super) fn assign_new_id(&mut self, is_to_ask: bool) {
         // Reset the first arrival time, which was inherited from the presumed original attempt.
         let (id, first_at) = (self.detector.random_id(), self.arrived_at);
@@ -48,9 +50,11 @@ impl Search {
         }
     }
 
-    /// Finds an earlier attempt that awaits a retry and adopts its id, preferring failed attempts to those
-    /// with unconfirmed delivery. Fronts are queried one at a time, because an id that a front hands over
-    /// must be used.
+    /// Finds the earlier attempt that this request is retrying, and reuses its request id. Prefers failed
+    /// attempts to those whose response merely may have been lost.
+    ///
+    /// A front node gives up the id that it returns. Nodes are therefore queried one at a time, so that at
+    /// most one id is taken.
     pub(super) async fn find_retried(&mut self) {
         self.is_settled = true;
         let mut names = self.detector.0.others.as_ref().map(|others| others.names()).unwrap_or_default();
@@ -78,8 +82,9 @@ impl Search {
         }
     }
 
-    /// Tries to adopt the id of an attempt that awaits a retry on the front `name`; returns false if there is
-    /// none. Adds the front to `with_others` if it is worth querying again.
+    /// Queries the front node `name` for an attempt that this request is retrying, and tries to reuse its
+    /// request id. Returns false if there is none. Adds `name` to `with_others` if a later search pass should
+    /// query it again.
     async fn adopt_from(&mut self, name: &str, wait: Wait, with_others: &mut Vec<String>) -> bool {
         let Some(others) = &self.detector.0.others else { return false };
         loop {
@@ -108,7 +113,7 @@ impl Search {
         }
     }
 
-    /// Asks all other fronts whether one of their requests uses this request's id.
+    /// Asks all other front nodes whether one of their requests uses this request's id.
     pub(super) async fn claim_held(&self) -> Vec<Option<ClaimReply>> {
         let Some(others) = &self.detector.0.others else { return Vec::new() };
         let (names, claim) =
@@ -157,9 +162,10 @@ pub(super) fn to_proto(occurrence: RetryChain) -> proto::Occurrence {
     }
 }
 
-/// Converts from the protobuf message; `None` if the id has the wrong length. Ages are subtracted from the
-/// time the RPC was sent. Using the response time would make a failure look too recent to have caused the
-/// retry.
+/// Converts from the protobuf message; `None` if the id has the wrong length.
+///
+/// The message holds ages, which become instants relative to `asked_at`, when the RPC was sent. Using the
+/// response time would add network latency, and a failure could appear to follow its own retry.
 pub(super) fn from_proto(occurrence: &proto::Occurrence, asked_at: Instant) -> Option<RetryChain> {
     Some(RetryChain {
         id: id_of(&occurrence.id)?,

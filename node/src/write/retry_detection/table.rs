@@ -1,4 +1,5 @@
-//! A front's recent log requests, indexed by body hash, and which of them await a retry (PROTOCOL, F4).
+//! The table of log requests that this node received recently, indexed by body hash. It tracks which of them
+//! the client is expected to retry (PROTOCOL, F4).
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub(super) struct RetryChain {
 /// How an incoming request relates to earlier requests with an identical body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Classification {
-    /// The first request with this body, as far as this front knows.
+    /// The first request with this body, as far as this node knows.
     First,
     /// A retry of a request whose client did not receive a success response.
     Retry,
@@ -46,7 +47,7 @@ pub(super) enum Classification {
 pub(super) struct Arrival<'a> {
     /// Hash of the request body.
     pub(super) body: RequestId,
-    /// The identity to use if no identical request preceded this one.
+    /// The request id and arrival time to use if no identical request preceded this one.
     pub(super) first: RetryChain,
     /// Whether the client sent an idempotency key. A request with the same key is always a retry.
     pub(super) has_idempotency_key: bool,
@@ -60,42 +61,45 @@ pub(super) struct ArrivalTimes {
     pub(super) first_at: Instant,
 }
 
-/// Result of adopting a request id that another front handed over.
+/// Result of trying to give a retry the request id of its original attempt, which ran on another front node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Adoption {
     Yes,
-    /// Another local request, which arrived before the original failed, already uses the id. The retry keeps
-    /// a new id.
+    /// The id is already used by a separate local request that was concurrent with the failed original. The
+    /// request still counts as a retry, but keeps its own id.
     No,
-    /// Another local request was the real retry and already uses the id.
+    /// Another local request has already taken the id as the original's retry, so the search must continue.
     Gone,
 }
 
-/// The query in a `Claim` RPC from another front.
+/// The question that another front node asks in a retry detection (`Claim`) RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClaimQuery {
-    /// Asks whether a request on this front owns the given request id.
+    /// Asks whether a request on the receiving node is using the given request id.
     Owner(RequestId),
-    /// Asks for a request that awaits a retry for the given reason.
+    /// Asks for an attempt that its client is expected to retry. `Wait` selects the reason, such as a failure
+    /// or a possible client timeout.
     Waiting(Wait),
 }
 
-/// The response to a `Claim` RPC from another front.
+/// This node's response to a retry detection (`Claim`) RPC from another front node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Claim {
-    /// Set if a request on this front owns the queried id.
+    /// The local request that is using the queried request id, if any.
     pub(super) taken: Option<RetryChain>,
-    /// A request awaiting a retry, which is handed over to the calling front.
+    /// A local request that its client is expected to retry. The calling node takes over its request id for
+    /// the retry.
     pub(super) open: Option<RetryChain>,
     pub(super) has_others: bool,
 }
 
-/// Whether an attempt keeps its request id after the other fronts were consulted.
+/// Whether an attempt may keep its request id, which an identical request on another front node may also be
+/// using.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ownership {
     Yes,
-    /// Undecided: a handover of the id raced with the check. Check again, or the id could end up without an
-    /// owner.
+    /// Undecided: another node transferred the request id to this one during the ownership check. The check
+    /// must be repeated, or both nodes could give up the id.
     NotYet,
     No,
 }
@@ -105,7 +109,8 @@ struct Attempt {
     number: u64,
     occurrence: RetryChain,
     state: State,
-    /// Whether another front had a failed attempt with the same id and handed it over to this front.
+    /// Whether another front node gave up this attempt's request id to this node, after its own attempt with
+    /// that id failed.
     is_handed_over: bool,
     begun: Instant,
     ended: Option<Instant>,
@@ -114,15 +119,17 @@ struct Attempt {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// In flight. Another front may be using the same request id.
+    /// The attempt is being processed. Another front node may be using the same request id.
     InFlight,
-    /// The request id was ceded to another front that claimed it.
+    /// Another front node had the same request id in flight and won the tie-break, so this attempt must give
+    /// up the id.
     Yielded,
-    /// In flight, and no other front owns the request id.
+    /// The attempt is being processed, and has passed the check that no other front node uses its request id.
     Owned,
     Acknowledged,
     Failed,
-    /// Failed, and another request took over its id. Its retry will get a fresh id.
+    /// The attempt failed, and its request id went to an identical request that may not be its retry. The
+    /// entry now holds a fresh id, in case the real retry arrives later.
     Spare,
 }
 
@@ -167,7 +174,8 @@ impl Attempt {
         }
     }
 
-    /// Returns why a request that arrived at `came` could be a retry of this attempt; `None` if it cannot be.
+    /// Returns the reason to treat an identical request, with arrival times `came`, as a retry of this
+    /// attempt: for example a failure or a possible client timeout. `None` if it cannot be a retry.
     fn wait_reason(&self, client: Option<&ConnectionRequest>, came: ArrivalTimes) -> Option<Wait> {
         let ended = self.ended.unwrap_or(self.begun);
         // A client that reuses a connection has read the earlier responses on it.
@@ -201,20 +209,22 @@ impl Attempt {
         ArrivalTimes { at: self.begun, first_at: self.occurrence.first_at }
     }
 
-    /// Returns the identity that a retry of this attempt inherits, with the failure time set.
+    /// Returns the request id and timestamps that a retry of this attempt inherits, with the failure time
+    /// filled in.
     fn hand_over(&self) -> RetryChain {
         let ended = self.ended.unwrap_or(self.begun);
         RetryChain { failed_at: self.occurrence.failed_at.or(Some(ended)), ..self.occurrence }
     }
 
-    /// Whether `came_at` is at least the minimum backoff after this attempt ended. A request that late must
-    /// be a retry, because separate identical requests arrive together.
+    /// Whether an identical request arriving at `came_at` is late enough to be a retry of this attempt.
+    /// Retries follow the failure by at least `RETRY_BACKOFF_MIN`, whereas separate identical requests arrive
+    /// almost simultaneously.
     fn is_retried_by(&self, came_at: Instant) -> bool {
         came_at.duration_since(self.ended.unwrap_or(self.begun)) >= RETRY_BACKOFF_MIN
     }
 
-    /// Infers whether the response was delivered. A graceful close proves nothing if the client may have
-    /// timed out.
+    /// Infers whether the response reached the client. A graceful close counts as delivery only after a fast
+    /// response, since a client that times out also closes its connection.
     fn delivery(&self) -> Delivery {
         let took = self.ended.map_or(Duration::ZERO, |ended| ended.duration_since(self.begun));
         match self.client.as_ref().map_or(Delivery::Unknown, ConnectionRequest::delivery) {
@@ -226,8 +236,8 @@ impl Attempt {
 }
 
 impl Table {
-    /// Registers a request and returns its attempt number, identity and classification. `another` is an
-    /// unused id.
+    /// Registers an incoming request. Returns its attempt number, its request id and timestamps, and whether
+    /// it is a retry. `another` is a fresh id, used if two identical requests must be kept apart.
     pub(super) fn begin(
         &mut self,
         arrival: &Arrival<'_>,
@@ -254,7 +264,7 @@ impl Table {
         (number, occurrence, taken)
     }
 
-    /// Replaces the identity of attempt `number` with `another`.
+    /// Replaces the request id and timestamps of attempt `number` with those in `another`.
     pub(super) fn reassign(&mut self, body: RequestId, number: u64, another: RetryChain) {
         if let Some(attempt) = self.attempt(body, number) {
             attempt.occurrence = another;
@@ -264,8 +274,10 @@ impl Table {
         }
     }
 
-    /// Assigns `open`, an identity handed over by another front, to attempt `number`, unless another local
-    /// request uses it. A failed local attempt with that identity keeps awaiting its retry under the id
+    /// Makes attempt `number` a retry of `open`, a request from another front node, by giving it the same
+    /// request id. Does not assign the id if another local request is using it.
+    ///
+    /// A failed local attempt releases the id. If its own retry may still arrive, it gets the fresh id
     /// `spare`.
     pub(super) fn adopt(
         &mut self,
@@ -286,8 +298,8 @@ impl Table {
         Adoption::Yes
     }
 
-    /// Decides whether an attempt keeps its request id, given whether another front owns the id (`is_taken`)
-    /// or handed it over (`is_let_go`).
+    /// Decides whether attempt `number` keeps its request id after the other front nodes were queried.
+    /// `is_taken` means that one of them is using the id; `is_let_go` means that one gave it up to this node.
     pub(super) fn resolve_ownership(
         &mut self,
         body: RequestId,
@@ -314,8 +326,11 @@ impl Table {
         }
     }
 
-    /// Handles another front's claim. If both fronts have the same id in flight, the front whose name sorts
-    /// first keeps it; `is_before` is true if that is this front. `spare` is an unused id.
+    /// Answers another front node's retry detection query about requests with the hash `body`.
+    ///
+    /// If both nodes have the same request id in flight, the node whose name sorts first keeps it;
+    /// `is_before` is true if that is this node. `spare` is a fresh id to replace one that is given to the
+    /// caller.
     pub(super) fn handle_claim(
         &mut self,
         body: RequestId,
@@ -349,8 +364,9 @@ impl Table {
         Claim { taken, open, has_others }
     }
 
-    /// Finds a local attempt that awaits a retry for the reason `wait`, and gives its identity to attempt
-    /// `number`.
+    /// Treats attempt `number` as the retry of an earlier local attempt, and gives it that attempt's request
+    /// id. Considers only attempts expected to be retried for the reason `wait`; returns `None` if there are
+    /// none.
     pub(super) fn retry(
         &mut self,
         body: RequestId,
@@ -368,8 +384,11 @@ impl Table {
         Some(occurrence)
     }
 
-    /// Takes the identity of an attempt matching `is_wanted`, for a request that arrived at `came_at`. If
-    /// that request might not be the retry, the failed attempt stays in the table under the id `spare`.
+    /// Returns the request id and timestamps of an attempt matching `is_wanted`, for reuse by a presumed
+    /// retry that arrived at `came_at`.
+    ///
+    /// If the retry is certain, the attempt is removed. Otherwise it stays under the fresh id `spare`, in
+    /// case its real retry arrives later.
     fn take(
         &mut self,
         body: RequestId,
@@ -394,7 +413,8 @@ impl Table {
         Some(occurrence)
     }
 
-    /// Removes the first attempt matching `is_wanted`, and returns its identity for the retry to inherit.
+    /// Removes the first attempt matching `is_wanted`, and returns its request id and timestamps for a retry
+    /// to reuse.
     fn remove(&mut self, body: RequestId, is_wanted: impl Fn(&Attempt) -> bool) -> Option<RetryChain> {
         let attempts = self.attempts.get_mut(&body)?;
         let place = attempts.iter().position(is_wanted)?;

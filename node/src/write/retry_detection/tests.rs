@@ -1,4 +1,5 @@
-//! Sends identical requests through several fronts, losing some responses. Each request must be stored once.
+//! Sends identical requests through several front nodes, losing some responses. Each request must be stored
+//! once.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -17,17 +18,17 @@ use super::*;
 
 const BODY: RequestId = RequestId(7);
 
-/// A front, and whether it is dead.
+/// A simulated front node: its retry detector, and a flag that is set when the node crashes.
 type Front = (RetryDetector, Arc<AtomicBool>);
 
-/// Simulated in-process fronts, with message latency determined by the seed.
+/// Simulated in-process front nodes, with message latency determined by the seed.
 #[derive(Clone)]
 struct Fronts {
     own: usize,
     names: Vec<String>,
     all: Arc<Mutex<Vec<Front>>>,
     random: Random,
-    /// If set to N, one in N calls between fronts times out.
+    /// If set to N, one in N calls between front nodes times out.
     silent_one_in: Option<u64>,
     is_dead: Arc<AtomicBool>,
 }
@@ -71,7 +72,7 @@ async fn some_time(random: &Random) {
 }
 
 impl Fronts {
-    /// Starts `count` simulated fronts.
+    /// Starts `count` simulated front nodes.
     fn start_all(count: usize, random: &Random, silent_one_in: Option<u64>) -> Self {
         let names = (0..count).map(|place| format!("front-{place}")).collect();
         let (all, random, is_dead) = (Arc::default(), random.clone(), Arc::default());
@@ -80,7 +81,8 @@ impl Fronts {
         fronts
     }
 
-    /// Starts the front with index `own`. Returns it with the flag that marks it as dead.
+    /// Starts simulated front node number `own`. Returns its retry detector and the flag that marks it as
+    /// crashed.
     fn start(&self, own: usize) -> (RetryDetector, Arc<AtomicBool>) {
         let is_dead = Arc::<AtomicBool>::default();
         let others = Fronts { own, is_dead: is_dead.clone(), ..self.clone() };
@@ -190,8 +192,9 @@ proptest! {
     }
 }
 
-/// With several fronts, retry detection is not exact (PROTOCOL, F4 in detail): a retry may fail on a front
-/// that never saw the original, then move to a third front. The seeds are fixed.
+/// Bounds the error rate of retry detection across several front nodes, using fixed seeds. Detection is not
+/// exact (PROTOCOL, F4 in detail): a retry may fail on a node that never saw the original, then move to a
+/// third node.
 #[test]
 fn several_fronts_are_seldom_wrong() {
     for (fails_one_in, wrong_max) in [(20, 2), (4, 30)] {
@@ -203,8 +206,8 @@ fn several_fronts_are_seldom_wrong() {
     }
 }
 
-/// Identical requests fail together and are retried on another front after the minimum backoff, with latency
-/// between the fronts.
+/// Three identical requests fail together and are retried on another front node after the minimum backoff.
+/// Each must be stored exactly once, despite latency between the nodes.
 #[test]
 fn requests_that_fail_together_are_told_apart_at_another_front() {
     for seed in 0..200 {
@@ -263,8 +266,8 @@ async fn handle(
     }
 }
 
-/// Sends one unique request, retrying on each front in turn, and returns the ids it was stored under.
-/// Responses are delayed or lost; fronts restart, lose messages and are slow to notice client disconnects.
+/// Sends one unique request, retrying on each front node in turn, and returns the ids it was stored under.
+/// Responses are delayed or lost; nodes restart, lose messages and are slow to notice client disconnects.
 fn stored_of_one(seed: u64, count: usize) -> HashSet<RequestId> {
     let random = Random::from_seed(seed);
     let runtime =
@@ -311,8 +314,8 @@ fn stored_of_one(seed: u64, count: usize) -> HashSet<RequestId> {
     stored.lock().clone()
 }
 
-/// A single front never stores a retry twice. Several fronts that lose one in 16 responses to each other do
-/// so in at most one of 2000 runs (PROTOCOL, F4 in detail). The seeds are fixed.
+/// With one front node, a retried request is never stored twice. With several, and one in 16 responses
+/// between them lost, at most one of 2000 fixed seeds may store a duplicate (PROTOCOL, F4 in detail).
 #[test]
 fn a_unique_request_is_stored_once_despite_front_failures() {
     for (count, wrong_max) in [(1, 0), (2, 1), (3, 1)] {

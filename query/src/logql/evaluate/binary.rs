@@ -49,8 +49,8 @@ fn each(series: BTreeMap<Labels, Values>, sample: impl Fn(f64) -> Option<f64>) -
     Value::Series(series.filter(|(_, values)| !values.is_empty()).collect())
 }
 
-/// Applies `op` to two values. A comparison without `bool` returns `kept` if it is true and `None` if it is
-/// false.
+/// Applies `op` to two values. A comparison without the `bool` modifier is a filter: it returns the sample
+/// value `kept` if the comparison holds, otherwise `None`.
 fn result(op: BinaryOp, returns_bool: bool, left: f64, right: f64, kept: f64) -> Option<f64> {
     Some(match op {
         BinaryOp::Add => left + right,

@@ -1,4 +1,4 @@
-//! Computes the query result on the front from the leaves' replies.
+//! Computes the query result on the front node from the storage nodes' replies.
 
 mod aggregate;
 mod binary;
@@ -35,7 +35,7 @@ pub struct Entry {
     pub time_unix_nano: u64,
     pub line: String,
     pub stream: Arc<Labels>,
-    /// Structured metadata.
+    /// The entry's structured metadata: Loki's per-entry labels, which do not identify the stream.
     pub metadata: Labels,
     /// Labels that the pipeline extracted.
     pub parsed: Labels,
@@ -219,5 +219,5 @@ impl Evaluation<'_> {
 }
 
 fn wrong_reply() -> QueryError {
-    QueryError::new(QueryErrorKind::Internal, "a storage node's reply does not match the request type")
+    QueryError::new(QueryErrorKind::Internal, "LogQL query failed: a storage node sent the wrong reply type")
 }

@@ -1,4 +1,4 @@
-//! Merges the leaves' partial aggregates into the final values of range aggregations.
+//! Merges the storage nodes' partial aggregates into the final values of range aggregations.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,12 +10,12 @@ use super::super::view::Labels;
 use super::Values;
 use crate::{Limits, QueryError};
 
-/// The aggregate of one series in one range window, merged across all leaves.
+/// The aggregate of one series in one range window, merged across all storage nodes.
 struct MergedWindow {
     rows: u64,
     sum: f64,
-    /// Partial sums from all leaves but the first. They are sorted before being added, so floating-point
-    /// rounding does not depend on reply order. Does not allocate if there is only one leaf.
+    /// Partial sums from the second and later storage nodes to report this range window. They are sorted
+    /// before being added, so floating-point rounding does not depend on reply order.
     more: Vec<f64>,
     min: f64,
     max: f64,

@@ -1,4 +1,4 @@
-//! Runs a log query on a leaf: selects and filters entries up to the limit.
+//! Runs a log query on a storage node: selects and filters entries up to the limit.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,11 +15,11 @@ use super::super::view::Labels;
 use super::{Views, scope, selects};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Maximum bytes of lines and labels per reply. Bounded because the front buffers all leaves' replies at
-/// once.
+/// Maximum bytes of lines and labels per reply. Bounded because the front node buffers all storage nodes'
+/// replies at once.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// A leaf's reply to a log query: the matching entries in the requested order.
+/// A storage node's reply to a log query: the matching entries in the requested order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EntriesReply {
     /// Stream label sets, which entries reference by index.
@@ -30,7 +30,7 @@ pub struct EntriesReply {
 /// A log entry that matches the query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeafEntry {
-    /// Index in [`EntriesReply::streams`].
+    /// Index of the entry's stream labels in [`EntriesReply::streams`].
     pub stream: u32,
     pub time_unix_nano: u64,
     /// Id of the write request. With `ordinal`, it identifies the row and breaks ties between equal
@@ -38,11 +38,11 @@ pub struct LeafEntry {
     pub request: RequestId,
     pub ordinal: u32,
     pub line: String,
-    /// Structured metadata.
+    /// The entry's structured metadata: Loki's per-entry labels, which do not identify the stream.
     pub metadata: Labels,
     /// Labels that the pipeline extracted.
     pub parsed: Labels,
-    /// The record's observed timestamp. 0 if it is unset or the leaf runs an older version.
+    /// The record's observed timestamp. 0 if it is unset or the storage node runs an older version.
     #[serde(default)]
     pub observed_time_unix_nano: u64,
 }

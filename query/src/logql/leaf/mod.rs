@@ -1,4 +1,4 @@
-//! The leaf side of LogQL: executes requests on one storage node's rows.
+//! Executes LogQL requests on one storage node's rows.
 
 mod entries;
 mod samples;
@@ -23,7 +23,7 @@ pub use streams::StreamVolume;
 
 pub(super) use samples::too_many_samples;
 
-/// A leaf's reply to a LogQL request. The variant matches the request's variant.
+/// A storage node's reply to a LogQL request. The variant matches the request's variant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeafReply {
     Entries(EntriesReply),
@@ -57,7 +57,7 @@ fn scope(context: &LeafContext<'_>, time_unix_nano: Range<u64>) -> ScanScope {
     ScanScope { tenant: context.tenant.clone(), shards: context.shards.clone(), time_unix_nano }
 }
 
-/// A per-scan cache of stream views, so each stream's labels are computed only once.
+/// Caches the Loki labels and structured metadata of each log stream during one scan.
 #[derive(Default)]
 struct Views {
     /// Names of the structured metadata that the query needs; `None` means all.
@@ -71,7 +71,7 @@ impl Views {
         Views { projection, ..Views::default() }
     }
 
-    /// Returns the view of a row's stream, with a fast path for consecutive rows of the same stream.
+    /// Returns the cached labels and structured metadata of a row's stream, computing them on first use.
     fn of(&mut self, row: &LogRow) -> Arc<StreamView> {
         let key = key_of(&row.stream);
         if let Some((last, view)) = &self.last

@@ -1,4 +1,5 @@
-//! Computes partial aggregates of a range aggregation on a leaf, so the front only has to merge them.
+//! Computes partial aggregates of a range aggregation on a storage node, so the front node only has to merge
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
@@ -116,12 +117,12 @@ struct Collector<'a> {
     /// severity.
     counts_runs: bool,
     views: Views,
-    /// Maps the labels of each output series to its index in `windows`. The next two maps cache this lookup.
+    /// Maps the labels of each output series to the index of its aggregation state in `self.windows`.
     series: BTreeMap<Labels, usize>,
     of_streams: HashMap<StreamId, usize>,
     of_runs: HashMap<(StreamKey, u8), usize>,
-    /// Cached lookup: the steps whose windows contain the last timestamp seen, and the time range that maps
-    /// to the same steps.
+    /// Cache of the last timestamp-to-steps lookup, as (query step indexes, time range). Every timestamp in
+    /// the time range contributes to exactly those steps.
     around: (Range<u32>, RangeInclusive<u64>),
     windows: Vec<Windows>,
     partials: usize,
@@ -134,8 +135,8 @@ const CHARGE_BATCH: usize = 1024;
 
 /// Accumulated state for the range windows of one series.
 enum Windows {
-    /// For integer samples: the change in (row count, sum) at each step. Adding a row costs the same however
-    /// many windows contain it, and sums stay exact.
+    /// For integer samples: the change in (row count, sum) from the previous query step, keyed by step index.
+    /// A row then needs at most two updates, however many range windows contain it.
     Changes(BTreeMap<u32, (i64, i64)>),
     /// For unwrapped samples: the partial aggregate at each step.
     Values(BTreeMap<u32, Partial>),
@@ -252,7 +253,7 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    /// Counts `rows` records of one stream that all fall in the same windows as `unix_nano`.
+    /// Adds `rows` log records of one stream to the counts of all range windows that contain `unix_nano`.
     fn count_run(&mut self, stream: &Arc<Stream>, unix_nano: u64, rows: u64) -> Result<(), QueryError> {
         let windows = self.steps.containing(unix_nano, self.range.range_nanos, self.range.offset_nanos);
         if windows.is_empty() {
@@ -262,7 +263,8 @@ impl<'a> Collector<'a> {
         self.add_integers(slot, windows, rows as i64, rows as i64)
     }
 
-    /// Returns the index in `windows` of the output series for a stream and severity.
+    /// Looks up the output series for records of this stream and severity, and returns its index in
+    /// `self.windows`.
     fn run_series_index(&mut self, stream: &Arc<Stream>, severity_number: u8) -> Result<usize, QueryError> {
         if let Some(slot) = self.of_runs.get(&(key_of(stream), severity_number)) {
             return Ok(*slot);
@@ -322,7 +324,8 @@ impl<'a> Collector<'a> {
         self.check_partials()
     }
 
-    /// Adds `rows` rows whose samples add up to `sum`.
+    /// Adds a row count `rows` and a sample total `sum` to one output series, at each of the given query
+    /// steps.
     fn add_integers(
         &mut self,
         slot: usize,
@@ -428,7 +431,8 @@ fn reduced(labels: &RowLabels, grouping: Option<&Grouping>) -> Labels {
     }
 }
 
-/// Which pipeline errors fail a metric query because they would make its result wrong, as in Loki.
+/// Specifies which pipeline errors (`__error__` labels) fail a metric query. As in Loki, an error is fatal if
+/// it could make the result wrong.
 #[derive(Clone, Copy, PartialEq)]
 enum FatalErrors {
     /// No error is fatal: the query groups by `__error__`, so errors appear in the result.

@@ -145,8 +145,8 @@ impl Parser<'_> {
         Ok(range)
     }
 
-    /// Returns whether the token after next is a comparison operator, which makes the next token a label name
-    /// rather than a stage name.
+    /// Looks two tokens ahead for a comparison operator. This distinguishes the label filter `| json = "x"`
+    /// from the stage `| json`.
     fn second_compares(&self) -> bool {
         matches!(
             self.peek_second(),

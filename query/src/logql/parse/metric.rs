@@ -247,7 +247,8 @@ impl Parser<'_> {
         Ok(RangeAggregation { op, parameter, query, unwrap, range_nanos, offset_nanos, grouping })
     }
 
-    /// Parses a log query whose range precedes or follows the stages. Any prefix of it may be parenthesized.
+    /// Parses a log query with a range such as `[5m]`, which may come before or after the pipeline stages.
+    /// Parentheses around the selector and any leading stages are allowed.
     fn log_range(&mut self) -> Result<LogRange, QueryError> {
         let mut found = if self.take_symbol("(") {
             let inside = self.nested(Self::log_range)?;
@@ -276,7 +277,7 @@ impl Parser<'_> {
         }
         let range = self.duration_nanos()?;
         if range <= 0 {
-            return Err(self.error("a range must be longer than zero"));
+            return Err(self.error("the range duration in [...] must be longer than zero"));
         }
         self.expect_symbol("]")?;
         let offset = if self.take_word("offset") { self.duration_nanos()? } else { 0 };

@@ -81,7 +81,8 @@ pub(super) fn compares(text: &str, op: CompareOp, value: &Quantity) -> Option<bo
     read(text, value).map(|(found, wanted)| compare(op, found, wanted))
 }
 
-/// Parses `text` as the same kind of quantity as `value`, and returns both as numbers.
+/// Parses `text` as a number, duration or byte size, according to the variant of `value`. Returns both as
+/// floats for comparison.
 fn read(text: &str, value: &Quantity) -> Option<(f64, f64)> {
     match value {
         Quantity::Number(wanted) => Some((text.parse().ok()?, *wanted)),

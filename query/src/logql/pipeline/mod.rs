@@ -139,8 +139,8 @@ impl Pipeline {
         RowLabels::new(stream.labels.clone(), metadata)
     }
 
-    /// Runs the pipeline on a row and returns `None` if the row is filtered out. If `wanted` is set, other
-    /// structured metadata may be omitted, so it must include every label that the stages read.
+    /// Runs the pipeline on a row. Returns `None` if the row is filtered out. `wanted`, if set, limits which
+    /// structured metadata labels are built; it must include every label that the stages read.
     pub(super) fn run<'a>(
         &self,
         row: &'a LogRow,

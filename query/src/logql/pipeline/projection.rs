@@ -1,4 +1,4 @@
-//! Projection pushdown: finds the labels that a pipeline reads, so a leaf builds only those labels.
+//! Projection pushdown: finds the labels that a pipeline reads, so a storage node builds only those labels.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use super::super::ast::{LabelFilter, LabelSource, Stage, Unwrap};
 use super::super::template;
 use super::super::view::EXTRACTED;
 
-/// Returns the labels that the stages and `unwrap` reference by name, or `None` if a template accesses all
-/// labels. Parsers, `drop` and `keep` reference none, but see [`add_originals`].
+/// Returns the names of the labels that the stages and `unwrap` read, or `None` if a template may read any
+/// label. Parser, `drop` and `keep` stages contribute no names. See also [`add_originals`].
 pub(in super::super) fn referenced_labels(
     stages: &[Stage],
     unwrap: Option<&Unwrap>,
@@ -44,8 +44,8 @@ pub(in super::super) fn referenced_labels(
     reads_some.then_some(names)
 }
 
-/// Adds `x` for each `x_extracted` in `names`, because a label gets that suffix only when it collides with
-/// `x`.
+/// Adds `x` to `names` for each `x_extracted` in it. A label is renamed to `x_extracted` only if a label `x`
+/// already exists, so `x` must be loaded to detect the collision.
 pub(in super::super) fn add_originals(names: &mut BTreeSet<String>) {
     let mut originals = Vec::new();
     for name in names.iter() {

@@ -18,8 +18,8 @@ use crate::duration::duration_seconds;
 /// Maximum output size of a template function. Bounded because templates run for every line.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of cached regular expressions per template. Patterns built from labels are otherwise
-/// unbounded.
+/// Maximum number of cached regular expressions per template. A template can build a different pattern for
+/// every log line, so the cache needs a limit.
 const REGEXES_MAX: usize = 64;
 
 /// Context that template functions receive in addition to their arguments.
@@ -264,7 +264,7 @@ fn regex_replaced(
 }
 
 fn repeated(text: &str, count: i64) -> Result<String, String> {
-    let count = usize::try_from(count).map_err(|_| "count must not be negative".to_owned())?;
+    let count = usize::try_from(count).map_err(|_| "template function got a negative count".to_owned())?;
     match text.len().saturating_mul(count) > TEXT_BYTES_MAX {
         true => Err(too_long()),
         false => Ok(text.repeat(count)),
@@ -330,7 +330,7 @@ fn indented(count: i64, text: &str) -> Result<Value, String> {
 
 /// Truncates `text` or pads it with spaces to exactly `count` characters.
 fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
-    let wanted = usize::try_from(count).map_err(|_| "count must not be negative".to_owned())?;
+    let wanted = usize::try_from(count).map_err(|_| "template function got a negative count".to_owned())?;
     let length = text.chars().count();
     if length >= wanted {
         return Ok(truncated(if left { count } else { -count }, text));

@@ -24,8 +24,8 @@ const STEPS_MAX: usize = 100_000;
 /// Maximum size of a template's output for one line.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
-/// Maximum total size of the values that a template processes per line, counting every use. This also bounds
-/// function output, which is a small multiple of the input or has its own limit.
+/// Maximum total bytes of the values that a template evaluates for one log line. A value counts each time it
+/// is used. This indirectly limits the output of functions that have no size limit of their own.
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// A compiled template.
@@ -34,8 +34,9 @@ pub(super) struct Template {
     regexes: Regexes,
 }
 
-/// Parses a template into its wire form. A template of only text and substitutions becomes parts that every
-/// oteld version understands. Any other template becomes a single `Program` part.
+/// Parses a template into the form sent to storage nodes. Plain text and substitutions use the `TemplatePart`
+/// variants that older oteld versions also support. A template with any other feature is sent as source text,
+/// in one `TemplatePart::Program`.
 pub(super) fn parts(text: &str) -> Result<Vec<TemplatePart>, QueryError> {
     let nodes = parse::parse(text)?;
     let simple = nodes.into_iter().map(|node| match node {

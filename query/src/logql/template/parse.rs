@@ -176,7 +176,7 @@ fn number(text: &str) -> Result<Value, QueryError> {
         None => text.parse().ok(),
     };
     let value = whole.map(Value::Int).or_else(|| text.parse().ok().map(Value::Float));
-    value.ok_or_else(|| bad(format!("bad number {text:?}")))
+    value.ok_or_else(|| bad(format!("invalid number literal {text:?}")))
 }
 
 struct Parser<'a> {
@@ -374,6 +374,6 @@ fn path(fields: &str) -> Result<Vec<String>, QueryError> {
     let names: Vec<String> = names.split('.').map(str::to_owned).collect();
     match names.iter().all(|name| is_name(name)) {
         true => Ok(names),
-        false => Err(bad(format!("bad field {fields:?}"))),
+        false => Err(bad(format!("invalid field name in {fields:?}"))),
     }
 }

@@ -145,7 +145,8 @@ impl Value {
     }
 }
 
-/// Formats a float like Go's `%v`: the shortest round-trip form, with an exponent below 1e-4 and from 1e6.
+/// Formats a float like Go's `%v`: the shortest round-trip form, in scientific notation if the magnitude is
+/// below 1e-4 or at least 1e6.
 pub(super) fn float(value: f64) -> String {
     if !value.is_finite() {
         return if value.is_nan() {

@@ -54,7 +54,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// The (left, right) sample types encountered that the operator does not support.
+/// The (left, right) sample type pairs, such as histogram and float, for which a binary operator was
+/// undefined during evaluation.
 type TypeMismatches = BTreeSet<(&'static str, &'static str)>;
 
 fn type_of(sample: &Sample) -> &'static str {
@@ -101,8 +102,8 @@ fn compare(op: Operator, a: f64, b: f64) -> bool {
     }
 }
 
-/// Applies an operator to a vector element. A comparison without `bool` returns `kept` if true and `None` if
-/// false.
+/// Applies an operator to a vector element. A comparison without the `bool` modifier is a filter: it returns
+/// the sample value `kept` if the comparison holds, otherwise `None`.
 fn element(op: Operator, a: f64, b: f64, kept: f64, return_bool: bool) -> Option<f64> {
     if op.is_comparison() && !return_bool {
         return compare(op, a, b).then_some(kept);

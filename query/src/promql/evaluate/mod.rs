@@ -1,4 +1,4 @@
-//! PromQL evaluation on the front. Each expression is evaluated for all steps at once, so labels are
+//! PromQL evaluation on the front node. Each expression is evaluated for all steps at once, so labels are
 //! processed once per series instead of once per step.
 
 mod aggregate;
@@ -93,7 +93,7 @@ impl Annotations {
     }
 }
 
-/// Merges the leaves' replies to [`Plan::leaf_request`] and evaluates the query. Returns `None` if the
+/// Merges the storage nodes' replies to [`Plan::leaf_request`] and evaluates the query. Returns `None` if the
 /// pushed-down results are unusable; the caller must then retry with [`Plan::sample_request`]. Blocking: do
 /// not call it on an async runtime thread. `budget` tracks memory and cancellation.
 ///
@@ -136,7 +136,8 @@ pub fn evaluate(
     Ok(Some(QueryOutput { data, warnings, infos }))
 }
 
-/// Evaluates a pushed-down expression for one series at every step, producing the input of its aggregation.
+/// Evaluates a selector or range function for one series at every query step. Runs on a storage node; the
+/// front node then aggregates the values.
 pub(crate) fn at_steps(
     pushed: &PushedDown,
     series: Samples<'_>,
@@ -260,7 +261,7 @@ impl Column {
 
 pub(crate) struct Evaluator<'a> {
     selected: &'a [Vec<Series>],
-    /// Per-selector results that the leaves evaluated. Empty if the query was not pushed down.
+    /// Per-selector results that the storage nodes evaluated. Empty if the query was not pushed down.
     stepped: &'a [MergedStepValues],
     lookback_ms: i64,
     limits: &'a Limits,

@@ -14,7 +14,8 @@ use crate::traceql::fields::Subject;
 use crate::traceql::{candidates, scope_of};
 use crate::{LeafContext, QueryError};
 
-/// Computes a leaf's partial aggregates from span columns. Returns `None` if the fast path does not apply.
+/// Computes a storage node's partial aggregates from span columns. Returns `None` if the fast path does not
+/// apply.
 pub(super) fn leaf(
     context: &LeafContext<'_>,
     request: &MetricsRequest,

@@ -10,7 +10,8 @@ use super::{
 };
 use crate::column::FormatError;
 
-/// A possible match within a template, as the (variable index, constraint) pairs that must all be satisfied.
+/// One way in which the search string could match a template. Each pair is a template variable's index and
+/// the search token that its value must match.
 type Candidate<'w> = Vec<(usize, Part<'w>)>;
 
 /// One token of the search string, and how it must match a token of the text: exactly, or as a prefix, suffix
@@ -170,8 +171,8 @@ fn candidates<'w>(template: &[u8], parts: &[Part<'w>]) -> Vec<Candidate<'w>> {
     runs.windows(parts.len()).filter_map(|runs| candidate(runs, parts)).collect()
 }
 
-/// Returns the constraints on variables under which `parts` match the template tokens `runs`; `None` if they
-/// cannot match.
+/// Aligns the search tokens `parts` with the template tokens `runs`. Returns what each template variable must
+/// contain for a match, or `None` if no match is possible.
 fn candidate<'w>(runs: &[(&[u8], Option<usize>)], parts: &[Part<'w>]) -> Option<Candidate<'w>> {
     let mut slot = Candidate::new();
     for ((run, variable), part) in runs.iter().zip(parts) {

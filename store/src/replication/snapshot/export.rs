@@ -16,12 +16,13 @@ use crate::model::{Shard, Signal, Window};
 use crate::options::StoreOptions;
 use crate::segment::open::OpenSegment;
 
-/// Shards are exported only if at most 1/N of a window's shards are requested, or the peer requires it. Above
-/// that it is faster to send whole segments for the peer to filter.
+/// If a peer requests at most `1 / EXPORT_DIVISOR` of a time window's shards, they are extracted into a
+/// temporary segment. For more shards, it is faster to send whole segments and let the peer filter them.
 const EXPORT_DIVISOR: usize = 2;
 
 impl Engine {
-    /// See [`crate::Store::export_shards`]. Blocking.
+    /// Prepares segments with the rows of `shards` for a peer to copy; see [`crate::Store::export_shards`].
+    /// Blocking.
     pub(crate) fn export_shards(
         &self,
         snapshot: &Snapshot,
@@ -68,7 +69,8 @@ impl Engine {
         Ok(offers)
     }
 
-    /// Merges the selected shards of one window into a temporary segment. Returns `None` if no rows remain.
+    /// Merges the selected shards of one time window into a temporary segment. Returns `None` if no rows
+    /// remain.
     fn export_window(
         &self,
         snapshot: &Snapshot,

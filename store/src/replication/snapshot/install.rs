@@ -40,7 +40,7 @@ use crate::segment::open::{empty_trash, local_path};
 use crate::segment::staging::{StagedSegment, content_name};
 
 impl Engine {
-    /// See [`crate::Store::install_received`].
+    /// Atomically installs the segments received from a peer; see [`crate::Store::install_received`].
     pub(crate) async fn install_received(
         self: &Arc<Self>,
         offers: Vec<SegmentOffer>,
@@ -62,8 +62,8 @@ impl Engine {
         installed.await.map_err(|_| StoreError::Closed)?.map(Some)
     }
 
-    /// Locks the state. Fails if the store is closed or one of `shards` was dropped after `compared` was
-    /// taken.
+    /// Locks the store's state. Fails if the store is closed, or if one of `shards` was dropped since its
+    /// tombstones were captured in `compared`.
     fn state_as_compared(
         &self,
         compared: &DroppedBefore,
@@ -100,9 +100,9 @@ impl Engine {
         self.env.tasks.blocking(name).await
     }
 
-    /// Moves received segments to their final paths, rewriting any that contain unrequested shards. Rewrites
-    /// are slow and may run out of space, so they run first: after a failure, the received files need not be
-    /// fetched again.
+    /// Moves received segments to their final paths, rewriting any that contain unrequested shards. All
+    /// rewrites run before any rename. If a rewrite runs out of space, a retry thus still finds the received
+    /// files.
     fn prepare_segments(
         &self,
         offers: Vec<SegmentOffer>,
@@ -194,7 +194,7 @@ impl Engine {
     }
 }
 
-/// Deduplicates offers of identical files, which a peer can have if it got the same part from two sources. A
+/// Deduplicates the identical segment files that a peer may offer if it got the same rows from two sources. A
 /// shard counts as dropped only if it is dropped in every duplicate.
 fn dedup_offers(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
     let mut files: BTreeMap<String, SegmentOffer> = BTreeMap::new();
@@ -209,8 +209,8 @@ fn dedup_offers(offers: Vec<SegmentOffer>) -> Vec<SegmentOffer> {
     files.into_values().collect()
 }
 
-/// Returns the metadata of a shared segment restricted to `shards`, which needs no rewrite. Returns `None` if
-/// the segment is not shared.
+/// Returns the metadata of a segment shared between replicas, changed to expose only `shards`. This avoids
+/// rewriting the object. Returns `None` if the segment is not shared.
 fn restrict_shared(segment: &OpenSegment, shards: &BTreeSet<Shard>) -> Option<SegmentMeta> {
     let mut part = segment.meta.clone();
     part.tiered.as_mut()?.shared_for.as_mut()?.retain(|shard| shards.contains(shard));

@@ -42,9 +42,10 @@ pub struct SegmentOffer {
     pub info: SegmentInfo,
     /// Tenants with rows in the segment, sorted.
     pub tenants: Vec<Tenant>,
-    /// Shards that the sender has dropped, sorted. The receiver must ignore their rows and request ids.
+    /// Shards that the offering replica has dropped, sorted. The copying replica must ignore their rows and
+    /// request ids in this segment.
     pub dropped: Vec<Shard>,
-    /// The segment's name in the object store, if it is a shared object.
+    /// The segment's name in the object store, if it is an object shared between replicas.
     pub object: Option<String>,
 }
 
@@ -56,7 +57,7 @@ pub struct HeldLog {
     pub held: LogPrefix,
 }
 
-/// Identifies a part across replicas: signal, request id, body digest and shard.
+/// Identifies a request part across replicas: signal, request id, body digest and shard.
 type PartKey = (Signal, RequestId, u64, Shard);
 
 /// A point-in-time set of segments for a peer to copy. Pins their files until dropped.
@@ -70,14 +71,15 @@ pub struct Snapshot {
     /// Temporary segments exported for the peer.
     exports: Mutex<Vec<Arc<OpenSegment>>>,
     dropped: Arc<DroppedShards>,
-    /// Parts logged after `covered`, which the peer pulls instead of copying. Excludes parts that span
-    /// several windows: copying just one of their segments would mark them as stored, and the rest would
-    /// never be pulled.
+    /// Request parts that the peer can still pull from the WAL, so it need not copy segments for them. Parts
+    /// that span several time windows are left out and always copied. Otherwise, copying one of their
+    /// segments for another reason would mark the whole part as stored.
     logged: HashSet<PartKey>,
 }
 
 impl Snapshot {
-    /// The log prefix after which a peer resumes tailing once it has installed the snapshot.
+    /// Returns the point in this store's log from which a peer resumes tailing once it has installed the
+    /// snapshot.
     pub fn covered(&self) -> LogPrefix {
         self.covered
     }
@@ -89,13 +91,13 @@ impl Snapshot {
     }
 
     /// Returns the provenance that the receiver records when it installs this snapshot. `shards` maps each
-    /// shard to the epoch at which the sender became its replica.
+    /// shard to the epoch at which the sender joined the shard's replica set.
     pub fn source(&self, shards: BTreeMap<Shard, u64>) -> Source {
         Source { replica: self.replica, held: self.published, shards }
     }
 
     /// Returns this store's cursors into other replicas' logs, which a peer can adopt once it has caught up.
-    /// `shards` maps each shard to the epoch at which this store became its replica.
+    /// `shards` maps each shard to the epoch at which this store joined the shard's replica set.
     pub fn held_logs(&self, shards: &BTreeMap<Shard, u64>) -> Vec<HeldLog> {
         let of = |(replica, cursors): (&ReplicaId, &BTreeMap<Shard, Cursor>)| {
             let own = cursors.iter().filter(|(shard, cursor)| shards.get(shard) == Some(&cursor.since));
@@ -109,7 +111,7 @@ impl Snapshot {
         self.cursors.iter().flat_map(of).collect()
     }
 
-    /// Returns an offer for each segment in the snapshot. Blocking.
+    /// Describes each segment in the snapshot, so that a peer can choose which to copy. Blocking.
     ///
     /// # Errors
     /// Fails if a segment cannot be read.
@@ -133,8 +135,8 @@ impl Snapshot {
         })
     }
 
-    /// Returns the request ids of `shards` in segment `id`, excluding parts that can still be pulled from the
-    /// log. Blocking.
+    /// Returns the request ids of `shards` in segment `id`, excluding request parts that can still be pulled
+    /// from the log. Blocking.
     ///
     /// # Errors
     /// Fails if the segment is unreadable or not in the snapshot.
@@ -185,13 +187,12 @@ impl Snapshot {
     }
 }
 
-/// Returns the prefix of this store's log that ends at `position`. The manifest knows every boot in the log,
-/// so the lookup cannot fail.
+/// Returns the prefix of this store's log that ends at `position`, which this store must have assigned.
 fn own_prefix(state: &State, position: LogPosition) -> LogPrefix {
     state.prefix(position).expect("the boot of a position that this store gave is known")
 }
 
-/// The ids of the parts that a store has in one window.
+/// The ids of the request parts that a store has in one time window.
 #[derive(Debug)]
 pub struct HeldIds {
     signal: Signal,
@@ -199,18 +200,18 @@ pub struct HeldIds {
 }
 
 impl HeldIds {
-    /// Returns true if the store is missing any part of request `id`.
+    /// Returns true if the store is missing request `id`'s rows for any of the request's shards.
     pub fn lacks(&self, id: &AppliedId) -> bool {
         id.shards.iter().any(|shard| !self.held.contains(&(self.signal, id.request, id.digest, *shard)))
     }
 }
 
-/// A snapshot skips the flush if the memtables are at most 1/N of the WAL retention size; the peer pulls that
-/// data from the log. Otherwise every shard move would force a flush and create small segments.
+/// Taking a snapshot skips the flush if the memtables hold at most `wal_retention_bytes / UNFLUSHED_SHARE`
+/// bytes; the peer pulls that data from the WAL. This keeps shard moves from creating many small segments.
 const UNFLUSHED_SHARE: u64 = 16;
 
 impl Engine {
-    /// See [`crate::Store::snapshot`].
+    /// Takes a snapshot for a lagging peer; see [`crate::Store::snapshot`].
     pub(crate) async fn snapshot(self: &Arc<Self>) -> Result<Snapshot, StoreError> {
         loop {
             let (installed, is_log_enough) = {
@@ -250,7 +251,7 @@ impl Engine {
         }
     }
 
-    /// See [`crate::Store::held_ids`].
+    /// Returns the request ids stored for `shards` in one time window; see [`crate::Store::held_ids`].
     pub(crate) async fn held_ids(
         &self,
         signal: Signal,
@@ -282,7 +283,7 @@ impl Engine {
         Ok(HeldIds { signal, held })
     }
 
-    /// See [`crate::Store::may_want`].
+    /// Returns true if a peer's segment may be worth copying; see [`crate::Store::may_want`].
     pub(crate) fn may_want(&self, offer: &SegmentOffer, shards: &BTreeSet<Shard>) -> bool {
         let SegmentInfo { signal, window, max_time_unix_nano, .. } = offer.info;
         let state = self.state.lock();

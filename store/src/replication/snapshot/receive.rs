@@ -63,14 +63,14 @@ pub(super) fn open_verified(
     let corrupt = |reason: String| StoreError::Corrupt { what: path.display().to_string(), reason };
     let segment = Segment::open(disk.clone(), path).map_err(|error| corrupt(error.to_string()))?;
     if segment.info() != info {
-        return Err(corrupt("it does not match the segment that the peer offered".to_owned()));
+        return Err(corrupt("the received file does not match the segment that the peer offered".to_owned()));
     }
     segment.verify().map_err(|error| corrupt(error.to_string()))?;
     Ok(segment)
 }
 
-/// Returns the path of a fully received segment. The name is content-derived, so a repeated offer finds the
-/// same file.
+/// Returns the path of a segment fully received from a peer. The name is derived from the content, so a
+/// retried transfer can reuse the file.
 pub(super) fn whole_path(dir: &Path, info: &SegmentInfo) -> PathBuf {
     dir.join(format!("{}.{RECEIVED}", content_name(info)))
 }
@@ -84,7 +84,7 @@ pub(super) fn io(what: &'static str) -> impl FnOnce(std::io::Error) -> StoreErro
 }
 
 impl Engine {
-    /// See [`crate::Store::receive`].
+    /// Starts receiving a segment from a peer; see [`crate::Store::receive`].
     pub(crate) async fn receive(
         self: &Arc<Self>,
         info: SegmentInfo,
@@ -128,7 +128,7 @@ impl Engine {
         self.env.tasks.blocking(open).await
     }
 
-    /// See [`crate::Store::retain_received`].
+    /// Deletes received segments that are no longer needed; see [`crate::Store::retain_received`].
     pub(crate) async fn retain_received(
         self: &Arc<Self>,
         offered: &[SegmentInfo],

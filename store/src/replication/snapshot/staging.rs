@@ -25,7 +25,7 @@ use crate::tiering::objects::{LIST_OBJECTS, UploadedSegment, failed};
 const SAMPLED_OBJECTS: usize = 8;
 
 impl Engine {
-    /// See [`crate::Store::stage_received`].
+    /// Moves a cold segment received from a peer to the object store; see [`crate::Store::stage_received`].
     pub(crate) async fn stage_received(self: &Arc<Self>, info: &SegmentInfo) -> Result<(), StoreError> {
         let is_due = self.is_cold(info.window) && self.home.staging.get(info).is_none();
         let Some((objects, folder)) = self.object_store().filter(|_| is_due) else { return Ok(()) };
@@ -46,7 +46,7 @@ impl Engine {
         self.env.tasks.blocking(stage).await
     }
 
-    /// See [`crate::Store::shares_with`].
+    /// Returns true if a peer uses the same object store; see [`crate::Store::shares_with`].
     pub(crate) async fn shares_with(&self, offers: &[SegmentOffer]) -> Result<bool, StoreError> {
         let Some(objects) = self.home.objects.clone() else { return Ok(false) };
         // Newest first: retention may have deleted the oldest objects.
@@ -65,7 +65,8 @@ impl Engine {
         self.env.tasks.blocking(look).await
     }
 
-    /// See [`crate::Store::receive_shared`].
+    /// Saves the index of a peer's segment that is already in the object store; see
+    /// [`crate::Store::receive_shared`].
     pub(crate) async fn receive_shared(
         self: &Arc<Self>,
         offer: SegmentOffer,
@@ -102,7 +103,7 @@ impl Engine {
             let place = SegmentLocation::object(disk.clone(), &path, objects, tiered.clone());
             let is_offered = |file: &SegmentFile| *file.info() == offer.info && file.ids().is_ok();
             if !SegmentFile::open_at(&place).is_ok_and(|file| is_offered(&file)) {
-                let reason = "it does not match the segment that the peer offered".to_owned();
+                let reason = "the index does not match the segment that the peer offered".to_owned();
                 return Err(StoreError::Corrupt { what: "the index of a shared segment".to_owned(), reason });
             }
             unfinished.finish();
@@ -129,8 +130,9 @@ impl Engine {
         disk.remove_file(segment.path()).map_err(receive::io("remove a received segment"))
     }
 
-    /// Deletes the index files of staged segments and schedules their private objects for deletion. Skips
-    /// segments that an install has already renamed. The caller must hold the `receiving` lock.
+    /// Discards segments that were received but not installed: deletes their local index files and schedules
+    /// their objects for deletion, unless other replicas share them. Skips segments that an install has
+    /// already renamed. The caller must hold the `receiving` lock.
     pub(super) fn discard_staged(&self, staged: Vec<StagedSegment>) -> Result<(), StoreError> {
         let mut objects = Vec::new();
         for StagedSegment { path, tiered } in staged {
@@ -171,7 +173,7 @@ impl Engine {
         };
         if !staged.iter().any(|(_, staged)| is_there(staged)) {
             let reason =
-                "all staged segments are missing: wrong object_store.url, or not mounted?".to_owned();
+                "all uploaded segments are missing: wrong object_store.url, or not mounted?".to_owned();
             return Err(StoreError::Io { what: "use the object store".to_owned(), reason });
         }
         let is_whole = |info: &SegmentInfo, staged: &StagedSegment| {

@@ -13,7 +13,7 @@ use crate::wal::writer::{WalOptions, WalWriter};
 const BOOT: Boot = Boot { counter: 1, nonce: 77 };
 const REPLICA: ReplicaId = ReplicaId(5);
 
-/// A replay visitor that counts groups.
+/// A replay visitor that counts commit groups.
 #[derive(Default)]
 struct Groups(usize);
 
