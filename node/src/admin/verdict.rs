@@ -227,7 +227,8 @@ fn is_fully_replicated(shard: &ShardStatus, replicas_wanted: usize) -> bool {
 /// Returns a message for each membership problem of the metadata Raft group.
 fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
     let members = &gathered.meta.members;
-    let voters = members.iter().filter(|member| member.role != MetaRole::Learner).count();
+    let voting = members.iter().filter(|member| member.role != MetaRole::Learner);
+    let voters = voting.clone().count();
     let away: Vec<&str> = members
         .iter()
         .filter(|member| member.role == MetaRole::Unreachable)
@@ -245,7 +246,7 @@ fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
     let has_new_store = |name: &&str| {
         gathered.state.node_by_name(name).is_some_and(|(id, node)| gathered.store_of(id) != node.replica)
     };
-    let wiped: Vec<&str> = members.iter().map(|member| &*member.node).filter(has_new_store).collect();
+    let wiped: Vec<&str> = voting.map(|member| &*member.node).filter(has_new_store).collect();
     if !wiped.is_empty() && 2 * (away.len() + wiped.len()) >= voters {
         problems.push(format!(
             "{} restarted with an empty store: if the Raft log was lost too, the meta group has no majority; see \

@@ -170,7 +170,8 @@ pub struct ObjectStoreConfig {
     /// window itself.
     #[serde(with = "units::duration")]
     pub upload_takeover_after: Duration,
-    /// Capacity of the block cache's disk tier, allocated at startup and capped at half of the free space. Less than `32MiB` disables it.
+    /// Capacity of the block cache's disk tier, allocated at startup and capped at half of the free space.
+    /// Less than `32MiB` disables it.
     #[serde(with = "units::size")]
     pub cache_bytes_max: u64,
     /// Capacity of the block cache's memory tier.
