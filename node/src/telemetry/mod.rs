@@ -20,7 +20,7 @@ use opentelemetry_sdk::logs::SdkLoggerProvider;
 use opentelemetry_sdk::metrics::{PeriodicReader, SdkMeterProvider};
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use oteld_env::Stages;
-use tracing_subscriber::filter::{EnvFilter, Targets};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
@@ -52,7 +52,7 @@ struct Exporters {
 /// Fails if `OTELD_LOG` or the endpoint is invalid.
 pub fn start(config: &TelemetryConfig, service: &str, default_level: &str) -> Result<Telemetry, String> {
     let wanted = std::env::var("OTELD_LOG").unwrap_or_else(|_| format!("{default_level},{QUIET}"));
-    let filter = EnvFilter::try_new(&wanted).map_err(|error| format!("OTELD_LOG={wanted}: {error}"))?;
+    let filter = wanted.parse::<Targets>().map_err(|error| format!("OTELD_LOG={wanted}: {error}"))?;
     let to_stderr = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
