@@ -186,7 +186,7 @@ impl QuarantineCleaner {
             match requested.ok().flatten() {
                 Some(OwnStatus { lost: None, replica, .. }) if replica == node.replica => {}
                 Some(_) => return Some(format!("the store of {} lost data too", node.name)),
-                None => return Some(format!("{} does not answer", node.name)),
+                None => return Some(format!("{} is unreachable", node.name)),
             }
         }
         None

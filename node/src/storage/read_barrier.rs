@@ -114,7 +114,7 @@ impl ReadBarrier {
                 Ok(None) => break,
                 Err(_) if Instant::now() < deadline => {}
                 Err(_) => {
-                    failures.push("other replicas did not answer in time".into());
+                    failures.push("other replicas did not respond in time".into());
                     break;
                 }
             }
@@ -285,7 +285,7 @@ impl ReadBarrier {
                 }
             };
             let reply = timeout_at(deadline, written).await;
-            let reply = reply.map_err(|_| StepError::Text("did not answer in time"))??.into_inner();
+            let reply = reply.map_err(|_| StepError::Text("did not respond in time"))??.into_inner();
             reply.refusal.map_or(Ok(()), |refusal| Err(StepError::Refused(refusal)))
         };
         result.await
