@@ -38,16 +38,21 @@ impl DiskLayout {
     ///
     /// The tier takes at most half of the space that is available beyond `min_free_bytes`.
     pub(crate) fn prepare(options: &BlockCacheOptions) -> io::Result<Option<DiskLayout>> {
-        let file_bytes = (options.disk_bytes_max / FILES / MIB).clamp(4, 1024) * MIB;
-        let dir = options.dir.join(format!("{DIR_PREFIX}{file_bytes}"));
-        remove_other_layouts(&options.dir, &dir)?;
-        fs::create_dir_all(&dir)?;
-        let existing = list(&dir)?;
-        let mut available = RealDisk::new().free_bytes(&dir)?;
-        for file in &existing {
-            available += file.metadata()?.blocks() * 512;
+        remove_legacy_blocks(&options.dir)?;
+        let mut layouts = list(&options.dir)?;
+        layouts.retain(|path| file_name(path).starts_with(DIR_PREFIX));
+        let mut available = RealDisk::new().free_bytes(&options.dir)?;
+        for layout in &layouts {
+            for file in list(layout)? {
+                available += file.metadata()?.blocks() * 512;
+            }
         }
         let capacity = options.disk_bytes_max.min(available.saturating_sub(options.min_free_bytes) / 2);
+        // A power of two, so that small changes of the free space keep the cached blocks.
+        let file_bytes = (capacity / FILES).clamp(4 * MIB, 1024 * MIB).next_power_of_two();
+        let dir = options.dir.join(format!("{DIR_PREFIX}{file_bytes}"));
+        layouts.iter().filter(|layout| **layout != dir).try_for_each(fs::remove_dir_all)?;
+        fs::create_dir_all(&dir)?;
         let files = Some(capacity / file_bytes).filter(|files| *files >= FILES_MIN).unwrap_or(0);
         if files < options.disk_bytes_max / file_bytes {
             warn!(
@@ -57,7 +62,7 @@ impl DiskLayout {
             );
         }
         // foyer numbers its files and leaves the ones beyond its capacity behind.
-        existing.iter().skip(files as usize).try_for_each(fs::remove_file)?;
+        list(&dir)?.iter().skip(files as usize).try_for_each(fs::remove_file)?;
         Ok((files > 0).then_some(DiskLayout { dir, file_bytes, files }))
     }
 
@@ -89,17 +94,15 @@ impl DiskLayout {
     }
 }
 
-/// Deletes caches with another file size, and the one-file-per-block cache of earlier versions.
-fn remove_other_layouts(root: &Path, current: &Path) -> io::Result<()> {
-    for path in list(root)? {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with(DIR_PREFIX) && path != current {
-            fs::remove_dir_all(&path)?;
-        } else if name.get(..32).is_some_and(|hash| u128::from_str_radix(hash, 16).is_ok()) {
-            fs::remove_file(&path)?;
-        }
-    }
-    Ok(())
+/// Deletes the one-file-per-block cache of earlier versions, whose file names start with a 128-bit hash.
+fn remove_legacy_blocks(dir: &Path) -> io::Result<()> {
+    let is_block =
+        |path: &PathBuf| file_name(path).get(..32).is_some_and(|hash| u128::from_str_radix(hash, 16).is_ok());
+    list(dir)?.into_iter().filter(is_block).try_for_each(fs::remove_file)
+}
+
+fn file_name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
 /// The entries of a directory, sorted by name.

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use oteld_env::{Disk, RealDisk};
+
 use super::disk_space::list;
 use super::*;
 
@@ -128,4 +130,13 @@ async fn a_second_instance_leaves_the_files_of_the_first_alone() {
     let _first = filled(&options(dir.path()), 1).await;
     let second = filled(&BlockCacheOptions { disk_bytes_max: 32 * MIB, ..options(dir.path()) }, 1).await;
     assert_eq!((second.size_bytes(CacheTier::Disk), allocated_mib(dir.path())), (0, 96));
+}
+
+#[test]
+fn a_capacity_far_above_the_free_space_still_gives_a_disk_tier() {
+    let dir = tempfile::tempdir().unwrap();
+    let min_free_bytes = RealDisk::new().free_bytes(dir.path()).unwrap().saturating_sub(8192 * MIB);
+    let options = BlockCacheOptions { disk_bytes_max: 1 << 50, min_free_bytes, ..options(dir.path()) };
+    let layout = DiskLayout::prepare(&options).unwrap().expect("a disk tier");
+    assert!(layout.bytes() < 8192 * MIB, "{layout:?}");
 }
