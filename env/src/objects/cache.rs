@@ -59,7 +59,7 @@ pub struct BlockCacheOptions {
 pub struct TierStats {
     /// Block lookups that this tier served.
     pub hits: u64,
-    /// Block lookups that fell through to the next tier or to the object store.
+    /// Blocks loaded from the next tier or from the object store, including prefetched blocks.
     pub misses: u64,
     /// Bytes returned to readers from this tier.
     pub hit_bytes: u64,

@@ -68,9 +68,11 @@ impl CachedReader {
             let (index, skip) = (offset / BLOCK_BYTES, (offset % BLOCK_BYTES) as usize);
             let len = into.len().min(BLOCK_BYTES as usize - skip);
             let cached = self.cache.get(key(object, index)).await;
-            self.count(cached.as_ref().map(|(_, tier)| *tier), len as u64);
             let block = match cached {
-                Some((block, _)) => block,
+                Some((block, tier)) => {
+                    self.count_hit(tier, len as u64);
+                    block
+                }
                 None => self.download(object, offset..end.saturating_add(readahead), fetch).await?,
             };
             into[..len].copy_from_slice(block.get(skip..skip + len).ok_or_else(|| truncated(object))?);
@@ -149,7 +151,7 @@ impl CachedReader {
         response: &[u8],
         expected_bytes: u64,
     ) -> Vec<(BlockKey, Bytes)> {
-        self.stats.lock().fetched_bytes += response.len() as u64;
+        self.count_download(keys.len() as u64, response.len() as u64);
         // Copy: a slice would keep the whole response in memory for as long as one block is cached.
         let blocks = response.chunks(BLOCK_BYTES as usize).map(Bytes::copy_from_slice);
         let blocks: Vec<_> = keys.iter().copied().zip(blocks).collect();
@@ -164,16 +166,20 @@ impl CachedReader {
         self.cache.invalidate(blocks_of(object, range).map(|index| key(object, index)).collect()).await;
     }
 
-    fn count(&self, hit: Option<CacheTier>, bytes: u64) {
+    fn count_hit(&self, tier: CacheTier, bytes: u64) {
         let ObjectReads { memory, disk, .. } = &mut *self.stats.lock();
-        for (tier, stats) in [(CacheTier::Memory, memory), (CacheTier::Disk, disk)] {
-            if hit == Some(tier) {
-                stats.hits += 1;
-                stats.hit_bytes += bytes;
-                return;
-            }
-            stats.misses += 1;
-        }
+        memory.misses += u64::from(tier == CacheTier::Disk);
+        let stats = if tier == CacheTier::Disk { disk } else { memory };
+        stats.hits += 1;
+        stats.hit_bytes += bytes;
+    }
+
+    /// Counts every downloaded block as a miss in both tiers; otherwise prefetch would hide a cold cache.
+    fn count_download(&self, blocks: u64, bytes: u64) {
+        let mut stats = self.stats.lock();
+        stats.memory.misses += blocks;
+        stats.disk.misses += blocks;
+        stats.fetched_bytes += bytes;
     }
 
     pub(super) fn stats(&self) -> ObjectReads {
@@ -298,7 +304,7 @@ mod tests {
         fixture.read(0, 7, 0).await;
         assert_eq!(fixture.take_requests(), [(0, 3 * MIB)]);
         let ObjectReads { memory, disk, fetched_bytes } = fixture.reader.stats();
-        assert_eq!((memory.hits, memory.misses, disk.hits, disk.misses), (0, 3, 1, 2));
+        assert_eq!((memory.hits, memory.misses, disk.hits, disk.misses), (0, 13, 1, 12));
         assert_eq!((disk.hit_bytes, fetched_bytes), (7, 3 * MIB));
     }
 

@@ -32,7 +32,7 @@ use crate::telemetry::metrics::MetricSource;
 
 /// Log filter applied unless `OTELD_LOG` is set. Silences openraft, which logs several errors per second for
 /// an unreachable member; oteld reports such failures itself.
-const QUIET: &str = "openraft=off";
+const QUIET: &str = "openraft=off,foyer=warn";
 
 /// Handle that keeps the OTLP exporters running. Stop it last at shutdown.
 pub struct Telemetry {
