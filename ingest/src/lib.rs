@@ -1,8 +1,5 @@
 //! The per-row stages of the write path on a front node: [`admit`], [`decode`] and [`route`]. Performs no
 //! I/O.
-//!
-//! This is a separate crate so that release builds can optimize it for speed, while the rest of the server
-//! uses settings that compile faster.
 
 pub mod admit;
 pub mod decode;

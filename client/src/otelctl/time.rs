@@ -27,7 +27,7 @@ pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
 /// Parses a positive duration, such as `90s` or `1h30m`, in the same grammar as the server's configuration.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).ok().filter(|duration| !duration.is_zero());
-    duration.ok_or_else(|| format!("{text:?} is not a duration like 30s, 15m or 1h30m"))
+    duration.ok_or_else(|| format!("{text:?} is not a positive duration like 30s, 15m or 1h30m"))
 }
 
 /// Same as [`parse_duration`], but also accepts a bare number of seconds.

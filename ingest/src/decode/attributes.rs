@@ -99,7 +99,7 @@ impl<'a> Decoder<'a> {
         self.push(&mut attributes.0, (name, value))
     }
 
-    /// Merges a `Resource` into `resource`.
+    /// Decodes a protobuf `Resource` message and merges it into `resource`.
     pub(super) fn resource(
         &mut self,
         resource: &mut Resource,

@@ -165,7 +165,7 @@ fn plan() -> Plan {
 pub(super) struct World {
     pub(super) sim: turmoil::Sim<'static>,
     pub(super) machines: BTreeMap<String, Rc<Machine>>,
-    /// The object store of all machines.
+    /// The object store shared by all simulated machines.
     pub(super) objects: SimObjects,
     /// Names of the nodes that should be drained.
     pub(super) drained: watch::Sender<BTreeSet<String>>,

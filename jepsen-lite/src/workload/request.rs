@@ -114,8 +114,9 @@ impl Run {
         }
     }
 
-    /// Builds a request with smaller values for the block's gauge points. Reads must never return them,
-    /// because the greatest value wins (PROTOCOL, failure 14). `None` if the block has no gauges.
+    /// Builds a request with smaller values for the block's gauge points. Reads must never return the
+    /// smaller values: among points with the same series and timestamp, the greatest wins
+    /// (PROTOCOL, failure 14). `None` if the block has no gauges.
     pub fn lesser_request(self, block: &Block) -> Option<Body> {
         let is_gauge =
             |slot: &u64| block.signal == Signal::Metrics && SeriesSlot::of(*slot) == SeriesSlot::Gauge;

@@ -101,7 +101,7 @@ pub struct MetaConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RetentionConfig {
-    /// Initial retention of metrics: `forever`, or a duration of at least `1h`.
+    /// Initial retention of metrics: `forever`, or a duration in hours or a larger unit.
     pub metrics: String,
     /// Initial retention of logs.
     pub logs: String,

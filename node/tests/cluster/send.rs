@@ -166,7 +166,7 @@ impl Front {
     /// Sends an export request once.
     ///
     /// # Errors
-    /// Returns the transport error or the response unless all items were acknowledged.
+    /// Fails on a transport error, or if the response does not acknowledge all items.
     pub(crate) async fn send(&self, export: &Export, way: Way) -> Result<(), String> {
         match way {
             Way::Grpc => self.send_grpc(export.clone()).await,

@@ -48,7 +48,7 @@ impl Parser {
     fn of_text(text: &str, length_max: usize) -> Result<Self, QueryError> {
         if text.len() > length_max {
             return Err(QueryError::bad(format!(
-                "the query has {} bytes, more than the limit query_length_max of {length_max}",
+                "the query has {} bytes, more than the limit of {length_max} (`query.query_length_max`)",
                 text.len()
             )));
         }

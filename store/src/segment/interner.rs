@@ -17,7 +17,7 @@ static STREAMS: LazyLock<Interner<StreamId, Stream>> =
     LazyLock::new(|| Interner::new(|stream| stream.id, |_| size_of::<Stream>() + ENTRY_BYTES));
 
 /// Process-wide interner for metric descriptors, keyed by a hash of the metric name. Only one descriptor per
-/// name is interned; others are rare.
+/// name is interned; different descriptors rarely share a name.
 static METRICS: LazyLock<Interner<u64, Metric>> =
     LazyLock::new(|| Interner::new(|metric| xxh3_64(metric.name.as_bytes()), |_| 256));
 

@@ -70,9 +70,7 @@ pub enum FetchError {
     NotHeld { shard: u32 },
     #[error("the peer did not return {parts} of the requested WAL entries")]
     MissingParts { parts: usize },
-    #[error(
-        "the peer installed a snapshot from replica {replica} with rows that this replica may be missing"
-    )]
+    #[error("cannot catch up from the peer's WAL: it omits rows copied by snapshot from replica {replica}")]
     Installed { replica: ReplicaId },
 }
 

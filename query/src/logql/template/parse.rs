@@ -70,7 +70,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, QueryError> {
     let mut parser = Parser { pieces: pieces(text)?.into_iter(), depth: 0, loops: 0 };
     match parser.block()? {
         (nodes, BlockEnd::Text) => Ok(nodes),
-        _ => Err(bad("else or end without a matching if, with or range")),
+        _ => Err(bad("`else` or `end` without a matching `if`, `with` or `range`")),
     }
 }
 
