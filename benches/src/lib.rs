@@ -2,12 +2,14 @@
 //!
 //! Modules follow the order of a run: requests are generated and encoded once ([`generate`], [`pool`]), sent
 //! ([`send`], [`load`]), and measured ([`latency`], [`cpu`], [`report`]).
+//! [`dataset`] generates the input of the search benchmark.
 #![allow(
     clippy::disallowed_methods,
     reason = "measuring tools run on the real clock and network, never in simulation"
 )]
 
 pub mod cpu;
+pub mod dataset;
 pub mod generate;
 pub mod latency;
 pub mod load;

@@ -1,0 +1,93 @@
+//! `otelgen`: writes the dataset of the search benchmark to standard output.
+#![allow(clippy::disallowed_methods, reason = "a measuring tool reads the real file system")]
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Parser, ValueEnum};
+use oteld_benches::dataset::{Dataset, LogFile};
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Signal {
+    Logs,
+    Traces,
+}
+
+/// Write deterministic OTLP protobuf requests to standard output, each after its 4-byte big-endian length.
+#[derive(Parser)]
+#[command(version)]
+struct Arguments {
+    /// Generate this signal.
+    signal: Signal,
+    /// Generate this many log records or spans.
+    #[arg(long, default_value_t = 10_000_000)]
+    items: u64,
+    /// End at this time, in seconds since the Unix epoch.
+    #[arg(long)]
+    end: u32,
+    /// Spread the items over this many seconds.
+    #[arg(long, default_value_t = 36_000)]
+    seconds: u32,
+    /// Derive all values from this number.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Take a fifth of the log records from the files in this directory, one service per file.
+    #[arg(long)]
+    logs_dir: Option<PathBuf>,
+}
+
+fn main() -> ExitCode {
+    match run(&Arguments::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("otelgen: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: &Arguments) -> Result<(), String> {
+    let start = arguments.end.checked_sub(arguments.seconds).ok_or("--seconds must not exceed --end")?;
+    let files = match &arguments.logs_dir {
+        Some(path) => read_files(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?,
+        None => Vec::new(),
+    };
+    let dataset = Dataset {
+        seed: arguments.seed,
+        items: arguments.items,
+        start_unix_nano: u64::from(start) * SECOND_NS,
+        duration_ns: u64::from(arguments.seconds) * SECOND_NS,
+        files,
+    };
+    let mut output = io::stdout().lock();
+    let write = |request: Vec<u8>| {
+        output.write_all(&u32::try_from(request.len()).map_err(io::Error::other)?.to_be_bytes())?;
+        output.write_all(&request)?;
+        output.flush()
+    };
+    match arguments.signal {
+        Signal::Logs => dataset.logs().try_for_each(write),
+        Signal::Traces => dataset.traces().try_for_each(write),
+    }
+    .map_err(|error| format!("cannot write to standard output: {error}"))
+}
+
+/// Reads the non-empty files of a directory, sorted by name.
+fn read_files(directory: &Path) -> io::Result<Vec<LogFile>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.path().is_file() {
+            let bytes = std::fs::read(entry.path())?;
+            let text = String::from_utf8_lossy(&bytes);
+            let lines = text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
+            files.push(LogFile { name: entry.file_name().to_string_lossy().into_owned(), lines });
+        }
+    }
+    files.retain(|file| !file.lines.is_empty());
+    files.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(files)
+}
