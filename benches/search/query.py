@@ -1,0 +1,90 @@
+"""Defines a benchmark query, and reduces the responses of each API to digests that can be compared.
+
+A digest is a list: the number of results, and for most queries a sum over them.
+"""
+
+import dataclasses
+import json
+import math
+import zlib
+from collections.abc import Callable
+
+# Planted by benches/src/dataset/mod.rs.
+RARE_WORD = "quetzalcoatl"
+RARE_REQUEST_ID = "7c9e6679-7425-40de-a44b-e07fc1f90ae7"
+RARE_TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
+ABSENT_REQUEST_ID = "3d1f0b52-88c1-4e07-a6d9-51c2be7f04aa"
+
+
+@dataclasses.dataclass(frozen=True)
+class Request:
+    path: str
+    parameters: dict
+    digest: Callable[[bytes], list]
+
+
+@dataclasses.dataclass(frozen=True)
+class Query:
+    name: str
+    oteld: Request
+    peer: Request | None
+    # Allowed relative difference from the peer's digest. None if the APIs return different things.
+    tolerance: float | None = 1e-9
+
+
+def total(values):
+    """Digests samples. Zeros are skipped because only some APIs fill empty steps with them."""
+    numbers = [number for value in values if (number := float(value or 0)) and not math.isnan(number)]
+    return [len(numbers), math.fsum(numbers)]
+
+
+def checksum(lines):
+    sums = [zlib.crc32(line.encode()) for line in lines]
+    return [len(sums), sum(sums) % 1_000_000]
+
+
+def length_of(key):
+    return lambda body: [len(json.loads(body).get(key) or [])]
+
+
+def loki_lines(body):
+    return checksum(entry[1] for stream in json.loads(body)["data"]["result"] for entry in stream["values"])
+
+
+def loki_samples(body):
+    result = json.loads(body)["data"]["result"]
+    return total(value for series in result for _, value in series.get("values") or [series["value"]])
+
+
+def tempo_samples(body):
+    return total(sample.get("value") for series in json.loads(body).get("series", []) for sample in series["samples"])
+
+
+def jaeger_traces(body):
+    traces = json.loads(body)["data"] or []
+    return [len(traces), sum(len(trace["spans"]) for trace in traces)]
+
+
+def logsql_lines(body):
+    return checksum(json.loads(line)["_msg"] for line in body.splitlines())
+
+
+def logsql_samples(body):
+    return total(json.loads(line).get("value") for line in body.splitlines())
+
+
+def logsql_rows(body):
+    return [len(body.splitlines())]
+
+
+def logsql(period, text, digest, endpoint="query", **parameters):
+    """Builds a request for a peer. `period` has the attributes `start` and `end`."""
+    return Request(
+        f"/select/logsql/{endpoint}", {"query": text, "start": period.start, "end": period.end, **parameters}, digest
+    )
+
+
+def logsql_stats(source, fields, function, step):
+    """Returns a LogsQL aggregation by the non-empty `fields`, and by time if `step` is set."""
+    keys = ([f"_time:{step}s"] if step else []) + [f'"{field}"' for field in fields if field]
+    return f"{source} | stats by ({', '.join(keys)}) {function} value"

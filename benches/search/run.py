@@ -1,0 +1,266 @@
+#!/usr/bin/env python3
+"""Compares log and trace queries of oteld builds with VictoriaLogs and VictoriaTraces. Needs Linux.
+
+    cargo build --release --bins
+    benches/search/run.py --data /tmp/search --oteld new=target/release/oteld \\
+        --victoria-logs victoria-logs --victoria-traces victoria-traces
+    benches/search/run.py --data /tmp/search --oteld new=target/release/oteld --saved peer --only 'rare|absent'
+
+The first run records the dataset's parameters in the data directory. Each server is loaded once per signal, and
+servers run one at a time. Prints Markdown tables, and exits with 1 if a query fails or servers disagree.
+"""
+
+import argparse
+import concurrent.futures
+import contextlib
+import dataclasses
+import http.client
+import json
+import pathlib
+import random
+import re
+import shutil
+import statistics
+import sys
+import tempfile
+import threading
+import time
+import urllib.error
+from signal import SIGTERM
+from signal import signal as handle_signal
+
+import log_queries
+import report
+import trace_queries
+from report import PEER, Column
+from servers import BenchmarkError, Dataset, Oteld, Victoria
+
+SIGNALS = {"logs": log_queries, "traces": trace_queries}
+# A query that takes longer is not repeated.
+SLOW_MS = 3000
+# The batch size of otelgen.
+ITEMS_PER_REQUEST = 4096
+
+
+def labelled_binary(text):
+    match = re.fullmatch(r"([\w-]+)=(.+)", text)
+    if not match or match[1] == PEER:
+        raise argparse.ArgumentTypeError(f"expected LABEL=BINARY with a label other than {PEER}")
+    return match.groups()
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add, repeated = parser.add_argument, {"action": "append", "default": []}
+    add("--data", type=pathlib.Path, required=True, metavar="DIR", help="keep data and results in this directory")
+    add("--oteld", type=labelled_binary, metavar="LABEL=BINARY", help="run this build; repeatable", **repeated)
+    add("--victoria-logs", metavar="BINARY", help="run this server for logs, with the label `peer`")
+    add("--victoria-traces", metavar="BINARY", help="run this server for traces, with the label `peer`")
+    add("--saved", metavar="LABEL", help="show the latest results of a server without running it", **repeated)
+    add("--reload", metavar="LABEL", help="delete the data and results of a server, and load it again", **repeated)
+    add("--set", metavar="KEY=VALUE", help="pass a configuration key to oteld", **repeated)
+    add(
+        "--otelgen",
+        default="target/release/otelgen",
+        metavar="BINARY",
+        help="use this generator [default: %(default)s]",
+    )
+    add("--items", type=int, help="load this many items per signal [default: 10000000]")
+    add("--seed", type=int, help="seed the data [default: 1]")
+    add("--logs-dir", type=lambda path: str(pathlib.Path(path).resolve()), metavar="DIR", help="mix in these log files")
+    add("--signal", choices=SIGNALS, help="run only this signal")
+    add("--only", type=re.compile, default="", metavar="REGEX", help="run only queries whose names match")
+    add("--random", type=int, default=10, help="add this many random queries per signal [default: %(default)s]")
+    add("--query-seed", type=int, default=1, help="seed the random queries [default: %(default)s]")
+    add(
+        "--repeat",
+        type=int,
+        default=5,
+        help="run each query this often, or once if it takes 3 s [default: %(default)s]",
+    )
+    add("--timeout", type=int, default=60, help="cancel a query after this many seconds [default: %(default)s]")
+    add(
+        "--during-ingest",
+        type=int,
+        nargs="?",
+        const=10_000,
+        metavar="RATE",
+        help="query a copy of the data while sending RATE items/s [%(const)s]; skips the cross-check",
+    )
+    add("--cpus", metavar="LIST", help="pin the servers to these CPUs with taskset")
+    add("--json", type=pathlib.Path, metavar="FILE", help="write all results to this file")
+    add("--list", action="store_true", help="print the requests instead of running them")
+    options = parser.parse_args()
+    if not (options.oteld or options.victoria_logs or options.victoria_traces or options.saved or options.list):
+        parser.error("name at least one server")
+    if options.repeat < 1:
+        parser.error("--repeat must be at least 1")
+    return options
+
+
+def open_dataset(options):
+    """Returns the dataset of the data directory. A new one ends at a full hour, so that all servers align steps alike."""
+    file = options.data / "dataset.json"
+    given = {key: value for key in ("items", "seed", "logs_dir") if (value := getattr(options, key)) is not None}
+    if not file.exists():
+        options.data.mkdir(parents=True, exist_ok=True)
+        default = Dataset(items=10_000_000, end=int(time.time()) // 3600 * 3600, seconds=36_000, seed=1, logs_dir=None)
+        file.write_text(json.dumps(vars(default) | given))
+    dataset = Dataset(**json.loads(file.read_text()))
+    if dataset != dataclasses.replace(dataset, **given):
+        raise BenchmarkError(f"cannot reuse {options.data}: it contains {dataset}; use another directory")
+    return dataset
+
+
+def select_queries(signal, dataset, options):
+    combinations = list(SIGNALS[signal].combinations(dataset))
+    random.Random(options.query_seed).shuffle(combinations)
+    queries = SIGNALS[signal].fixed(dataset) + combinations[: options.random]
+    return [query for query in queries if options.only.search(query.name)]
+
+
+def requests_for(label, queries):
+    return {query.name: request for query in queries if (request := query.peer if label == PEER else query.oteld)}
+
+
+def measure(server, request, options):
+    times = []
+    try:
+        while len(times) < options.repeat and min(times, default=0) < SLOW_MS:
+            begun = time.perf_counter()
+            body = server.get(request.path, request.parameters, options.timeout + 1)
+            times.append((time.perf_counter() - begun) * 1000)
+        digest = request.digest(body)
+    except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
+        text = (
+            f"{error.code} {error.read(300).decode(errors='replace')}"
+            if isinstance(error, urllib.error.HTTPError)
+            else repr(error)
+        )
+        timed_out = time.perf_counter() - begun >= options.timeout
+        return {"failure": f"over {options.timeout} s" if timed_out else "refused", "error": text.strip()}
+    return {"ms": statistics.median(times), "times_ms": times, "digest": None if options.during_ingest else digest}
+
+
+def measure_all(server, queries, options):
+    results = {}
+    server.warm_page_cache()
+    server.peak_mib()
+    for name, request in requests_for(server.label, queries).items():
+        result = results[name] = measure(server, request, options)
+        result.update(peak_mib=server.peak_mib(), request=[request.path, request.parameters], time=int(time.time()))
+        outcome = result.get("failure") or f"{result['ms']:.1f} ms"
+        print(f"{server.label}: {name}: {outcome}, {result['peak_mib']:.0f} MiB", file=sys.stderr)
+        # A cancelled query that keeps running would slow down the next one.
+        if "failure" in result and not options.during_ingest:
+            if not server.wait_until_idle(0.5, 3) or server.process.poll() is not None:
+                server.stop()
+                server.start()
+    return results
+
+
+def ingest(server, dataset, options, stop):
+    """Sends new items into the last five minutes of the queried range until `stop`, and returns the achieved rate."""
+    live = dataclasses.replace(dataset, items=10**10, seconds=300, seed=dataset.seed + 1)
+    begun, items = time.monotonic(), 0
+    with contextlib.closing(live.requests(options.otelgen, server.signal)) as requests:
+        for body in requests:
+            server.send(body)
+            items += ITEMS_PER_REQUEST
+            if stop.wait(begun + items / options.during_ingest - time.monotonic()):
+                break
+    return items / (time.monotonic() - begun)
+
+
+def measure_during_ingest(server, dataset, queries, options):
+    with tempfile.TemporaryDirectory(dir=server.directory) as copy:
+        server.data = shutil.copytree(server.data, pathlib.Path(copy, "data"))
+        with server, concurrent.futures.ThreadPoolExecutor() as pool:
+            stop = threading.Event()
+            rate = pool.submit(ingest, server, dataset, options, stop)
+            try:
+                # Lets the memtable fill before the first query.
+                time.sleep(5)
+                results = measure_all(server, queries, options)
+            finally:
+                stop.set()
+            return results, rate.result()
+
+
+def results_file(label, signal, options):
+    """Names the file after the conditions, so that results under different conditions are never mixed."""
+    name = f"results-cpus-{options.cpus or 'all'}-ingest-{options.during_ingest or 0}.json"
+    return options.data / f"{label}-{signal}" / name
+
+
+def run_server(server, dataset, queries, options):
+    print(f"{server.label}: preparing {server.directory}", file=sys.stderr)
+    load = server.load(dataset, server.label in options.reload)
+    if options.during_ingest:
+        results, load["ingest during queries, items/s"] = measure_during_ingest(server, dataset, queries, options)
+    else:
+        with server:
+            server.wait_until_idle(0.5, 300)
+            results = measure_all(server, queries, options)
+    file = results_file(server.label, server.signal, options)
+    earlier = json.loads(file.read_text())["results"] if file.exists() else {}
+    file.write_text(json.dumps({"load": load, "results": earlier | results}, indent=1))
+    return Column(server.label, False, load, results)
+
+
+def saved_column(label, signal, queries, options):
+    """Reads earlier results, omitting queries whose requests have changed since."""
+    file = results_file(label, signal, options)
+    if not file.exists():
+        raise BenchmarkError(
+            f"cannot show saved results: {file} is missing; run {label} with the same --cpus and --during-ingest"
+        )
+    saved = json.loads(file.read_text())
+    current = {name: [request.path, request.parameters] for name, request in requests_for(label, queries).items()}
+    results = {name: result for name, result in saved["results"].items() if result["request"] == current.get(name)}
+    return Column(label, True, saved["load"], results)
+
+
+def print_requests(queries):
+    for query in queries:
+        print(query.name)
+        for request in filter(None, (query.oteld, query.peer)):
+            print(f"    {request.path}", *(f"{key}={value!r}" for key, value in request.parameters.items()))
+
+
+def main():
+    options = parse_options()
+    dataset = open_dataset(options)
+    selected = {
+        signal: select_queries(signal, dataset, options) for signal in SIGNALS if options.signal in (None, signal)
+    }
+    if not any(selected.values()):
+        raise BenchmarkError("no query matches --only; see --list")
+    print(f"{dataset.items:,} items per signal over {dataset.seconds // 3600} hours; CPUs: {options.cpus or 'all'}\n")
+    output, problems = {"dataset": vars(dataset)}, []
+    for signal, queries in selected.items():
+        if options.list or not queries:
+            print_requests(queries)
+            continue
+        servers = [Oteld(label, binary, signal, options) for label, binary in options.oteld]
+        if peer := getattr(options, f"victoria_{signal}"):
+            servers.append(Victoria(PEER, peer, signal, options))
+        columns = [saved_column(label, signal, queries, options) for label in options.saved]
+        columns += [run_server(server, dataset, queries, options) for server in servers]
+        if columns:
+            print(report.table(signal, queries, columns), end="\n\n", flush=True)
+        problems += [f"- {signal}: {text}" for text in report.problems(queries, columns)]
+        output[signal] = [vars(column) for column in columns]
+    if options.json:
+        options.json.write_text(json.dumps(output, indent=1))
+    print(*problems, sep="\n")
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    # Unwinding stops the servers.
+    handle_signal(SIGTERM, lambda *_: sys.exit(1))
+    try:
+        sys.exit(main())
+    except (BenchmarkError, OSError) as failure:
+        sys.exit(f"search benchmark: {failure}")
