@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares log and trace queries of oteld builds with VictoriaLogs and VictoriaTraces. Needs Linux.
 
-    cargo build --release --bins
+    cargo build --release && cargo build --release -p oteld-benches
     benches/search/run.py --data /tmp/search --oteld new=target/release/oteld \\
         --victoria-logs victoria-logs --victoria-traces victoria-traces
     benches/search/run.py --data /tmp/search --oteld new=target/release/oteld --saved peer --only 'rare|absent'
