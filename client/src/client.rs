@@ -39,6 +39,7 @@ use crate::admin::{
     RebalanceChange, RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison, ShardLayout,
     ShardStatus, StorageStatus,
 };
+use crate::profile::{EXPLAIN_HEADER, QueryProfile};
 
 /// HTTP client for one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -63,11 +64,32 @@ pub enum ClientError {
     Unexpected { url: String, cause: String },
 }
 
-impl ClientError {
+/// A buffered HTTP response with any status.
+struct RawResponse {
+    url: Url,
+    status: StatusCode,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl RawResponse {
     /// Returns true if the Tempo search endpoint rejected a TraceQL metrics query, which has its own
     /// endpoint.
     fn is_for_metrics(&self) -> bool {
-        matches!(self, ClientError::Refused { status: 501, message, .. } if message.contains("metrics function"))
+        self.status == StatusCode::NOT_IMPLEMENTED && message_of(&self.body).contains("metrics function")
+    }
+
+    /// Converts an error status to [`ClientError::Refused`].
+    fn successful(self) -> Result<Self, ClientError> {
+        // The Tempo API returns 206 for partial results.
+        if matches!(self.status, StatusCode::OK | StatusCode::PARTIAL_CONTENT) {
+            return Ok(self);
+        }
+        Err(ClientError::Refused {
+            url: self.url.to_string(),
+            status: self.status.as_u16(),
+            message: message_of(&self.body),
+        })
     }
 }
 
@@ -230,24 +252,55 @@ impl Client {
         when: QueryTime,
         limit: Option<u32>,
     ) -> Result<Value, ClientError> {
-        let (path, mut parameters) = query_parameters(language, query, when);
-        if let (Some(limit), Language::LogQl | Language::TraceQl) = (limit, language) {
-            parameters.push(("limit", limit.to_string()));
-        }
-        let mut url = self.url(path);
-        let mut asked = self.execute(self.http.get(url.clone()).query(&parameters), &url).await;
-        if asked.as_ref().is_err_and(ClientError::is_for_metrics) && language == Language::TraceQl {
-            let (path, parameters) = span_metrics_parameters(query, when);
-            url = self.url(path);
-            asked = self.execute(self.http.get(url.clone()).query(&parameters), &url).await;
-        }
-        let (headers, body) = asked?;
+        let RawResponse { url, headers, body, .. } =
+            self.send_query(language, query, when, limit, false).await?.successful()?;
         let mut answer: Value = parse_response(&body, &url)?;
         // Tempo responses have no field for warnings, so the server sends them in a header.
         if let (Some(warning), Some(answer)) = (headers.get(WARNING), answer.as_object_mut()) {
             answer.insert("warnings".to_owned(), vec![String::from_utf8_lossy(warning.as_bytes())].into());
         }
         Ok(answer)
+    }
+
+    /// Same as [`Client::query`], but returns the query's profile instead of its result. A failed query also
+    /// has a profile, with [`QueryProfile::error`] set.
+    pub async fn explain(
+        &self,
+        language: Language,
+        query: &str,
+        when: QueryTime,
+        limit: Option<u32>,
+    ) -> Result<QueryProfile, ClientError> {
+        let response = self.send_query(language, query, when, limit, true).await?;
+        if response.headers.contains_key(EXPLAIN_HEADER) {
+            return parse_response(&response.body, &response.url);
+        }
+        let cause = "no query profile; the node may run an older version".to_owned();
+        Err(ClientError::Unexpected { url: response.successful()?.url.to_string(), cause })
+    }
+
+    async fn send_query(
+        &self,
+        language: Language,
+        query: &str,
+        when: QueryTime,
+        limit: Option<u32>,
+        explain: bool,
+    ) -> Result<RawResponse, ClientError> {
+        let send = |(path, parameters): (&str, Vec<(&str, String)>)| {
+            let url = self.url(path);
+            let request = self.http.get(url.clone()).query(&parameters);
+            self.execute(if explain { request.header(EXPLAIN_HEADER, "true") } else { request }, url)
+        };
+        let (path, mut parameters) = query_parameters(language, query, when);
+        if let (Some(limit), Language::LogQl | Language::TraceQl) = (limit, language) {
+            parameters.push(("limit", limit.to_string()));
+        }
+        let response = send((path, parameters)).await?;
+        if language == Language::TraceQl && response.is_for_metrics() {
+            return send(span_metrics_parameters(query, when)).await;
+        }
+        Ok(response)
     }
 
     async fn get<T: DeserializeOwned>(
@@ -275,15 +328,15 @@ impl Client {
         request: reqwest::RequestBuilder,
         url: &Url,
     ) -> Result<T, ClientError> {
-        let (_, body) = self.execute(request, url).await?;
+        let body = self.execute(request, url.clone()).await?.successful()?.body;
         parse_response(&body, url)
     }
 
     async fn execute(
         &self,
         mut request: reqwest::RequestBuilder,
-        url: &Url,
-    ) -> Result<(HeaderMap, Bytes), ClientError> {
+        url: Url,
+    ) -> Result<RawResponse, ClientError> {
         let named = url.to_string();
         let no_answer =
             |error: reqwest::Error| ClientError::NoResponse { url: named.clone(), cause: root_cause(&error) };
@@ -293,15 +346,7 @@ impl Client {
         let response = request.send().await.map_err(no_answer)?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = response.bytes().await.map_err(no_answer)?;
-        // The Tempo API returns 206 for partial results.
-        if !matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT) {
-            return Err(ClientError::Refused {
-                url: named,
-                status: status.as_u16(),
-                message: message_of(&body),
-            });
-        }
-        Ok((headers, body))
+        Ok(RawResponse { url, status, headers, body })
     }
 }
 

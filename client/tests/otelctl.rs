@@ -400,3 +400,43 @@ async fn backup_help_warns_about_concurrent_backups() {
     let help = text(&otelctl("", &["backup", "--help"]).await.stdout);
     assert!(help.contains("Warning: backups take no lock"), "{help}");
 }
+
+#[tokio::test]
+async fn explain_prints_the_profile_of_a_failed_query() {
+    let counters =
+        json!({ "segments": 4, "segments_pruned": 1, "pages": 100, "pages_pruned": 70, "pages_read": 9 });
+    let time = |name: &str, elapsed_us: u64| json!([{ "name": name, "elapsed_us": elapsed_us }]);
+    let (stages, phases) = (time("scan", 2500), time("prune", 300));
+    let leaf = json!({ "plan": ["scan spans"], "stages": stages, "phases": phases, "counters": counters });
+    let leaves =
+        json!([{ "node": "s1", "shards": 8, "elapsed_us": 1_500_000, "profile": leaf }, { "node": "s2" }]);
+    let profile = json!({ "status": 422, "error": "too many rows", "totals": counters, "leaves": leaves });
+    let respond = |status, body| get(async move || (status, [("x-oteld-explain", "true")], Json(body)));
+    let redirect = json!({ "status": 501, "error": "a metrics function needs another endpoint" });
+    let router = Router::new()
+        .route("/tempo/api/search", respond(StatusCode::NOT_IMPLEMENTED, redirect))
+        .route("/tempo/api/metrics/query", respond(StatusCode::UNPROCESSABLE_ENTITY, profile));
+    let endpoint = listen(router).await;
+
+    let output = otelctl(&endpoint, &["query", "traceql", "{} | rate()", "--explain"]).await;
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output.stderr).contains("too many rows"));
+    let words = text(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
+    for expected in [
+        "Plan on s1: scan spans",
+        "s1 1/4 100 70 21 9",
+        "TOTAL SCAN PRUNE s1 8 1.50 s 2.5 ms 0.3 ms",
+        "s2: no profile",
+    ] {
+        assert!(words.contains(expected), "{expected}: {words}");
+    }
+    let output = otelctl(&endpoint, &["query", "--explain", "traceql", "{} | rate()", "-o", "json"]).await;
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["totals"]["pages_read"], 9);
+}
+
+#[tokio::test]
+async fn explain_fails_if_the_front_does_not_support_it() {
+    let output = otelctl(&serve(Verdict::Healthy).await, &["query", "promql", "up", "--explain"]).await;
+    assert_eq!(output.status.code(), Some(2));
+    assert!(text(&output.stderr).contains("no query profile"));
+}

@@ -111,6 +111,9 @@ Example:
     Query {
         #[command(subcommand)]
         command: QueryCommand,
+        /// Run the query and print its plan, pages pruned and read, and time per stage instead of its result.
+        #[arg(long, global = true)]
+        explain: bool,
     },
 }
 

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod backup;
+mod explain;
 mod query_table;
 mod status_table;
 mod time;
@@ -137,18 +138,38 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             let equal = !compared.is_empty() && compared.iter().all(|shard| shard.equal);
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
-        Command::Query { command } => {
-            let (language, query) = match command {
-                QueryCommand::Promql(query) => (Language::PromQl, query),
-                QueryCommand::Logql(query) => (Language::LogQl, query),
-                QueryCommand::Traceql(query) => (Language::TraceQl, query),
-            };
-            let answer = client.query(language, &query.query, when(language, query), query.limit).await?;
-            print(output, &answer, || query_table::render(&answer));
-            for warning in query_table::warnings(&answer) {
-                eprintln!("warning: {warning}");
-            }
+        Command::Query { command, explain } => return query(&client, command, *explain, output).await,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn query(
+    client: &Client,
+    command: &QueryCommand,
+    explain: bool,
+    output: Output,
+) -> Result<ExitCode, ClientError> {
+    let (language, query) = match command {
+        QueryCommand::Promql(query) => (Language::PromQl, query),
+        QueryCommand::Logql(query) => (Language::LogQl, query),
+        QueryCommand::Traceql(query) => (Language::TraceQl, query),
+    };
+    let when = when(language, query);
+    let warnings = if explain {
+        let profile = client.explain(language, &query.query, when, query.limit).await?;
+        print(output, &profile, || explain::render(&profile));
+        if let Some(error) = profile.error {
+            eprintln!("otelctl: the query failed: {error}");
+            return Ok(ExitCode::from(EXIT_REFUSED));
         }
+        profile.warnings
+    } else {
+        let answer = client.query(language, &query.query, when, query.limit).await?;
+        print(output, &answer, || query_table::render(&answer));
+        query_table::warnings(&answer)
+    };
+    for warning in warnings {
+        eprintln!("warning: {warning}");
     }
     Ok(ExitCode::SUCCESS)
 }
