@@ -80,7 +80,8 @@ impl ClusterView {
             3 => TableFormat::NamedByBlake3,
             4 => TableFormat::Templates,
             5..8 => TableFormat::ByMetric,
-            _ => TableFormat::Compressed,
+            8 => TableFormat::Compressed,
+            _ => TableFormat::Indexed,
         }
     }
 

@@ -34,10 +34,11 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("column", "model"),
             ("attributes", "model column"),
             ("entities", "model column attributes"),
-            ("page", "model column attributes entities"),
+            ("index", "model column attributes"),
+            ("page", "model column attributes entities index"),
             ("batch", "model column entities page"),
             // On-disk formats.
-            ("segment", "model column entities page"),
+            ("segment", "model column entities index page"),
             ("error", "segment"),
             ("wal", "model batch error"),
             ("manifest", "model segment wal error"),
@@ -50,7 +51,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("compaction", "model column batch wal segment manifest memtable engine error"),
             ("tiering", "model column segment manifest engine compaction error"),
             ("maintenance", "engine tiering error"),
-            ("scan", "model column page segment manifest memtable engine"),
+            ("scan", "model column attributes index page segment manifest memtable engine"),
             (
                 "store",
                 "model column batch segment manifest engine recovery write maintenance scan options error",

@@ -145,7 +145,7 @@ fn requests() -> Vec<LeafRequest> {
         log(r#"{service_name=~".+"} | http_route="/api/7""#),
         log(r#"{service_name=~".+"}"#),
         trace("{ span.http.response.status_code = 500 }"),
-        trace("{ duration > 1h }"),
+        trace("{ duration > 95us }"),
     ]
 }
 

@@ -56,7 +56,7 @@ impl From<ScanError> for QueryError {
             ScanError::Cancelled => QueryErrorKind::Cancelled,
             ScanError::Limit { .. } | ScanError::TooLarge { .. } => QueryErrorKind::Limit,
             ScanError::Busy { .. } => QueryErrorKind::Unavailable,
-            ScanError::Corrupt { .. } => QueryErrorKind::Internal,
+            ScanError::Corrupt { .. } | ScanError::Column(_) => QueryErrorKind::Internal,
         };
         QueryError::new(kind, error.to_string())
     }

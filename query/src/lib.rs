@@ -33,19 +33,24 @@
 //! let context = LeafContext { scan: &scan, tenant, shards, budget: &budget, limits: &limits };
 //! let reply = logql::leaf(&context, &plan.request().expect("the query reads rows"))?;
 //!
-//! let result = plan.finish(vec![reply], &limits)?;
+//! let result = plan.finish(vec![reply], &limits, &budget)?;
 //! assert!(matches!(result, QueryResult::Entries(entries) if entries[0].line == "hello"));
 //! # Ok::<(), oteld_query::QueryError>(())
 //! ```
 
 pub mod duration;
 pub mod error;
+pub mod footprint;
+mod label_value;
 pub mod limits;
 pub mod logql;
 pub mod promql;
 pub mod regexp;
+#[cfg(test)]
+mod test_store;
 pub mod text;
 pub mod traceql;
+mod vectorized;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,23 +71,31 @@ pub enum LeafRequest {
 }
 
 impl LeafRequest {
-    /// Returns whether the request runs faster if it is split by shard and run in parallel. This is true if
-    /// most of its time goes to scanning rows. It is false for metadata lookups and unfiltered "newest N"
-    /// queries, where each parallel task would repeat all the work.
-    pub fn is_divisible(&self) -> bool {
+    /// Returns how to divide the request among the cores of a storage node.
+    pub fn partitioning(&self) -> Partitioning {
+        use traceql::LeafRequest::{Names, Traces};
         match self {
-            LeafRequest::Prom(request) => matches!(request, promql::LeafRequest::Samples(_)),
-            LeafRequest::Log(logql::LeafRequest::Entries(request)) => !request.query.stages.is_empty(),
-            LeafRequest::Log(logql::LeafRequest::Samples(_)) => true,
-            LeafRequest::Log(_) => false,
-            LeafRequest::Trace(request) => matches!(
-                request,
-                traceql::LeafRequest::Search(_)
-                    | traceql::LeafRequest::Metrics(_)
-                    | traceql::LeafRequest::Dependencies(_)
-            ),
+            LeafRequest::Prom(promql::LeafRequest::Samples(_)) => Partitioning::ByShard,
+            LeafRequest::Prom(_) | LeafRequest::Log(logql::LeafRequest::Streams { .. }) => Partitioning::None,
+            LeafRequest::Log(logql::LeafRequest::Entries(request)) if request.query.stages.is_empty() => {
+                Partitioning::None
+            }
+            LeafRequest::Log(_) => Partitioning::ByLogPage,
+            LeafRequest::Trace(Names(request)) if !request.of.has_filter() => Partitioning::None,
+            LeafRequest::Trace(Traces(request)) if request.trace_ids.len() == 1 => Partitioning::None,
+            LeafRequest::Trace(_) => Partitioning::ByShard,
         }
     }
+}
+
+/// How a storage node runs a request in parallel. The front merges the partitions' replies like those of nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Partitioning {
+    /// Each partition would repeat most of the work, as in a lookup or an unfiltered search.
+    None,
+    ByShard,
+    /// See [`Pin::log_partition`](oteld_store::Pin::log_partition).
+    ByLogPage,
 }
 
 /// A storage node's reply. The variant matches that of the [`LeafRequest`].
@@ -105,7 +118,10 @@ pub struct LeafContext<'a> {
 /// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
     Ok(match request {
-        LeafRequest::Prom(request) => LeafReply::Prom(promql::leaf(context, request)?),
+        LeafRequest::Prom(request) => {
+            promql::describe(request, context.budget.profile());
+            LeafReply::Prom(promql::leaf(context, request)?)
+        }
         LeafRequest::Log(request) => LeafReply::Log(logql::leaf(context, request)?),
         LeafRequest::Trace(request) => LeafReply::Trace(traceql::leaf(context, request)?),
     })

@@ -40,7 +40,7 @@ impl Default for Limits {
             memory_bytes_max: 1 << 30,
             entries_max: 5_000,
             steps_max: 11_000,
-            rows_scanned_max: 200_000_000,
+            rows_scanned_max: 2_000_000_000,
             bytes_scanned_max: 64 << 30,
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use oteld_store::model::AnyValue;
+use oteld_store::scan::Scalar;
 
 use crate::promql::number::format_sample;
 
@@ -24,6 +25,23 @@ pub fn value_text(value: &AnyValue) -> Cow<'_, str> {
             write_json(value, &mut json);
             Cow::Owned(json)
         }
+    }
+}
+
+/// Same as [`value_text`], for a value of a vector. Null is the empty string.
+#[inline(always)]
+pub(crate) fn scalar_text(value: Option<Scalar<'_>>) -> Cow<'_, str> {
+    if let Some(Scalar::Text(text)) = value { Cow::Borrowed(text) } else { format_scalar(value) }
+}
+
+fn format_scalar(value: Option<Scalar<'_>>) -> Cow<'_, str> {
+    match value {
+        None => Cow::Borrowed(""),
+        Some(Scalar::Text(text)) => Cow::Borrowed(text),
+        Some(Scalar::Bool(value)) => Cow::Borrowed(if value { "true" } else { "false" }),
+        Some(Scalar::Int(value)) => Cow::Owned(itoa::Buffer::new().format(value).to_owned()),
+        Some(Scalar::Double(value)) => Cow::Owned(double_text(value)),
+        Some(Scalar::Other(value)) => value_text(value),
     }
 }
 

@@ -171,7 +171,7 @@ async fn log_counts_match_the_reference() {
                 let plan = logql::plan(query, parameters, &Limits::default()).unwrap();
                 let answers = both.query(&LeafRequest::Log(plan.request().unwrap())).map(|reply| {
                     let LeafReply::Log(reply) = reply else { unreachable!() };
-                    plan.finish(vec![reply], &Limits::default()).unwrap()
+                    plan.finish(vec![reply], &Limits::default(), &ScanBudget::unlimited()).unwrap()
                 });
                 assert_eq!(answers[0], answers[1], "{query} of seed {seed}");
             }
@@ -211,7 +211,7 @@ async fn label_filters_match_the_reference() {
                 let plan = logql::plan(&query, parameters, &Limits::default()).unwrap();
                 let answers = both.query(&LeafRequest::Log(plan.request().unwrap())).map(|reply| {
                     let LeafReply::Log(reply) = reply else { unreachable!() };
-                    plan.finish(vec![reply], &Limits::default())
+                    plan.finish(vec![reply], &Limits::default(), &ScanBudget::unlimited())
                 });
                 assert_eq!(answers[0], answers[1], "{query} of seed {seed}");
                 found += usize::from(format!("{:?}", answers[0]).len() > 100);
@@ -259,7 +259,7 @@ async fn span_metrics_and_searches_match_the_reference() {
                 // Floating-point sums depend on the order of addition.
                 for summary in series.values_mut().flat_map(BTreeMap::values_mut) {
                     summary.sum = 0.0;
-                    summary.buckets.values_mut().for_each(|(_, sum)| *sum = 0.0);
+                    summary.buckets.0.iter_mut().for_each(|(_, (_, sum))| *sum = 0.0);
                 }
                 series
             });

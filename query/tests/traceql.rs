@@ -410,8 +410,13 @@ fn span_metrics_are_merged_across_leaves() {
             let reply = run_leaf_with(&rows, &request, &ScanBudget::unlimited(), &[shard]);
             reply.unwrap().into_metrics().unwrap()
         };
-        let found =
-            series::series(&query, &metrics::merge(vec![part(0), part(1)]), intervals, &Limits::default());
+        let found = series::series(
+            &query,
+            &metrics::merge(vec![part(0), part(1)]),
+            intervals,
+            &Limits::default(),
+            &ScanBudget::unlimited(),
+        );
         let numbers = |one: series::Series| {
             let label = one.labels.first().map(|(_, value)| value_text(value).into_owned());
             (label.unwrap(), one.samples.into_values().collect::<Vec<f64>>())
@@ -523,7 +528,7 @@ fn nested_trace(trace: u8) -> impl Strategy<Value = Vec<SpanRow>> {
 
 proptest! {
     /// Compares search with a reference model: a trace is found if it matches as a whole and a matching span
-    /// overlaps the range. Traces are ranked by their latest span in range.
+    /// overlaps the range. Traces are ranked by their latest matching span in range.
     #[test]
     fn search_matches_the_reference_model(
         traces in (1_u8..7).prop_flat_map(|count| (1..=count).map(nested_trace).collect::<Vec<_>>()),
@@ -545,7 +550,8 @@ proptest! {
                 whole && rows.iter().filter(in_range).any(|row| is(row, "a") || is(row, "b"))
             })
             .map(|rows| {
-                let latest = rows.iter().filter(in_range).map(|row| row.span.start_time_unix_nano).max();
+                let matching = rows.iter().filter(in_range).filter(|row| is(row, "a") || is(row, "b"));
+                let latest = matching.map(|row| row.span.start_time_unix_nano).max();
                 (std::cmp::Reverse(latest.unwrap()), rows[0].span.trace_id[0])
             })
             .collect();

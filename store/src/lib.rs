@@ -7,10 +7,10 @@
 //! # Example
 //! Append a log record twice, as a retry would, and read it back once:
 //! ```
-//! use std::{ops::ControlFlow, sync::Arc};
+//! use std::sync::Arc;
 //!
 //! use oteld_store::batch::{Batch, PartRows};
-//! use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanScope};
+//! use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 //! use oteld_store::{Store, StoreOptions, model::*};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
@@ -30,12 +30,8 @@
 //! store.append(&batch, &[0]).await?;
 //!
 //! let scope = ScanScope { tenant, shards: Arc::new([shard].into()), time_unix_nano: 0..10 };
-//! let (budget, mut bodies) = (ScanBudget::unlimited(), Vec::new());
-//! store.pin().logs(&scope, &budget, Order::OldestFirst, &mut LogFilter::streams(&mut |_| true), &mut |row| {
-//!     bodies.push(row.record.body);
-//!     ControlFlow::Continue(())
-//! })?;
-//! assert_eq!(bodies, [AnyValue::String("hello".into())]);
+//! let rows = read_logs(&store.pin(), &scope, &ScanBudget::unlimited(), Order::OldestFirst, 10)?;
+//! assert!(rows.len() == 1 && rows[0].record.body == AnyValue::String("hello".into()));
 //! store.close().await;
 //! # Ok(())
 //! # }
@@ -45,6 +41,7 @@ pub mod model;
 pub mod column;
 pub mod attributes;
 mod entities;
+mod index;
 mod page;
 pub mod batch;
 

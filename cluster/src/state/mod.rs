@@ -37,8 +37,9 @@ pub use types::{
 /// - 5: points sorted by metric in segments;
 /// - 6: multiple shard layouts, and batches of commands in one Raft log entry;
 /// - 7: objects shared between replicas;
-/// - 8: compressed columns in segments.
-pub const FEATURE_LEVEL: u32 = 8;
+/// - 8: compressed columns in segments;
+/// - 9: skip indexes and separate attribute columns in segments.
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -197,11 +197,14 @@ pub struct QueryConfig {
     /// Maximum duration of a query.
     #[serde(with = "units::duration")]
     pub timeout: Duration,
+    /// Duration above which a front logs a query as slow. Zero disables the slow query log.
+    #[serde(with = "units::duration")]
+    pub slow_threshold: Duration,
     /// Maximum number of concurrent queries on a front. Further queries queue for up to 20 s.
     pub concurrency_max: usize,
     /// Maximum length of the query text, in bytes.
     pub query_length_max: usize,
-    /// Maximum number of series that a query selects, per node and in total.
+    /// Maximum number of series that a query selects, per node and in total, or that a LogQL query returns.
     pub series_max: usize,
     /// Maximum number of samples that a query holds in memory, per node and in total.
     pub samples_max: usize,
@@ -242,6 +245,7 @@ impl Default for QueryConfig {
         let limits = Limits::default();
         QueryConfig {
             timeout: Duration::from_millis(limits.timeout_ms),
+            slow_threshold: Duration::from_secs(5),
             concurrency_max: limits.queries_max,
             query_length_max: limits.query_length_max,
             series_max: limits.series_max,

@@ -26,6 +26,7 @@ use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, needed_configs, shard_epochs};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
+use crate::read::profile::{LeafTimer, record_warnings, time_stage};
 
 /// How long a fallback replica may sync with its peers before a read, after the first replica failed to. An
 /// up-to-date replica needs little time, and a full timeout on another lagging one would double the query's
@@ -137,6 +138,7 @@ impl FanOut {
         Some(request.trace_ids.iter().flat_map(shards).collect())
     }
 
+    /// Queries one storage node and records the call in the request's profile.
     async fn query_leaf(
         &self,
         member: Member,
@@ -146,24 +148,39 @@ impl FanOut {
         deadline: Instant,
         budget: &ScanBudget,
     ) -> Result<LeafPart, LeafError> {
-        let address = self
-            .view
-            .address(member.node)
-            .ok_or_else(|| LeafError::text("cannot query the storage node: its address is unknown"))?;
+        let mut timer = LeafTimer::start(self.view.name_of(member.replica), shards.len());
         let shards = shard_epochs(shards.iter().map(|(shard, entry)| (shard, entry)), carried);
         let cluster = self.view.cluster_id().unwrap_or_default();
         let envelope = envelope(cluster, None, member.replica, shards);
         let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
         let request = WireRequest { envelope: Some(envelope), timeout_ms, ..request.clone() };
+        let part = self.call_leaf(member, request, budget, &mut timer).await;
+        timer.finish(part.as_ref().err().map(LeafError::message));
+        part
+    }
+
+    async fn call_leaf(
+        &self,
+        member: Member,
+        request: WireRequest,
+        budget: &ScanBudget,
+        timer: &mut LeafTimer,
+    ) -> Result<LeafPart, LeafError> {
+        let address = self
+            .view
+            .address(member.node)
+            .ok_or_else(|| LeafError::text("cannot query the storage node: its address is unknown"))?;
         let mut replies = self.connections.query_client(&address).leaf(request).await?.into_inner();
         let mut part = LeafPart::default();
         let mut packed: Vec<BytesMut> = Vec::new();
+        let mut receiving = budget.reservation();
         while let Some(chunk) = replies.message().await? {
+            timer.report(&chunk.profile);
             if let Some(refusal) = chunk.refusal {
                 return Err(LeafError::Refused(refusal));
             }
-            // Account for both the serialized and the deserialized copy.
-            budget.reserve(2 * chunk.reply.len()).map_err(|error| LeafError::Query(error.into()))?;
+            // Account for both the serialized and the deserialized copy until the decoded size is known.
+            receiving.add(2 * chunk.reply.len()).map_err(|error| LeafError::Query(error.into()))?;
             // Chunks of different replies are never interleaved.
             if packed.len() <= chunk.part as usize && !chunk.reply.is_empty() {
                 packed.push(BytesMut::new());
@@ -175,8 +192,12 @@ impl FanOut {
             part.bytes_scanned += chunk.bytes_scanned;
         }
         let unpack = |packed: BytesMut| {
-            rmp_serde::from_slice(&packed)
-                .map_err(|error| LeafError::text(format!("cannot deserialize the query response: {error}")))
+            let reply: LeafReply = rmp_serde::from_slice(&packed).map_err(|error| {
+                LeafError::text(format!("cannot deserialize the query response: {error}"))
+            })?;
+            receiving.release(2 * packed.len());
+            let reserved = budget.reserve(reply.decoded_bytes(packed.len()));
+            reserved.map(|()| reply).map_err(|error| LeafError::Query(error.into()))
         };
         part.replies = packed.into_iter().map(unpack).collect::<Result<_, _>>()?;
         if part.replies.is_empty() {
@@ -324,13 +345,17 @@ impl FanOut {
 
 #[async_trait]
 impl LeafClient for FanOut {
+    fn budget(&self) -> Arc<ScanBudget> {
+        Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, self.memory.clone()))
+    }
+
     async fn query(
         &self,
         tenant: &Tenant,
         request: LeafRequest,
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
-        let _timer = self.stages.time(Stage::FanOut);
+        let _timer = time_stage(&self.stages, Stage::FanOut);
         let internal = |error| {
             QueryError::new(
                 QueryErrorKind::Internal,
@@ -364,7 +389,7 @@ impl LeafClient for FanOut {
             complete_wait: READ_BARRIER_TIMEOUT,
             ..RetryState::default()
         };
-        let budget = Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, self.memory.clone()));
+        let budget = self.budget();
         let mut answer = LeafResponses { budget: budget.clone(), ..LeafResponses::default() };
         let mut exhausted = Vec::new();
         while !pending.shards.is_empty() {
@@ -407,6 +432,7 @@ impl LeafClient for FanOut {
                     .to_owned(),
             );
         }
+        record_warnings(&answer.incomplete);
         Ok(answer)
     }
 }
@@ -455,6 +481,15 @@ enum LeafError {
 impl LeafError {
     fn text(text: impl Into<String>) -> Self {
         LeafError::Failed(text.into())
+    }
+
+    fn message(&self) -> String {
+        match self {
+            LeafError::Query(error) => error.message.clone(),
+            LeafError::Failed(text) => text.clone(),
+            LeafError::Refused(refusal) => serde_json::from_str::<QueryError>(&refusal.message)
+                .map_or_else(|_| refusal.message.clone(), |error| error.message),
+        }
     }
 }
 

@@ -13,7 +13,10 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::{jaeger, loki, prometheus, tempo};
+use crate::read::explain::profiled;
 use crate::read::leaf_client::ReadState;
+use crate::read::profile::StageTimer;
+use crate::read::slow_log::SlowLog;
 use crate::tenancy::with_context;
 
 /// Maximum time a query waits for a concurrency permit. Shorter than typical client timeouts, so that the
@@ -21,20 +24,25 @@ use crate::tenancy::with_context;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Routes of all query APIs.
-pub fn router(state: ReadState) -> Router {
+pub fn router(state: ReadState, slow_log: Arc<SlowLog>) -> Router {
     let permits = Arc::new(Semaphore::new(state.limits.queries_max));
     let apis = Router::new()
         .merge(prometheus::router())
         .merge(loki::router())
         .merge(jaeger::router())
         .merge(tempo::router())
-        .with_state(state);
-    with_context(apis).layer(from_fn_with_state(permits, limit_concurrency))
+        .with_state(state)
+        .layer(from_fn_with_state(permits, limit_concurrency))
+        .route_layer(from_fn_with_state(slow_log, profiled));
+    with_context(apis)
 }
 
 /// Middleware that limits concurrent queries, because each buffers its leaf responses in memory.
 async fn limit_concurrency(State(permits): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
-    match timeout(QUEUE_TIMEOUT, permits.acquire()).await {
+    let queueing = StageTimer::start("queue");
+    let permit = timeout(QUEUE_TIMEOUT, permits.acquire()).await;
+    drop(queueing);
+    match permit {
         Ok(_permit) => next.run(request).await,
         Err(_) => {
             let message = format!(

@@ -43,6 +43,12 @@ pub trait LeafClient: Send + Sync {
         request: LeafRequest,
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError>;
+
+    /// Creates a budget in the front's memory pool. A query that reads no rows needs one too. The default is
+    /// for tests and has no limit.
+    fn budget(&self) -> Arc<ScanBudget> {
+        Arc::default()
+    }
 }
 
 /// State shared by all query handlers.

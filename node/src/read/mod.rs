@@ -1,10 +1,14 @@
 //! The read path of a front: http → parse → plan → fan out → merge → respond.
 
 pub mod http;
+mod explain;
+mod profile;
+pub mod slow_log;
 pub mod prometheus;
 pub mod loki;
 pub mod jaeger;
 pub mod tempo;
 mod traces;
+mod json_body;
 pub mod leaf_client;
 pub mod fan_out;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use axum::extract::{Query, RawQuery};
 use http::StatusCode;
@@ -12,8 +13,10 @@ use oteld_query::traceql::{
 };
 use oteld_query::{LeafReply as AnyReply, LeafRequest, QueryError, QueryErrorKind};
 use oteld_store::model::{SpanRow, Tenant};
+use oteld_store::scan::ScanBudget;
 
 use crate::read::leaf_client::{LeafOptions, ReadState};
+use crate::read::profile::time_stage;
 use crate::tenancy::TenantError;
 
 /// The unbounded time range, in Unix nanoseconds.
@@ -58,6 +61,8 @@ pub(super) struct MergedResult<T> {
     /// Reasons why the result may be partial; empty if it is complete.
     pub(super) incomplete: Vec<String>,
     pub(super) bytes_scanned: u64,
+    /// Keeps `value` charged while the response is built.
+    pub(super) budget: Arc<ScanBudget>,
 }
 
 /// Spans by trace id, sorted by start time, span id and kind.
@@ -155,8 +160,8 @@ async fn query_leaves<T: Send + 'static>(
             )),
         })
         .collect::<Result<_, _>>()?;
-    let _merging = state.env.stages.time(Stage::Merge);
-    let held = answer.budget;
+    let _merging = time_stage(&state.env.stages, Stage::Merge);
+    let held = answer.budget.clone();
     let merged = state.env.tasks.blocking(move || {
         let merged = merge(replies);
         drop(held);
@@ -166,6 +171,7 @@ async fn query_leaves<T: Send + 'static>(
         value: merged.await?,
         incomplete: answer.incomplete,
         bytes_scanned: answer.bytes_scanned,
+        budget: answer.budget,
     })
 }
 

@@ -12,6 +12,7 @@ use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
+use crate::read::slow_log::SlowLog;
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
 use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
@@ -25,6 +26,7 @@ pub(super) struct Front {
     pub receive: ReceiveState,
     read: ReadState,
     pub query_memory: Arc<QueryMemory>,
+    pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
 }
 
@@ -69,7 +71,8 @@ impl Front {
             leaf_client: Arc::new(ask),
             limits: Arc::new(config.query.limits()),
         };
-        Front { receive, read, query_memory, restore }
+        let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
+        Front { receive, read, query_memory, slow_log, restore }
     }
 
     /// Returns the RPC handler that other front nodes call to check whether a log request is a retry.
@@ -90,7 +93,8 @@ impl Front {
 
     /// Returns the routes for the query APIs (with tracing), Prometheus remote write and restore.
     pub(super) fn queries(&self) -> Router {
-        let queries = http::router(self.read.clone()).layer(axum::middleware::from_fn(traced));
+        let queries =
+            http::router(self.read.clone(), self.slow_log.clone()).layer(axum::middleware::from_fn(traced));
         queries.merge(remote_write_router(self.receive.clone())).merge(restore::router(self.restore.clone()))
     }
 }

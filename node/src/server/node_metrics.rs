@@ -233,6 +233,10 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
     metrics.push(Metric::gauge("oteld.admit.memory_limit", "By", help, budget));
     let help = "Tracked memory of running queries on the front.";
     metrics.push(Metric::gauge("oteld.query.memory", "By", help, front.query_memory.bytes()));
+    let help = "Queries that took longer than `query.slow_threshold`.";
+    for (api, count) in front.slow_log.counts() {
+        metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));
+    }
 }
 
 fn socket_metrics(socket: &Connections, metrics: &mut Vec<Metric>) {

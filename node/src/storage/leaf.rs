@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use oteld_env::{Env, Stage};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{LeafRequest, Refusal};
-use oteld_query::{LeafContext, Limits, QueryError, QueryErrorKind};
+use oteld_query::{LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
 use oteld_store::Pin;
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::ScanBudget;
@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use crate::peers::envelope::refuse;
+use crate::storage::leaf_progress::LeafProgress;
 use crate::storage::read_barrier::ReadBarrier;
 
 /// Executes a storage node's share of a distributed query.
@@ -43,7 +44,7 @@ const LOST_TRIES: usize = 8;
 
 /// The serialized results of a leaf (storage node) query, with scan statistics.
 pub struct LeafResult {
-    /// MessagePack-encoded `oteld_query::LeafReply` values, one per subset of the shards.
+    /// MessagePack-encoded `oteld_query::LeafReply` values, one per partition of the scan.
     pub replies: Vec<Bytes>,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
@@ -70,7 +71,12 @@ impl Leaf {
     ///
     /// # Errors
     /// Returns the refusal to send to the caller, which may wrap a query error.
-    pub async fn execute(&self, request: LeafRequest) -> Result<LeafResult, Refusal> {
+    pub async fn execute(
+        &self,
+        request: LeafRequest,
+        progress: &LeafProgress,
+    ) -> Result<LeafResult, Refusal> {
+        progress.enter("read_barrier");
         let started = Instant::now();
         let deadline = started + Duration::from_millis(request.timeout_ms);
         let complete_by = match request.complete_ms_max {
@@ -95,28 +101,33 @@ impl Leaf {
         let (rows_max, bytes_max) = (limits.rows_scanned_max, limits.bytes_scanned_max);
         let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
         let _cancel = CancelOnDrop(budget.clone());
+        progress.watch(&budget);
+        progress.enter("queue");
         let timed_out = |_| {
             refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
         };
         // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
         let place = timeout_at(deadline, self.scans.clone().acquire_owned()).await.map_err(timed_out)?;
+        progress.enter("scan");
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
-        let (parts, _cores) = self.partition(shards, request.may_divide && !may_lack && query.is_divisible());
-        let shared = Arc::new((pin, tenant, query, limits, place));
-        let works = parts.into_iter().map(|shards| {
+        let partitioning =
+            if request.may_divide && !may_lack { query.partitioning() } else { Partitioning::None };
+        let (parts, _cores) = self.partition(&pin, &shards, partitioning);
+        let shared = Arc::new((tenant, query, limits, place));
+        let works = parts.into_iter().map(|(pin, shards)| {
             let (shared, budget) = (shared.clone(), budget.clone());
             let work = self.env.tasks.blocking(move || {
-                let (pin, tenant, query, limits, _) = &*shared;
+                let (tenant, query, limits, _) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
                     let (tenant, shards) = (tenant.clone(), shards.clone());
                     oteld_query::leaf(&LeafContext { scan, tenant, shards, budget, limits }, query)
                 };
                 let answered = match may_lack {
-                    true => execute_on_readable_data(pin, &budget, answer),
-                    false => answer(pin, &budget),
+                    true => execute_on_readable_data(&pin, &budget, answer),
+                    false => answer(&pin, &budget),
                 };
                 answered.map(|reply| rmp_serde::to_vec_named(&reply))
             });
@@ -134,22 +145,27 @@ impl Leaf {
         Ok(LeafResult { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes() })
     }
 
-    /// Partitions `shards` for a parallel scan on the idle cores. Returns the partitions and the extra cores'
+    /// Partitions a scan among the idle cores. Returns the partitions and the extra cores'
     /// permits.
     fn partition(
         &self,
-        shards: Vec<Shard>,
-        may_divide: bool,
-    ) -> (Vec<BTreeSet<Shard>>, Vec<OwnedSemaphorePermit>) {
-        let more = if may_divide { (shards.len() / PARTITION_SHARDS_MIN).saturating_sub(1) } else { 0 };
+        pin: &Pin,
+        shards: &[Shard],
+        partitioning: Partitioning,
+    ) -> (Vec<(Pin, BTreeSet<Shard>)>, Vec<OwnedSemaphorePermit>) {
+        let more = if partitioning != Partitioning::None {
+            (shards.len() / PARTITION_SHARDS_MIN).saturating_sub(1)
+        } else {
+            0
+        };
         let cores: Vec<_> =
             (0..more).map_while(|_| self.idle_cores.clone().try_acquire_owned().ok()).collect();
-        let mut parts = vec![BTreeSet::new(); cores.len() + 1];
-        let count = parts.len();
-        shards.into_iter().enumerate().for_each(|(number, shard)| {
-            parts[number % count].insert(shard);
+        let count = cores.len() + 1;
+        let parts = (0..count).map(|index| match partitioning {
+            Partitioning::ByLogPage => (pin.log_partition(index, count), shards.iter().copied().collect()),
+            _ => (pin.clone(), shards.iter().copied().skip(index).step_by(count).collect()),
         });
-        (parts, cores)
+        (parts.collect(), cores)
     }
 
     /// Converts a scan error to an RPC error response. Errors in the query itself are final; after any other

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt};
 use oteld_env::{Env, bound};
 use oteld_ids::{LogPrefix, ReplicaId};
 use oteld_proto::node::node_server::{Node, NodeServer};
@@ -36,7 +36,8 @@ use crate::peers::own_status::OwnStatusSource;
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::append::Appender;
 use crate::storage::fence::Fence;
-use crate::storage::leaf::Leaf;
+use crate::storage::leaf::{Leaf, LeafResult};
+use crate::storage::leaf_progress::LeafProgress;
 use crate::storage::move_handlers::{handle_caught_up, handle_fence};
 use crate::storage::read_barrier::ReadBarrier;
 use crate::storage::replication::fetcher::page_to_wire;
@@ -485,27 +486,35 @@ impl Node for NodeService {
     }
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {
-        let answered = async { self.parts()?.leaf.execute(request.into_inner()).await };
-        let answer = match answered.await {
-            Ok(answer) => answer,
-            Err(refusal) => {
-                let reply = LeafReply { refusal: Some(refusal), ..LeafReply::default() };
-                return Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(reply)]))));
-            }
-        };
-        let first = LeafReply {
-            rows_scanned: answer.rows_scanned,
-            bytes_scanned: answer.bytes_scanned,
-            ..LeafReply::default()
-        };
-        let chunk_bytes = bound("reply chunk", REPLY_CHUNK_BYTES);
-        let chunks = (0..).zip(answer.replies).flat_map(move |(part, packed)| {
-            (0..packed.len()).step_by(chunk_bytes).map(move |start| {
-                let end = (start + chunk_bytes).min(packed.len());
-                Ok(LeafReply { reply: packed.slice(start..end), part, ..LeafReply::default() })
-            })
-        });
-        let replies = std::iter::once(Ok(first)).chain(chunks);
-        Ok(Response::new(Box::pin(futures_util::stream::iter(replies))))
+        let leaf = self.parts().map(|parts| parts.leaf.clone());
+        let progress = Arc::new(LeafProgress::default());
+        let reports =
+            progress.clone().report(async move { leaf?.execute(request.into_inner(), &progress).await });
+        let replies =
+            reports.flat_map(|(profile, outcome)| futures_util::stream::iter(leaf_replies(profile, outcome)));
+        Ok(Response::new(Box::pin(replies.map(Ok))))
     }
+}
+
+/// Returns the messages that carry a leaf request's profile and, if the request has finished, its outcome.
+fn leaf_replies(
+    profile: Bytes,
+    outcome: Option<Result<LeafResult, Refusal>>,
+) -> impl Iterator<Item = LeafReply> {
+    let first = LeafReply { profile, ..LeafReply::default() };
+    let (first, replies) = match outcome {
+        None => (first, Vec::new()),
+        Some(Err(refusal)) => (LeafReply { refusal: Some(refusal), ..first }, Vec::new()),
+        Some(Ok(LeafResult { replies, rows_scanned, bytes_scanned })) => {
+            (LeafReply { rows_scanned, bytes_scanned, ..first }, replies)
+        }
+    };
+    let chunk_bytes = bound("reply chunk", REPLY_CHUNK_BYTES);
+    let chunks = (0..).zip(replies).flat_map(move |(part, packed)| {
+        (0..packed.len()).step_by(chunk_bytes).map(move |start| {
+            let end = (start + chunk_bytes).min(packed.len());
+            LeafReply { reply: packed.slice(start..end), part, ..LeafReply::default() }
+        })
+    });
+    std::iter::once(first).chain(chunks)
 }

@@ -18,7 +18,7 @@ const FRONTS: usize = 2;
 
 pub(crate) struct Cluster {
     pub(crate) storage: Vec<Node>,
-    fronts: Vec<Node>,
+    pub(crate) fronts: Vec<Node>,
     http: reqwest::Client,
     /// The `meta.members` setting shared by all nodes.
     members: Vec<String>,
@@ -59,6 +59,17 @@ impl Node {
         assert!(self.process.is_none(), "{} runs already", self.name);
         let arguments = ["run", "--config", self.config.to_str().unwrap()];
         self.process = Some(Process::start_binary(&self.binary, &arguments, &self.log));
+    }
+
+    /// Appends a top-level YAML section to the configuration for the node's next start.
+    pub(crate) fn configure(&self, section: &str) {
+        let text = std::fs::read_to_string(&self.config).unwrap();
+        std::fs::write(&self.config, format!("{text}{section}\n")).unwrap();
+    }
+
+    /// Suspends the running node with SIGSTOP.
+    pub(crate) fn freeze(&self) {
+        self.process.as_ref().unwrap().freeze();
     }
 
     /// Sets the binary to run at the node's next start.

@@ -6,6 +6,7 @@
 mod answers;
 mod backup;
 mod dev;
+mod explain;
 mod faults;
 mod limits;
 mod moves;

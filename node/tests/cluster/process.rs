@@ -80,6 +80,12 @@ impl Process {
         assert!(sent.success());
     }
 
+    /// Sends SIGSTOP.
+    pub(crate) fn freeze(&self) {
+        let sent = Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();
+        assert!(sent.success());
+    }
+
     /// Returns the exit status, or `None` if the process is still running.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()

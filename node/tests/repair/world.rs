@@ -1,7 +1,6 @@
 //! An in-process test cluster: three nodes with the storage and meta roles, and one front.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use oteld_proto::meta::ProposeRequest;
 use oteld_proto::meta::meta_client::MetaClient;
 use oteld_proto::meta::propose_reply::Outcome;
 use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanScope};
+use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -307,23 +306,10 @@ pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> 
         shards: Arc::new(shards.map(Shard).collect::<BTreeSet<_>>()),
         time_unix_nano: 0..u64::MAX,
     };
-    let mut rows = 0;
-    let mut count = |_| {
-        rows += 1;
-        ControlFlow::Continue(())
-    };
-    store
-        .pin()
-        .logs(
-            &scope,
-            &ScanBudget::unlimited(),
-            Order::OldestFirst,
-            &mut LogFilter::streams(&mut |_| true),
-            &mut count,
-        )
-        .unwrap();
+    let rows =
+        read_logs(&store.pin(), &scope, &ScanBudget::unlimited(), Order::OldestFirst, usize::MAX).unwrap();
     store.close().await;
-    rows
+    rows.len() as u64
 }
 
 /// Corrupts four bytes in the first page of the largest segment in a stopped node's store.

@@ -1,7 +1,6 @@
 //! An in-process test cluster: three storage and meta nodes and one front, each with its own clock.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfi
 use oteld::server::Node;
 use oteld_env::{Clock, Env};
 use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanScope};
+use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -189,22 +188,10 @@ async fn stored_lines(config: &Config) -> Vec<String> {
         shards: Arc::new((0..SHARDS).map(Shard).collect::<BTreeSet<_>>()),
         time_unix_nano: 0..u64::MAX,
     };
-    let mut lines = Vec::new();
-    let mut take = |row: oteld_store::model::LogRow| {
-        lines.push(format!("{:?}", row.record.body));
-        ControlFlow::Continue(())
-    };
-    let pin = store.pin();
-    pin.logs(
-        &scope,
-        &ScanBudget::unlimited(),
-        Order::OldestFirst,
-        &mut LogFilter::streams(&mut |_| true),
-        &mut take,
-    )
-    .unwrap();
+    let rows =
+        read_logs(&store.pin(), &scope, &ScanBudget::unlimited(), Order::OldestFirst, usize::MAX).unwrap();
     store.close().await;
-    lines
+    rows.iter().map(|row| format!("{:?}", row.record.body)).collect()
 }
 
 /// Polls the closure until it returns `Some`. Panics on timeout, mentioning `what`.

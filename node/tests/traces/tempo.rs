@@ -189,7 +189,7 @@ async fn a_search_has_the_exact_fields_of_tempos_message() {
             "spanSet": span_set,
             "spanSets": [span_set],
         }],
-        "metrics": {"inspectedTraces": 2, "inspectedBytes": "1234", "completedJobs": 1, "totalJobs": 1},
+        "metrics": {"inspectedTraces": 1, "inspectedBytes": "1234", "completedJobs": 1, "totalJobs": 1},
     });
     let q = "%7Bstatus%3Derror%20%26%26%20resource.host.cpus%3D8%7D";
     assert_eq!(body(&format!("/tempo/api/search?q={q}")).await, expected);

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use oteld_store::model::LogRecord;
 
-use super::pipeline::logfmt;
+use super::pipeline::{json, logfmt};
 use super::view::Labels;
 
 /// Names of labels and line fields that hold a log level, in order of precedence.
@@ -39,7 +39,12 @@ pub(super) fn detect<'a>(record: &LogRecord, metadata: &'a Labels, line: &str) -
     if let Some(named) = FIELDS.iter().find_map(|name| metadata.get(*name)) {
         return Cow::Borrowed(of_name(named).unwrap_or(named));
     }
-    Cow::Borrowed(of_fields(line).unwrap_or_else(|| of_words(line)))
+    Cow::Borrowed(of_line(line))
+}
+
+/// Detects the level of a record that has neither a severity number nor a level label.
+pub(super) fn of_line(line: &str) -> &'static str {
+    of_fields(line).unwrap_or_else(|| of_words(line))
 }
 
 /// Maps an OpenTelemetry `SeverityNumber` to its level. Each level covers four numbers.
@@ -55,7 +60,7 @@ pub(super) fn of_severity_number(number: u8) -> Option<&'static str> {
     })
 }
 
-fn of_name(name: &str) -> Option<&'static str> {
+pub(super) fn of_name(name: &str) -> Option<&'static str> {
     Some(match name.to_ascii_lowercase().as_str() {
         "trace" | "trc" => "trace",
         "debug" | "dbg" => "debug",
@@ -72,9 +77,7 @@ fn of_name(name: &str) -> Option<&'static str> {
 fn of_fields(line: &str) -> Option<&'static str> {
     let trimmed = line.trim();
     if trimmed.starts_with('{') && trimmed.ends_with('}') {
-        let document: serde_json::Value = serde_json::from_str(trimmed).ok()?;
-        let field = FIELDS.iter().find_map(|name| document.get(*name)?.as_str());
-        return of_name(field?);
+        return of_name(&json::find_string(trimmed, &FIELDS)?);
     }
     if !line.contains('=') {
         return None;

@@ -3,7 +3,7 @@
 use regex::Regex;
 
 use super::ast::{MatchOp, Matcher};
-use super::view::Labels;
+use super::view::StreamView;
 use crate::QueryError;
 pub(super) use crate::regexp::{anywhere as regex, whole as anchored};
 
@@ -33,8 +33,14 @@ impl CompiledMatcher {
     }
 
     /// Returns whether a label value satisfies the matcher.
+    #[inline(always)]
     pub(super) fn matches(&self, value: &str) -> bool {
-        let fits = self.regex.as_ref().map_or_else(|| self.value == value, |regex| regex.is_match(value));
+        // Ids tend to share their length and prefix, so the last bytes save most calls to `memcmp`.
+        let is_equal = || {
+            self.value.as_bytes().last_chunk::<2>() == value.as_bytes().last_chunk::<2>()
+                && self.value == value
+        };
+        let fits = self.regex.as_ref().map_or_else(is_equal, |regex| regex.is_match(value));
         fits == matches!(self.op, MatchOp::Equal | MatchOp::Regex)
     }
 }
@@ -49,7 +55,7 @@ impl CompiledSelector {
     }
 
     /// Returns whether the stream labels satisfy all matchers.
-    pub(super) fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|matcher| matcher.matches(labels.get(&matcher.name).map_or("", String::as_str)))
+    pub(super) fn matches(&self, stream: &StreamView) -> bool {
+        self.0.iter().all(|matcher| matcher.matches(stream.label(&matcher.name).unwrap_or_default()))
     }
 }

@@ -9,6 +9,8 @@ mod quantity;
 pub mod parse;
 mod matcher;
 pub mod view;
+mod selector;
+mod series_labels;
 mod level;
 mod template;
 mod pipeline;
@@ -25,6 +27,7 @@ pub use leaf::{LeafReply, StreamVolume, leaf};
 pub use parse::{parse, parse_selector};
 pub use plan::{Plan, QueryParameters, QueryTime, plan};
 pub use request::{Direction, LeafRequest};
+pub use series_labels::SeriesLabels;
 pub use view::Labels;
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Plans a LogQL query: turns its text and time range into a storage node request.
 
+use oteld_store::scan::ScanBudget;
+
 use super::ast::{Grouping, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp};
 use super::leaf::LeafReply;
 use super::parse;
@@ -42,12 +44,18 @@ impl Plan {
         }
     }
 
-    /// Merges the storage nodes' replies, in any order, and computes the query result.
-    pub fn finish(&self, replies: Vec<LeafReply>, limits: &Limits) -> Result<QueryResult, QueryError> {
+    /// Merges the storage nodes' replies, in any order, and computes the query result. The caller charges
+    /// the replies; the result stays charged until `budget` is dropped.
+    pub fn finish(
+        &self,
+        replies: Vec<LeafReply>,
+        limits: &Limits,
+        budget: &ScanBudget,
+    ) -> Result<QueryResult, QueryError> {
         match self {
-            Plan::Entries(request) => evaluate::entries(request, replies),
+            Plan::Entries(request) => evaluate::entries(request, replies, budget),
             Plan::Metric { node, request, instant } => {
-                evaluate::metric(node, request, *instant, replies, limits)
+                evaluate::metric(node, request, *instant, replies, limits, budget)
             }
         }
     }
@@ -84,12 +92,17 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
                 }
             };
             let mut ranges = Vec::new();
-            let node = lower(expression, None, &mut ranges);
+            let node = lower(expression, &mut ranges);
+            let is_intermediate = !matches!(node, Node::Range(_));
             for range in &ranges {
                 Pipeline::new(&range.query.stages)?;
                 range.unwrap.as_ref().map(CompiledUnwrap::new).transpose()?;
             }
-            Ok(Plan::Metric { node, request: SamplesRequest { ranges, steps }, instant })
+            Ok(Plan::Metric {
+                node,
+                request: SamplesRequest { ranges, steps, accepts_packed: true, is_intermediate },
+                instant,
+            })
         }
     }
 }
@@ -141,10 +154,19 @@ fn checked_steps(start: u64, end: u64, step_nanos: u64, limits: &Limits) -> Resu
     })
 }
 
-/// Lowers an expression to a plan node, moving its range aggregations into `ranges`. The grouping of a `sum`
-/// directly above an additive range aggregation is pushed down to the storage nodes, since partial sums can
-/// be added.
-fn lower(expression: MetricExpr, sum: Option<&Grouping>, ranges: &mut Vec<RangeAggregation>) -> Node {
+/// Returns whether `op` combines the results of `range` in the same way as `range` combines rows: a sum of sums,
+/// a minimum of minimums or a maximum of maximums. The storage nodes can then group the rows directly.
+fn absorbs(range: &RangeAggregation, op: VectorOp) -> bool {
+    range.grouping.is_none()
+        && match range.op {
+            RangeOp::Min => op == VectorOp::Min,
+            RangeOp::Max => op == VectorOp::Max,
+            inner => op == VectorOp::Sum && inner.is_additive(),
+        }
+}
+
+/// Lowers an expression to a plan node, moving its range aggregations into `ranges`.
+fn lower(expression: MetricExpr, ranges: &mut Vec<RangeAggregation>) -> Node {
     match expression {
         MetricExpr::Scalar(value) => Node::Scalar(value),
         MetricExpr::Vector(value) => Node::Vector(value),
@@ -155,24 +177,21 @@ fn lower(expression: MetricExpr, sum: Option<&Grouping>, ranges: &mut Vec<RangeA
             Node::Absent { range: ranges.len() - 1, labels }
         }
         MetricExpr::LabelReplace { rule, of } => {
-            Node::LabelReplace { rule, of: Box::new(lower(*of, None, ranges)) }
+            Node::LabelReplace { rule, of: Box::new(lower(*of, ranges)) }
         }
-        MetricExpr::Range(mut range) => {
-            if let (true, Some(grouping), None) = (range.op.is_additive(), sum, &range.grouping) {
-                range.grouping = Some(grouping.clone());
-            }
+        MetricExpr::Range(range) => {
             ranges.push(range);
             Node::Range(ranges.len() - 1)
         }
-        MetricExpr::Aggregate { op, parameter, grouping, of } => {
-            let grouping = grouping.unwrap_or_default();
-            let sum = (op == VectorOp::Sum).then_some(&grouping);
-            let of = Box::new(lower(*of, sum, ranges));
-            Node::Aggregate { op, parameter, grouping, of }
-        }
+        MetricExpr::Aggregate { op, parameter, grouping, of } => match (*of, grouping.unwrap_or_default()) {
+            (MetricExpr::Range(range), grouping) if absorbs(&range, op) => {
+                lower(MetricExpr::Range(RangeAggregation { grouping: Some(grouping), ..range }), ranges)
+            }
+            (of, grouping) => Node::Aggregate { op, parameter, grouping, of: Box::new(lower(of, ranges)) },
+        },
         MetricExpr::Binary { op, returns_bool, matching, sides } => {
             let (left, right) = *sides;
-            let sides = Box::new((lower(left, None, ranges), lower(right, None, ranges)));
+            let sides = Box::new((lower(left, ranges), lower(right, ranges)));
             Node::Binary { op, returns_bool, matching, sides }
         }
     }

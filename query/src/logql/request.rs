@@ -1,7 +1,7 @@
 //! The output of planning: the requests sent to storage nodes, and the expression that the front node
 //! evaluates.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,13 @@ pub struct EntriesRequest {
 pub struct SamplesRequest {
     pub ranges: Vec<RangeAggregation>,
     pub steps: Steps,
+    /// Whether the front understands [`PackedValues`](super::leaf::PackedValues). Older fronts do not.
+    #[serde(default)]
+    pub accepts_packed: bool,
+    /// Whether the front computes further on the series, as for `topk`. The series limit then applies only to its
+    /// result, and memory limits bound the inputs.
+    #[serde(default)]
+    pub is_intermediate: bool,
 }
 
 /// The evaluation timestamps of a metric query: `start`, `start + step`, … up to `end`.
@@ -64,7 +71,7 @@ pub struct Steps {
 impl Steps {
     /// The number of steps, at least one.
     pub fn count(self) -> u64 {
-        self.end_unix_nano.saturating_sub(self.start_unix_nano) / self.step_nanos.max(1) + 1
+        (self.end_unix_nano.saturating_sub(self.start_unix_nano) / self.step_nanos.max(1)).saturating_add(1)
     }
 
     /// The time of step `index`.
@@ -82,32 +89,10 @@ impl Steps {
         start..clamp(i128::from(last) - offset + 1)
     }
 
-    /// Like [`Steps::containing`], but also returns the time range around `time_unix_nano` that maps to the
-    /// same steps.
-    pub fn containing_with_bounds(
-        self,
-        time_unix_nano: u64,
-        range_nanos: u64,
-        offset_nanos: i64,
-    ) -> (Range<u32>, RangeInclusive<u64>) {
-        let step = i128::from(self.step_nanos.max(1));
-        let shift = i128::from(offset_nanos) - i128::from(self.start_unix_nano);
-        // The set of windows changes only at a window end (a step) or a window start (one range earlier).
-        // Only the query's own steps create such boundaries.
-        let (mut first, mut last) = (i128::from(u64::MIN), i128::from(u64::MAX));
-        for shift in [shift, shift + i128::from(range_nanos)] {
-            let before = (i128::from(time_unix_nano) + shift - 1).div_euclid(step);
-            let count = i128::from(self.count());
-            if before >= 0 {
-                first = first.max(before.min(count - 1) * step + 1 - shift);
-            }
-            if before + 1 < count {
-                last = last.min((before + 1).max(0) * step - shift);
-            }
-        }
-        let holding = self.containing(time_unix_nano, range_nanos, offset_nanos);
-        // Both bounds fit in a `u64`: they start at its limits and only move towards the timestamp.
-        (holding, first as u64..=last as u64)
+    /// Returns the window of step `index` as a half-open time range.
+    pub fn window(self, index: u32, range_nanos: u64, offset_nanos: i64) -> Range<u64> {
+        let time = self.time_unix_nano(index);
+        Steps { start_unix_nano: time, end_unix_nano: time, ..self }.covered(range_nanos, offset_nanos)
     }
 
     /// Returns the indexes of the steps whose window contains the timestamp. The range may be empty.

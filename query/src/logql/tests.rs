@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
+mod differential;
 mod metric;
 
 const SECOND: u64 = 1_000_000_000;
@@ -68,7 +69,7 @@ fn run_over(
             replies.push(leaf(&context, &request)?);
         }
     }
-    plan.finish(replies, limits)
+    plan.finish(replies, limits, &ScanBudget::unlimited())
 }
 
 fn range(start: u64, end: u64, step: u64) -> QueryParameters {
@@ -311,9 +312,16 @@ fn packed_and_coloured_lines_are_restored() {
 fn limits_are_named() {
     let rows: Vec<_> = (1..=5).map(|n| row("cart", n, "x", &[("n", &n.to_string())])).collect();
     let all = Limits::default();
+    let every_nanosecond = QueryTime::Range { start_unix_nano: 0, end_unix_nano: u64::MAX, step_nanos: 1 };
     for (text, parameters, limits, words) in [
         (r#"{a="b"}"#, QueryParameters { limit: 5001, ..range(0, 9, 1) }, all.clone(), "max entries limit"),
         (r#"rate({a="b"}[1m])"#, range(0, 100_000, 1), all.clone(), "maximum resolution"),
+        (
+            r#"rate({a="b"}[1m])"#,
+            QueryParameters { kind: every_nanosecond, ..instant(0) },
+            all.clone(),
+            "maximum resolution",
+        ),
         (
             r#"rate({service_name="cart"}[1m])"#,
             instant(9),

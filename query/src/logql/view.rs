@@ -5,12 +5,14 @@
 //! record, its scope and its resource becomes structured metadata.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_store::model::{AnyValue, Attributes, LogRecord, LogRow, Stream, StreamId};
 
 use super::level;
+use crate::footprint::btree_bytes;
 use crate::text::value_text;
 
 /// A map from label names to values, sorted by name.
@@ -28,17 +30,6 @@ const SERVICE_NAME: &str = "service_name";
 
 /// The label that holds a record's detected log level.
 pub(super) const LEVEL: &str = "detected_level";
-
-/// The labels that [`push_record_fields`] derives from record fields, except `severity_number`.
-const RECORD_FIELDS: [&str; 7] = [
-    "dropped_attributes_count",
-    "event_name",
-    "flags",
-    "observed_timestamp",
-    "severity_text",
-    "span_id",
-    "trace_id",
-];
 
 /// The value of [`SERVICE_NAME`] if the resource has no service name.
 const UNKNOWN_SERVICE: &str = "unknown_service";
@@ -76,42 +67,68 @@ pub(super) fn key_of(stream: &Stream) -> StreamKey {
     (stream.id, stream.resource.dropped_attributes_count, stream.scope.dropped_attributes_count)
 }
 
-/// The Loki labels and structured metadata of a resource and scope, computed once per stream and query.
-#[derive(Clone, Debug)]
+/// The Loki labels and structured metadata of a resource and scope. A query can touch thousands of streams, so the
+/// full sets are built only if a lookup cannot be answered from the attributes directly.
+#[derive(Debug)]
 pub(super) struct StreamView {
-    pub(super) labels: Arc<Labels>,
+    stream: Arc<Stream>,
+    labels: OnceCell<Arc<Labels>>,
     /// Structured metadata from the scope and the resource, with unique names.
-    metadata: Vec<(String, String)>,
+    metadata: OnceCell<Labels>,
 }
 
 impl StreamView {
-    pub(super) fn new(stream: &Stream) -> Self {
-        let mut labels = stream_labels(stream);
-        labels.entry(SERVICE_NAME.to_owned()).or_insert_with(|| UNKNOWN_SERVICE.to_owned());
-        let (resource, scope) = (&stream.resource, &stream.scope);
-        let mut metadata = Metadata::new(&labels, None);
-        metadata.push("scope_name", || scope.name.to_string());
-        metadata.push("scope_version", || scope.version.to_string());
-        metadata.push_count("scope_dropped_attributes_count", scope.dropped_attributes_count);
-        metadata.push_attributes(&scope.attributes, &[]);
-        metadata.push_count("resource_dropped_attributes_count", resource.dropped_attributes_count);
-        metadata.push_attributes(&resource.attributes, &STREAM_ATTRIBUTES);
-        let metadata = metadata.found.into_iter().collect();
-        StreamView { labels: Arc::new(labels), metadata }
+    pub(super) fn new(stream: &Arc<Stream>) -> Self {
+        StreamView { stream: stream.clone(), labels: OnceCell::new(), metadata: OnceCell::new() }
     }
 
-    /// Returns the values of label `name`: at most one stream label and one structured metadata value.
-    pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        let metadata = self.metadata.iter().filter(move |(found, _)| found == name).map(|(_, value)| value);
-        self.labels.get(name).into_iter().chain(metadata).map(String::as_str)
+    pub(super) fn labels(&self) -> &Arc<Labels> {
+        self.labels.get_or_init(|| Arc::new(stream_labels(&self.stream)))
     }
 
-    /// Drops structured metadata that cannot contribute to a label in `wanted`. `None` keeps everything.
-    pub(super) fn project(mut self, wanted: Option<&BTreeSet<String>>) -> Self {
-        if let Some(wanted) = wanted {
-            self.metadata.retain(|(name, _)| may_affect(name, wanted));
+    /// Returns one of [`StreamView::labels`].
+    pub(super) fn label(&self, name: &str) -> Option<&str> {
+        let attributes = self.stream.resource.attributes.iter();
+        let mut sources =
+            attributes.filter(|(key, _)| may_become(key, name) && STREAM_ATTRIBUTES.contains(key));
+        match (sources.next(), sources.next()) {
+            (None, _) if name != SERVICE_NAME => None,
+            (Some((key, AnyValue::String(text))), None) if key.len() == name.len() && !text.is_empty() => {
+                Some(text)
+            }
+            _ => self.labels().get(name).map(String::as_str),
         }
-        self
+    }
+
+    /// Returns the structured metadata `name` of the scope or resource.
+    pub(super) fn inherited(&self, name: &str) -> Option<&str> {
+        let mut attributes =
+            self.stream.resource.attributes.iter().chain(self.stream.scope.attributes.iter());
+        let may_exist = name.starts_with("scope_")
+            || name.starts_with("resource_")
+            || attributes.any(|(key, _)| may_become(key, name));
+        may_exist.then(|| self.all_inherited())?.get(name).map(String::as_str)
+    }
+
+    fn all_inherited(&self) -> &Labels {
+        self.metadata.get_or_init(|| {
+            let (resource, scope) = (&self.stream.resource, &self.stream.scope);
+            let mut metadata = Metadata::new(self.labels(), None);
+            metadata.push("scope_name", || scope.name.to_string());
+            metadata.push("scope_version", || scope.version.to_string());
+            metadata.push_count("scope_dropped_attributes_count", scope.dropped_attributes_count);
+            metadata.push_attributes(&scope.attributes, &[]);
+            metadata.push_count("resource_dropped_attributes_count", resource.dropped_attributes_count);
+            metadata.push_attributes(&resource.attributes, &STREAM_ATTRIBUTES);
+            metadata.found
+        })
+    }
+
+    /// Estimates the memory size in bytes once both sets are built.
+    pub(super) fn bytes(&self) -> usize {
+        let attributes = self.stream.resource.attributes.iter().chain(self.stream.scope.attributes.iter());
+        2 * btree_bytes::<String, String>(1)
+            + attributes.map(|(key, value)| key.len() + value.memory_bytes()).sum::<usize>()
     }
 
     /// Builds a row's structured metadata from its record, scope and resource, in that order of precedence.
@@ -119,10 +136,10 @@ impl StreamView {
     /// `x_extracted`, `wanted` must also list `x`.
     pub(super) fn metadata(&self, row: &LogRow, line: &str, wanted: Option<&BTreeSet<String>>) -> Labels {
         let record = &row.record;
-        let mut metadata = Metadata::new(&self.labels, wanted);
+        let mut metadata = Metadata::new(self.labels(), wanted);
         metadata.push_attributes(&record.attributes, &[]);
         push_record_fields(&mut metadata, record);
-        for (name, value) in &self.metadata {
+        for (name, value) in self.all_inherited() {
             metadata.push(name, || value.clone());
         }
         if metadata.wants(LEVEL) {
@@ -135,29 +152,27 @@ impl StreamView {
 
 /// Returns whether attribute `key` can affect a label in `wanted`, directly or through `detected_level`.
 pub(super) fn may_affect(key: &str, wanted: &BTreeSet<String>) -> bool {
-    may_become(key, wanted)
-        || wanted.contains(LEVEL) && level::FIELDS.into_iter().any(|name| name.starts_with(&*label_name(key)))
+    wanted.iter().any(|name| may_become(key, name))
+        || wanted.contains(LEVEL) && level::FIELDS.into_iter().any(|name| may_become(key, name))
 }
 
-/// Returns whether attribute `key` can become a label in `wanted`. Compares by prefix, because nested maps
-/// and name collisions add suffixes.
-pub(super) fn may_become(key: &str, wanted: &BTreeSet<String>) -> bool {
-    let label = label_name(key);
-    wanted.iter().any(|name| name.starts_with(&*label))
+/// Returns false if the attribute or parsed field `key` cannot supply `label`. Compares by prefix, because nested
+/// maps and name collisions add suffixes. Does not allocate.
+#[inline]
+pub(super) fn may_become(key: &str, label: &str) -> bool {
+    let mut label = label.bytes();
+    for byte in key.bytes() {
+        if label.next() != Some(if byte.is_ascii_alphanumeric() { byte } else { b'_' }) {
+            // These keys change their length when they become label names.
+            return !byte.is_ascii() || key.as_bytes()[0].is_ascii_digit();
+        } else if !byte.is_ascii() {
+            return true;
+        }
+    }
+    key.is_empty() || label.next().is_none_or(|next| next == b'_')
 }
 
-/// Returns whether every label in `names` can be computed from just a record's stream and severity number,
-/// assuming that no record attribute sets the label.
-pub(super) fn follow_from_severity(names: &BTreeSet<String>) -> bool {
-    names.iter().all(|name| !RECORD_FIELDS.iter().any(|field| name.starts_with(field)))
-}
-
-/// Returns whether every label in `names` is a stream label present on all streams. Such labels never come
-/// from structured metadata.
-pub(super) fn are_stream_labels(names: &BTreeSet<String>) -> bool {
-    names.iter().all(|name| name == SERVICE_NAME)
-}
-
+/// Returns the labels that identify a stream in Loki.
 fn stream_labels(stream: &Stream) -> Labels {
     let mut labels = Labels::new();
     for name in STREAM_ATTRIBUTES {
@@ -171,9 +186,8 @@ fn stream_labels(stream: &Stream) -> Labels {
     if !labels.contains_key(SERVICE_NAME) {
         // Loki's default fallbacks for the service name, limited to labels that OTLP streams can have.
         let other = ["container_name", "k8s_container_name", "k8s_job_name"];
-        if let Some(name) = other.iter().find_map(|name| labels.get(*name)).cloned() {
-            labels.insert(SERVICE_NAME.to_owned(), name);
-        }
+        let name = other.iter().find_map(|name| labels.get(*name)).map_or(UNKNOWN_SERVICE, String::as_str);
+        labels.insert(SERVICE_NAME.to_owned(), name.to_owned());
     }
     labels
 }
@@ -297,9 +311,12 @@ pub(super) fn label_name(name: &str) -> Cow<'_, str> {
 /// Replaces every character other than ASCII letters, digits and underscores with an underscore. A name with
 /// no ASCII letters keeps its Unicode letters, because nothing would remain of it otherwise.
 pub(super) fn sanitized(name: &str) -> Cow<'_, str> {
+    if name.bytes().all(|byte| byte == b'_' || byte.is_ascii_alphanumeric()) {
+        return Cow::Borrowed(name);
+    }
     let is_foreign = !name.is_ascii() && !name.contains(|c: char| c.is_ascii_alphabetic());
     let valid = |c: char| c == '_' || c.is_ascii_alphanumeric() || is_foreign && c.is_alphanumeric();
-    if name.chars().all(valid) {
+    if is_foreign && name.chars().all(valid) {
         return Cow::Borrowed(name);
     }
     Cow::Owned(name.chars().map(|c| if valid(c) { c } else { '_' }).collect())
@@ -329,6 +346,7 @@ mod tests {
             ("💥", "_"),
         ] {
             assert_eq!(label_name(name), label);
+            assert!(may_become(name, label) && may_become(name, &format!("{label}_nested")), "{name}");
         }
     }
 

@@ -37,6 +37,22 @@ pub struct PromExemplar {
     pub time_ms: i64,
 }
 
+impl ExemplarSeries {
+    /// Estimates the memory size.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.labels.bytes()
+            + self.exemplars.iter().map(PromExemplar::bytes).sum::<usize>()
+    }
+}
+
+impl PromExemplar {
+    /// Estimates the memory size, including spare capacity in the series' vector.
+    fn bytes(&self) -> usize {
+        2 * size_of::<Self>() + self.labels.bytes()
+    }
+}
+
 pub(crate) fn leaf(
     context: &LeafContext<'_>,
     selectors: &[Vec<Matcher>],
@@ -69,7 +85,16 @@ pub(crate) fn leaf(
                     let mut views = bases.iter().map(|base| names.labels(base, part)).zip(&selectors);
                     if let Some((labels, _)) = views.find(|(labels, matchers)| matchers.matches(labels)) {
                         let exemplar = PromExemplar { labels: exemplar_labels(exemplar), value, time_ms };
-                        all.entry(labels).or_default().push(exemplar);
+                        let mut bytes = exemplar.bytes();
+                        let exemplars = all.entry(labels).or_insert_with_key(|labels| {
+                            bytes += 2 * size_of::<ExemplarSeries>() + labels.bytes();
+                            Vec::new()
+                        });
+                        if let Err(error) = context.budget.reserve(bytes) {
+                            failed = Some(error.into());
+                            return ControlFlow::Break(());
+                        }
+                        exemplars.push(exemplar);
                         count += 1;
                     }
                 }

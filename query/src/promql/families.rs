@@ -9,6 +9,9 @@ use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
 use super::translate::is_untyped_prometheus;
 
+/// Capacity of each map of [`Families`]. A full map is cleared.
+const CACHE_ENTRIES_MAX: usize = 1 << 15;
+
 /// Caches the result of name matching per metric, because many series share a few metrics.
 pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
@@ -37,6 +40,12 @@ impl<'a> Families<'a> {
     pub(crate) fn of(&mut self, metric: &Arc<Metric>) -> &Family {
         let address = Arc::as_ptr(metric) as usize;
         if !self.by_address.contains_key(&address) {
+            if self.by_address.len() >= CACHE_ENTRIES_MAX {
+                self.by_address.clear();
+            }
+            if self.known.len() >= CACHE_ENTRIES_MAX {
+                self.known.clear();
+            }
             let matchers = self.matchers;
             let key = (metric.name.clone(), metric.unit.clone(), metric.kind, is_untyped_prometheus(metric));
             let family = self.known.entry(key).or_insert_with(|| Family::new(metric, matchers)).clone();

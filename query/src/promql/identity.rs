@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use oteld_store::scan::MemoryReservation;
+
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::translate::{INSTANCE, JOB, SCOPE_NAME, TARGET_INFO};
 use super::{LeafSeries, Selector};
@@ -47,6 +49,7 @@ pub(crate) fn disambiguate(
     selectors: &[Selector],
     selected: &mut [Vec<LeafSeries>],
     sources: &[Labels],
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
     let mut telling = Disambiguator::default();
     for series in selected.iter() {
@@ -59,7 +62,9 @@ pub(crate) fn disambiguate(
     }
     for (selector, series) in selectors.iter().zip(selected) {
         for one in series.iter_mut() {
+            let before = one.labels.shallow_bytes();
             telling.label(one, sources);
+            memory.add(one.labels.shallow_bytes() - before)?;
         }
         let alike: BTreeSet<Labels> =
             collisions(series, sources).iter().map(|rivals| rivals[0].labels.clone()).collect();
@@ -167,7 +172,7 @@ impl Disambiguator {
         let of_metric = self.of_metrics.get(&metric_of(&series.labels));
         for name in of_target.into_iter().chain(of_metric).flatten() {
             if series.labels.get(name).is_empty() {
-                series.labels.set(name, sources[series.source as usize].get(name));
+                series.labels.copy_from(&sources[series.source as usize], name);
             }
         }
     }

@@ -10,6 +10,14 @@ use crate::{QueryError, regexp};
 /// The label that holds a metric's name.
 pub const METRIC_NAME: &str = "__name__";
 
+/// Size of the two reference counts of an `Arc`.
+const ARC_HEADER_BYTES: usize = 16;
+
+/// Returns the heap size of one label's text.
+pub(crate) fn label_bytes(name: &str, value: &str) -> usize {
+    2 * ARC_HEADER_BYTES + name.len() + value.len()
+}
+
 /// The labels of a series, sorted by name and with unique names. An empty value is equivalent to a missing
 /// label.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -41,10 +49,38 @@ impl Labels {
         }
     }
 
+    /// Same as `self.set(name, source.get(name))`, but shares the text with `source`.
+    pub(crate) fn copy_from(&mut self, source: &Labels, name: &str) {
+        let find = |labels: &Labels| labels.0.binary_search_by(|(key, _)| (**key).cmp(name));
+        match (find(self), find(source)) {
+            (_, Err(_)) => self.set(name, ""),
+            (Ok(to), Ok(from)) => self.0[to] = source.0[from].clone(),
+            (Err(to), Ok(from)) => self.0.insert(to, source.0[from].clone()),
+        }
+    }
+
+    /// Returns the heap size without the text, which clones share.
+    pub(crate) fn shallow_bytes(&self) -> usize {
+        self.0.capacity() * size_of::<(Arc<str>, Arc<str>)>()
+    }
+
+    /// Returns the heap size including all text.
+    pub(crate) fn bytes(&self) -> usize {
+        self.shallow_bytes() + self.iter().map(|(name, value)| label_bytes(name, value)).sum::<usize>()
+    }
+
+    /// Returns the size of the text, with each string divided among its owners.
+    pub(crate) fn text_share_bytes(&self) -> usize {
+        let share = |text: &Arc<str>| (ARC_HEADER_BYTES + text.len()) / Arc::strong_count(text);
+        self.0.iter().map(|(name, value)| share(name) + share(value)).sum()
+    }
+
     /// Returns a copy without the labels listed in `drop`.
     pub fn without<S: AsRef<str>>(&self, drop: &[S]) -> Labels {
         let keep = |name: &str| !drop.iter().any(|dropped| dropped.as_ref() == name);
-        Labels(self.0.iter().filter(|(name, _)| keep(name)).cloned().collect())
+        let mut pairs = Vec::with_capacity(self.0.len());
+        pairs.extend(self.0.iter().filter(|(name, _)| keep(name)).cloned());
+        Labels(pairs)
     }
 
     /// Returns a copy with only the labels listed in `keep`.

@@ -18,6 +18,7 @@ use super::push_down::{StepEvaluator, StepValues};
 use super::series_labels::{LabelReader, SeriesLabels, stream_of};
 use super::translate::{TARGET_INFO, source_labels};
 use super::{LeafReply, LeafRequest, LeafSeries, Selector, exemplars, metadata, samples, target_info};
+use crate::footprint::grow;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Executes a PromQL request on this node's rows. Blocking: do not call it on an async runtime thread.
@@ -60,7 +61,6 @@ impl Usage {
         let buckets = |histogram: &Arc<NativeHistogram>| histogram.positive.len() + histogram.negative.len();
         let buckets: usize = series.histograms.iter().flatten().map(buckets).sum();
         self.samples += series.times.len() + buckets;
-        context.budget.reserve(size_of::<LeafSeries>() + 16 * (series.times.len() + buckets))?;
         check_limit("series", self.series, context.limits.series_max)?;
         check_limit("samples", self.samples, context.limits.samples_max)
     }
@@ -98,19 +98,21 @@ struct Sources {
 }
 
 impl Sources {
-    fn intern(&mut self, series: &Series) -> u32 {
+    fn intern(&mut self, series: &Series, budget: &ScanBudget) -> Result<u32, QueryError> {
         let address = (Arc::as_ptr(&series.resource) as usize, Arc::as_ptr(&series.scope) as usize);
         if let Some((_, _, slot)) = self.by_address.get(&address) {
-            return *slot;
+            return Ok(*slot);
         }
         let labels = source_labels(&series.resource, &series.scope);
         let next = self.labels.len() as u32;
         let slot = *self.indexes.entry(labels.clone()).or_insert(next);
+        budget.reserve(4 * size_of::<Source>())?;
         if slot == next {
+            budget.reserve(4 * size_of::<Labels>() + labels.shallow_bytes() + labels.bytes())?;
             self.labels.push(labels);
         }
         self.by_address.insert(address, (series.resource.clone(), series.scope.clone(), slot));
-        slot
+        Ok(slot)
     }
 }
 
@@ -174,19 +176,20 @@ impl SeriesCollector<'_> {
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
         self.used.add(self.context, samples)?;
+        let budget = self.context.budget;
         if let Some(stepper) = &mut self.stepper {
             let delta = samples.delta;
             if delta {
-                *samples = accumulate(std::mem::take(samples));
+                *samples = accumulate(std::mem::take(samples), stepper.scratch())?;
             }
             let LeafSeries { times, values, histograms, births, .. } = &*samples;
-            let bytes =
-                stepper.add(labels, Samples { labels: name, delta, times, values, histograms, births });
-            return Ok(self.context.budget.reserve(bytes)?);
+            return stepper.add(labels, Samples { labels: name, delta, times, values, histograms, births });
         }
         let mut labels = labels.materialize();
         labels.set(METRIC_NAME, name.get(METRIC_NAME));
-        let (stream, source) = (stream_of(found), self.sources.intern(found));
+        let (stream, source) = (stream_of(found), self.sources.intern(found, budget)?);
+        budget.reserve(labels.bytes() + samples.heap_bytes())?;
+        grow(&mut self.series, 1, budget)?;
         self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire(self.selector.packed) });
         Ok(())
     }
@@ -206,7 +209,7 @@ fn select(
     let budget = context.budget.with_series_max(context.limits.series_max);
     let (families, labels) = (Families::new(&matchers), LabelReader::new(&matchers));
     let choosing = RefCell::new(SeriesMatcher { families, labels, matched_distributions: false });
-    let stepper = selector.pushed_down.as_ref().map(StepEvaluator::new);
+    let stepper = selector.pushed_down.as_ref().map(|pushed| StepEvaluator::new(pushed, context.budget));
     let mut selected = SeriesCollector { context, selector, used, sources, series: Vec::new(), stepper };
     let mut result = Ok(());
     let mut samples = LeafSeries::default();
@@ -227,6 +230,8 @@ fn select(
     if matchers.matches_name(TARGET_INFO) {
         for one in target_info::leaf(context, &matchers, selector, &scope)? {
             used.add(context, &one)?;
+            context.budget.reserve(one.heap_bytes())?;
+            grow(&mut series, 1, context.budget)?;
             series.push(one);
         }
     }
@@ -257,13 +262,15 @@ fn select_distributions(
             // Warn only for series with data: the scan may also test metrics that have none.
             warnings.extend(without_buckets.as_deref().map(bucket_warning));
             let base = labels.of(&series).materialize();
-            result = samples::extract(names, &base, &points, matchers, windows).into_iter().try_for_each(
-                |mut part| {
+            let mut scratch = budget.reservation();
+            let parts = samples::extract(names, &base, &points, matchers, windows, &mut scratch);
+            result = parts.and_then(|parts| {
+                parts.into_iter().try_for_each(|mut part| {
                     let labels = std::mem::take(&mut part.labels);
                     let name = labels.only(&[METRIC_NAME]);
                     selected.add(&series, &SeriesLabels::Materialized(labels), &name, &mut part)
-                },
-            );
+                })
+            });
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         },
     )?;

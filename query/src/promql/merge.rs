@@ -13,12 +13,17 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_store::scan::MemoryReservation;
+
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::leaf::check_limit;
 use super::native::NativeHistogram;
 use super::translate::TARGET_INFO;
 use super::{Histograms, LeafReply, LeafSeries, Selector, identity, is_stale, target_info};
 use crate::{Limits, QueryError, QueryErrorKind};
+
+/// Temporary memory per sample for interleaving several series by time.
+const INTERLEAVE_SAMPLE_BYTES: usize = 48;
 
 /// A merged series, with samples sorted by time and no duplicate timestamps.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,11 +64,13 @@ pub(crate) struct MergedReplies {
     pub(crate) warnings: BTreeSet<String>,
 }
 
-/// Merges the storage nodes' replies to a sample request for `selectors`.
+/// Merges the storage nodes' replies to a sample request for `selectors`. Labels and samples move from the
+/// replies into the result, so `memory` is charged only for growth.
 pub(crate) fn merge(
     replies: Vec<LeafReply>,
     selectors: &[Selector],
     limits: &Limits,
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<MergedReplies, QueryError> {
     let mut all: Vec<Vec<LeafSeries>> = vec![Vec::new(); selectors.len()];
     let mut warnings = BTreeSet::new();
@@ -93,6 +100,8 @@ pub(crate) fn merge(
         };
         let sources: Vec<u32> = sources.into_iter().map(&mut slot).collect();
         for (all, series) in all.iter_mut().zip(selected) {
+            memory.add(series.len() * size_of::<Series>())?;
+            all.reserve_exact(series.len());
             for mut one in series {
                 one.unpack();
                 samples += one.times.len();
@@ -110,38 +119,58 @@ pub(crate) fn merge(
     }
     let mut sources = vec![Labels::default(); slots.len()];
     slots.into_iter().for_each(|(labels, slot)| sources[slot as usize] = labels);
-    identity::disambiguate(selectors, &mut all, &sources)?;
-    let mut merged = Vec::with_capacity(all.len());
-    for (selector, series) in selectors.iter().zip(all) {
-        let mut by_labels: BTreeMap<Labels, Vec<LeafSeries>> = BTreeMap::new();
-        for one in series {
-            by_labels.entry(one.labels.clone()).or_default().push(one);
-        }
-        let mut series: Vec<Series> =
-            by_labels.into_iter().map(|(labels, parts)| merge_series(labels, parts)).collect();
-        if selector.whole_targets {
-            target_info::keep_newest(&mut series);
-            let matchers = Matchers::new(&selector.matchers)?;
-            series.retain(|one| matchers.matches(&one.labels));
-        }
-        merged.push(series);
-    }
-    Ok(MergedReplies { selected: merged, warnings })
+    identity::disambiguate(selectors, &mut all, &sources, memory)?;
+    let merged = selectors.iter().zip(all).map(|(selector, series)| merge_selector(selector, series, memory));
+    Ok(MergedReplies { selected: merged.collect::<Result<_, _>>()?, warnings })
 }
 
-fn merge_series(labels: Labels, parts: Vec<LeafSeries>) -> Series {
+/// Sorts the series of one selector by labels and merges the series with equal labels.
+fn merge_selector(
+    selector: &Selector,
+    mut all: Vec<LeafSeries>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Vec<Series>, QueryError> {
+    all.sort_by(|a, b| a.labels.cmp(&b.labels));
+    let mut series = Vec::with_capacity(all.len());
+    let mut all = all.into_iter().peekable();
+    while let Some(mut first) = all.next() {
+        let labels = std::mem::take(&mut first.labels);
+        let mut parts = vec![first];
+        parts.extend(std::iter::from_fn(|| all.next_if(|next| next.labels == labels)));
+        if parts.len() > 1 {
+            let scratch = INTERLEAVE_SAMPLE_BYTES * parts.iter().map(|part| part.times.len()).sum::<usize>();
+            memory.add(scratch)?;
+            series.push(merge_series(labels, parts, memory)?);
+            memory.release(scratch);
+        } else {
+            series.push(merge_series(labels, parts, memory)?);
+        }
+    }
+    if selector.whole_targets {
+        target_info::keep_newest(&mut series);
+        let matchers = Matchers::new(&selector.matchers)?;
+        series.retain(|one| matchers.matches(&one.labels));
+    }
+    Ok(series)
+}
+
+fn merge_series(
+    labels: Labels,
+    parts: Vec<LeafSeries>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Series, QueryError> {
     let delta = parts.iter().all(|part| part.delta);
     let mut births: Vec<i64> = parts.iter().flat_map(|part| part.births.iter().copied()).collect();
     births.sort_unstable();
     let (deltas, mut cumulative): (Vec<_>, Vec<_>) = parts.into_iter().partition(|part| part.delta);
     if !deltas.is_empty() {
-        cumulative.push(accumulate(by_time(deltas)));
+        cumulative.push(accumulate(by_time(deltas), memory)?);
     }
     let LeafSeries { mut times, mut values, histograms, .. } = by_time(cumulative);
     if labels.get(METRIC_NAME) == TARGET_INFO && values.iter().all(|value| *value == 1.0) {
         target_info::keep_last_per_interval(&mut times, &mut values);
     }
-    Series { labels, delta, times, values, histograms, births }
+    Ok(Series { labels, delta, times, values, histograms, births })
 }
 
 /// Merges series of the same temporality by timestamp. `parts` must not be empty.
@@ -197,8 +226,12 @@ fn preference(a: &SampleValue, b: &SampleValue) -> Ordering {
     })
 }
 
-/// Converts a delta series to running totals.
-pub(crate) fn accumulate(mut series: LeafSeries) -> LeafSeries {
+/// Converts a delta series to running totals. A total has the buckets of all earlier histograms, so `memory`
+/// is charged for the growth.
+pub(crate) fn accumulate(
+    mut series: LeafSeries,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<LeafSeries, QueryError> {
     let mut sum = 0.0;
     for value in series.values.iter_mut().filter(|value| !is_stale(**value)) {
         sum += *value;
@@ -210,10 +243,12 @@ pub(crate) fn accumulate(mut series: LeafSeries) -> LeafSeries {
             Some(total) => total.add(histogram, 1.0),
             None => total = Some((**histogram).clone()),
         }
-        *histogram = Arc::new(total.clone().expect("it was set above"));
+        let total = total.as_ref().expect("it was set above");
+        memory.add(total.bytes().saturating_sub(histogram.bytes()))?;
+        *histogram = Arc::new(total.clone());
     }
     series.delta = false;
-    series
+    Ok(series)
 }
 
 #[cfg(test)]
@@ -231,7 +266,8 @@ mod tests {
     }
 
     fn merged(parts: Vec<LeafSeries>) -> Vec<(i64, f64)> {
-        let series = merge_series(Labels::default(), parts);
+        let budget = oteld_store::scan::ScanBudget::unlimited();
+        let series = merge_series(Labels::default(), parts, &mut budget.reservation()).unwrap();
         series.times.into_iter().zip(series.values).collect()
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use oteld_store::model::{Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{Exemplars, MetricSelector, ScanScope};
+use oteld_store::scan::{Exemplars, MetricSelector, ScanBudget, ScanScope};
 use serde::{Deserialize, Serialize};
 
 use super::labels::{Labels, METRIC_NAME, Matcher, Matchers};
@@ -15,8 +15,15 @@ use super::samples::{Names, PART_LABELS, Part, parts_of};
 use super::series_labels::labels_for;
 use super::translate::{TARGET_INFO, is_untyped_prometheus, series_labels, target_info_labels};
 use super::{CatalogWhat, LeafReply};
+use crate::footprint::btree_bytes;
 use crate::text::value_text;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
+
+/// Size of a string's or label set's slot in a half-full B-tree node.
+const SLOT_BYTES: usize = 48;
+
+/// Capacity of [`Shapes`], in combinations plus attribute keys. A full cache is cleared.
+const SHAPE_ENTRIES_MAX: usize = 1 << 16;
 
 /// The result of a query for label names, label values, series or metric metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,6 +45,13 @@ pub struct MetadataEntry {
     pub unit: String,
 }
 
+impl MetadataEntry {
+    /// Estimates the memory size, assuming that this is the only entry of `family`.
+    fn bytes(&self, family: &str) -> usize {
+        2 * SLOT_BYTES + btree_bytes::<Self, ()>(1) + family.len() + self.help.len() + self.unit.len()
+    }
+}
+
 impl Catalog {
     fn empty(what: &CatalogWhat) -> Self {
         match what {
@@ -55,23 +69,42 @@ impl Catalog {
         }
     }
 
-    fn add(&mut self, what: &CatalogWhat, labels: Labels) {
-        match (self, what) {
-            (Catalog::Strings(names), CatalogWhat::LabelNames) => {
-                names.extend(labels.iter().map(|(name, _)| name.to_owned()));
-            }
-            (Catalog::Strings(values), CatalogWhat::LabelValues(label)) => {
-                let value = labels.get(label);
-                if !value.is_empty() {
-                    values.insert(value.to_owned());
-                }
-            }
-            (Catalog::Series(series), _) => {
-                series.insert(labels);
-            }
-            _ => {}
+    /// Estimates the memory size.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Catalog::Strings(strings) => strings.iter().map(|text| SLOT_BYTES + text.len()).sum(),
+            Catalog::Series(series) => series.iter().map(|labels| SLOT_BYTES + labels.bytes()).sum(),
+            Catalog::Metadata(families) => families
+                .iter()
+                .flat_map(|(family, entries)| entries.iter().map(|entry| entry.bytes(family)))
+                .sum(),
         }
     }
+
+    fn add(&mut self, what: &CatalogWhat, labels: Labels, budget: &ScanBudget) -> Result<(), QueryError> {
+        match (self, what) {
+            (Catalog::Strings(names), CatalogWhat::LabelNames) => {
+                labels.iter().try_for_each(|(name, _)| add_string(names, name, budget))
+            }
+            (Catalog::Strings(values), CatalogWhat::LabelValues(label)) => {
+                add_string(values, labels.get(label), budget)
+            }
+            (Catalog::Series(series), _) => {
+                let bytes = SLOT_BYTES + labels.bytes();
+                if series.insert(labels) { Ok(budget.reserve(bytes)?) } else { Ok(()) }
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Adds `text` to the set unless it is empty.
+fn add_string(strings: &mut BTreeSet<String>, text: &str, budget: &ScanBudget) -> Result<(), QueryError> {
+    if !text.is_empty() && !strings.contains(text) {
+        budget.reserve(SLOT_BYTES + text.len())?;
+        strings.insert(text.to_owned());
+    }
+    Ok(())
 }
 
 pub(crate) fn leaf(
@@ -95,27 +128,24 @@ pub(crate) fn leaf(
     let names_only = selectors.is_empty() && *what == CatalogWhat::LabelValues(METRIC_NAME.to_owned());
     let mut add = |series: &Series| {
         if names_only {
-            add_names(&mut catalog, series);
-            return Ok(());
+            return add_names(&mut catalog, series, context.budget);
         }
         if let CatalogWhat::Metadata(only) = what {
-            add_metadata(&mut catalog, series, only.as_deref());
-            return Ok(());
+            return add_metadata(&mut catalog, series, only.as_deref(), context.budget);
         }
         // Series of one resource usually have the same label names.
         if selectors.is_empty() && *what == CatalogWhat::LabelNames && !shapes.is_new(series) {
             return Ok(());
         }
         if let Some(labels) = target_info_labels(&series.resource).filter(&taken) {
-            catalog.add(what, labels);
+            catalog.add(what, labels, context.budget)?;
         }
         let Some(names) = Names::of(&series.metric) else { return Ok(()) };
         if by_points && names.part_label().is_some() {
             return Ok(());
         }
-        for labels in labels_of(series, &names, usual_parts(series.metric.kind), &selectors) {
-            catalog.add(what, labels);
-        }
+        let add = |labels| catalog.add(what, labels, context.budget);
+        visit_labels(series, &names, usual_parts(series.metric.kind), &selectors, add)?;
         check_limit("series", catalog.len(), context.limits.series_max)
     };
     let mut reached = Ok(());
@@ -140,6 +170,7 @@ struct Shapes {
     /// The combinations of metric kind and attribute keys seen for each resource, keyed by the resource's
     /// address. Each entry holds the `Arc` to prevent reuse of the address.
     known: HashMap<usize, (Arc<Resource>, HashSet<Shape>)>,
+    entries: usize,
 }
 
 /// The properties that determine a series' label names: its metric kind and its (attribute key, value is
@@ -148,6 +179,9 @@ type Shape = (MetricKind, Vec<(Arc<str>, bool)>);
 
 impl Shapes {
     fn is_new(&mut self, series: &Series) -> bool {
+        if self.entries > SHAPE_ENTRIES_MAX {
+            *self = Shapes::default();
+        }
         let resource = &series.resource;
         let (_, known) = self
             .known
@@ -155,7 +189,9 @@ impl Shapes {
             .or_insert_with(|| (resource.clone(), HashSet::default()));
         // An empty label is equivalent to a missing one.
         let keys = series.attributes.0.iter().map(|(key, value)| (key.clone(), value_text(value).is_empty()));
-        known.insert((series.metric.kind, keys.collect()))
+        let is_new = known.insert((series.metric.kind, keys.collect()));
+        self.entries += usize::from(is_new) * (1 + series.attributes.len());
+        is_new
     }
 }
 
@@ -187,31 +223,34 @@ fn add_by_points(
                 });
             }
             let parts: Vec<Part> = parts.into_iter().collect();
-            for labels in labels_of(&found.series, &names, &parts, selectors) {
-                catalog.add(what, labels);
-            }
-            failed = check_limit("series", catalog.len(), context.limits.series_max).err();
+            let add = |labels| catalog.add(what, labels, context.budget);
+            failed = visit_labels(&found.series, &names, &parts, selectors, add)
+                .and_then(|()| check_limit("series", catalog.len(), context.limits.series_max))
+                .err();
             if failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
     )?;
     failed.map_or(Ok(()), Err)
 }
 
-/// Builds a label set for each derived series in `parts` (`_sum`, `_count`, a bucket and so on), and returns
+/// Builds a label set for each derived series in `parts` (`_sum`, `_count`, a bucket and so on), and visits
 /// those that match any selector. An empty selector list matches all.
-fn labels_of(series: &Series, names: &Names, parts: &[Part], selectors: &[Matchers]) -> BTreeSet<Labels> {
+fn visit_labels(
+    series: &Series,
+    names: &Names,
+    parts: &[Part],
+    selectors: &[Matchers],
+    mut visit: impl FnMut(Labels) -> Result<(), QueryError>,
+) -> Result<(), QueryError> {
     if selectors.is_empty() {
         let base = series_labels(series);
-        return parts.iter().map(|part| names.labels(&base, *part)).collect();
+        return parts.iter().try_for_each(|part| visit(names.labels(&base, *part)));
     }
-    let mut all = BTreeSet::new();
-    for matchers in selectors {
+    selectors.iter().try_for_each(|matchers| {
         let base = labels_for(series, matchers);
-        all.extend(
-            parts.iter().map(|part| names.labels(&base, *part)).filter(|labels| matchers.matches(labels)),
-        );
-    }
-    all
+        let all = parts.iter().map(|part| names.labels(&base, *part));
+        all.filter(|labels| matchers.matches(labels)).try_for_each(&mut visit)
+    })
 }
 
 /// Returns whether `labels` match any selector. An empty selector list matches everything.
@@ -234,28 +273,38 @@ fn usual_parts(kind: MetricKind) -> &'static [Part] {
 
 /// Adds a series' metric names to the catalog. Fast path for the most common request: listing all metric
 /// names.
-fn add_names(catalog: &mut Catalog, series: &Series) {
-    let Catalog::Strings(all) = catalog else { return };
-    all.extend(Names::of(&series.metric).iter().flat_map(Names::all));
+fn add_names(catalog: &mut Catalog, series: &Series, budget: &ScanBudget) -> Result<(), QueryError> {
+    let Catalog::Strings(all) = catalog else { return Ok(()) };
+    for name in Names::of(&series.metric).iter().flat_map(Names::all) {
+        add_string(all, &name, budget)?;
+    }
     if !all.contains(TARGET_INFO) && target_info_labels(&series.resource).is_some() {
         all.insert(TARGET_INFO.to_owned());
     }
+    Ok(())
 }
 
-fn add_metadata(catalog: &mut Catalog, series: &Series, only: Option<&str>) {
-    let Catalog::Metadata(families) = catalog else { return };
+fn add_metadata(
+    catalog: &mut Catalog,
+    series: &Series,
+    only: Option<&str>,
+    budget: &ScanBudget,
+) -> Result<(), QueryError> {
+    let Catalog::Metadata(families) = catalog else { return Ok(()) };
     let mut add = |family: &str, entry: MetadataEntry| {
-        if only.is_none_or(|only| only == family) {
-            families.entry(family.to_owned()).or_default().insert(entry);
-        }
+        let bytes = entry.bytes(family);
+        let is_new = only.is_none_or(|only| only == family)
+            && families.entry(family.to_owned()).or_default().insert(entry);
+        if is_new { budget.reserve(bytes) } else { Ok(()) }
     };
     if let Some(names) = Names::of(&series.metric) {
-        add(&names.family, metadata_of(&series.metric));
+        add(&names.family, metadata_of(&series.metric))?;
     }
     if target_info_labels(&series.resource).is_some() {
         let kind = "info".to_owned();
-        add(TARGET_INFO, MetadataEntry { kind, help: "Target metadata".to_owned(), unit: String::new() });
+        add(TARGET_INFO, MetadataEntry { kind, help: "Target metadata".to_owned(), unit: String::new() })?;
     }
+    Ok(())
 }
 
 fn metadata_of(metric: &Metric) -> MetadataEntry {

@@ -12,6 +12,7 @@
 //!   series. A query for their nonexistent classic buckets returns a warning.
 
 mod ast;
+mod describe;
 mod evaluate;
 mod exemplars;
 mod families;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use describe::describe;
 pub use evaluate::{Data, MatrixSeries, QueryOutput, Sample, evaluate};
 pub use exemplars::{ExemplarSeries, PromExemplar, merge_exemplars};
 pub use labels::{Labels, MatchOp, Matcher};
@@ -140,6 +142,24 @@ pub enum LeafReply {
     Exemplars(Vec<ExemplarSeries>),
 }
 
+impl LeafReply {
+    /// Estimates the memory size after deserialization.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            LeafReply::Samples { selected, sources, stepped, .. } => {
+                let series =
+                    selected.iter().flatten().map(|series| size_of_val(series) + series.heap_bytes());
+                series
+                    .chain(sources.iter().map(Labels::bytes))
+                    .chain(stepped.iter().map(StepValues::bytes))
+                    .sum()
+            }
+            LeafReply::Catalog(catalog) => catalog.bytes(),
+            LeafReply::Exemplars(series) => series.iter().map(ExemplarSeries::bytes).sum(),
+        }
+    }
+}
+
 /// A Prometheus series derived from one OpenTelemetry series, with samples in time order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeafSeries {
@@ -170,6 +190,13 @@ pub struct LeafSeries {
 }
 
 impl LeafSeries {
+    /// Estimates the heap size of the labels and samples.
+    fn heap_bytes(&self) -> usize {
+        let words = self.times.len() + self.values.len() + self.births.len() + self.histograms.len();
+        let histograms: usize = self.histograms.iter().flatten().map(|histogram| histogram.bytes()).sum();
+        self.labels.bytes() + 8 * words + self.packed.len() + histograms
+    }
+
     /// Copies the samples into their wire form, leaving the labels, stream and source unset.
     fn to_wire(&self, packed: bool) -> LeafSeries {
         let LeafSeries { delta, histograms, births, .. } = self;

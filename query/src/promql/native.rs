@@ -7,11 +7,13 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use oteld_store::model::{ExponentialBuckets, ExponentialHistogram};
 use serde::{Deserialize, Serialize};
 
 use super::number::format_short;
+use crate::footprint::btree_bytes;
 
 /// The highest schema (resolution) that Prometheus supports. Finer histograms are downscaled to it.
 const SCHEMA_MAX: i32 = 8;
@@ -67,6 +69,17 @@ impl NativeHistogram {
             positive: buckets_of(&point.positive, scale_down),
             negative: buckets_of(&point.negative, scale_down),
         })
+    }
+
+    /// Estimates the memory size.
+    pub(crate) fn bytes(&self) -> usize {
+        let buckets = |buckets: &Buckets| btree_bytes::<i32, f64>(buckets.len());
+        size_of::<Self>() + buckets(&self.positive) + buckets(&self.negative)
+    }
+
+    /// Returns the memory size divided among the owners. Many steps can share one histogram.
+    pub(crate) fn share_bytes(self: &Arc<Self>) -> usize {
+        self.bytes() / Arc::strong_count(self)
     }
 
     /// Returns an empty histogram with the same schema and zero threshold.

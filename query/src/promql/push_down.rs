@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{AbsentOf, Aggregation, Grouping, Node, Range, RangeFunction, Shift};
@@ -20,6 +21,7 @@ use super::native::NativeHistogram;
 use super::plan::{Plan, Root, Timeline};
 use super::series_labels::SeriesLabels;
 use super::{LeafReply, STALE, Selector};
+use crate::footprint::grow;
 use crate::{Limits, QueryError, QueryErrorKind};
 
 /// An expression that a storage node evaluates for each series of a selector.
@@ -47,6 +49,18 @@ pub struct StepValues {
     histograms: Vec<(u32, u32, Arc<NativeHistogram>)>,
     notes: Annotations,
 }
+
+impl StepValues {
+    /// Estimates the memory size after deserialization.
+    pub(crate) fn bytes(&self) -> usize {
+        let groups = self.groups.iter().map(|labels| size_of::<Labels>() + labels.bytes());
+        let histograms = self.histograms.iter().map(|entry| size_of_val(entry) + entry.2.bytes());
+        self.series.len() + groups.chain(histograms).sum::<usize>()
+    }
+}
+
+/// Size of an aggregation group's entries in vectors and maps, without its labels.
+pub(crate) const GROUP_BYTES: usize = 96;
 
 /// Size of a series record's header: the label hash and the group index.
 const HEAD_BYTES: usize = 12;
@@ -156,6 +170,8 @@ impl PushedDown {
 /// Evaluates a pushed-down expression for each series of a selector on a storage node.
 pub(crate) struct StepEvaluator<'a> {
     pushed: &'a PushedDown,
+    budget: &'a ScanBudget,
+    scratch: MemoryReservation<'a>,
     groups: Vec<Labels>,
     /// Maps the hash of a group's labels to its index in `groups`.
     group_indexes: HashMap<u64, u32>,
@@ -166,28 +182,43 @@ pub(crate) struct StepEvaluator<'a> {
 }
 
 impl<'a> StepEvaluator<'a> {
-    pub(crate) fn new(pushed: &'a PushedDown) -> Self {
+    pub(crate) fn new(pushed: &'a PushedDown, budget: &'a ScanBudget) -> Self {
         let (groups, group_indexes, series, histograms, notes) = Default::default();
-        StepEvaluator { pushed, groups, group_indexes, series, count: 0, histograms, notes }
+        let scratch = budget.reservation();
+        StepEvaluator { pushed, budget, scratch, groups, group_indexes, series, count: 0, histograms, notes }
     }
 
-    /// Evaluates a series and appends it to the reply, returning the bytes used. Even a series without values
-    /// is appended: the front node needs its label hash to detect duplicate label sets. `samples.labels` must
-    /// include the metric name.
-    pub(crate) fn add(&mut self, labels: &SeriesLabels<'_>, samples: Samples<'_>) -> usize {
+    /// Returns the reservation for temporary data of the current series. [`Self::add`] releases it.
+    pub(crate) fn scratch(&mut self) -> &mut MemoryReservation<'a> {
+        &mut self.scratch
+    }
+
+    /// Evaluates a series and appends it to the reply. Even a series without values is appended: the front
+    /// node needs its label hash to detect duplicate label sets. `samples.labels` must include the metric
+    /// name.
+    pub(crate) fn add(&mut self, labels: &SeriesLabels<'_>, samples: Samples<'_>) -> Result<(), QueryError> {
         let keeps_name = self.pushed.function.is_none_or(RangeFunction::keeps_name);
         let name = if keeps_name { samples.labels.get(METRIC_NAME) } else { "" };
+        let groups_before = self.groups.len();
         let group = self.group(labels, name);
-        let before = self.series.len();
-        let mut of_histograms = 0;
+        if let Some(new) = self.groups.get(groups_before) {
+            self.budget.reserve(GROUP_BYTES + new.bytes())?;
+        }
+        let values = at_steps(self.pushed, samples, &mut self.notes, &mut self.scratch)?;
+        if self.scratch.bytes() > 0 {
+            self.scratch.release(self.scratch.bytes());
+        }
+        grow(&mut self.series, HEAD_BYTES + 8 * values.len(), self.budget)?;
         self.series.extend_from_slice(&labels.hash(name, |_| true).to_le_bytes());
         self.series.extend_from_slice(&group.to_le_bytes());
-        for (step, value) in at_steps(self.pushed, samples, &mut self.notes).into_iter().enumerate() {
+        for (step, value) in values.into_iter().enumerate() {
             let bits = match value {
                 None => STALE,
                 Some(Sample::Float(value)) => value.to_bits(),
                 Some(Sample::Histogram(histogram)) => {
-                    of_histograms += 64 + 16 * (histogram.positive.len() + histogram.negative.len());
+                    // Serialization copies a histogram for each step that shares it.
+                    self.budget.reserve(histogram.bytes())?;
+                    grow(&mut self.histograms, 1, self.budget)?;
                     self.histograms.push((self.count, step as u32, histogram));
                     STALE
                 }
@@ -195,7 +226,7 @@ impl<'a> StepEvaluator<'a> {
             self.series.extend_from_slice(&bits.to_le_bytes());
         }
         self.count += 1;
-        self.series.len() - before + of_histograms
+        Ok(())
     }
 
     /// Returns the index of a series' aggregation group, adding the group if it is new.
@@ -321,7 +352,15 @@ impl MergedStepValues {
     }
 
     /// Groups the series by `grouping`. The map keys hold the group labels; the series themselves have none.
-    pub(crate) fn groups(&self, grouping: &Grouping) -> BTreeMap<Labels, Vec<Column>> {
+    pub(crate) fn groups(
+        &self,
+        grouping: &Grouping,
+        memory: &mut MemoryReservation<'_>,
+    ) -> Result<BTreeMap<Labels, Vec<Column>>, QueryError> {
+        let steps = (self.size - HEAD_BYTES) / 8;
+        let keys = self.parts.iter().flat_map(|part| &part.groups);
+        memory.add(keys.map(|labels| GROUP_BYTES + labels.shallow_bytes()).sum())?;
+        memory.add(self.order.len() * Column::float_bytes(steps))?;
         let mut slots: BTreeMap<Labels, usize> = BTreeMap::new();
         let mut slot = |labels: &Labels| {
             let next = slots.len();
@@ -343,7 +382,7 @@ impl MergedStepValues {
             let mut column = Column::floats(Labels::default(), values);
             for (step, histogram) in histograms_of.remove(&(*part, *slot)).into_iter().flatten() {
                 if step < column.values.len() {
-                    column.set(step, Some(Sample::Histogram(histogram.clone())));
+                    column.insert(step, Sample::Histogram(histogram.clone()), memory)?;
                 }
             }
             if !column.is_empty() {
@@ -351,7 +390,7 @@ impl MergedStepValues {
             }
         }
         let groups = slots.into_iter().map(|(labels, slot)| (labels, std::mem::take(&mut columns[slot])));
-        groups.filter(|(_, columns)| !columns.is_empty()).collect()
+        Ok(groups.filter(|(_, columns)| !columns.is_empty()).collect())
     }
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::model::{Metric, MetricKind, Point, PointValue, Temporality};
-use oteld_store::scan::{Number, ScalarSeries};
+use oteld_store::scan::{MemoryReservation, Number, ScalarSeries};
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::native::NativeHistogram;
 use super::number::format_float;
 use super::translate::family_name;
 use super::{LeafSeries, STALE, Windows};
+use crate::QueryError;
 
 /// Identifies one of the Prometheus series derived from an OpenTelemetry series, such as `_count` or a
 /// bucket. Floats are stored as bits so that the type is `Ord`.
@@ -32,6 +33,12 @@ pub(crate) enum Part {
 
 /// Labels that identify a histogram bucket or summary quantile. Their values come from the points.
 pub(crate) const PART_LABELS: [&str; 2] = ["le", "quantile"];
+
+/// Samples are charged in batches of this size, because the memory pool is shared between threads.
+const CHARGE_BATCH_BYTES: usize = 16 << 10;
+
+/// Size of a timestamp and a value, including the average spare capacity of their vectors.
+const SAMPLE_BYTES: usize = 24;
 
 /// The Prometheus series names of one metric.
 #[derive(Clone, Debug)]
@@ -240,30 +247,44 @@ pub(crate) fn extract(
     points: &[Point],
     matchers: &Matchers,
     windows: &Windows,
-) -> Vec<LeafSeries> {
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Vec<LeafSeries>, QueryError> {
+    let mut uncharged_bytes = 0;
+    let part_bytes = 2 * (size_of::<LeafSeries>() + base.shallow_bytes()) + names.family.len();
     let delta = is_delta(names.kind);
     let mut parts = Parts::default();
     let mut instants = Instants { windows, delta, previous_ms: None };
     for point in points {
         let instant = instants.next(point.time_unix_nano, point.start_time_unix_nano);
         let Some(Instant { time_ms, gap_ms, birth_ms }) = instant else { continue };
+        if uncharged_bytes > CHARGE_BATCH_BYTES {
+            memory.add(std::mem::take(&mut uncharged_bytes))?;
+        }
         if is_stale_point(point) {
             for series in parts.series.iter_mut().flatten() {
+                uncharged_bytes += SAMPLE_BYTES;
                 push(series, time_ms, f64::from_bits(STALE), None);
             }
         } else {
             let (native, mut nth) = (native(point), 0);
+            let mut charged = Ok(());
             parts_of(point, &mut |part, value| {
                 let histogram = native.clone().filter(|_| part == Part::Native);
-                if part == Part::Native && histogram.is_none() {
+                if charged.is_err() || (part == Part::Native && histogram.is_none()) {
                     return;
                 }
                 let series = parts.find(part, &mut nth, || {
+                    // A single point can have any number of buckets.
+                    uncharged_bytes += part_bytes;
+                    if uncharged_bytes > CHARGE_BATCH_BYTES {
+                        charged = memory.add(std::mem::take(&mut uncharged_bytes));
+                    }
                     let labels = names.labels(base, part);
                     let taken = matchers.matches(&labels);
                     taken.then(|| LeafSeries { labels, delta, ..LeafSeries::default() })
                 });
                 if let Some(series) = series {
+                    uncharged_bytes += SAMPLE_BYTES + histogram.as_deref().map_or(0, NativeHistogram::bytes);
                     if let Some(start_ms) = gap_ms {
                         push(series, start_ms, 0.0, histogram.as_deref().map(|h| Arc::new(h.emptied())));
                     }
@@ -271,10 +292,11 @@ pub(crate) fn extract(
                     push(series, time_ms, value, histogram);
                 }
             });
+            charged?;
         }
     }
     let series = parts.indexes.into_values().filter_map(|slot| parts.series[slot].take());
-    series.filter(|series| !series.times.is_empty()).collect()
+    Ok(series.filter(|series| !series.times.is_empty()).collect())
 }
 
 /// The Prometheus series being built from one OpenTelemetry series. Series that do not match the selector are

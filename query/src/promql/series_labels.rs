@@ -16,6 +16,9 @@ use super::samples::PART_LABELS;
 use super::translate::{INSTANCE, JOB, Target, label_name, series_labels, source_labels};
 use crate::text::value_text;
 
+/// Capacity of a [`LabelReader`]'s caches, in resources plus attribute keys. Full caches are cleared.
+const CACHE_ENTRIES_MAX: usize = 1 << 16;
+
 /// The source of a label's value.
 #[derive(Clone, Copy, Debug)]
 enum LabelSource {
@@ -183,17 +186,22 @@ pub(crate) struct LabelReader<'m> {
     /// `self.shapes`.
     by_keys: HashMap<u64, Vec<usize>>,
     last: usize,
+    /// Total number of attribute keys in `shapes`.
+    keys: usize,
 }
 
 impl<'m> LabelReader<'m> {
     pub(crate) fn new(matchers: &'m Matchers) -> Self {
         let (targets, by_keys) = (HashMap::new(), HashMap::new());
-        LabelReader { matchers, targets, shapes: Vec::new(), by_keys, last: 0 }
+        LabelReader { matchers, targets, shapes: Vec::new(), by_keys, last: 0, keys: 0 }
     }
 
     /// Returns a series' labels. Resource and scope attributes, which are normally omitted, are included if a
     /// matcher requires them, so that queries can filter on them.
     pub(crate) fn of<'a>(&'a mut self, series: &'a Series) -> SeriesLabels<'a> {
+        if self.targets.len() + self.keys > CACHE_ENTRIES_MAX {
+            *self = LabelReader::new(self.matchers);
+        }
         let address = Arc::as_ptr(&series.resource) as usize;
         let (_, target) = self
             .targets
@@ -206,6 +214,7 @@ impl<'m> LabelReader<'m> {
             let alike = self.by_keys.entry(hasher.finish()).or_default();
             let known = alike.iter().copied().find(|slot| self.shapes[*slot].is_of(series, shape_of_target));
             self.last = known.unwrap_or_else(|| {
+                self.keys += series.attributes.len();
                 self.shapes.push(Shape::new(series, target, self.matchers));
                 alike.push(self.shapes.len() - 1);
                 self.shapes.len() - 1

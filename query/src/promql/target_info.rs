@@ -10,6 +10,7 @@ use super::leaf::check_limit;
 use super::merge::Series;
 use super::translate::{INSTANCE, JOB, TARGET_INFO, target_info_labels};
 use super::{LeafSeries, STALE, Selector, samples};
+use crate::footprint::btree_bytes;
 use crate::{LeafContext, QueryError};
 
 /// `target_info` has one sample per interval of this length in which its resource reported data.
@@ -29,6 +30,7 @@ pub(crate) fn leaf(
         if selector.whole_targets { matchers.matches_on(labels, &identity) } else { matchers.matches(labels) }
     };
     let mut seen: BTreeMap<Labels, BTreeMap<i64, i64>> = BTreeMap::new();
+    let mut memory = context.budget.reservation();
     let mut stretches = 0;
     let mut failed = None;
     context.scan.metrics(
@@ -42,7 +44,11 @@ pub(crate) fn leaf(
             let Some(labels) = target_info_labels(&found.series.resource) else {
                 return ControlFlow::Continue(());
             };
-            let times = seen.entry(labels).or_default();
+            let mut bytes = 0;
+            let times = seen.entry(labels).or_insert_with_key(|labels| {
+                bytes = size_of::<LeafSeries>() + labels.bytes();
+                BTreeMap::new()
+            });
             let before = times.len();
             for time_ms in found.points.iter().map(|point| samples::millis(point.time_unix_nano)) {
                 if windows.contains(time_ms) {
@@ -51,7 +57,9 @@ pub(crate) fn leaf(
                 }
             }
             stretches += times.len() - before;
-            failed = check_limit("samples", stretches, context.limits.samples_max).err();
+            bytes += btree_bytes::<i64, i64>(times.len()) - btree_bytes::<i64, i64>(before);
+            let checked = check_limit("samples", stretches, context.limits.samples_max);
+            failed = checked.and_then(|()| Ok(memory.add(bytes)?)).err();
             if failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
     )?;

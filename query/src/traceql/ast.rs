@@ -43,15 +43,17 @@ impl Spanset {
 }
 
 impl Spanset {
-    /// Returns whether the query contains a tag search ([`Expr::Text`]).
-    pub(crate) fn has_text(&self) -> bool {
+    /// Returns the keys of the query's tag searches ([`Expr::Text`]).
+    pub(crate) fn tag_keys(&self) -> Vec<&str> {
         match self {
-            Spanset::Filter(expr) => expr.has_text(),
-            Spanset::And(parts) | Spanset::Or(parts) => parts.iter().any(Spanset::has_text),
-            Spanset::Related { left, right, .. } => left.has_text() || right.has_text(),
+            Spanset::Filter(expr) => expr.tag_keys(),
+            Spanset::And(parts) | Spanset::Or(parts) => parts.iter().flat_map(Spanset::tag_keys).collect(),
+            Spanset::Related { left, right, .. } => [left.tag_keys(), right.tag_keys()].concat(),
             Spanset::Pipeline { of, stages } => {
-                let in_stage = |stage: &Stage| matches!(stage, Stage::Filter(spanset) if spanset.has_text());
-                of.has_text() || stages.iter().any(in_stage)
+                let filters = stages
+                    .iter()
+                    .filter_map(|stage| if let Stage::Filter(filter) = stage { Some(filter) } else { None });
+                filters.chain([&**of]).flat_map(Spanset::tag_keys).collect()
             }
         }
     }
@@ -259,12 +261,12 @@ impl Expr {
         Expr::Compare { field, op: Op::Regex, value: Value::Text(pattern) }
     }
 
-    fn has_text(&self) -> bool {
+    fn tag_keys(&self) -> Vec<&str> {
         match self {
-            Expr::Text { .. } => true,
-            Expr::Not(expr) => expr.has_text(),
-            Expr::And(parts) | Expr::Or(parts) => parts.iter().any(Expr::has_text),
-            _ => false,
+            Expr::Text { key, .. } => vec![key],
+            Expr::Not(expr) => expr.tag_keys(),
+            Expr::And(parts) | Expr::Or(parts) => parts.iter().flat_map(Expr::tag_keys).collect(),
+            _ => Vec::new(),
         }
     }
 

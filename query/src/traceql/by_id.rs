@@ -7,6 +7,8 @@ use std::sync::Arc;
 use oteld_store::model::{Resource, Scope, Span, SpanRow, Stream, StreamId};
 use serde::{Deserialize, Serialize};
 
+use super::projection::SpanProjection;
+use super::whole_traces::by_id;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Maximum number of spans in a reply.
@@ -30,14 +32,13 @@ pub struct TracesReply {
 
 /// Reads this storage node's spans of the requested traces.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<TracesReply, QueryError> {
-    let scope = super::scope_of(context, &request.time_unix_nano);
     let mut reply = TracesReply::default();
     let mut stream_indexes = BTreeMap::new();
-    context.budget.spend(0, 0)?;
-    for rows in context.scan.traces_by_id(&scope, context.budget, &request.trace_ids)? {
+    by_id(context, &request.time_unix_nano, &request.trace_ids, &SpanProjection::ALL, &mut |rows| {
         if reply.spans.len() + rows.len() > SPANS_MAX {
             return Err(too_many());
         }
+        context.budget.reserve(rows.iter().map(SpanRow::memory_bytes).sum())?;
         for SpanRow { stream, span } in rows {
             let index = *stream_indexes.entry(stream.id).or_insert_with(|| {
                 reply.streams.push((stream.id, stream.resource.clone(), stream.scope.clone()));
@@ -45,7 +46,8 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result
             });
             reply.spans.push((index, span));
         }
-    }
+        Ok(())
+    })?;
     Ok(reply)
 }
 

@@ -1,14 +1,18 @@
 //! Counts calls between services, by pairs of parent and child spans.
 
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
-use oteld_store::model::SpanRow;
-use oteld_store::scan::{Order, Projection};
+use foldhash::HashMap;
+use oteld_store::model::Signal;
+use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, Projection, ScanRequest};
 use serde::{Deserialize, Serialize};
 
-use super::trace::service_name;
-use super::tree::Tree;
+use super::columns::trace_rows;
+use super::stream_fields::{StreamField, StreamFields};
+use super::tree::{TreeNode, acyclic_parents};
+use crate::text::scalar_text;
+use crate::vectorized::{self, Distinct, Groups};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Maximum number of (parent, child) service pairs in a reply.
@@ -34,44 +38,55 @@ pub(super) fn leaf(
     context: &LeafContext<'_>,
     request: &DependenciesRequest,
 ) -> Result<DependenciesReply, QueryError> {
-    let scope = super::scope_of(context, &request.time_unix_nano);
-    let mut reply = DependenciesReply::default();
-    let mut failure = None;
-    let parts = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
-    context.scan.traces(&scope, context.budget, Order::NewestFirst, None, &parts, &mut |spans| {
-        let result = context.budget.spend(0, 0).map_err(QueryError::from);
-        match result.and_then(|()| add_calls(&mut reply, spans, &request.time_unix_nano)) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => {
-                failure = Some(error);
-                ControlFlow::Break(())
+    let scan = ScanRequest {
+        signal: Signal::Traces,
+        scope: &super::scope_of(context, &request.time_unix_nano),
+        predicate: &Predicate::True,
+        projection: Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL },
+        order: Order::Any,
+        deduplication: Deduplication::WholeTraces,
+    };
+    let (mut services, mut calls) = (Groups::new(context.budget), HashMap::<(u32, u32), u64>::default());
+    let streams = StreamFields::default();
+    vectorized::scan(context, &scan, &mut |batch| {
+        let _timer = context.budget.profile().time(Phase::Aggregate);
+        let names = streams.read(&batch, StreamField::Service)?;
+        let of_rows = services.assign(Distinct::new(batch.len(), [&names]), |row, key| {
+            key.push(&scalar_text(names.get(row)))
+        })?;
+        let fields = batch
+            .span_ids()?
+            .into_iter()
+            .zip(batch.parent_ids()?)
+            .zip(batch.kinds()?)
+            .zip(of_rows.into_vec());
+        let nodes: Vec<_> = fields
+            .map(|(((span_id, parent_id), kind), service)| TreeNode { span_id, parent_id, kind, service })
+            .collect();
+        let starts = batch.times()?;
+        for rows in trace_rows(&batch)? {
+            let spans = &nodes[rows.clone()];
+            for ((child, parent), start) in spans.iter().zip(acyclic_parents(spans)).zip(&starts[rows]) {
+                let caller = parent.map_or(child.service, |parent| spans[parent].service);
+                if caller != child.service && request.time_unix_nano.contains(start) {
+                    *calls.entry((caller, child.service)).or_default() += 1;
+                }
             }
         }
+        check_links(calls.len())?;
+        Ok(Flow::Continue)
     })?;
-    failure.map_or(Ok(reply), Err)
-}
-
-fn add_calls(
-    reply: &mut DependenciesReply,
-    spans: &[SpanRow],
-    time_unix_nano: &Range<u64>,
-) -> Result<(), QueryError> {
-    let tree = Tree::of(spans);
-    let service = |index: usize| service_name(&spans[index].stream.resource);
-    for (index, row) in spans.iter().enumerate() {
-        if !time_unix_nano.contains(&row.span.start_time_unix_nano) {
-            continue;
-        }
-        let (parent, child) = (tree.parent(index).map(service), service(index));
-        if let Some(parent) = parent.filter(|parent| *parent != child) {
-            *reply.calls.entry((parent.to_owned(), child.to_owned())).or_default() += 1;
-        }
+    let mut reply = DependenciesReply::default();
+    for ((parent, child), count) in calls {
+        let [parent, child]: [String; 2] = [parent, child].map(|service| services.fields(service).collect());
+        context.budget.reserve(parent.len() + child.len() + 4 * size_of::<String>())?;
+        reply.calls.insert((parent, child), count);
     }
-    bounded(reply)
+    Ok(reply)
 }
 
-fn bounded(reply: &DependenciesReply) -> Result<(), QueryError> {
-    if reply.calls.len() <= LINKS_MAX {
+fn check_links(count: usize) -> Result<(), QueryError> {
+    if count <= LINKS_MAX {
         return Ok(());
     }
     Err(QueryError::new(
@@ -88,6 +103,6 @@ pub fn merge(replies: Vec<DependenciesReply>) -> Result<DependenciesReply, Query
             *merged.calls.entry(pair).or_default() += count;
         }
     }
-    bounded(&merged)?;
+    check_links(merged.calls.len())?;
     Ok(merged)
 }

@@ -1,5 +1,6 @@
 //! Compiles a TraceQL query and evaluates it on the spans of one trace.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use oteld_store::model::{Attributes, SpanRow};
@@ -9,6 +10,8 @@ use super::ast::{Computed, Expr, Field, Op, Relation, SpanValue, Spanset, Struct
 use super::fields::{Parts, Subject};
 use super::item::Item;
 use super::pipeline::{SpanSelection, Stage, run};
+use super::projection::SpanProjection;
+use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
 use crate::QueryError;
 use crate::text::value_text;
@@ -16,8 +19,12 @@ use crate::text::value_text;
 /// A compiled TraceQL query.
 #[derive(Debug)]
 pub(super) struct Filter {
-    root: Set,
-    needs_whole: bool,
+    pub(super) root: Set,
+    /// The span data that the query reads.
+    pub(super) projection: SpanProjection,
+    /// The trace-level fields that the query reads.
+    pub(super) trace_fields: BTreeSet<Field>,
+    pub(super) streams: StreamFields,
 }
 
 #[derive(Debug)]
@@ -57,9 +64,14 @@ pub(super) enum SpanPredicate {
 impl Filter {
     /// Compiles a query. Fails if it contains an invalid regular expression.
     pub(super) fn new(query: &Spanset) -> Result<Self, QueryError> {
-        let mut needs_whole = !matches!(query, Spanset::Filter(_));
-        query.fields(&mut |field| needs_whole |= field.is_trace_level());
-        Ok(Filter { root: Set::new(query)?, needs_whole })
+        let mut trace_fields = BTreeSet::new();
+        query.fields(&mut |field| trace_fields.extend(field.is_trace_level().then(|| field.clone())));
+        Ok(Filter {
+            root: Set::new(query)?,
+            projection: SpanProjection::of(query, []),
+            trace_fields,
+            streams: StreamFields::default(),
+        })
     }
 
     /// Evaluates the query on a complete trace. Returns no spansets if the trace does not match.
@@ -75,12 +87,17 @@ impl Filter {
 
     /// Returns whether evaluation needs the complete trace, because a span's match can depend on other spans.
     pub(super) fn needs_whole(&self) -> bool {
-        self.needs_whole
+        let root = match &self.root {
+            Set::Pipeline { of, stages } if stages.iter().all(|stage| matches!(stage, Stage::Select)) => of,
+            root => root,
+        };
+        !matches!(root, Set::Filter { .. }) || !self.trace_fields.is_empty()
     }
 
-    /// Conservatively tests whether any of `spans`, possibly a partial trace, could make the trace match.
-    pub(super) fn may_select(&self, spans: &[SpanRow]) -> bool {
-        self.root.may_select(spans)
+    /// Returns whether a span may satisfy one of the query's span filters. A trace is found only through such
+    /// *candidate* spans. One filter suffices even for `{a} && {b}`, as the other match may be out of range.
+    pub(super) fn is_candidate(&self, row: &SpanRow) -> bool {
+        self.root.is_candidate(row)
     }
 }
 
@@ -153,15 +170,34 @@ impl Set {
         }
     }
 
-    fn may_select(&self, spans: &[SpanRow]) -> bool {
+    fn is_candidate(&self, row: &SpanRow) -> bool {
         match self {
             Set::Filter { condition, parts } => {
-                spans.iter().any(|row| condition.matches_any(*parts, Subject::alone(row)) != Some(false))
+                condition.matches_any(*parts, Subject::alone(row)) != Some(false)
             }
-            Set::And(parts) | Set::Or(parts) => parts.iter().any(|part| part.may_select(spans)),
-            Set::Related { left, right, .. } => left.may_select(spans) || right.may_select(spans),
-            Set::Pipeline { of, .. } => of.may_select(spans),
+            set => set.operands().any(|operand| operand.is_candidate(row)),
         }
+    }
+
+    /// Returns the span filters that every matching trace satisfies.
+    pub(super) fn required_filters(&self) -> Vec<&Set> {
+        match self {
+            Set::Filter { .. } => vec![self],
+            Set::Or(_) => Vec::new(),
+            Set::Related { choice: StructuralMode::Unrelated, right, .. } => right.required_filters(),
+            set => set.operands().flat_map(Set::required_filters).collect(),
+        }
+    }
+
+    /// Yields the spansets that this expression combines.
+    pub(super) fn operands(&self) -> impl Iterator<Item = &Set> {
+        let (first, rest): (Option<&Set>, &[Set]) = match self {
+            Set::Filter { .. } => (None, &[]),
+            Set::And(parts) | Set::Or(parts) => (None, parts),
+            Set::Related { left, right, .. } => (Some(left), std::slice::from_ref(right)),
+            Set::Pipeline { of, .. } => (Some(of), &[]),
+        };
+        first.into_iter().chain(rest)
     }
 }
 
@@ -263,13 +299,14 @@ fn kleene(parts: &[SpanPredicate], subject: Subject<'_>, absorbing: bool) -> Opt
 
 /// Combines test results over a field's values: all must pass if `for_every`, otherwise any. The result is
 /// `None` if no value has a comparable type.
-struct Quantifier {
-    for_every: bool,
-    holds: Option<bool>,
+pub(super) struct Quantifier {
+    pub(super) for_every: bool,
+    pub(super) holds: Option<bool>,
 }
 
 impl Quantifier {
-    fn add(&mut self, one: Option<bool>) {
+    #[inline]
+    pub(super) fn add(&mut self, one: Option<bool>) {
         let Some(one) = one else { return };
         self.holds = Some(match self.holds {
             None => one,
@@ -280,9 +317,14 @@ impl Quantifier {
 }
 
 fn has_text(row: &SpanRow, key: &str, wanted: &str) -> bool {
-    let has =
-        |attributes: &Attributes| attributes.iter().any(|(k, value)| k == key && value_text(value) == wanted);
-    has(&row.span.attributes)
-        || has(&row.stream.resource.attributes)
-        || row.span.events.iter().any(|event| has(&event.attributes))
+    let events = row.span.events.iter().map(|event| &event.attributes);
+    [&row.span.attributes, &row.stream.resource.attributes]
+        .into_iter()
+        .chain(events)
+        .any(|attributes| has_tag(attributes, key, wanted))
+}
+
+/// Returns whether any value of the attribute `key` has the text `wanted`.
+pub(super) fn has_tag(attributes: &Attributes, key: &str, wanted: &str) -> bool {
+    attributes.iter().any(|(other, value)| other == key && value_text(value) == wanted)
 }

@@ -33,6 +33,7 @@ impl<'a> From<&'a Value> for Item<'a> {
 
 impl Item<'_> {
     /// Evaluates `self op other`. Returns `None` if the types are not comparable.
+    #[inline(always)]
     pub(super) fn is(self, op: Op, other: Item<'_>) -> Option<bool> {
         let ordering = match (self, other) {
             (Item::Text(left), Item::Text(right)) => left.cmp(right),
@@ -49,6 +50,7 @@ impl Item<'_> {
     }
 
     /// The value of an integer, or a duration in nanoseconds.
+    #[inline]
     fn integer(self) -> Option<i128> {
         match self {
             Item::Int(value) => Some(i128::from(value)),
@@ -58,16 +60,21 @@ impl Item<'_> {
     }
 
     /// Converts a number or duration (in nanoseconds) to `f64`. Returns `None` for other types.
+    #[inline]
     pub(super) fn number(self) -> Option<f64> {
         match self {
             Item::Int(value) => Some(value as f64),
             Item::Float(value) => Some(value),
-            Item::Duration(nanos) => Some(nanos as f64),
+            // Converting 128 bits is a slow library call.
+            Item::Duration(nanos) => {
+                Some(i64::try_from(nanos).map_or_else(|_| wide_to_float(nanos), |nanos| nanos as f64))
+            }
             _ => None,
         }
     }
 }
 
+#[inline]
 fn is(op: Op, ordering: Ordering) -> bool {
     match op {
         Op::Eq => ordering.is_eq(),
@@ -79,6 +86,12 @@ fn is(op: Op, ordering: Ordering) -> bool {
         // Constant patterns are compiled separately, and the parser rejects non-constant ones.
         Op::Regex | Op::NotRegex => false,
     }
+}
+
+#[cold]
+#[inline(never)]
+fn wide_to_float(nanos: i128) -> f64 {
+    nanos as f64
 }
 
 /// Applies an arithmetic operator. Returns `None` if an operand is not numeric or the result is not finite.

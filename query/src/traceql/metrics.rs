@@ -3,30 +3,36 @@
 //! A span is counted in the interval in which it starts. Storage nodes compute counts, sums and histograms,
 //! from which the front node builds the requested series.
 
-mod by_columns;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{ControlFlow, Range};
-
-use oteld_store::model::SpanRow;
-use oteld_store::scan::Order;
+use oteld_store::model::Signal;
+use oteld_store::scan::{
+    Deduplication, Flow, MemoryReservation, Order, Phase, Projection, ScanRequest, retain_by_mask,
+};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};
-use super::fields::{Parts, Subject};
+use super::columns::Column;
+use super::fields::Subject;
 use super::filter::Filter;
-use super::item::Item;
-use super::names::ValueKind;
+use super::names::{ValueKind, kind_and_text};
 use super::projection::SpanProjection;
-use super::trace::{TraceFacts, appears_complete};
+pub use super::summary::{Histogram, Summary};
+use super::whole_traces::TraceReader;
+use crate::footprint::btree_bytes;
+use crate::vectorized::{Distinct, Grid, Groups, Ids, TimeBuckets};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Number of traces fetched per batch when re-reading traces that may have spans outside the scanned time
-/// range.
-const REFETCH_BATCH: usize = 512;
-
-/// Histogram buckets per power of two, which bounds the quantile error at about 2%.
-const BUCKETS_PER_DOUBLING: f64 = 32.0;
+/// The codes of value types in group keys.
+const KIND_CODES: [(ValueKind, &str); 6] = [
+    (ValueKind::String, "s"),
+    (ValueKind::Int, "i"),
+    (ValueKind::Float, "f"),
+    (ValueKind::Bool, "b"),
+    (ValueKind::Duration, "d"),
+    (ValueKind::Keyword, "k"),
+];
 
 /// Consecutive time intervals of equal length. Each is `(start, end]`, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,10 +83,10 @@ impl Intervals {
         self.start_unix_nano..self.end_unix_nano(self.count - 1).saturating_add(1)
     }
 
-    /// Returns the index of the interval that contains the timestamp.
-    fn of(&self, unix_nano: u64) -> Option<u32> {
-        let after = unix_nano.checked_sub(self.start_unix_nano)?.checked_sub(1)?;
-        u32::try_from(after / self.step_nanos).ok().filter(|index| *index < self.count)
+    /// Returns time buckets in which interval `i` is bucket `i + 1`.
+    fn buckets(&self) -> TimeBuckets {
+        let ends = (0..self.count).map(|index| self.end_unix_nano(index));
+        TimeBuckets::new(ends.chain([self.start_unix_nano]).map(|end| end.saturating_add(1)).collect())
     }
 }
 
@@ -103,116 +109,159 @@ pub type Group = Vec<Option<(ValueKind, String)>>;
 pub struct MetricsReply {
     /// The aggregates per group and interval index.
     pub series: BTreeMap<Group, BTreeMap<u32, Summary>>,
+    /// The number of traces evaluated as a whole; 0 if the query needs only spans.
     pub inspected_traces: u64,
     pub inspected_spans: u64,
 }
 
-/// Mergeable statistics of a set of values: count, sum, minimum, maximum and an optional histogram.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
-    pub count: u64,
-    pub sum: f64,
-    pub min: f64,
-    pub max: f64,
-    /// Histogram buckets: key `n` maps to the (count, sum) of the values in `(2^((n-1)/32), 2^(n/32)]`.
-    /// Non-positive values use `i32::MIN`.
-    pub buckets: BTreeMap<i32, (u64, f64)>,
-}
-
-impl Summary {
-    fn add(&mut self, value: f64, with_histogram: bool) {
-        self.min = if self.count == 0 { value } else { self.min.min(value) };
-        self.max = if self.count == 0 { value } else { self.max.max(value) };
-        self.count += 1;
-        self.sum += value;
-        if with_histogram {
-            // The cast to an integer saturates.
-            let bucket =
-                if value > 0.0 { (value.log2() * BUCKETS_PER_DOUBLING).ceil() as i32 } else { i32::MIN };
-            let (count, sum) = self.buckets.entry(bucket).or_default();
-            (*count, *sum) = (*count + 1, *sum + value);
-        }
-    }
-
-    fn merge(&mut self, other: Summary) {
-        if self.count == 0 {
-            *self = other;
-            return;
-        }
-        self.min = self.min.min(other.min);
-        self.max = self.max.max(other.max);
-        self.count += other.count;
-        self.sum += other.sum;
-        for (bucket, (more, of_more)) in other.buckets {
-            let (count, sum) = self.buckets.entry(bucket).or_default();
-            (*count, *sum) = (*count + more, *sum + of_more);
-        }
-    }
-
-    /// Estimates a quantile (0 to 1) from the histogram.
-    pub fn quantile(&self, quantile: f64) -> f64 {
-        let rank = (quantile.clamp(0.0, 1.0) * self.count as f64).ceil().max(1.0) as u64;
-        if rank >= self.count {
-            return self.max;
-        }
-        let mut seen = 0;
-        let bucket = self.buckets.values().find(|(count, _)| {
-            seen += count;
-            seen >= rank
-        });
-        // Use the bucket's mean, which is exact if the bucket holds a single value.
-        bucket.map_or(self.max, |(count, sum)| sum / *count as f64)
-    }
-
-    /// Rounds the upper bound of each non-empty bucket up to a power of two and yields the exponent.
-    /// Exponents may repeat.
-    pub fn powers(&self) -> impl Iterator<Item = i32> {
-        self.buckets.keys().map(|bucket| power_of(*bucket))
-    }
-
-    /// Returns the number of values in `(2^(power-1), 2^power]`.
-    pub fn count_of_power(&self, power: i32) -> u64 {
-        let of_power = self.buckets.iter().filter(|(bucket, _)| power_of(**bucket) == power);
-        of_power.map(|(_, (count, _))| count).sum()
-    }
-}
-
-fn power_of(bucket: i32) -> i32 {
-    (f64::from(bucket) / BUCKETS_PER_DOUBLING).ceil() as i32
-}
-
 /// Computes the partial aggregates of a metrics query from this storage node's traces.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<MetricsReply, QueryError> {
-    if let Some(reply) = by_columns::leaf(context, request)? {
-        return Ok(reply);
+    let (filter, budget, profile) = (Filter::new(&request.query)?, context.budget, context.budget.profile());
+    let (time, buckets) = (request.intervals.time_unix_nano(), request.intervals.buckets());
+    let (groups, grid) = (Groups::new(budget), Grid::new(buckets.len(), budget));
+    let mut aggregator =
+        Aggregator { context, request, groups, grid, histograms: Vec::new(), memory: budget.reservation() };
+    let (fields, mut reply) = (|| request.by.iter().chain(&request.of), MetricsReply::default());
+    let by: Vec<String> = request.by.iter().map(Field::to_string).collect();
+    profile.describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
+    let projection = SpanProjection::of(&request.query, fields());
+    if filter.needs_whole() || fields().any(Field::is_trace_level) {
+        TraceReader::new(context, time, &filter, projection).scan(&mut |facts, fragment| {
+            reply.inspected_traces += 1;
+            reply.inspected_spans += facts.spans.len() as u64;
+            let mut selected = filter.select(facts);
+            selected.retain(|index| fragment.starts.contains(&facts.spans[*index].span.start_time_unix_nano));
+            let subjects = || selected.iter().map(|index| Subject::of_trace(facts, *index));
+            let of_spans = subjects().map(|subject| buckets.of(subject.row.span.start_time_unix_nano));
+            aggregator.add(
+                of_spans.collect(),
+                fields().map(|field| Column::of_subjects(subjects(), field)).collect(),
+            )?;
+            Ok(Flow::Continue)
+        })?;
+    } else {
+        let (scope, predicate) = (&super::scope_of(context, &time), &filter.root.predicate());
+        let scan = ScanRequest {
+            signal: Signal::Traces,
+            scope,
+            predicate,
+            projection: Projection::ALL,
+            order: Order::Any,
+            deduplication: Deduplication::Rows,
+        };
+        projection.scan(context, scan, &mut |mut batch| {
+            reply.inspected_spans += batch.len() as u64;
+            let timer = profile.time(Phase::Filter);
+            batch.retain(&filter.candidates(&batch, profile)?);
+            drop(timer);
+            let _timer = profile.time(Phase::Aggregate);
+            let columns = fields()
+                .map(|field| Column::read(&batch, &filter.streams, field))
+                .collect::<Result<_, _>>()?;
+            aggregator.add(buckets.assign(&batch)?.into_vec(), columns)?;
+            Ok(Flow::Continue)
+        })?;
     }
-    let filter = Filter::new(&request.query)?;
-    let needs_whole = filter.needs_whole() || request.by.iter().chain(&request.of).any(Field::is_trace_level);
-    let mut reply = MetricsReply::default();
-    let mut samples = 0;
-    let reads = SpanProjection::of(&request.query, request.by.iter().chain(&request.of));
-    each_trace(context, &request.intervals.time_unix_nano(), &filter, needs_whole, &reads, &mut |spans| {
-        reply.inspected_traces += 1;
-        reply.inspected_spans += spans.len() as u64;
-        let facts = TraceFacts::of(spans);
-        for index in filter.select(&facts) {
-            let subject = Subject::of_trace(&facts, index);
-            let Some(interval) = request.intervals.of(subject.row.span.start_time_unix_nano) else {
-                continue;
-            };
-            let Some(value) = value(subject, request.of.as_ref()) else { continue };
-            let group = request.by.iter().map(|field| first(subject, field)).collect();
-            let series = reply.series.entry(group).or_default();
-            let summary = series.entry(interval).or_insert_with(|| {
-                samples += 1;
-                Summary::default()
-            });
-            summary.add(value, request.with_histogram);
+    Ok(MetricsReply { series: aggregator.finish()?, ..reply })
+}
+
+struct Aggregator<'a> {
+    context: &'a LeafContext<'a>,
+    request: &'a MetricsRequest,
+    groups: Groups<'a>,
+    grid: Grid<'a>,
+    /// The histogram of each cell, if requested.
+    histograms: Vec<Histogram>,
+    memory: MemoryReservation<'a>,
+}
+
+impl Aggregator<'_> {
+    /// Adds spans, given their time buckets and the columns of the `by` fields and of the aggregated field.
+    fn add(&mut self, mut buckets: Vec<u32>, mut columns: Vec<Column>) -> Result<(), QueryError> {
+        let mut values =
+            self.request.of.as_ref().and_then(|_| columns.pop()).map(|column| first_numbers(&column));
+        let intervals = self.request.intervals.count;
+        let mut mask: Vec<bool> = buckets.iter().map(|bucket| bucket.wrapping_sub(1) < intervals).collect();
+        mask.iter_mut()
+            .zip(values.as_deref().unwrap_or_default())
+            .for_each(|(counts, value)| *counts &= value.is_finite());
+        if !mask.iter().fold(true, |all, counts| all & counts) {
+            retain_by_mask(&mut buckets, &mask);
+            values.iter_mut().for_each(|values| retain_by_mask(values, &mask));
+            columns.iter_mut().for_each(|column| column.vector.retain(&mask));
         }
-        check_limit("series", reply.series.len(), context.limits.series_max)?;
-        check_limit("samples", samples, context.limits.samples_max)
-    })?;
-    Ok(reply)
+        let groups = self.group(buckets.len(), &columns)?;
+        let cells = self.grid.add(groups, Ids::PerRow(buckets), values.as_deref())?;
+        if self.request.with_histogram {
+            self.histograms.resize_with(self.grid.len(), Histogram::default);
+            let mut grown = 0;
+            for (cell, value) in cells.into_vec().into_iter().zip(values.unwrap_or_default()) {
+                let histogram = &mut self.histograms[cell as usize];
+                let before = histogram.bytes();
+                histogram.add(value);
+                grown += histogram.bytes() - before;
+            }
+            self.memory.add(grown)?;
+        }
+        check_limit("series", self.groups.len(), self.context.limits.series_max)?;
+        check_limit("samples", self.grid.len(), self.context.limits.samples_max)
+    }
+
+    /// Groups spans by the type and text of each column's first value.
+    fn group(&mut self, len: usize, columns: &[Column]) -> Result<Ids, QueryError> {
+        Ok(self.groups.assign(
+            Distinct::new(len, columns.iter().map(|column| &column.vector)),
+            |row, key| {
+                for column in columns {
+                    let mut first = None;
+                    column.items(column.vector.get(row), |item| {
+                        if first.is_none() {
+                            let (kind, text) = kind_and_text(item);
+                            key.push(&text);
+                            first = Some(kind);
+                        }
+                    });
+                    match KIND_CODES.iter().find(|(kind, _)| Some(*kind) == first) {
+                        Some((_, code)) => key.push(code),
+                        None => (0..2).for_each(|_| key.push("")),
+                    }
+                }
+            },
+        )?)
+    }
+
+    /// Returns the series, which stay charged until the query ends.
+    fn finish(mut self) -> Result<BTreeMap<Group, BTreeMap<u32, Summary>>, QueryError> {
+        let mut series = BTreeMap::new();
+        self.grid.try_for_each(|group, cells| {
+            let key_bytes: usize =
+                self.groups.fields(group).map(|field| field.len() + size_of::<String>()).sum();
+            self.memory.add(key_bytes + btree_bytes::<u32, Summary>(cells.len()))?;
+            let typed = |(text, code): (&str, &str)| {
+                Some((KIND_CODES.iter().find(|kind| kind.1 == code)?.0, text.to_owned()))
+            };
+            let summaries = cells.iter().map(|cell| {
+                let (bucket, statistics) = self.grid.get(*cell);
+                let histogram = self.histograms.get_mut(*cell as usize).map(std::mem::take);
+                (bucket - 1, Summary::new(statistics, histogram.unwrap_or_default()))
+            });
+            series.insert(self.groups.pairs(group).map(typed).collect(), summaries.collect());
+            Ok::<(), QueryError>(())
+        })?;
+        self.memory.keep();
+        Ok(series)
+    }
+}
+
+/// Returns each span's first finite number, with durations in nanoseconds, or else a value that is not finite.
+fn first_numbers(column: &Column) -> Vec<f64> {
+    column.vector.map(|value| {
+        let mut first = f64::NAN;
+        column.items(value, |item| {
+            first = if first.is_finite() { first } else { item.number().unwrap_or(first) }
+        });
+        first
+    })
 }
 
 pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), QueryError> {
@@ -221,85 +270,6 @@ pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), Qu
     }
     let message = format!("the query returns more {what} than the limit {what}_max of {max}");
     Err(QueryError::new(QueryErrorKind::Limit, message))
-}
-
-/// Visits the traces that overlap the time range. If `needs_whole`, traces that appear incomplete are re-read
-/// in full.
-fn each_trace(
-    context: &LeafContext<'_>,
-    time_unix_nano: &Range<u64>,
-    filter: &Filter,
-    needs_whole: bool,
-    reads: &SpanProjection,
-    visit: &mut dyn FnMut(&[SpanRow]) -> Result<(), QueryError>,
-) -> Result<(), QueryError> {
-    let mut in_part = BTreeSet::new();
-    let mut result = Ok(());
-    let scope = super::scope_of(context, time_unix_nano);
-    let mut visit_part = |spans: &[SpanRow]| {
-        result = if !needs_whole || appears_complete(spans, time_unix_nano) {
-            visit(spans)
-        } else {
-            if filter.may_select(spans) {
-                in_part.insert(spans[0].span.trace_id);
-            }
-            if in_part.len() < REFETCH_BATCH {
-                Ok(())
-            } else {
-                read_whole(context, std::mem::take(&mut in_part), visit)
-            }
-        };
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    };
-    reads.with_projection(|parts| {
-        context.scan.traces(&scope, context.budget, Order::NewestFirst, None, parts, &mut visit_part)
-    })?;
-    result?;
-    if in_part.is_empty() { Ok(()) } else { read_whole(context, in_part, visit) }
-}
-
-fn read_whole(
-    context: &LeafContext<'_>,
-    trace_ids: BTreeSet<[u8; 16]>,
-    visit: &mut dyn FnMut(&[SpanRow]) -> Result<(), QueryError>,
-) -> Result<(), QueryError> {
-    let everything = super::scope_of(context, &(0..u64::MAX));
-    let traces = context.scan.traces_by_id(&everything, context.budget, &trace_ids)?;
-    traces.iter().try_for_each(|spans| {
-        context.budget.spend(0, 0)?;
-        visit(spans)
-    })
-}
-
-/// Returns a span's sample: the first finite numeric value of field `of` (durations in nanoseconds), or 1
-/// without a field.
-fn value(subject: Subject<'_>, of: Option<&Field>) -> Option<f64> {
-    let Some(field) = of else { return Some(1.0) };
-    let mut value = None;
-    each_item(subject, field, &mut |item| {
-        value = value.or(item.number().filter(|number| number.is_finite()));
-    });
-    value
-}
-
-/// The first value of a field.
-fn first(subject: Subject<'_>, field: &Field) -> Option<(ValueKind, String)> {
-    let mut first = None;
-    each_item(subject, field, &mut |item| {
-        if first.is_none() {
-            first = Some(super::names::kind_and_text(item));
-        }
-    });
-    first
-}
-
-fn each_item(subject: Subject<'_>, field: &Field, visit: &mut dyn FnMut(Item<'_>)) {
-    let mut parts = Parts::default();
-    parts.add(field);
-    let _ = parts.each(subject, &mut |subject| {
-        subject.items(field, visit);
-        ControlFlow::Continue(())
-    });
 }
 
 /// Merges the partial aggregates of all storage nodes.
@@ -327,31 +297,11 @@ mod tests {
         let intervals = Intervals::aligned(25..61, 10, 100).unwrap();
         let ends: Vec<u64> = (0..intervals.count).map(|index| intervals.end_unix_nano(index)).collect();
         assert_eq!(ends, [20, 30, 40, 50, 60, 70]);
-        let table = [(10, None), (11, Some(0)), (20, Some(0)), (21, Some(1)), (70, Some(5)), (71, None)];
-        for (time, interval) in table {
-            assert_eq!(intervals.of(time), interval, "{time}");
+        let table = [(10, 0), (11, 1), (20, 1), (21, 2), (70, 6), (71, 7)];
+        for (time, bucket) in table {
+            assert_eq!(intervals.buckets().of(time), bucket, "{time}");
         }
         assert_eq!(Intervals::aligned(0..1000, 1, 100).unwrap_err().kind, QueryErrorKind::Limit);
         assert_eq!(Intervals::aligned(0..1000, 0, 100).unwrap_err().kind, QueryErrorKind::BadQuery);
-    }
-
-    #[test]
-    fn quantiles_are_accurate_after_merging() {
-        let mut halves = [Summary::default(), Summary::default()];
-        for n in 1..=1000 {
-            halves[n % 2].add(n as f64 / 100.0, true);
-        }
-        let [mut all, other] = halves;
-        all.merge(other);
-        for (quantile, value) in [(0.0, 0.01), (0.5, 5.0), (0.9, 9.0), (0.99, 9.9), (1.0, 10.0)] {
-            let found = all.quantile(quantile);
-            assert!((found - value).abs() <= 0.022 * value, "{quantile}: {found}");
-        }
-        let mut few = Summary::default();
-        for value in [4.0, 2.0, 3.0] {
-            few.add(value, true);
-        }
-        assert_eq!([0.1, 0.5, 0.9].map(|quantile| few.quantile(quantile)), [2.0, 3.0, 4.0]);
-        assert_eq!((all.count_of_power(3), all.count_of_power(4)), (400, 200), "above 4, and above 8");
     }
 }

@@ -3,21 +3,27 @@
 //!
 //! All spans of a trace are in one shard, so filters over a whole trace run on one storage node. The
 //! exception is a trace that was in progress when the shard count changed: it is split over two shards, and
-//! each storage node evaluates only the spans it has.
+//! a query may evaluate each shard's spans separately.
 
 pub mod ast;
 mod lexer;
 pub mod parser;
 
+mod batch_filter;
 mod candidates;
+mod columns;
 mod display;
 mod fields;
 mod filter;
 mod item;
 mod pipeline;
+mod predicate;
 mod projection;
+mod stream_fields;
+mod summary;
 pub mod trace;
 mod tree;
+mod whole_traces;
 
 pub mod by_id;
 pub mod dependencies;
@@ -25,6 +31,9 @@ pub mod metrics;
 pub mod names;
 pub mod search;
 pub mod series;
+
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 

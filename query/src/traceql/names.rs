@@ -1,25 +1,35 @@
 //! Lists services, operations, attribute names and attribute values for search forms and autocompletion.
 //!
-//! Services and resource attributes come from the streams in the time range. Everything else is read from
-//! spans, newest first, up to a limit. A reply that hits a limit is marked incomplete.
+//! Services and resource attributes come from the streams in the time range, and other unfiltered listings from
+//! segment dictionaries. The rest is read from span columns, newest first, up to a limit. A reply that hits a
+//! limit is marked incomplete.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
-use oteld_store::model::{AnyValue, Attributes, Signal, Span, SpanRow, Stream};
-use oteld_store::scan::{Order, Projection};
+use oteld_store::model::{AnyValue, Attributes, Signal, Span, Stream};
+use oteld_store::scan::{
+    self, ColumnBatch, Deduplication, Flow, FormatError, Listing, MemoryReservation, Order, Phase, Predicate,
+    Projection, Scalar, ScanRequest, ScanScope,
+};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{AttributeScope, Field, Spanset, kind_name, status_name};
-use super::fields::{Parts, Subject};
+use super::columns::{Column, may_have};
+use super::fields::{Subject, value_items};
 use super::filter::Filter;
 use super::item::Item;
-use super::trace::{TraceFacts, service_name};
-use crate::text::value_text;
+use super::projection::SpanProjection;
+use super::stream_fields::{StreamField, StreamFields};
+use super::trace::service_name;
+use super::whole_traces::TraceReader;
+use crate::text::{scalar_text, value_text};
+use crate::vectorized::{self, Distinct};
 use crate::{LeafContext, QueryError};
 
 /// Maximum number of spans that a storage node scans to list names.
-pub const SPANS_INSPECTED_MAX: u64 = 1_000_000;
+pub const SPANS_INSPECTED_MAX: u64 = 16_000_000;
 
 /// Maximum number of names in a reply.
 pub const NAMES_MAX: usize = 10_000;
@@ -50,6 +60,13 @@ pub enum NamesOf {
         field: Field,
         query: Spanset,
     },
+}
+
+impl NamesOf {
+    /// Returns whether the listing is restricted to the spans that a query selects.
+    pub fn has_filter(&self) -> bool {
+        matches!(self, NamesOf::Attributes { query: Some(query), .. } | NamesOf::Values { query, .. } if *query != Spanset::all())
+    }
 }
 
 /// A listed service, operation, attribute name or value, depending on the request.
@@ -93,37 +110,21 @@ pub struct NamesReply {
 
 /// Collects the requested names from this storage node's spans and streams.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<NamesReply, QueryError> {
-    let mut names = Names { reply: NamesReply::default(), spans: 0 };
-    let time = &request.time_unix_nano;
+    let (scope, memory) = (super::scope_of(context, &request.time_unix_nano), context.budget.reservation());
+    let mut names = Names { context, scope, reply: NamesReply::default(), pending: None, bytes: 0, memory };
     match &request.of {
-        NamesOf::Services => names.of_streams(context, time, &mut |stream, add| {
-            add(Name::Service(service_name(&stream.resource).to_owned()));
+        NamesOf::Services => names.of_streams(|names, stream| {
+            names.add(Name::Service(service_name(&stream.resource).to_owned()))
         })?,
-        NamesOf::Operations { service } => names.of_traces(context, time, &mut |spans, add| {
-            for row in spans.iter().filter(|row| service_name(&row.stream.resource) == service) {
-                add(Name::Operation { name: row.span.name.to_string(), kind: row.span.kind });
-            }
-        })?,
-        NamesOf::Attributes { scopes, query: Some(query) } if *query != Spanset::all() => {
-            let filter = Filter::new(query)?;
-            names.of_traces(context, time, &mut |spans, add| {
-                for index in filter.select(&TraceFacts::of(spans)) {
-                    keys_of_stream(scopes, &spans[index].stream, add);
-                    keys_of_span(scopes, &spans[index].span, add);
-                }
-            })?;
+        NamesOf::Operations { service } => names.operations(service)?,
+        NamesOf::Attributes { scopes, query: Some(query) } if request.of.has_filter() => {
+            names.filtered_keys(scopes, &Filter::new(query)?)?
         }
-        NamesOf::Attributes { scopes, .. } => attributes(&mut names, context, time, scopes)?,
-        NamesOf::Values { field, query } => {
-            let of_resource = matches!(field, Field::Attribute { scope: AttributeScope::Resource, .. });
-            if of_resource && *query == Spanset::all() {
-                resource_values(&mut names, context, time, field)?;
-            } else {
-                let filter = Filter::new(query)?;
-                names.of_traces(context, time, &mut |spans, add| values(spans, &filter, field, add))?;
-            }
-        }
+        NamesOf::Attributes { scopes, .. } => names.keys(scopes)?,
+        NamesOf::Values { field, query } => names.values(field, query)?,
     }
+    names.memory.resize(names.bytes)?;
+    names.memory.keep();
     Ok(names.reply)
 }
 
@@ -139,115 +140,277 @@ pub fn merge(replies: Vec<NamesReply>, limit: usize) -> NamesReply {
     merged
 }
 
-struct Names {
+struct Names<'a> {
+    context: &'a LeafContext<'a>,
+    scope: ScanScope,
     reply: NamesReply,
-    spans: u64,
+    /// If set, the current scan stops when it has found these names.
+    pending: Option<BTreeSet<Name>>,
+    /// The estimated size of the reply.
+    bytes: usize,
+    memory: MemoryReservation<'a>,
 }
 
-type Add<'a> = &'a mut dyn FnMut(Name);
-
-impl Names {
-    fn add(&mut self, name: Name) {
-        if self.reply.names.len() < NAMES_MAX {
-            self.reply.names.insert(name);
-        } else if !self.reply.names.contains(&name) {
-            self.reply.incomplete = Some(format!("there are more than {NAMES_MAX} different names"));
-        }
+impl Names<'_> {
+    fn operations(&mut self, service: &str) -> Result<(), QueryError> {
+        let unlisted = self.of_dictionary(&Listing::Operations, |names, entry| {
+            if let Some((_, name, kind)) = operation(entry).filter(|(of, ..)| *of == service) {
+                names.add(Name::Operation { name: name.to_owned(), kind });
+            }
+        })?;
+        let streams = StreamFields::default();
+        self.of_batches(unlisted, |names, mut batch| {
+            batch.retain(
+                &streams.read(&batch, StreamField::Service)?.map(|name| name == Some(Scalar::Text(service))),
+            );
+            let (span_names, kinds) = (batch.field(scan::Field::SpanName)?, batch.field(scan::Field::Kind)?);
+            for row in Distinct::new(batch.len(), [&span_names, &kinds]).rows {
+                let kind = if let Some(Scalar::Int(kind)) = kinds.get(row) { kind as u8 } else { 0 };
+                names.add(Name::Operation { name: scalar_text(span_names.get(row)).into(), kind });
+            }
+            Ok(())
+        })
     }
 
-    fn of_streams(
-        &mut self,
-        context: &LeafContext<'_>,
-        time: &Range<u64>,
-        collect: &mut dyn FnMut(&Stream, Add<'_>),
-    ) -> Result<(), QueryError> {
-        let scope = super::scope_of(context, time);
-        for stream in context.scan.streams(Signal::Traces, &scope, context.budget)? {
-            collect(&stream, &mut |name| self.add(name));
+    fn keys(&mut self, scopes: &BTreeSet<AttributeScope>) -> Result<(), QueryError> {
+        self.of_streams(|names, stream| names.add_stream_keys(scopes, stream))?;
+        let listings = [
+            (AttributeScope::Span, Listing::SpanKeys),
+            (AttributeScope::Event, Listing::EventKeys),
+            (AttributeScope::Link, Listing::LinkKeys),
+        ];
+        for (scope, listing) in listings.into_iter().filter(|(scope, _)| scopes.contains(scope)) {
+            let unlisted = self.of_dictionary(&listing, |names, key| {
+                names.add(Name::Attribute { scope, key: value_text(key).into() })
+            })?;
+            self.of_batches(unlisted, |names, batch| names.add_batch_keys(&[scope].into(), &batch))?;
         }
         Ok(())
     }
 
+    fn filtered_keys(
+        &mut self,
+        scopes: &BTreeSet<AttributeScope>,
+        filter: &Filter,
+    ) -> Result<(), QueryError> {
+        if filter.needs_whole() {
+            return self.of_traces(filter, SpanProjection::ALL, |names, subject| {
+                names.add_stream_keys(scopes, &subject.row.stream);
+                names.add_span_keys(scopes, &subject.row.span);
+            });
+        }
+        let mut seen = foldhash::HashSet::default();
+        self.of_batches(filter.root.predicate(), |names, mut batch| {
+            batch.retain(&filter.candidates(&batch, names.context.budget.profile())?);
+            let column = batch.streams()?;
+            let streams = column.indices.iter().map(|index| column.streams[*index as usize]);
+            streams
+                .filter(|stream| seen.insert(stream.id))
+                .for_each(|stream| names.add_stream_keys(scopes, stream));
+            names.add_batch_keys(scopes, &batch)
+        })
+    }
+
+    fn values(&mut self, field: &Field, query: &Spanset) -> Result<(), QueryError> {
+        let filter = Filter::new(query)?;
+        if filter.needs_whole() || field.is_trace_level() {
+            return self.of_traces(&filter, SpanProjection::of(query, [field]), |names, subject| {
+                names.add_values(&Column::of_subjects([subject].into_iter(), field));
+            });
+        }
+        if let Field::Attribute { scope: AttributeScope::Resource, key } = field
+            && *query == Spanset::all()
+        {
+            return self.of_streams(|names, stream| {
+                stream.resource.attributes.get(key).into_iter().for_each(|value| names.add(value_name(value)))
+            });
+        }
+        let collect = |names: &mut Self, mut batch: ColumnBatch<'_>| {
+            batch.retain(&filter.candidates(&batch, names.context.budget.profile())?);
+            Column::read(&batch, &filter.streams, field).map(|column| names.add_values(&column))
+        };
+        let unlisted = self.listed_values(field)?;
+        if *query != Spanset::all() {
+            // The listed values are a superset. Once the scan has found them all, only unlisted spans remain.
+            let listed = std::mem::take(&mut self.reply);
+            self.pending = listed.incomplete.is_none().then_some(listed.names);
+            self.of_batches(filter.root.predicate(), collect)?;
+            if self.pending.take().is_none_or(|pending| !pending.is_empty()) {
+                return Ok(());
+            }
+        }
+        self.of_batches(Predicate::all([unlisted, filter.root.predicate()]), collect)
+    }
+
+    /// Adds the values of a field that are known without a scan, and returns the predicate that finds the rest.
+    fn listed_values(&mut self, field: &Field) -> Result<Predicate<'static>, QueryError> {
+        use AttributeScope::{Any, Resource, Span};
+        let add = |names: &mut Self, value: &AnyValue| value_items(value, &mut |item| names.add_item(item));
+        if let Field::Attribute { scope: Any | Resource, key } = field {
+            self.of_streams(|names, stream| {
+                stream.resource.attributes.get(key).into_iter().for_each(|value| add(names, value))
+            })?;
+        }
+        match field {
+            Field::Name => self.of_dictionary(&Listing::Operations, |names, entry| {
+                operation(entry).into_iter().for_each(|(_, name, _)| names.add_item(Item::Text(name)));
+            }),
+            Field::Attribute { scope: Any | Span, key } => {
+                self.of_dictionary(&Listing::Values(key.clone()), add)
+            }
+            Field::Attribute { scope: Resource, .. } => Ok(Predicate::any([])),
+            _ => Ok(Predicate::True),
+        }
+    }
+
+    fn of_streams(&mut self, collect: impl Fn(&mut Self, &Stream)) -> Result<(), QueryError> {
+        for stream in self.context.scan.streams(Signal::Traces, &self.scope, self.context.budget)? {
+            collect(self, &stream);
+            self.memory.resize(self.bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Collects dictionary entries, and returns the predicate for the spans that no dictionary covers.
+    fn of_dictionary(
+        &mut self,
+        listing: &Listing,
+        collect: impl Fn(&mut Self, &AnyValue),
+    ) -> Result<Predicate<'static>, QueryError> {
+        let (entries, unlisted) =
+            self.context.scan.span_dictionary(&self.scope, self.context.budget, listing)?;
+        entries.into_iter().for_each(|entry| collect(self, &entry));
+        Ok(unlisted)
+    }
+
+    fn of_batches(
+        &mut self,
+        predicate: Predicate<'_>,
+        mut collect: impl FnMut(&mut Self, ColumnBatch<'_>) -> Result<(), FormatError>,
+    ) -> Result<(), QueryError> {
+        let (context, scope, predicate) = (self.context, &self.scope.clone(), &predicate);
+        let request = ScanRequest {
+            signal: Signal::Traces,
+            scope,
+            predicate,
+            projection: Projection::ALL,
+            order: Order::NewestFirst,
+            deduplication: Deduplication::Off,
+        };
+        vectorized::scan(context, &request, &mut |batch| {
+            let _timer = context.budget.profile().time(Phase::Aggregate);
+            collect(self, batch)?;
+            Ok(self.check_limits()?)
+        })
+    }
+
+    /// Collects the spans that a query selects from whole traces.
     fn of_traces(
         &mut self,
-        context: &LeafContext<'_>,
-        time: &Range<u64>,
-        collect: &mut dyn FnMut(&[SpanRow], Add<'_>),
+        filter: &Filter,
+        projection: SpanProjection,
+        collect: impl Fn(&mut Self, Subject<'_>),
     ) -> Result<(), QueryError> {
-        let scope = super::scope_of(context, time);
-        let mut failure = None;
-        context.scan.traces(
-            &scope,
-            context.budget,
-            Order::NewestFirst,
-            None,
-            &Projection::ALL,
-            &mut |spans| {
-                if let Err(error) = context.budget.spend(0, 0) {
-                    failure = Some(error);
-                    return ControlFlow::Break(());
-                }
-                if self.spans >= SPANS_INSPECTED_MAX {
-                    let text = format!("only the newest {SPANS_INSPECTED_MAX} spans were searched");
-                    self.reply.incomplete.get_or_insert(text);
-                    return ControlFlow::Break(());
-                }
-                self.spans += spans.len() as u64;
-                collect(spans, &mut |name| self.add(name));
-                if self.reply.incomplete.is_some() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
+        TraceReader::new(self.context, self.scope.time_unix_nano.clone(), filter, projection).scan(
+            &mut |facts, _| {
+                filter
+                    .select(facts)
+                    .into_iter()
+                    .for_each(|index| collect(self, Subject::of_trace(facts, index)));
+                self.check_limits()
             },
-        )?;
-        failure.map_or(Ok(()), |error| Err(error.into()))
+        )
+    }
+
+    fn check_limits(&mut self) -> Result<Flow, QueryError> {
+        self.memory.resize(self.bytes)?;
+        if self.context.budget.rows() > SPANS_INSPECTED_MAX {
+            self.reply
+                .incomplete
+                .get_or_insert(format!("only the newest {SPANS_INSPECTED_MAX} spans were searched"));
+        }
+        let is_done =
+            self.reply.incomplete.is_some() || self.pending.as_ref().is_some_and(BTreeSet::is_empty);
+        Ok(if is_done { Flow::Stop } else { Flow::Continue })
+    }
+
+    fn add(&mut self, name: Name) {
+        let (Name::Service(text)
+        | Name::Operation { name: text, .. }
+        | Name::Attribute { key: text, .. }
+        | Name::Value { text, .. }) = &name;
+        let bytes = 2 * size_of::<Name>() + text.len();
+        if let Some(pending) = &mut self.pending {
+            pending.remove(&name);
+        }
+        if self.reply.names.len() < NAMES_MAX {
+            self.bytes += if self.reply.names.insert(name) { bytes } else { 0 };
+        } else if !self.reply.names.contains(&name) {
+            self.reply.incomplete =
+                Some(format!("there are more than {NAMES_MAX} different names or values"));
+        }
+    }
+
+    fn add_item(&mut self, item: Item<'_>) {
+        let (kind, text) = kind_and_text(item);
+        self.add(Name::Value { kind, text: text.into() });
+    }
+
+    fn add_values(&mut self, column: &Column) {
+        for row in Distinct::new(column.vector.len(), [&column.vector]).rows {
+            column.items(column.vector.get(row), |item| self.add_item(item));
+        }
+    }
+
+    fn add_batch_keys(
+        &mut self,
+        scopes: &BTreeSet<AttributeScope>,
+        batch: &ColumnBatch<'_>,
+    ) -> Result<(), FormatError> {
+        if let Some(&scope) = scopes.get(&AttributeScope::Span) {
+            batch
+                .attribute_keys()?
+                .into_iter()
+                .for_each(|key| self.add(Name::Attribute { scope, key: key.to_owned() }));
+        }
+        let nested = [(AttributeScope::Event, Field::EventName), (AttributeScope::Link, Field::LinkSpanId)];
+        for (_, field) in nested.iter().filter(|(scope, _)| scopes.contains(scope)) {
+            let spans = SpanProjection::of_fields([field]).read(&batch.subset(&may_have(batch, field)?))?;
+            spans.iter().for_each(|row| self.add_span_keys(scopes, &row.span));
+        }
+        Ok(())
+    }
+
+    fn add_stream_keys(&mut self, scopes: &BTreeSet<AttributeScope>, stream: &Stream) {
+        self.add_keys(scopes, AttributeScope::Resource, &stream.resource.attributes);
+        self.add_keys(scopes, AttributeScope::Instrumentation, &stream.scope.attributes);
+    }
+
+    fn add_span_keys(&mut self, scopes: &BTreeSet<AttributeScope>, span: &Span) {
+        self.add_keys(scopes, AttributeScope::Span, &span.attributes);
+        span.events.iter().for_each(|event| self.add_keys(scopes, AttributeScope::Event, &event.attributes));
+        span.links.iter().for_each(|link| self.add_keys(scopes, AttributeScope::Link, &link.attributes));
+    }
+
+    fn add_keys(
+        &mut self,
+        scopes: &BTreeSet<AttributeScope>,
+        scope: AttributeScope,
+        attributes: &Attributes,
+    ) {
+        if scopes.contains(&scope) {
+            attributes.iter().for_each(|(key, _)| self.add(Name::Attribute { scope, key: key.to_owned() }));
+        }
     }
 }
 
-fn attributes(
-    names: &mut Names,
-    context: &LeafContext<'_>,
-    time: &Range<u64>,
-    scopes: &BTreeSet<AttributeScope>,
-) -> Result<(), QueryError> {
-    names.of_streams(context, time, &mut |stream, add| keys_of_stream(scopes, stream, add))?;
-    let of_spans = [AttributeScope::Span, AttributeScope::Event, AttributeScope::Link];
-    if !of_spans.iter().any(|scope| scopes.contains(scope)) {
-        return Ok(());
-    }
-    names.of_traces(context, time, &mut |spans, add| {
-        spans.iter().for_each(|row| keys_of_span(scopes, &row.span, add));
-    })
-}
-
-fn keys_of_stream(scopes: &BTreeSet<AttributeScope>, stream: &Stream, add: Add<'_>) {
-    add_keys(scopes, AttributeScope::Resource, &stream.resource.attributes, add);
-    add_keys(scopes, AttributeScope::Instrumentation, &stream.scope.attributes, add);
-}
-
-fn keys_of_span(scopes: &BTreeSet<AttributeScope>, span: &Span, add: Add<'_>) {
-    add_keys(scopes, AttributeScope::Span, &span.attributes, add);
-    span.events.iter().for_each(|event| add_keys(scopes, AttributeScope::Event, &event.attributes, add));
-    span.links.iter().for_each(|link| add_keys(scopes, AttributeScope::Link, &link.attributes, add));
-}
-
-fn add_keys(scopes: &BTreeSet<AttributeScope>, scope: AttributeScope, attributes: &Attributes, add: Add<'_>) {
-    if scopes.contains(&scope) {
-        attributes.iter().for_each(|(key, _)| add(Name::Attribute { scope, key: key.to_owned() }));
-    }
-}
-
-fn resource_values(
-    names: &mut Names,
-    context: &LeafContext<'_>,
-    time: &Range<u64>,
-    field: &Field,
-) -> Result<(), QueryError> {
-    let Field::Attribute { key, .. } = field else { return Ok(()) };
-    names.of_streams(context, time, &mut |stream, add| {
-        stream.resource.attributes.get(key).into_iter().for_each(|value| add(value_name(value)));
-    })
+/// Splits an entry of [`Listing::Operations`] into service, span name and kind.
+fn operation(entry: &AnyValue) -> Option<(&str, &str, u8)> {
+    let AnyValue::Array(fields) = entry else { return None };
+    let [AnyValue::String(service), AnyValue::String(name), AnyValue::Int(kind)] = &fields[..] else {
+        return None;
+    };
+    Some((service, name, *kind as u8))
 }
 
 fn value_name(value: &AnyValue) -> Name {
@@ -261,30 +424,14 @@ fn value_name(value: &AnyValue) -> Name {
 }
 
 /// Converts a value to the (type, text) form used in value listings and grouping keys.
-pub(super) fn kind_and_text(item: Item<'_>) -> (ValueKind, String) {
+pub(super) fn kind_and_text(item: Item<'_>) -> (ValueKind, Cow<'_, str>) {
     match item {
-        Item::Text(text) => (ValueKind::String, text.to_owned()),
-        Item::Bool(value) => (ValueKind::Bool, value.to_string()),
-        Item::Int(value) => (ValueKind::Int, value.to_string()),
-        Item::Float(value) => (ValueKind::Float, value.to_string()),
-        Item::Duration(value) => (ValueKind::Duration, value.to_string()),
-        Item::Status(code) => (ValueKind::Keyword, status_name(code).to_owned()),
-        Item::Kind(kind) => (ValueKind::Keyword, kind_name(kind).to_owned()),
-    }
-}
-
-fn values(spans: &[SpanRow], filter: &Filter, field: &Field, add: Add<'_>) {
-    let facts = TraceFacts::of(spans);
-    let mut parts = Parts::default();
-    parts.add(field);
-    for index in filter.select(&facts) {
-        let mut add_item = |item: Item<'_>| {
-            let (kind, text) = kind_and_text(item);
-            add(Name::Value { kind, text });
-        };
-        let _ = parts.each(Subject::of_trace(&facts, index), &mut |subject| {
-            subject.items(field, &mut add_item);
-            ControlFlow::Continue(())
-        });
+        Item::Text(text) => (ValueKind::String, text.into()),
+        Item::Bool(value) => (ValueKind::Bool, value.to_string().into()),
+        Item::Int(value) => (ValueKind::Int, value.to_string().into()),
+        Item::Float(value) => (ValueKind::Float, value.to_string().into()),
+        Item::Duration(value) => (ValueKind::Duration, value.to_string().into()),
+        Item::Status(code) => (ValueKind::Keyword, status_name(code).into()),
+        Item::Kind(kind) => (ValueKind::Keyword, kind_name(kind).into()),
     }
 }

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use oteld_store::scan::Projection;
+use oteld_store::model::SpanRow;
+use oteld_store::scan::{ColumnBatch, Flow, FormatError, Projection, ScanRequest};
 
 use super::ast::{AttributeScope, Field, Spanset};
+use crate::vectorized::{self, BatchError};
+use crate::{LeafContext, QueryError};
 
 /// The span attributes, events and links that a query needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,14 +18,25 @@ pub(super) struct SpanProjection {
 }
 
 impl SpanProjection {
+    pub(super) const ALL: Self = SpanProjection { keys: None, events: true };
+
     /// Computes the projection for `query` plus the additional output fields in `shown`.
     pub(super) fn of<'a>(query: &Spanset, shown: impl IntoIterator<Item = &'a Field>) -> Self {
-        // A tag search examines all attributes, including event attributes.
-        let has_text = query.has_text();
-        let mut reads = SpanProjection { keys: (!has_text).then(BTreeSet::new), events: has_text };
+        // A tag search also examines event attributes.
+        let tags: BTreeSet<String> = query.tag_keys().into_iter().map(str::to_owned).collect();
+        let mut reads = SpanProjection { events: !tags.is_empty(), keys: Some(tags) };
         query.fields(&mut |field| reads.add(field));
         shown.into_iter().for_each(|field| reads.add(field));
         reads
+    }
+
+    pub(super) fn of_fields<'a>(fields: impl IntoIterator<Item = &'a Field>) -> Self {
+        SpanProjection::of(&Spanset::all(), fields)
+    }
+
+    /// Materializes the selected spans of a batch.
+    pub(super) fn read(&self, batch: &ColumnBatch<'_>) -> Result<Vec<SpanRow>, FormatError> {
+        self.with_projection(|projection| batch.spans(projection))
     }
 
     fn add(&mut self, field: &Field) {
@@ -36,14 +50,20 @@ impl SpanProjection {
 
     /// Calls `read` with the equivalent projection for the store's scan.
     pub(super) fn with_projection<T>(&self, read: impl FnOnce(&Projection<'_>) -> T) -> T {
-        let Projection { body, fields, .. } = Projection::ALL;
-        let events = self.events;
-        match &self.keys {
-            Some(keys) => {
-                let matches = |key: &str| keys.contains(key);
-                read(&Projection { body, fields, attributes: Some(&matches), events })
-            }
-            None => read(&Projection { body, fields, attributes: None, events }),
-        }
+        let matches = |key: &str| self.keys.as_ref().is_none_or(|keys| keys.contains(key));
+        let attributes = self.keys.is_some().then_some(&matches as &dyn Fn(&str) -> bool);
+        read(&Projection { attributes, events: self.events, ..Projection::ALL })
+    }
+
+    /// Runs `request` with this projection.
+    pub(super) fn scan(
+        &self,
+        context: &LeafContext<'_>,
+        request: ScanRequest<'_>,
+        visit: &mut dyn FnMut(ColumnBatch<'_>) -> Result<Flow, BatchError>,
+    ) -> Result<(), QueryError> {
+        self.with_projection(|&projection| {
+            vectorized::scan(context, &ScanRequest { projection, ..request }, visit)
+        })
     }
 }

@@ -5,16 +5,17 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_store::model::{AnyValue, SpanRow};
+use oteld_store::model::AnyValue;
+use oteld_store::scan::{Flow, MemoryReservation};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};
-use super::candidates;
+use super::candidates::{self, Rank};
 use super::fields::{Parts, Subject};
 use super::filter::Filter;
 use super::pipeline::{SpanSelection, any_value};
-use super::projection::SpanProjection;
-use super::trace::{TraceFacts, appears_complete, duration_nanos};
+use super::trace::{TraceFacts, duration_nanos};
+use super::whole_traces::TraceReader;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Upper bound on the spans listed per spanset in a trace summary, regardless of the request.
@@ -23,9 +24,10 @@ pub const SPANS_PER_TRACE_MAX: usize = 100;
 /// Maximum number of spansets in a trace summary. `by()` can split a trace into many.
 pub const SETS_PER_TRACE_MAX: usize = 100;
 
-/// Number of traces fetched per batch when re-reading traces that may have spans outside the scanned time
-/// range. Larger batches waste reads if the search reaches its limit early.
-const REFETCH_BATCH: usize = 512;
+/// If a candidate trace may fail to match, a search first tries this many candidates per result.
+const CANDIDATES_PER_RESULT: usize = 2;
+/// Fetching more than this many candidates by id costs more than scanning their pages.
+const SPECULATIVE_CANDIDATES_MAX: usize = 128;
 
 /// A search for matching traces with at least one span that overlaps the time range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,7 +38,7 @@ pub struct SearchRequest {
     pub time_unix_nano: Range<u64>,
     /// Inclusive (minimum, maximum) duration of the whole trace.
     pub trace_duration_nanos: (u64, u64),
-    /// Maximum number of traces to return. Traces are ranked by their latest span in the range, newest first.
+    /// Maximum number of traces to return. Traces are ranked by [`TraceSummary::latest_unix_nano`], newest first.
     pub limit: usize,
     /// Maximum number of matching spans listed in each summary.
     pub spans_per_trace: usize,
@@ -58,7 +60,8 @@ pub struct TraceSummary {
     pub root: Option<RootSpan>,
     pub start_unix_nano: u64,
     pub duration_nanos: u64,
-    /// Start time of the trace's latest span in the search range. Results are sorted by this value.
+    /// Start time of the trace's latest span in the search range that may satisfy one of the query's span
+    /// filters. Results are sorted by this value.
     pub latest_unix_nano: u64,
     /// Number of matching spans in the trace's first spanset.
     pub matched: u64,
@@ -97,7 +100,8 @@ pub struct SpanSummary {
     pub attributes: Vec<(String, AnyValue)>,
 }
 
-/// Runs a search on this storage node. Traces that may extend beyond the time range are re-read in full.
+/// Runs a search on this storage node. Tries the newest candidate traces first, and scans whole traces only if
+/// too few of them match.
 pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<SearchReply, QueryError> {
     if request.limit > context.limits.entries_max {
         return Err(QueryError::new(
@@ -105,35 +109,39 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
             format!("search limit {} exceeds entries_max of {}", request.limit, context.limits.entries_max),
         ));
     }
-    let mut search = Search {
-        context,
-        request,
-        filter: Filter::new(&request.query)?,
-        shown: shown_fields(&request.query),
-        in_part: Vec::new(),
-        oldest_unix_nano: u64::MAX,
-        reply: SearchReply::default(),
-    };
+    let filter = &Filter::new(&request.query)?;
     if request.limit == 0 {
-        return Ok(search.reply);
+        return Ok(SearchReply::default());
     }
-    let mut failure = None;
-    let scope = super::scope_of(context, &request.time_unix_nano);
-    let mut visit = |spans: &[SpanRow]| {
-        search.visit(spans).unwrap_or_else(|error| {
-            failure = Some(error);
-            ControlFlow::Break(())
-        })
+    let (shown, memory) = (shown_fields(&request.query), context.budget.reservation());
+    let mut search = Search {
+        request,
+        filter,
+        shown,
+        found: BTreeMap::new(),
+        latest: BTreeMap::new(),
+        reply: SearchReply::default(),
+        memory,
     };
-    candidates::each(context, &scope, &request.query, &SpanProjection::of(&request.query, []), &mut visit)?;
-    match failure {
-        Some(error) => Err(error),
-        None => {
-            search.read_whole()?;
-            newest(&mut search.reply.traces, request.limit);
-            Ok(search.reply)
+    let mut reader =
+        TraceReader::new(context, request.time_unix_nano.clone(), filter, filter.projection.clone());
+    reader.duration_nanos = request.trace_duration_nanos.0..=request.trace_duration_nanos.1;
+
+    let is_speculative = filter.needs_whole() || reader.duration_nanos != (0..=u64::MAX);
+    let count = if is_speculative { request.limit * CANDIDATES_PER_RESULT } else { request.limit };
+    let ranks =
+        candidates::newest(context, &super::scope_of(context, &request.time_unix_nano), filter, count)?;
+    if !is_speculative || ranks.len() <= SPECULATIVE_CANDIDATES_MAX {
+        reader.fetch(&ranks.iter().map(|(_, id)| *id).collect(), &mut |facts, fragment| {
+            search.visit(facts, fragment.latest)
+        })?;
+        // All other traces rank after the last candidate.
+        if ranks.len() < count || search.last_rank().is_some_and(|last| Some(last) <= ranks.last()) {
+            return Ok(search.finish());
         }
     }
+    reader.scan(&mut |facts, fragment| search.visit(facts, fragment.latest))?;
+    Ok(search.finish())
 }
 
 /// Merges the search results of all storage nodes, keeping the `limit` newest traces.
@@ -149,6 +157,19 @@ pub fn merge(replies: Vec<SearchReply>, limit: usize) -> SearchReply {
 }
 
 impl TraceSummary {
+    /// Estimates the memory size in bytes.
+    fn bytes(&self) -> usize {
+        let attributes = |pairs: &[(String, AnyValue)]| {
+            size_of_val(pairs)
+                + pairs.iter().map(|(key, value)| key.len() + value.memory_bytes()).sum::<usize>()
+        };
+        let spans = self.spans.iter().chain(self.more_sets.iter().flat_map(|set| &set.spans));
+        let spans = spans.map(|span| size_of_val(span) + span.name.len() + attributes(&span.attributes));
+        let sets = self.more_sets.iter().map(|set| size_of_val(set) + attributes(&set.attributes));
+        let root = self.root.iter().map(|root| root.name.len() + root.service_name.len());
+        2 * size_of::<Self>() + attributes(&self.attributes) + spans.chain(sets).chain(root).sum::<usize>()
+    }
+
     /// Merges another shard's summary of the same trace. A trace spans two shards if it was in progress when
     /// the shard count changed.
     fn add(&mut self, other: TraceSummary) {
@@ -186,77 +207,56 @@ fn newest(traces: &mut Vec<TraceSummary>, limit: usize) {
 }
 
 struct Search<'a> {
-    context: &'a LeafContext<'a>,
     request: &'a SearchRequest,
-    filter: Filter,
+    filter: &'a Filter,
     shown: BTreeSet<&'a Field>,
-    /// Possibly incomplete traces that await a full read, as (trace id, start of the latest span in range).
-    in_part: Vec<([u8; 16], u64)>,
-    /// The smallest `latest_unix_nano` among the traces found so far.
-    oldest_unix_nano: u64,
+    /// The best matches so far, at most `limit`.
+    found: BTreeMap<Rank, TraceSummary>,
+    /// The time by which each of them is ranked. A trace can be visited more than once.
+    latest: BTreeMap<[u8; 16], u64>,
     reply: SearchReply,
+    memory: MemoryReservation<'a>,
 }
 
 impl Search<'_> {
-    fn visit(&mut self, spans: &[SpanRow]) -> Result<ControlFlow<()>, QueryError> {
-        self.context.budget.spend(0, 0)?;
-        let Some(latest) = spans.last().map(|row| row.span.start_time_unix_nano) else {
-            return Ok(ControlFlow::Continue(()));
-        };
-        let full = self.reply.traces.len() >= self.request.limit;
-        // Traces with equal timestamps arrive in any order. Inspect them all so that the result is
-        // deterministic.
-        if full && latest < self.oldest_unix_nano {
-            return Ok(ControlFlow::Break(()));
-        }
+    /// Returns the rank of the last result; `None` until the limit is reached.
+    fn last_rank(&self) -> Option<&Rank> {
+        self.found.keys().next_back().filter(|_| self.found.len() == self.request.limit)
+    }
+
+    fn visit(&mut self, facts: &TraceFacts<'_>, latest: u64) -> Result<Flow, QueryError> {
         self.reply.inspected_traces += 1;
-        self.reply.inspected_spans += spans.len() as u64;
-        if appears_complete(spans, &self.request.time_unix_nano) {
-            let found = self.summary(spans, latest);
-            self.add(found);
-        } else if self.filter.may_select(spans) {
-            self.in_part.push((spans[0].span.trace_id, latest));
-            if self.in_part.len() >= REFETCH_BATCH {
-                self.read_whole()?;
+        self.reply.inspected_spans += facts.spans.len() as u64;
+        let id = facts.spans[0].span.trace_id;
+        if self.latest.get(&id) < Some(&latest)
+            && let Some(summary) = self.summary(facts, latest)
+        {
+            self.memory.add(summary.bytes())?;
+            let mut evicted =
+                self.latest.insert(id, latest).and_then(|old| self.found.remove(&(Reverse(old), id)));
+            self.found.insert((Reverse(latest), id), summary);
+            if self.found.len() > self.request.limit
+                && let Some(((_, last), summary)) = self.found.pop_last()
+            {
+                self.latest.remove(&last);
+                evicted = Some(summary);
             }
+            self.memory.release(evicted.as_ref().map_or(0, TraceSummary::bytes));
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(self.last_rank().map_or(Flow::Continue, |(time, _)| Flow::Cutoff(time.0)))
     }
 
-    /// Fetches all spans of the traces queued as possibly incomplete, and evaluates the query on them. The
-    /// traces are fetched together, since one storage lookup costs about the same for many trace ids as for
-    /// one.
-    fn read_whole(&mut self) -> Result<(), QueryError> {
-        let latest: BTreeMap<[u8; 16], u64> = self.in_part.drain(..).collect();
-        if latest.is_empty() {
-            return Ok(());
-        }
-        let scope = super::scope_of(self.context, &(0..u64::MAX));
-        let ids = latest.keys().copied().collect();
-        let traces = self.context.scan.traces_by_id(&scope, self.context.budget, &ids)?;
-        for spans in traces {
-            let found = self.summary(&spans, latest[&spans[0].span.trace_id]);
-            self.add(found);
-        }
-        Ok(())
+    /// Builds the reply, which stays charged until the query ends.
+    fn finish(self) -> SearchReply {
+        self.memory.keep();
+        SearchReply { traces: self.found.into_values().collect(), ..self.reply }
     }
 
-    fn add(&mut self, found: Option<TraceSummary>) {
-        let latest = found.iter().map(|trace| trace.latest_unix_nano);
-        self.oldest_unix_nano = latest.fold(self.oldest_unix_nano, u64::min);
-        self.reply.traces.extend(found);
-    }
-
-    fn summary(&self, spans: &[SpanRow], latest_unix_nano: u64) -> Option<TraceSummary> {
-        let facts = TraceFacts::of(spans);
-        let (shortest, longest) = self.request.trace_duration_nanos;
-        if !(shortest..=longest).contains(&facts.duration_nanos()) {
-            return None;
-        }
-        let mut sets = self.filter.sets(&facts).into_iter().map(|set| self.set_summary(&facts, set));
+    fn summary(&self, facts: &TraceFacts<'_>, latest_unix_nano: u64) -> Option<TraceSummary> {
+        let mut sets = self.filter.sets(facts).into_iter().map(|set| self.set_summary(facts, set));
         let first = sets.next()?;
         Some(TraceSummary {
-            trace_id: spans[0].span.trace_id,
+            trace_id: facts.spans[0].span.trace_id,
             root: facts.root.map(|row| RootSpan {
                 service_name: super::trace::service_name(&row.stream.resource).to_owned(),
                 name: row.span.name.to_string(),

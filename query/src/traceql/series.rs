@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_store::model::AnyValue;
+use oteld_store::scan::ScanBudget;
 
 use super::ast::{Field, MetricsFunction, MetricsQuery, SeriesStage};
 use super::display::duration_text;
 use super::item::Item;
 use super::metrics::{Group, Intervals, MetricsReply, MetricsRequest, Summary, check_limit};
 use super::names::ValueKind;
-use crate::{Limits, QueryError};
+use crate::footprint::btree_bytes;
+use crate::{Limits, QueryError, QueryErrorKind};
 
 /// Maximum number of samples in a response, which is also buffered as text.
 const SAMPLES_MAX: usize = 2_000_000;
@@ -32,21 +34,31 @@ pub fn request(query: &MetricsQuery, intervals: Intervals) -> MetricsRequest {
     }
 }
 
-/// Computes a query's series from the merged reply of all storage nodes. Fails if the series or sample limit
-/// is exceeded.
+/// Computes a query's series from the merged reply of all storage nodes. Fails if the series, sample or
+/// memory limit is exceeded. The result stays charged until `budget` is dropped.
 pub fn series(
     query: &MetricsQuery,
     reply: &MetricsReply,
     intervals: Intervals,
     limits: &Limits,
+    budget: &ScanBudget,
 ) -> Result<Vec<Series>, QueryError> {
     // Check the limits again: leaves omit empty intervals, but count series are filled with zeros.
     let (mut all, mut samples) = (Vec::new(), 0);
     let unit = if query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
     for (group, by_interval) in &reply.series {
         let numbers = GroupAggregates { labels: labels(&query.by, group), by_interval, intervals, unit };
-        samples += numbers.series_count(query).saturating_mul(intervals.count as usize);
-        check_limit("samples", samples, limits.samples_max.min(SAMPLES_MAX))?;
+        let count = numbers.series_count(query);
+        samples += count.saturating_mul(intervals.count as usize);
+        check_limit("samples", samples, limits.samples_max)?;
+        if samples > SAMPLES_MAX {
+            let message = format!(
+                "the response exceeds the fixed limit of {SAMPLES_MAX} samples; use a longer step or fewer groups"
+            );
+            return Err(QueryError::new(QueryErrorKind::Limit, message));
+        }
+        let text_bytes: usize = group.iter().flatten().map(|(_, text)| text.len()).sum();
+        budget.reserve(text_bytes + count * numbers.series_bytes(query))?;
         all.extend(numbers.series(query));
         check_limit("series", all.len(), limits.series_max)?;
     }
@@ -56,8 +68,8 @@ pub fn series(
                 let holds = |number: f64| Item::Float(number).is(*op, Item::Float(*value)) == Some(true);
                 all.iter_mut().for_each(|one| one.samples.retain(|_, number| holds(*number)));
             }
-            SeriesStage::Top(count) => keep_first(&mut all, *count, |number| -number),
-            SeriesStage::Bottom(count) => keep_first(&mut all, *count, |number| number),
+            SeriesStage::Top(count) => keep_first(&mut all, *count, budget, |number| -number)?,
+            SeriesStage::Bottom(count) => keep_first(&mut all, *count, budget, |number| number)?,
         }
     }
     all.retain(|one| !one.samples.is_empty());
@@ -96,6 +108,19 @@ impl GroupAggregates<'_> {
             MetricsFunction::Histogram => self.powers().len(),
             _ => 1,
         }
+    }
+
+    /// Estimates the memory size of each series of the group. The series share their label values.
+    fn series_bytes(&self, query: &MetricsQuery) -> usize {
+        let samples = match query.function {
+            MetricsFunction::Rate | MetricsFunction::Count | MetricsFunction::Histogram => {
+                self.intervals.count as usize
+            }
+            _ => self.by_interval.len(),
+        };
+        let labels: usize = self.labels.iter().map(|label| size_of_val(label) + label.0.len()).sum();
+        // A map that is collected from an iterator has full nodes.
+        2 * size_of::<Series>() + labels + btree_bytes::<u64, f64>(1) + samples * size_of::<(u64, f64)>()
     }
 
     fn powers(&self) -> BTreeSet<i32> {
@@ -155,7 +180,15 @@ impl GroupAggregates<'_> {
 }
 
 /// At each timestamp, keeps the `count` samples with the lowest `rank`. Ties are broken by series order.
-fn keep_first(all: &mut [Series], count: usize, rank: impl Fn(f64) -> f64) {
+fn keep_first(
+    all: &mut [Series],
+    count: usize,
+    budget: &ScanBudget,
+    rank: impl Fn(f64) -> f64,
+) -> Result<(), QueryError> {
+    let mut memory = budget.reservation();
+    // Includes the average spare capacity of the rankings.
+    memory.add(all.iter().map(|one| one.samples.len() * size_of::<(f64, usize)>() * 3 / 2).sum())?;
     let mut times: BTreeMap<u64, Vec<(f64, usize)>> = BTreeMap::new();
     for (slot, one) in all.iter().enumerate() {
         for (time, number) in &one.samples {
@@ -168,4 +201,5 @@ fn keep_first(all: &mut [Series], count: usize, rank: impl Fn(f64) -> f64) {
             all[slot].samples.remove(&time);
         }
     }
+    Ok(())
 }

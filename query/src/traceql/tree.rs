@@ -37,12 +37,13 @@ pub(super) struct TreePosition {
 
 impl Tree {
     pub(super) fn of(spans: &[SpanRow]) -> Self {
-        let mut by_id: BTreeMap<[u8; 8], Vec<usize>> = BTreeMap::new();
-        for (index, row) in spans.iter().enumerate() {
-            by_id.entry(row.span.span_id).or_default().push(index);
-        }
-        let mut parents: Vec<Option<usize>> =
-            (0..spans.len()).map(|index| parent_of(spans, &by_id, index)).collect();
+        let nodes = spans.iter().map(|SpanRow { span, stream }| TreeNode {
+            span_id: span.span_id,
+            parent_id: span.parent_span_id,
+            kind: span.kind,
+            service: service_name(&stream.resource),
+        });
+        let mut parents = parents(&nodes.collect::<Vec<_>>());
         let order = in_order(&mut parents);
         let mut numbers = BTreeMap::new();
         let sibling_groups = parents.iter().zip(spans).map(|(parent, row)| {
@@ -53,10 +54,6 @@ impl Tree {
         let sibling_groups = sibling_groups.collect();
         let slots = positions(&parents, &order);
         Tree { parents, order, sibling_groups, positions: slots }
-    }
-
-    pub(super) fn parent(&self, index: usize) -> Option<usize> {
-        self.parents[index]
     }
 
     pub(super) fn position(&self, index: usize) -> TreePosition {
@@ -147,23 +144,48 @@ impl Tree {
     }
 }
 
-/// Finds a span's parent. If a client and a server span share an id, as in Zipkin, the client is the server's
+/// The fields of a span that determine its parent. `S` identifies a service.
+pub(super) struct TreeNode<S> {
+    pub(super) span_id: [u8; 8],
+    pub(super) parent_id: [u8; 8],
+    pub(super) kind: u8,
+    pub(super) service: S,
+}
+
+/// Finds each span's parent. If a client and a server span share an id, as in Zipkin, the client is the server's
 /// parent, and children attach to the side with the same service.
-fn parent_of(spans: &[SpanRow], by_id: &BTreeMap<[u8; 8], Vec<usize>>, index: usize) -> Option<usize> {
-    let row = &spans[index];
-    if CALLED.contains(&row.span.kind) {
-        let same_id = by_id[&row.span.span_id].iter();
-        let client = same_id.copied().find(|other| CALLING.contains(&spans[*other].span.kind));
-        if client.is_some() {
-            return client;
+fn parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
+    let mut by_id: Vec<(u64, usize)> =
+        spans.iter().map(|span| u64::from_le_bytes(span.span_id)).zip(0..).collect();
+    by_id.sort_unstable();
+    let has_shared_ids = !by_id.is_sorted_by(|a, b| a.0 < b.0);
+    let with_id = |id| {
+        let id = u64::from_le_bytes(id);
+        let from = &by_id[by_id.partition_point(|other| other.0 < id)..];
+        from.iter().take_while(move |other| other.0 == id).map(|(_, index)| *index)
+    };
+    let parent = |(index, span): (usize, &TreeNode<S>)| {
+        if has_shared_ids
+            && CALLED.contains(&span.kind)
+            && let Some(client) = with_id(span.span_id).find(|other| CALLING.contains(&spans[*other].kind))
+        {
+            return Some(client);
         }
+        let parents = with_id(span.parent_id).filter(|other| *other != index);
+        parents
+            .max_by_key(|other| (spans[*other].service == span.service, CALLED.contains(&spans[*other].kind)))
+    };
+    spans.iter().enumerate().map(parent).collect()
+}
+
+/// Same as [`parents`], with cycles broken as in a [`Tree`].
+pub(super) fn acyclic_parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
+    let mut parents = parents(spans);
+    // A cycle needs a parent that starts after its child.
+    if parents.iter().enumerate().any(|(index, parent)| *parent > Some(index)) {
+        in_order(&mut parents);
     }
-    let service = service_name(&row.stream.resource);
-    let parents = by_id.get(&row.span.parent_span_id)?.iter().copied().filter(|other| *other != index);
-    parents.max_by_key(|other| {
-        let parent = &spans[*other];
-        (service_name(&parent.stream.resource) == service, CALLED.contains(&parent.span.kind))
-    })
+    parents
 }
 
 /// Sorts the spans topologically, parents first. Breaks parent cycles by making the first unvisited span a

@@ -9,16 +9,14 @@
 //! node (integers), node of each row (integers), value columns. Node 0 is the root, and parents precede their
 //! children. A table with no rows is encoded as zero bytes.
 
+mod layout;
 mod shapes;
 
-use std::sync::Arc;
-
-use memchr::memmem::Finder;
-
-use crate::column::values::Scalar;
 use crate::column::{Effort, FormatError, Reader, Selection, bytes, integers, put_varint, values};
-use crate::model::{AnyValue, Attributes};
-use shapes::Shapes;
+use crate::model::Attributes;
+pub use layout::AttributeColumn;
+pub(crate) use layout::Layout;
+pub(crate) use shapes::Shapes;
 
 /// Encodes the attributes of `rows` as an attribute table and appends it to `out`.
 pub fn encode<'a>(out: &mut Vec<u8>, effort: Effort, rows: impl IntoIterator<Item = &'a Attributes>) {
@@ -46,14 +44,6 @@ pub fn encode<'a>(out: &mut Vec<u8>, effort: Effort, rows: impl IntoIterator<Ite
     }
 }
 
-/// Decodes the keys of an attribute table. A key is returned once per value type that it occurs with.
-pub fn keys(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, FormatError> {
-    match reader.count()? {
-        0 => Ok(Vec::new()),
-        columns => bytes::decode_strings(reader, &Selection::all(columns)),
-    }
-}
-
 /// Decodes all attributes of the selected rows.
 pub fn decode(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Attributes>, FormatError> {
     decode_projected(reader, selection, &|_| true)
@@ -65,169 +55,19 @@ pub fn decode_projected(
     selection: &Selection,
     take: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<Attributes>, FormatError> {
-    if selection.count() == 0 {
-        return Ok(Vec::new());
-    }
-    let columns = reader.count()?;
-    if columns == 0 {
-        return Ok(vec![Attributes::default(); selection.len()]);
-    }
-    let keys = bytes::decode_strings(reader, &Selection::all(columns))?;
-    let codes = integers::decode_indices(reader, &Selection::all(columns), usize::from(values::TYPES))?;
-    let tree = Tree::read(reader, columns)?;
-    let rows = integers::decode_indices(reader, &Selection::all(selection.count()), tree.parents.len() + 1)?;
-    let wanted = tree.selected_values(reader, &rows, selection, columns)?;
-    let is_taken: Vec<bool> = keys.iter().map(|key| take(key)).collect();
-    let mut decoded = Vec::with_capacity(columns);
-    for ((code, wanted), is_taken) in codes.into_iter().zip(wanted).zip(&is_taken) {
-        let wanted = if *is_taken { wanted } else { Selection::of(wanted.count(), []) };
-        decoded.push(values::decode(reader, code as u8, &wanted)?.into_iter());
-    }
-    let mut path = Vec::new();
-    selection
-        .take(rows)
-        .into_iter()
-        .map(|mut node| {
-            path.clear();
-            while node > 0 {
-                path.extend(Some(tree.columns[node - 1]).filter(|column| is_taken[*column]));
-                node = tree.parents[node - 1];
-            }
-            let pair = |column: &usize| {
-                let value: AnyValue = decoded[*column].next().ok_or_else(|| reader.invalid())?;
-                Ok((keys[*column].clone(), value))
-            };
-            Ok(Attributes(path.iter().rev().map(pair).collect::<Result<_, FormatError>>()?))
-        })
-        .collect()
-}
-
-/// Returns, for each selected row, whether it has an attribute whose key matches `keys` and whose value
-/// matches `test`. String values that do not contain `needle` are rejected without calling `test`.
-pub fn any_matches(
-    reader: &mut Reader<'_>,
-    selection: &Selection,
-    keys: &dyn Fn(&str) -> bool,
-    needle: Option<&Finder<'_>>,
-    test: &dyn Fn(&str, Scalar<'_>) -> bool,
-) -> Result<Vec<bool>, FormatError> {
-    let mut found = vec![false; selection.len()];
-    if selection.count() == 0 {
-        return Ok(found);
-    }
-    let columns = reader.count()?;
-    if columns == 0 {
-        return Ok(found);
-    }
-    let all = Selection::all(columns);
-    let names = bytes::decode_strings(reader, &all)?;
-    let codes = integers::decode_indices(reader, &all, usize::from(values::TYPES))?;
-    let tree = Tree::read(reader, columns)?;
-    let rows = integers::decode_indices(reader, &Selection::all(selection.count()), tree.parents.len() + 1)?;
-    let wanted = tree.selected_values(reader, &rows, selection, columns)?;
-    for column in 0..columns {
-        let name = &*names[column];
-        if !keys(name) {
-            values::skip(reader, codes[column] as u8, wanted[column].count())?;
-            continue;
-        }
-        let mut answers =
-            values::test(reader, codes[column] as u8, &wanted[column], needle, &|value| test(name, value))?
-                .into_iter();
-        let counts = tree.counts_of(column);
-        let selected = selection.ranges().iter().cloned().flatten();
-        for (row, found) in selected.zip(&mut found) {
-            *found |= answers.by_ref().take(counts[rows[row]]).fold(false, |any, holds| any | holds);
-        }
-    }
-    Ok(found)
-}
-
-/// A decoded prefix tree of attribute key sequences. Both vectors have one entry per non-root node.
-struct Tree {
-    parents: Vec<usize>,
-    columns: Vec<usize>,
-}
-
-impl Tree {
-    fn read(reader: &mut Reader<'_>, columns: usize) -> Result<Self, FormatError> {
-        let nodes = reader.count()?;
-        let parents = integers::decode_indices(reader, &Selection::all(nodes), nodes + 1)?;
-        let columns = integers::decode_indices(reader, &Selection::all(nodes), columns)?;
-        let parent_is_earlier = parents.iter().enumerate().all(|(node, parent)| *parent <= node);
-        if !parent_is_earlier {
-            return Err(reader.invalid());
-        }
-        Ok(Tree { parents, columns })
-    }
-
-    /// Returns, for each node of the key prefix tree, how often the key of `column` occurs on the path from
-    /// the root to that node.
-    fn counts_of(&self, column: usize) -> Vec<usize> {
-        let mut counts = vec![0; self.parents.len() + 1];
-        for (node, (parent, of)) in self.parents.iter().zip(&self.columns).enumerate() {
-            counts[node + 1] = counts[*parent] + usize::from(*of == column);
-        }
-        counts
-    }
-
-    /// Translates a selection of rows into one selection of values per column. The total value count is
-    /// checked against the remaining input, so a corrupt tree cannot cause a huge allocation.
-    fn selected_values(
-        &self,
-        reader: &Reader<'_>,
-        rows: &[usize],
-        selection: &Selection,
-        columns: usize,
-    ) -> Result<Vec<Selection>, FormatError> {
-        let mut counts = vec![0_u64; columns];
-        let mut wanted = vec![Vec::with_capacity(selection.ranges().len()); columns];
-        let mut row = 0;
-        for range in selection.ranges() {
-            self.count_values(&rows[row..range.start], &mut counts);
-            let starts = counts.clone();
-            self.count_values(&rows[range.clone()], &mut counts);
-            for ((wanted, start), end) in wanted.iter_mut().zip(starts).zip(&counts) {
-                wanted.push((start, *end));
-            }
-            row = range.end;
-        }
-        self.count_values(&rows[row..], &mut counts);
-        reader.check_count(counts.iter().fold(0, |total, count| total.saturating_add(*count)))?;
-        let selected = counts.into_iter().zip(wanted).map(|(count, wanted)| {
-            Selection::of(count as usize, wanted.into_iter().map(|(start, end)| start as usize..end as usize))
-        });
-        Ok(selected.collect())
-    }
-
-    /// Adds to `counts` the number of values that `rows` have in each attribute column. Each row is given as
-    /// its node in the key prefix tree.
-    fn count_values(&self, rows: &[usize], counts: &mut [u64]) {
-        let mut through = vec![0_u64; self.parents.len() + 1];
-        for node in rows {
-            through[*node] += 1;
-        }
-        for node in (1..through.len()).rev() {
-            let count = through[node];
-            through[self.parents[node - 1]] += count;
-            let counts = &mut counts[self.columns[node - 1]];
-            *counts = counts.saturating_add(count);
-        }
-    }
+    let layout = Layout::read(reader, selection.count())?;
+    reader.check_count(layout.value_counts().iter().fold(0, |sum, count| sum.saturating_add(*count)))?;
+    layout.materialize(selection, take, |column, values| {
+        values::decode(reader, layout.columns[column].code, values)
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Test predicate: matches the string "x" and integers greater than 2.
-    fn is_match(value: Scalar<'_>) -> bool {
-        match value {
-            Scalar::Text(text) => text == "x",
-            Scalar::Int(number) => number > 2,
-            _ => false,
-        }
-    }
+    use crate::column::Scalar;
+    use crate::column::gather::Positions;
+    use crate::model::AnyValue;
 
     fn round_trip(rows: &[Attributes]) -> Vec<u8> {
         let mut last = Vec::new();
@@ -240,18 +80,20 @@ mod tests {
             for (selection, key) in [(Selection::all(rows.len()), "a"), (Selection::patchy(rows.len()), "b")]
             {
                 let mut reader = Reader::new(&last, "attributes");
-                let found = any_matches(&mut reader, &selection, &|name| name == key, None, &|_, value| {
-                    is_match(value)
-                })
-                .unwrap();
-                reader.finish().unwrap();
-                let holds = |value: &AnyValue| match value {
-                    AnyValue::String(text) => is_match(Scalar::Text(text)),
-                    AnyValue::Int(number) => is_match(Scalar::Int(*number)),
-                    _ => false,
-                };
-                let any = |row: &Attributes| row.iter().any(|(name, value)| name == key && holds(value));
-                assert_eq!(found, selection.take(rows.iter().map(any).collect()));
+                let layout = Layout::read(&mut reader, rows.len()).unwrap();
+                let offsets = [vec![0], layout.value_ends(reader.clone()).unwrap()].concat();
+                assert_eq!(offsets.last(), Some(&reader.remaining()));
+                let values = &last[last.len() - reader.remaining()..];
+                let at =
+                    Positions { count: rows.len(), rows: &selection.take((0..rows.len() as u32).collect()) };
+                let vector = layout
+                    .vector(key, at, |column| Ok(Reader::new(&values[offsets[column]..], "values")))
+                    .unwrap();
+                let expected = rows.iter().map(|row| row.get(key).map(Scalar::from)).collect();
+                assert_eq!(
+                    (0..vector.len()).map(|row| vector.get(row)).collect::<Vec<_>>(),
+                    selection.take(expected)
+                );
             }
         }
         last

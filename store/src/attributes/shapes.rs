@@ -1,14 +1,14 @@
 //! Builds the prefix tree of attribute key sequences during encoding.
 
-use std::collections::HashMap;
+use foldhash::{HashMap, HashMapExt};
 
 use crate::column::values;
 use crate::model::{AnyValue, Attributes};
 
 /// Builder of an attribute table: the key prefix tree, value columns and rows added so far.
 #[derive(Debug)]
-pub(super) struct Shapes<'a> {
-    pub(super) columns: Vec<Column<'a>>,
+pub(crate) struct Shapes<'a> {
+    pub(crate) columns: Vec<Column<'a>>,
     pub(super) nodes: Vec<Node>,
     /// For each row, the index in `nodes` of the prefix tree node that represents the row's attribute keys.
     pub(super) rows: Vec<u32>,
@@ -18,10 +18,10 @@ pub(super) struct Shapes<'a> {
 
 /// All attribute values with the same key and type, in row order.
 #[derive(Debug)]
-pub(super) struct Column<'a> {
-    pub(super) key: &'a str,
-    pub(super) code: u8,
-    pub(super) values: Vec<&'a AnyValue>,
+pub(crate) struct Column<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) code: u8,
+    pub(crate) values: Vec<&'a AnyValue>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,7 +45,7 @@ impl Default for Shapes<'_> {
 }
 
 impl<'a> Shapes<'a> {
-    pub(super) fn push(&mut self, row: &'a Attributes) {
+    pub(crate) fn push(&mut self, row: &'a Attributes) {
         let mut at = 0;
         for (key, value) in &row.0 {
             at = self.step(at, key, values::type_code(value));

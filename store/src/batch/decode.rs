@@ -43,7 +43,7 @@ pub(super) fn open(
         columns: PageColumns::Loaded(bytes.into()),
         format: batch.layout.format,
         signal: batch.layout.signal,
-        keys: None,
+        summary: None,
         runs: None,
         times: None,
         dictionary,

@@ -11,12 +11,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use memchr::memmem::Finder;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::templates::{self, Templates};
-use super::values::TextFilter;
-use super::{Effort, FormatError, Reader, Selection, compression, integers, put_varint};
+use super::{Effort, FormatError, Reader, Selection, compression, gather, integers, put_varint};
 
 const DICTIONARY: u8 = 1;
 const LZ4: u8 = 2;
@@ -55,7 +53,7 @@ fn put_by_dictionary(
     if values.is_empty() {
         return;
     }
-    let Some(dictionary) = Dictionary::of(values) else { return put_without(out, effort, values) };
+    let Some(dictionary) = Dictionary::of(values, effort) else { return put_without(out, effort, values) };
     let entries: Vec<&[u8]> = dictionary.entries.iter().map(|row| values[*row as usize]).collect();
     put_strings(out, effort, DICTIONARY, &entries);
     integers::encode(out, effort, dictionary.indices.iter().map(|index| i64::from(*index)));
@@ -124,7 +122,7 @@ struct Dictionary {
 
 impl Dictionary {
     /// Builds the dictionary; `None` if more than half of the values are distinct.
-    fn of(values: &[&[u8]]) -> Option<Self> {
+    fn of(values: &[&[u8]], effort: Effort) -> Option<Self> {
         const FREE: u32 = u32::MAX;
         let mut table = vec![FREE; 64];
         let mut entries: Vec<u32> = Vec::new();
@@ -156,7 +154,10 @@ impl Dictionary {
                     _ => slot = (slot + 1) & (table.len() - 1),
                 }
             }
-            if entries.len() > row / 2 + 16 {
+            // Segments try for longer: a few hundred distinct values look unique at first, and queries are much
+            // faster on dictionary codes.
+            let entries_max = if effort == Effort::Fast { row / 2 + 16 } else { row - row / 8 + 32 };
+            if entries.len() > entries_max.min(values.len() / 2) {
                 return None;
             }
             if entries.len() * 2 > table.len() {
@@ -170,7 +171,7 @@ impl Dictionary {
                 }
             }
         }
-        (entries.len() <= values.len() / 2).then_some(Dictionary { entries, indices })
+        Some(Dictionary { entries, indices })
     }
 }
 
@@ -211,26 +212,10 @@ impl<'a, 's> StringColumn<'a, 's> {
 
     /// Decodes a plain or dictionary-encoded column.
     fn read_strings(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Self, FormatError> {
-        let flags = reader.byte()?;
-        if flags > DICTIONARY | LZ4 {
-            return Err(reader.invalid());
-        }
-        let strings = if flags & DICTIONARY == 0 { selection.count() } else { reader.count()? };
-        let lengths: Vec<usize> = integers::decode_as(reader, &Selection::all(strings))?;
-        let len = lengths.iter().fold(0_u64, |sum, len| sum.saturating_add(*len as u64));
-        if len > BYTES_MAX {
-            return Err(reader.invalid());
-        }
-        let bytes = if flags & LZ4 == 0 {
-            reader.take(len as usize)?.into()
-        } else {
-            let stored = reader.length()?;
-            let stored = reader.take(stored)?;
-            decompress(stored, len as usize).ok_or_else(|| reader.invalid())?.into()
-        };
-        let rows = match flags & DICTIONARY {
-            0 => Rows::Plain(selection),
-            _ => Rows::Entries(integers::decode_indices(reader, selection, strings)?),
+        let StoredStrings { bytes, lengths, is_dictionary } = read_entries(reader, selection.count())?;
+        let rows = match is_dictionary {
+            false => Rows::Plain(selection),
+            true => Rows::Entries(integers::decode_indices(reader, selection, lengths.len())?),
         };
         Ok(StringColumn { bytes, lengths, rows })
     }
@@ -277,9 +262,44 @@ impl<'a, 's> StringColumn<'a, 's> {
     }
 }
 
+/// The strings of a plain column, or the entries of a dictionary.
+pub(super) struct StoredStrings<'a> {
+    pub(super) bytes: std::borrow::Cow<'a, [u8]>,
+    pub(super) lengths: Vec<usize>,
+    pub(super) is_dictionary: bool,
+}
+
+/// Reads a plain or dictionary-encoded column of `count` rows, up to the dictionary indices.
+pub(super) fn read_entries<'a>(
+    reader: &mut Reader<'a>,
+    count: usize,
+) -> Result<StoredStrings<'a>, FormatError> {
+    let flags = reader.byte()?;
+    if flags > DICTIONARY | LZ4 {
+        return Err(reader.invalid());
+    }
+    let is_dictionary = flags & DICTIONARY != 0;
+    let strings = if is_dictionary { reader.count()? } else { count };
+    let lengths = gather::all_integers(reader, strings)?;
+    let add = |(sum, bits): (u64, u64), len: &i64| (sum.wrapping_add(*len as u64), bits | *len as u64);
+    let (len, bits) = lengths.iter().fold((0, 0), add);
+    // The sum cannot have wrapped if every length is small.
+    if len > BYTES_MAX || bits >= 2 * BYTES_MAX {
+        return Err(reader.invalid());
+    }
+    let bytes = if flags & LZ4 == 0 {
+        reader.take(len as usize)?.into()
+    } else {
+        let stored = reader.length()?;
+        let stored = reader.take(stored)?;
+        decompress(stored, len as usize).ok_or_else(|| reader.invalid())?.into()
+    };
+    Ok(StoredStrings { bytes, lengths: lengths.into_iter().map(|len| len as usize).collect(), is_dictionary })
+}
+
 /// Consumes a template-encoded column and returns a reader over it. For any other encoding, returns `None`
 /// and consumes nothing.
-fn by_templates<'a>(reader: &mut Reader<'a>) -> Result<Option<Reader<'a>>, FormatError> {
+pub(super) fn by_templates<'a>(reader: &mut Reader<'a>) -> Result<Option<Reader<'a>>, FormatError> {
     if reader.clone().byte()? != TEMPLATES {
         return Ok(None);
     }
@@ -289,7 +309,7 @@ fn by_templates<'a>(reader: &mut Reader<'a>) -> Result<Option<Reader<'a>>, Forma
 }
 
 /// Returns the maximum allowed decoded size, in bytes, of a template-encoded column.
-fn expanded_max(stored: &Reader<'_>) -> usize {
+pub(super) fn expanded_max(stored: &Reader<'_>) -> usize {
     stored.remaining().saturating_mul(EXPANSION_MAX).min(BYTES_MAX as usize)
 }
 
@@ -351,91 +371,6 @@ pub fn decode_with<T: Clone>(
         Some(decoded) => decoded.values(make),
         None => Ok(Vec::new()),
     }
-}
-
-/// Returns, for each selected string, whether it matches the filter. Searches the whole column in one pass.
-pub fn find(
-    reader: &mut Reader<'_>,
-    selection: &Selection,
-    filter: TextFilter<'_>,
-) -> Result<Vec<bool>, FormatError> {
-    if selection.count() == 0 {
-        return Ok(Vec::new());
-    }
-    if let Some(stored) = by_templates(reader)? {
-        return find_by_templates(&stored, selection, filter);
-    }
-    let Some(decoded) = StringColumn::read_selected(reader, selection)? else { return Ok(Vec::new()) };
-    let text = std::str::from_utf8(&decoded.bytes).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;
-    let matches = |start: usize, end: usize| {
-        let text = text.get(start..end).ok_or(FormatError::Invalid { what: "UTF-8" })?;
-        Ok((filter.matches)(text))
-    };
-    let mut found = vec![false; decoded.lengths.len()];
-    let mut at = (0, 0);
-    // Maps a byte offset to the index and start of its string. Offsets must be ascending.
-    let mut string_at = |offset: usize| {
-        let (mut string, mut start) = at;
-        while start + decoded.lengths[string] <= offset {
-            start += decoded.lengths[string];
-            string += 1;
-        }
-        at = (string, start);
-        at
-    };
-    match filter.needle.filter(|needle| !needle.needle().is_empty()) {
-        Some(needle) => {
-            let mut from = 0;
-            while let Some(next) = needle.find(&decoded.bytes[from..]) {
-                let (string, start) = string_at(from + next);
-                let end = start + decoded.lengths[string];
-                if from + next + needle.needle().len() <= end {
-                    found[string] = matches(start, end)?;
-                    from = end;
-                } else {
-                    // The match crosses a string boundary.
-                    from += next + 1;
-                }
-            }
-        }
-        None => {
-            let mut start = 0;
-            for (found, len) in found.iter_mut().zip(&decoded.lengths) {
-                *found = matches(start, start + len)?;
-                start += len;
-            }
-        }
-    }
-    Ok(match decoded.rows {
-        Rows::Plain(selection) => selection.take(found),
-        Rows::Entries(entries) => entries.into_iter().map(|entry| found[entry]).collect(),
-    })
-}
-
-/// Implements [`find`] for a template-encoded column.
-fn find_by_templates(
-    stored: &Reader<'_>,
-    selection: &Selection,
-    filter: TextFilter<'_>,
-) -> Result<Vec<bool>, FormatError> {
-    let read = || Templates::read(stored.clone());
-    let needle = filter.needle.map(Finder::needle).filter(|needle| !needle.is_empty());
-    let mut found = match needle {
-        Some(needle) => selection.take(read()?.find(needle, selection.count())?),
-        None => vec![true; selection.len()],
-    };
-    if needle.is_some() && filter.needle_decides {
-        return Ok(found);
-    }
-    let left = selection.narrow(|text| found[text]);
-    let (bytes, lengths) = read()?.with_texts(selection.count())?.write(&left, expanded_max(stored))?;
-    let mut start = 0;
-    for (found, len) in found.iter_mut().filter(|found| **found).zip(lengths) {
-        let text = std::str::from_utf8(&bytes[start..start + len]);
-        *found = (filter.matches)(text.map_err(|_| FormatError::Invalid { what: "UTF-8" })?);
-        start += len;
-    }
-    Ok(found)
 }
 
 /// Skips a column of `count` strings.
@@ -504,6 +439,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::column::search::{TextFilter, find};
 
     proptest! {
         #[test]

@@ -1,9 +1,11 @@
 //! zstd compression of encoded columns, for long-lived segments. Column encodings see one block or string at
 //! a time; zstd also removes repetition between them.
 
+use std::cell::RefCell;
 use std::fmt;
 
-use zstd::bulk::{Compressor, compress, decompress};
+use zstd::bulk::{Compressor, Decompressor, compress};
+use zstd::zstd_safe::CParameter;
 
 use super::FormatError;
 
@@ -19,6 +21,15 @@ const SAVED_MIN: usize = 16;
 /// compressed size, whichever is larger.
 const SMALL_BYTES: usize = 16 << 20;
 const EXPANSION_MAX: usize = 256;
+
+/// Minimum match length for logs and traces. Shorter matches are mostly coincidences in ids and numbers: they
+/// save no space, and decompression time grows with the number of matches.
+const LONG_MATCH_MIN: u32 = 6;
+
+thread_local! {
+    /// Creating a context takes longer than decompressing a small column.
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
+}
 
 fn may_decompress_to(packed: usize, len: usize) -> bool {
     len <= SMALL_BYTES.max(packed.saturating_mul(EXPANSION_MAX))
@@ -36,6 +47,13 @@ impl fmt::Debug for ColumnCompressor {
 impl ColumnCompressor {
     pub(crate) fn new() -> Self {
         ColumnCompressor(Compressor::new(LEVEL).expect("LEVEL is a valid zstd level"))
+    }
+
+    /// Creates a compressor that ignores matches shorter than [`LONG_MATCH_MIN`].
+    pub(crate) fn with_long_matches() -> Self {
+        let mut compressor = ColumnCompressor::new();
+        compressor.0.set_parameter(CParameter::MinMatch(LONG_MATCH_MIN)).expect("a valid match length");
+        compressor
     }
 
     /// Compresses `bytes`; `None` if the savings are too small or the ratio exceeds the decompression limit.
@@ -57,7 +75,12 @@ pub(super) fn compressed_len(bytes: &[u8]) -> usize {
 /// Decompresses a column. Fails unless the result has exactly `len` bytes.
 pub(crate) fn decompress_column(packed: &[u8], len: u64) -> Result<Vec<u8>, FormatError> {
     let len = usize::try_from(len).ok().filter(|len| may_decompress_to(packed.len(), *len));
-    let bytes = len.and_then(|len| decompress(packed, len).ok().filter(|bytes| bytes.len() == len));
+    let bytes = len.and_then(|len| {
+        DECOMPRESSOR
+            .with_borrow_mut(|context| context.decompress(packed, len))
+            .ok()
+            .filter(|bytes| bytes.len() == len)
+    });
     bytes.ok_or(FormatError::Invalid { what: "compressed column" })
 }
 

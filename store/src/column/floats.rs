@@ -42,12 +42,12 @@ pub fn decode(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<f64>
         }
         integers.clear();
         integers::decode_block(reader, block.len, &mut integers)?;
-        let wanted = block.selected().flat_map(|range| &integers[range]);
+        let runs = block.selected().map(|range| integers[range].iter());
         if exponent == BITS {
-            values.extend(wanted.map(|bits| f64::from_bits(*bits as u64)));
+            runs.for_each(|run| values.extend(run.map(|bits| f64::from_bits(*bits as u64))));
         } else {
             let power = POWERS.get(usize::from(exponent)).ok_or_else(|| reader.invalid())?;
-            values.extend(wanted.map(|integer| *integer as f64 / power));
+            runs.for_each(|run| values.extend(run.map(|integer| *integer as f64 / power)));
         }
     }
     Ok(values)

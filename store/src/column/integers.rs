@@ -273,17 +273,15 @@ pub(super) fn decode_block(
         }
         PACKED | PACKED_EXCEPTIONS => {
             values.resize(start + len, 0);
-            let values = &mut values[start..];
-            let base = read_offsets(reader, mode == PACKED_EXCEPTIONS, values)?;
-            values.iter_mut().for_each(|value| *value = value.wrapping_add(base));
+            read_packed(reader, mode == PACKED_EXCEPTIONS, &mut values[start..])?;
         }
         DELTA | DELTA_EXCEPTIONS => {
             let mut value = reader.signed()?;
             values.resize(start + len, value);
             let values = &mut values[start + 1..];
-            let base = read_offsets(reader, mode == DELTA_EXCEPTIONS, values)?;
+            read_packed(reader, mode == DELTA_EXCEPTIONS, values)?;
             for next in values {
-                value = value.wrapping_add(base).wrapping_add(*next);
+                value = value.wrapping_add(*next);
                 *next = value;
             }
         }
@@ -412,63 +410,87 @@ fn put_bits(out: &mut Vec<u8>, values: impl Iterator<Item = u64>, width: u32) {
     }
 }
 
-/// Decodes the unsigned offsets of a bit-packed or delta block into `offsets` and returns their base.
-fn read_offsets(reader: &mut Reader<'_>, exceptions: bool, offsets: &mut [i64]) -> Result<i64, FormatError> {
+/// Decodes the values of a bit-packed block, or the differences of a delta block.
+fn read_packed(reader: &mut Reader<'_>, exceptions: bool, values: &mut [i64]) -> Result<(), FormatError> {
     let base = reader.signed()?;
     let width = u32::from(reader.byte()?);
     if width > u64::BITS {
         return Err(reader.invalid());
     }
     let exceptions = if exceptions { reader.byte()? } else { 0 };
-    let packed = reader.take(packed_len(offsets.len(), width))?;
-    unpack(packed, width, offsets);
+    let (rest, packed) = (reader.rest(), reader.take(packed_len(values.len(), width))?);
+    if reader.remaining() >= PADDING {
+        unpack(rest, width, base, values);
+    } else {
+        let mut padded = [0; BLOCK * WORD + PADDING];
+        padded[..packed.len()].copy_from_slice(packed);
+        unpack(&padded, width, base, values);
+    }
     for _ in 0..exceptions {
         let position = usize::from(reader.byte()?);
         let high = reader.varint()?;
-        if position >= offsets.len() || width + bits(high) > u64::BITS {
+        if position >= values.len() || width + bits(high) > u64::BITS {
             return Err(reader.invalid());
         }
         // With a width of 64 there are no high bits, and `high` is 0.
-        offsets[position] |= high.checked_shl(width).unwrap_or(0) as i64;
+        values[position] = values[position].wrapping_add(high.checked_shl(width).unwrap_or(0) as i64);
     }
-    Ok(base)
+    Ok(())
 }
 
 /// Size in bytes of the unaligned load that extracts one bit-packed value.
 const WORD: usize = size_of::<u64>();
+/// Number of bytes that [`unpack`] may load past the last value.
+const PADDING: usize = 8 * WORD;
 
-fn unpack(packed: &[u8], width: u32, offsets: &mut [i64]) {
-    if width == u64::BITS {
-        let words = packed.as_chunks::<WORD>().0.iter();
-        offsets.iter_mut().zip(words).for_each(|(offset, word)| *offset = i64::from_le_bytes(*word));
-        return;
+fn unpack(padded: &[u8], width: u32, base: i64, values: &mut [i64]) {
+    macro_rules! unpack_width {
+        ($($width:literal)*) => {
+            match width {
+                0 => values.fill(base),
+                $($width => unpack_groups(padded, $width, base, values),)*
+                // A value this wide can span nine bytes.
+                58..64 => unpack_wide(padded, width, base, values),
+                width => unpack_groups(padded, width.min(57) as usize, base, values),
+            }
+        };
     }
-    if width > u64::BITS - 7 {
-        // A value this wide can span nine bytes.
-        return unpack_wide(packed, width, offsets);
-    }
-    // Word loads extend past the last value, so read from a padded copy.
-    let mut room = [0; BLOCK * WORD + WORD];
-    room[..packed.len()].copy_from_slice(packed);
-    let (mask, width) = ((1_u64 << width) - 1, width as usize);
-    for (index, offset) in offsets.iter_mut().enumerate() {
+    unpack_width!(1 2 3 4 5 6 7 8 9 10 11 12 16 24 32 40 48 64);
+}
+
+/// Unpacks values in groups of eight, which start at byte boundaries. If `width` is a constant, so are all
+/// shifts.
+#[inline(always)]
+fn unpack_groups(padded: &[u8], width: usize, base: i64, values: &mut [i64]) {
+    let value = |group: &[u8; PADDING], index: usize| {
         let bit = index * width;
-        let word: [u8; WORD] = room[bit / 8..][..WORD].try_into().expect("a slice of that length");
-        *offset = (u64::from_le_bytes(word) >> (bit % 8) & mask) as i64;
+        let word: [u8; WORD] = group[bit / 8..][..WORD].try_into().expect("a slice of that length");
+        base.wrapping_add((u64::from_le_bytes(word) >> (bit % 8) & u64::MAX >> (64 - width)) as i64)
+    };
+    let group = |number: usize| padded[number * width..].first_chunk().expect("the input is padded");
+    let (groups, rest) = values.as_chunks_mut::<8>();
+    for (number, targets) in groups.iter_mut().enumerate() {
+        let group = group(number);
+        for (index, target) in targets.iter_mut().enumerate() {
+            *target = value(group, index);
+        }
+    }
+    for (index, target) in rest.iter_mut().enumerate() {
+        *target = value(group(groups.len()), index);
     }
 }
 
-fn unpack_wide(packed: &[u8], width: u32, offsets: &mut [i64]) {
+fn unpack_wide(packed: &[u8], width: u32, base: i64, values: &mut [i64]) {
     let mask = (1 << width) - 1;
     let (mut pending, mut filled) = (0_u128, 0);
     let mut bytes = packed.iter();
-    for offset in offsets {
+    for value in values {
         while filled < width {
             let byte = bytes.next().copied().unwrap_or_default();
             pending |= u128::from(byte) << filled;
             filled += 8;
         }
-        *offset = (pending as u64 & mask) as i64;
+        *value = base.wrapping_add((pending as u64 & mask) as i64);
         pending >>= width;
         filled -= width;
     }

@@ -6,9 +6,12 @@
 
 mod error;
 pub(crate) mod compression;
+pub(crate) mod gather;
 mod reader;
+pub(crate) mod search;
 mod selection;
 mod templates;
+mod vector;
 
 pub mod bytes;
 pub mod canonical;
@@ -20,9 +23,11 @@ pub mod values;
 pub use error::FormatError;
 pub use reader::Reader;
 pub use selection::Selection;
-pub(crate) use selection::retain_by_mask;
+pub use selection::retain_by_mask;
 pub(crate) use table::ColumnSource;
 pub use table::{Column, Table, TableFormat, TableWriter};
+pub(crate) use vector::is_constant;
+pub use vector::{Scalar, TextVectorBuilder, Vector};
 
 /// Trade-off between encoding speed and encoded size. The same decoders read every level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

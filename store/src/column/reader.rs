@@ -20,6 +20,11 @@ impl<'a> Reader<'a> {
         FormatError::Invalid { what: self.what }
     }
 
+    /// Returns the unread bytes without consuming them.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.bytes
+    }
+
     pub fn remaining(&self) -> usize {
         self.bytes.len()
     }
@@ -29,6 +34,7 @@ impl<'a> Reader<'a> {
         if self.bytes.is_empty() { Ok(()) } else { Err(self.invalid()) }
     }
 
+    #[inline]
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], FormatError> {
         let Some((taken, rest)) = self.bytes.split_at_checked(len) else {
             return Err(FormatError::Truncated { what: self.what });
@@ -47,6 +53,7 @@ impl<'a> Reader<'a> {
         Ok(taken.try_into().expect("take(N) returns N bytes"))
     }
 
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, FormatError> {
         Ok(self.array::<1>()?[0])
     }
@@ -64,7 +71,16 @@ impl<'a> Reader<'a> {
         Ok(u128::from_le_bytes(self.array()?))
     }
 
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, FormatError> {
+        if let [byte @ ..0x80, rest @ ..] = self.bytes {
+            self.bytes = rest;
+            return Ok(u64::from(*byte));
+        }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Result<u64, FormatError> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -80,6 +96,7 @@ impl<'a> Reader<'a> {
         Err(self.invalid())
     }
 
+    #[inline]
     pub fn signed(&mut self) -> Result<i64, FormatError> {
         Ok(unzigzag(self.varint()?))
     }

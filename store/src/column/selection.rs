@@ -13,10 +13,26 @@ pub struct Selection {
     len: usize,
 }
 
-/// Retains the elements of `values` whose entry in the mask `is_kept` is true.
-pub(crate) fn retain_by_mask<T>(values: &mut Vec<T>, is_kept: &[bool]) {
-    let mut is_kept = is_kept.iter();
-    values.retain(|_| is_kept.next() == Some(&true));
+/// Keeps the elements of `values` at which `mask` is true.
+pub fn retain_by_mask<T: Copy>(values: &mut Vec<T>, mask: &[bool]) {
+    const LANES: usize = 8;
+    let (slice, mut len) = (&mut values[..mask.len()], 0);
+    let (groups, rest) = mask.as_chunks::<LANES>();
+    // Selective masks skip most groups. Within a group the copy is branch-free, because masks are unpredictable.
+    for (start, group) in (0..).step_by(LANES).zip(groups).filter(|(_, group)| **group != [false; LANES]) {
+        let source: [T; LANES] = *slice[start..].first_chunk().expect("one value per mask element");
+        let (target, mut kept) = (&mut slice[len..len + LANES], 0);
+        for (value, is_kept) in source.into_iter().zip(group) {
+            target[kept % LANES] = value;
+            kept += usize::from(*is_kept);
+        }
+        len += kept;
+    }
+    for (index, is_kept) in (mask.len() - rest.len()..).zip(rest) {
+        slice[len] = slice[index];
+        len += usize::from(*is_kept);
+    }
+    values.truncate(len);
 }
 
 /// A block of a column, with the selected ranges that overlap it.

@@ -29,21 +29,24 @@ pub enum TableFormat {
     /// Same as `Templates`, but segments cluster points by metric name.
     ByMetric,
     /// Same as `ByMetric`, plus optional zstd compression of segment columns.
-    #[default]
     Compressed,
+    /// Same as `Compressed`, plus skip indexes and separately readable attributes in log and trace segments.
+    #[default]
+    Indexed,
 }
 
 impl TableFormat {
     /// The newest format used for batches. Later formats only add encodings that are too slow for ingestion.
     pub const LAST_OF_BATCHES: TableFormat = TableFormat::NamedByBlake3;
     /// All formats, the oldest first.
-    pub const ALL: [TableFormat; 6] = [
+    pub const ALL: [TableFormat; 7] = [
         TableFormat::Positional,
         TableFormat::ById,
         TableFormat::NamedByBlake3,
         TableFormat::Templates,
         TableFormat::ByMetric,
         TableFormat::Compressed,
+        TableFormat::Indexed,
     ];
 }
 
@@ -120,6 +123,10 @@ impl TableWriter<'_> {
         self.effort == Effort::Compressed
     }
 
+    pub(crate) fn format(&self) -> TableFormat {
+        self.format
+    }
+
     /// Adds a column whose data `write` appends. Does nothing if the table format predates the column.
     pub fn column(&mut self, column: Column, write: impl FnOnce(&mut Vec<u8>, Effort)) {
         if self.format < column.since {
@@ -188,6 +195,9 @@ pub(crate) trait ColumnSource: Debug {
 
     /// Returns the data of the column at the given index in [`ColumnSource::ids`].
     fn bytes(&self, place: usize) -> Result<&[u8], FormatError>;
+
+    /// Returns whether any column has been accessed.
+    fn is_accessed(&self) -> bool;
 }
 
 /// A table that is being read.
@@ -281,6 +291,13 @@ impl<'r, 'a> Table<'r, 'a> {
             Columns::Positional(_) => false,
             Columns::ById(columns) => columns.iter().any(|(id, _)| *id == column.id),
         }
+    }
+
+    /// Returns a reader over `column` without consuming it; `None` if the table lacks the column or column ids.
+    pub(crate) fn reader(&mut self, column: Column) -> Result<Option<Reader<'a>>, FormatError> {
+        let Columns::ById(columns) = &mut self.columns else { return Ok(None) };
+        let found = columns.iter_mut().find(|(id, _)| *id == column.id);
+        found.map(|(_, bytes)| bytes.reader().cloned()).transpose()
     }
 
     /// Returns the error to report if the table's columns are inconsistent.

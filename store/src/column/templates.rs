@@ -182,6 +182,8 @@ struct Template {
 struct Variable {
     kind: u8,
     start: usize,
+    /// The position of the variable's placeholder in the template.
+    offset: usize,
 }
 
 impl Variable {
@@ -222,13 +224,13 @@ impl<'a> Templates<'a> {
         let mut kinds = integers::decode_indices(&mut reader, &Selection::all(kinds), kinds_end)?.into_iter();
         let (mut numbers, mut others) = (0_usize, 0_usize);
         let templates = texts.into_iter().zip(counts).map(|(text, count)| {
-            let variable = |kind: usize| {
+            let variable = |(offset, kind): (usize, usize)| {
                 let end = if kind == usize::from(TEXT) { &mut others } else { &mut numbers };
                 let start = *end;
                 *end = end.saturating_add(count as usize);
-                Variable { kind: kind as u8, start }
+                Variable { kind: kind as u8, start, offset }
             };
-            let variables = kinds.by_ref().take(holes(&text)).map(variable).collect();
+            let variables = memchr::memchr_iter(HOLE, &text).zip(&mut kinds).map(variable).collect();
             Template { text, variables, count: count as usize }
         });
         let templates = templates.collect();
@@ -287,26 +289,20 @@ impl<'a> TemplateColumn<'a> {
     ) -> Result<(), FormatError> {
         let (template, slot) = self.texts[text];
         let template = &self.templates[template as usize];
-        let mut variables = template.variables.iter();
-        for part in template.text.split_inclusive(|byte| *byte == HOLE) {
-            if out.len() > bytes_max {
-                return Err(self.values.invalid());
-            }
-            let Some((&HOLE, literal)) = part.split_last() else {
-                out.extend_from_slice(part);
-                continue;
-            };
-            out.extend_from_slice(literal);
-            match variables.next() {
-                Some(Variable { kind: TEXT, start }) => {
-                    out.extend_from_slice(values.others.get(start + slot as usize));
-                }
-                Some(Variable { kind, start }) => {
-                    write(*kind, values.numbers[start + slot as usize], out);
-                }
-                None => {}
+        let mut literal_start = 0;
+        for Variable { kind, start, offset } in &template.variables {
+            out.extend_from_slice(&template.text[literal_start..*offset]);
+            literal_start = offset + 1;
+            match *kind {
+                _ if out.len() > bytes_max => return Err(self.values.invalid()),
+                TEXT => out.extend_from_slice(values.others.get(start + slot as usize)),
+                kind => write(kind, values.numbers[start + slot as usize], out),
             }
         }
+        if out.len() > bytes_max && literal_start < template.text.len() {
+            return Err(self.values.invalid());
+        }
+        out.extend_from_slice(&template.text[literal_start..]);
         Ok(())
     }
 }

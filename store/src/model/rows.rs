@@ -9,6 +9,7 @@ use super::log::LogRecord;
 use super::metric::{Point, Series};
 use super::resource::Stream;
 use super::span::Span;
+use super::weight;
 
 /// A metric data point and its series. The deduplication key is (series id, time).
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +34,32 @@ pub struct LogRow {
 pub struct SpanRow {
     pub stream: Arc<Stream>,
     pub span: Span,
+}
+
+/// Memory per attribute besides its content: the key-value pair and the header of a string allocation.
+const ATTRIBUTE_OVERHEAD_BYTES: usize = 80;
+
+impl LogRow {
+    /// Estimates the row's memory usage in bytes, excluding the shared stream.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + weight::of_record(&self.record)
+            + ATTRIBUTE_OVERHEAD_BYTES * self.record.attributes.len()
+    }
+}
+
+impl SpanRow {
+    /// Estimates the row's memory usage in bytes, excluding the shared stream.
+    pub fn memory_bytes(&self) -> usize {
+        let Span { attributes, events, links, .. } = &self.span;
+        let nested = events
+            .iter()
+            .map(|event| event.attributes.len())
+            .chain(links.iter().map(|link| link.attributes.len()));
+        size_of::<Self>()
+            + weight::of_span(&self.span)
+            + ATTRIBUTE_OVERHEAD_BYTES * (attributes.len() + nested.sum::<usize>())
+    }
 }
 
 /// Rows of one signal.

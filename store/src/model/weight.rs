@@ -50,6 +50,13 @@ fn of_attributes(attributes: &Attributes) -> usize {
     attributes.0.iter().map(|(_, value)| 8 + of_value(value)).sum()
 }
 
+impl AnyValue {
+    /// Estimates the memory size in bytes, counting shared strings in full.
+    pub fn memory_bytes(&self) -> usize {
+        of_value(self)
+    }
+}
+
 fn of_value(value: &AnyValue) -> usize {
     match value {
         AnyValue::String(text) => text.len(),

@@ -4,7 +4,7 @@ use crate::model::Signal;
 
 /// Display names of the columns of a metrics page, indexed by column id minus one.
 const METRICS: [&str; 7] = ["series", "time", "start time", "flags", "value", "exemplar counts", "exemplars"];
-const LOGS: [&str; 14] = [
+const LOGS: [&str; 15] = [
     "stream",
     "request",
     "ordinal",
@@ -19,6 +19,7 @@ const LOGS: [&str; 14] = [
     "flags",
     "trace id",
     "span id",
+    "body length",
 ];
 const SPANS: [&str; 21] = [
     "stream",
@@ -46,6 +47,9 @@ const SPANS: [&str; 21] = [
 
 /// Returns the display name of a column, or `column <id>` for an unknown id.
 pub(crate) fn column_name(signal: Signal, id: u32) -> String {
+    if signal != Signal::Metrics && super::attribute_columns::is_split_column(id) {
+        return "attributes".to_owned();
+    }
     let names: &[&str] = match signal {
         Signal::Metrics => &METRICS,
         Signal::Logs => &LOGS,

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Projection, put_ids, put_numbers, put_strings, put_times};
+use super::{Projection, attribute_columns, put_ids, put_numbers, put_strings, put_times};
 use crate::attributes;
-use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, values};
+use crate::column::{
+    Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers, values,
+};
 use crate::entities::collect;
 use crate::model::{AnyValue, LogRecord, LogRow, RequestId, Stream};
 
@@ -15,13 +17,19 @@ pub(super) const TIME: Column = Column::first(4);
 pub(super) const OBSERVED_TIME: Column = Column::first(5);
 pub(super) const SEVERITY_NUMBER: Column = Column::first(6);
 pub(super) const SEVERITY_TEXT: Column = Column::first(7);
-const EVENT_NAME: Column = Column::first(8);
+pub(super) const EVENT_NAME: Column = Column::first(8);
 pub(super) const BODY: Column = Column::first(9);
 pub(super) const ATTRIBUTES: Column = Column::first(10);
 const DROPPED_ATTRIBUTES: Column = Column::first(11);
 const FLAGS: Column = Column::first(12);
 pub(super) const TRACE_ID: Column = Column::first(13);
-const SPAN_ID: Column = Column::first(14);
+pub(super) const SPAN_ID: Column = Column::first(14);
+/// Length of each body in bytes, so that volume queries need not read the bodies. Present only in large
+/// segment pages whose bodies are all strings.
+pub(super) const BODY_LENGTH: Column = Column::added(15, TableFormat::Indexed);
+
+/// Minimum encoded size of the average body, in bytes, for which [`BODY_LENGTH`] is worth its space.
+const BODY_BYTES_MIN: usize = 8;
 
 pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.body {
@@ -55,7 +63,23 @@ pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[LogRow]) {
         .column(SEVERITY_TEXT, |out, effort| put_strings(out, effort, rows, |row| &row.record.severity_text));
     table.column(EVENT_NAME, |out, effort| put_strings(out, effort, rows, |row| &row.record.event_name));
     let bodies: Vec<&AnyValue> = rows.iter().map(|row| &row.record.body).collect();
-    table.column(BODY, |out, effort| values::encode_mixed(out, effort, &bodies));
+    let mut body_bytes = 0;
+    table.column(BODY, |out, effort| {
+        let start = out.len();
+        values::encode_mixed(out, effort, &bodies);
+        body_bytes = out.len() - start;
+    });
+    table.column(BODY_LENGTH, |out, effort| {
+        let len =
+            |body: &&AnyValue| if let AnyValue::String(text) = body { Some(text.len() as i64) } else { None };
+        if rows.len() >= integers::BLOCK && body_bytes >= rows.len() * BODY_BYTES_MIN {
+            integers::encode(
+                out,
+                effort,
+                bodies.iter().map(len).collect::<Option<Vec<_>>>().unwrap_or_default(),
+            );
+        }
+    });
     table.column(ATTRIBUTES, |out, effort| {
         attributes::encode(out, effort, rows.iter().map(|row| &row.record.attributes));
     });
@@ -82,7 +106,7 @@ pub(super) fn decode(
     let mut severity_texts = table.read(SEVERITY_TEXT, selection, bytes::decode_strings)?.into_iter();
     let mut event_names = table.read(EVENT_NAME, selection, bytes::decode_strings)?.into_iter();
     let mut bodies = table.read(BODY, selection, values::decode_mixed)?.into_iter();
-    let mut attributes = parts.attributes(table, ATTRIBUTES, selection)?.into_iter();
+    let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut flags = table.read(FLAGS, selection, integers::decode_as)?.into_iter();
     let mut trace_ids = table.read(TRACE_ID, selection, bytes::decode_arrays)?.into_iter();

@@ -2,38 +2,31 @@
 //! thousand rows each. Rows reference their series or stream by index into a dictionary stored outside the
 //! page.
 
-mod filter;
+mod attribute_columns;
+mod column_batch;
 mod column_names;
-mod predicate;
-mod log_keys;
 mod logs;
 mod metrics;
-mod scalar_samples;
 mod points;
-mod span_starts;
-mod span_columns;
+mod scalar_samples;
 mod spans;
 
 use std::borrow::Cow;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::attributes;
 use crate::column::{
     Column, ColumnSource, Effort, FormatError, Reader, Selection, Table, TableFormat, bytes, integers, table,
 };
 use crate::entities::collect;
-use crate::model::{Attributes, Rows, Series, Signal, Stream};
+use crate::index::PageSummary;
+use crate::model::{Rows, Series, Signal, Stream};
+pub(crate) use attribute_columns::split_attributes;
+pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
-pub(crate) use filter::{RowFilter, StreamFilter};
-pub(crate) use log_keys::{LogKeys, LogKeysProjection};
 pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED};
-pub use predicate::{IdTest, Predicate, ValueTest};
 pub use scalar_samples::Number;
 pub(crate) use scalar_samples::{PageSamples, ScalarSamples};
-pub(crate) use span_columns::SpanCandidates;
-pub use span_columns::SpanColumns;
-pub(crate) use span_starts::SpanStart;
 
 /// The dictionary of series or streams that a page's rows reference by index.
 #[derive(Clone, Copy, Debug)]
@@ -78,24 +71,8 @@ fn attributes_of(signal: Signal) -> Option<Column> {
     }
 }
 
-/// Returns the sorted, distinct row attribute keys of an encoded page. `columns` gives each column's id and
-/// byte range.
-pub(crate) fn attribute_keys(
-    signal: Signal,
-    columns: &[(u32, Range<usize>)],
-    page: &[u8],
-) -> Result<Vec<Arc<str>>, FormatError> {
-    let column = attributes_of(signal).and_then(|column| columns.iter().find(|(id, _)| *id == column.id()));
-    let Some((_, slot)) = column else { return Ok(Vec::new()) };
-    let mut keys = attributes::keys(&mut Reader::new(&page[slot.clone()], "attributes"))?;
-    keys.sort_unstable();
-    keys.dedup();
-    Ok(keys)
-}
-
 /// Specifies which fields of log records and spans to decode. Streams, timestamps and row keys are always
-/// decoded. Excluded fields are left empty, although pages in the legacy positional format may still return
-/// them.
+/// decoded. Excluded fields are left empty.
 #[derive(Clone, Copy)]
 pub struct Projection<'a> {
     /// Whether to decode log bodies.
@@ -111,18 +88,6 @@ pub struct Projection<'a> {
 impl Projection<'_> {
     pub const ALL: Projection<'static> =
         Projection { body: true, fields: true, attributes: None, events: true };
-
-    fn attributes(
-        &self,
-        table: &mut Table<'_, '_>,
-        column: Column,
-        selection: &Selection,
-    ) -> Result<Vec<Attributes>, FormatError> {
-        table.read(column, selection, |reader, selection| match self.attributes {
-            Some(take) => attributes::decode_projected(reader, selection, take),
-            None => attributes::decode(reader, selection),
-        })
-    }
 }
 
 /// The column data of a page, either in memory or loaded on demand.
@@ -139,8 +104,8 @@ pub(crate) struct OpenPage<'a> {
     pub(crate) columns: PageColumns<'a>,
     pub(crate) format: TableFormat,
     pub(crate) signal: Signal,
-    /// The distinct attribute keys of the rows, if the segment directory records them.
-    pub(crate) keys: Option<&'a [Arc<str>]>,
+    /// The page's statistics from the segment directory; `None` for a batch.
+    pub(crate) summary: Option<&'a PageSummary>,
     /// Earliest and latest event time, if available from the segment directory.
     pub(crate) times: Option<RangeInclusive<u64>>,
     pub(crate) dictionary: PageDictionary<'a>,
@@ -165,51 +130,32 @@ impl OpenPage<'_> {
         }
     }
 
-    /// Returns, for each selected row, the index of its series or stream in `self.dictionary`.
-    fn references(&self, table: &mut Table<'_, '_>, rows: &Selection) -> Result<Vec<usize>, FormatError> {
-        let Some(runs) = &self.runs else {
-            return table.read_required(REFERENCE, rows, |reader, rows| {
-                integers::decode_indices(reader, rows, self.dictionary.len())
-            });
-        };
-        let mut names = Vec::with_capacity(rows.len());
-        let (mut runs, mut end, mut name) = (runs.iter(), 0, 0);
-        for range in rows.ranges() {
-            let mut at = range.start;
-            while at < range.end {
-                while end <= at {
-                    let (next, rows) = runs.next().ok_or_else(|| table.invalid())?;
-                    (name, end) = (*next, end + rows);
-                }
-                let next = end.min(range.end);
-                names.resize(names.len() + next - at, name);
-                at = next;
+    /// Returns a reader over `column`; `None` if the page lacks it.
+    fn column(&self, column: Column) -> Result<Option<Reader<'_>>, FormatError> {
+        match &self.columns {
+            PageColumns::Loaded(_) => self.table(|table| table.reader(column)),
+            PageColumns::Lazy(source) => {
+                let index = source.ids().iter().position(|id| *id == column.id());
+                index.map(|index| Ok(Reader::new(source.bytes(index)?, "column"))).transpose()
             }
         }
-        Ok(names)
     }
 
-    /// Returns true if the page metadata proves that no row has an attribute key matching the predicate.
-    fn lacks_keys(&self, is_it: &dyn Fn(&str) -> bool) -> bool {
-        self.keys.is_some_and(|keys| !keys.iter().any(|key| is_it(key)))
-    }
-
-    /// Returns whether any row of the page has an attribute key matching the predicate.
-    fn has_key(&self, is_it: &dyn Fn(&str) -> bool) -> Result<bool, FormatError> {
-        let Some(column) = attributes_of(self.signal).filter(|_| !self.lacks_keys(is_it)) else {
-            return Ok(false);
-        };
-        if self.keys.is_some() {
-            return Ok(true);
+    /// Transcodes a page in the legacy positional format, so that its columns can be read individually.
+    fn with_column_ids(self) -> Result<Self, FormatError> {
+        if self.format != TableFormat::Positional {
+            return Ok(self);
         }
-        let keys = self.table(|table| {
-            table.read(column, &Selection::all(0), |reader, _| {
-                let keys = attributes::keys(reader)?;
-                reader.take(reader.remaining())?;
-                Ok(keys)
-            })
-        })?;
-        Ok(keys.iter().any(|key| is_it(key)))
+        let rows = self.read(&self.rows, &Projection::ALL)?;
+        let references = self.table(|table| table.read(REFERENCE, &self.rows, integers::decode_as))?;
+        let (mut bytes, format) = (Vec::new(), TableFormat::ById);
+        encode(&mut bytes, Effort::Fast, format, &rows, &references);
+        Ok(OpenPage {
+            columns: PageColumns::Loaded(bytes.into()),
+            format,
+            rows: Selection::all(rows.len()),
+            ..self
+        })
     }
 
     /// Materializes the selected rows, decoding only the fields in the projection `parts`.

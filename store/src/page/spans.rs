@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
-use super::{Projection, lists, put_ids, put_numbers, put_strings, put_times};
+use super::{Projection, attribute_columns, lists, put_ids, put_numbers, put_strings, put_times};
 use crate::attributes;
+use crate::column::gather::{self, Positions};
 use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
 use crate::entities::collect;
 use crate::model::{Span, SpanEvent, SpanLink, SpanRow, Stream};
 
 pub(super) const TRACE_ID: Column = Column::first(2);
 pub(super) const SPAN_ID: Column = Column::first(3);
-const PARENT_SPAN_ID: Column = Column::first(4);
-const TRACE_STATE: Column = Column::first(5);
+pub(super) const PARENT_SPAN_ID: Column = Column::first(4);
+pub(super) const TRACE_STATE: Column = Column::first(5);
 const FLAGS: Column = Column::first(6);
 pub(super) const NAME: Column = Column::first(7);
 pub(super) const KIND: Column = Column::first(8);
@@ -22,17 +23,17 @@ pub(super) const START_TIME: Column = Column::first(9);
 pub(super) const DURATION: Column = Column::first(10);
 pub(super) const ATTRIBUTES: Column = Column::first(11);
 const DROPPED_ATTRIBUTES: Column = Column::first(12);
-const STATUS_MESSAGE: Column = Column::first(13);
+pub(super) const STATUS_MESSAGE: Column = Column::first(13);
 pub(super) const STATUS_CODE: Column = Column::first(14);
-const EVENT_COUNT: Column = Column::first(15);
+pub(super) const EVENT_COUNT: Column = Column::first(15);
 const DROPPED_EVENTS: Column = Column::first(16);
-const LINK_COUNT: Column = Column::first(17);
+pub(super) const LINK_COUNT: Column = Column::first(17);
 const DROPPED_LINKS: Column = Column::first(18);
 const EVENTS: Column = Column::first(19);
 const LINKS: Column = Column::first(20);
 /// A span's row index minus its parent's row index, or 0 if the parent is not in the page. If this column is
 /// present, [`PARENT_SPAN_ID`] has values only for rows with distance 0.
-const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Compressed);
+pub(super) const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Compressed);
 
 pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.events {
@@ -78,12 +79,14 @@ pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
 
 type SpanId = [u8; 8];
 
-/// Encodes each span's parent. In compressed segments, a parent in the same page is stored as a row offset
+/// Encodes each span's parent. In segments, a parent in the same page is stored as a row offset
 /// instead of an 8-byte id. Spans are sorted by trace, so this is the common case.
 fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
     let mut orphans: Vec<&SpanRow> = rows.iter().collect();
-    if table.is_compressed() {
-        let slots: HashMap<SpanId, usize> = rows.iter().map(|row| row.span.span_id).zip(0..).collect();
+    if table.is_compressed() || table.format() >= TableFormat::Indexed {
+        let mut slots: HashMap<SpanId, usize> = rows.iter().map(|row| row.span.span_id).zip(0..).collect();
+        // Roots always have distance 0, even if a span has the invalid id 0.
+        slots.remove(&[0; 8]);
         let distance = |(slot, row): (usize, &SpanRow)| {
             slots.get(&row.span.parent_span_id).map_or(0, |parent| slot as i64 - *parent as i64)
         };
@@ -97,7 +100,7 @@ fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
 }
 
 /// Decodes the span ids and parent span ids of the selected rows.
-fn decode_ids(
+pub(super) fn decode_ids(
     table: &mut Table<'_, '_>,
     selection: &Selection,
 ) -> Result<(Vec<SpanId>, Vec<SpanId>), FormatError> {
@@ -106,7 +109,10 @@ fn decode_ids(
         return Ok((ids, table.read(PARENT_SPAN_ID, selection, bytes::decode_arrays)?));
     }
     let all = Selection::all(selection.count());
-    let ids: Vec<SpanId> = table.read(SPAN_ID, &all, bytes::decode_arrays)?;
+    let ids: Vec<SpanId> = table.read(SPAN_ID, &all, |reader, all| {
+        let count = reader.check_count(all.count() as u64)?;
+        gather::ids(reader, Positions { count, rows: &(0..count as u32).collect::<Vec<_>>() })
+    })?;
     let distances = table.read(PARENT_DISTANCE, &all, integers::decode)?;
     let orphans = selection.nested(distances.iter().map(|distance| usize::from(*distance == 0)));
     let mut orphans = table.read(PARENT_SPAN_ID, &orphans, bytes::decode_arrays)?.into_iter();
@@ -137,7 +143,7 @@ pub(super) fn decode(
     let mut kinds = table.read(KIND, selection, integers::decode_as)?.into_iter();
     let mut starts = table.read(START_TIME, selection, integers::decode_u64)?.into_iter();
     let mut durations = table.read(DURATION, selection, integers::decode_u64)?.into_iter();
-    let mut attributes = parts.attributes(table, ATTRIBUTES, selection)?.into_iter();
+    let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut status_messages = table.read(STATUS_MESSAGE, selection, bytes::decode_strings)?.into_iter();
     let mut status_codes = table.read(STATUS_CODE, selection, integers::decode_as)?.into_iter();

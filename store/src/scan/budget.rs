@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::ScanError;
+use super::{Profile, ScanError};
 
 /// Memory pool shared by all queries on a storage node or front node. Accounts for their intermediate and
 /// final results.
@@ -43,6 +43,9 @@ struct Usage {
     memory: Arc<QueryMemory>,
     /// Bytes that this query has reserved from `memory`.
     held: AtomicU64,
+    /// The highest value of `held` so far.
+    peak: AtomicU64,
+    profile: Arc<Profile>,
 }
 
 impl Drop for Usage {
@@ -72,8 +75,26 @@ impl MemoryReservation<'_> {
         self.budget.reserve(bytes)
     }
 
+    /// Sets the size of the reservation. Fails like [`ScanBudget::reserve`] if it grows.
+    #[inline]
+    pub fn resize(&mut self, bytes: usize) -> Result<(), ScanError> {
+        if bytes > self.bytes {
+            return self.add(bytes - self.bytes);
+        }
+        self.release(self.bytes - bytes);
+        Ok(())
+    }
+
+    /// Keeps the memory reserved until the query ends.
+    pub fn keep(mut self) {
+        self.bytes = 0;
+    }
+
     /// Shrinks the reservation by `bytes`.
     pub fn release(&mut self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
         self.bytes -= bytes;
         self.budget.used.held.fetch_sub(bytes as u64, Ordering::Relaxed);
         self.budget.used.memory.bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
@@ -101,8 +122,8 @@ impl ScanBudget {
 
     /// Same as [`ScanBudget::new`], but reserves memory from the shared pool `memory`.
     pub fn with_memory(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
-        let (rows, bytes, cancelled, held) = Default::default();
-        let used = Arc::new(Usage { rows, bytes, cancelled, memory, held });
+        let (rows, bytes, cancelled, held, peak, profile) = Default::default();
+        let used = Arc::new(Usage { rows, bytes, cancelled, memory, held, peak, profile });
         ScanBudget { rows_max, bytes_max, series_max: u64::MAX, used }
     }
 
@@ -111,13 +132,13 @@ impl ScanBudget {
         ScanBudget::new(u64::MAX, u64::MAX)
     }
 
-    /// Returns a budget for a retry, with the same limits and cancellation flag but zeroed counters.
+    /// Returns a budget for a retry, with the same limits, cancellation flag and profile but zero usage.
     #[must_use]
     pub fn unspent(&self) -> Self {
-        let Usage { cancelled, memory, .. } = &*self.used;
-        let (cancelled, memory) = (cancelled.clone(), memory.clone());
-        let (rows, bytes, held) = Default::default();
-        ScanBudget { used: Arc::new(Usage { rows, bytes, cancelled, memory, held }), ..*self }
+        let Usage { cancelled, memory, profile, .. } = &*self.used;
+        let (cancelled, memory, profile) = (cancelled.clone(), memory.clone(), profile.clone());
+        let (rows, bytes, held, peak) = Default::default();
+        ScanBudget { used: Arc::new(Usage { rows, bytes, cancelled, memory, held, peak, profile }), ..*self }
     }
 
     /// Returns a budget that shares this one's usage counters and also limits the scan to `series_max`
@@ -145,7 +166,8 @@ impl ScanBudget {
 
     /// Fails if the query was cancelled. Call it between rows, so that slow per-row processing does not delay
     /// cancellation.
-    pub(super) fn check(&self) -> Result<(), ScanError> {
+    #[inline]
+    pub fn check(&self) -> Result<(), ScanError> {
         if self.used.cancelled.load(Ordering::Relaxed) { Err(ScanError::Cancelled) } else { Ok(()) }
     }
 
@@ -165,6 +187,7 @@ impl ScanBudget {
     pub fn reserve(&self, bytes: usize) -> Result<(), ScanError> {
         let (memory, bytes) = (&self.used.memory, bytes as u64);
         let own = self.used.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
+        self.used.peak.fetch_max(own, Ordering::Relaxed);
         let held = memory.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         let QueryMemory { setting, bytes_max: limit, .. } = **memory;
         match held > limit {
@@ -175,6 +198,11 @@ impl ScanBudget {
         }
     }
 
+    /// The size of the memory pool that this query shares with others, in bytes.
+    pub(super) fn memory_bytes_max(&self) -> usize {
+        usize::try_from(self.used.memory.bytes_max).unwrap_or(usize::MAX)
+    }
+
     /// Returns an empty memory reservation, which can grow and is released on drop.
     pub fn reservation(&self) -> MemoryReservation<'_> {
         MemoryReservation { budget: self, bytes: 0 }
@@ -183,6 +211,16 @@ impl ScanBudget {
     /// Cancels the query. Running scans stop at their next block.
     pub fn cancel(&self) {
         self.used.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the query's execution profile on this node.
+    pub fn profile(&self) -> &Profile {
+        &self.used.profile
+    }
+
+    /// The most memory that the query has reserved at once, including a reservation that failed.
+    pub fn peak_memory_bytes(&self) -> u64 {
+        self.used.peak.load(Ordering::Relaxed)
     }
 
     /// Rows decoded so far.

@@ -5,7 +5,11 @@
 //! order.
 
 pub mod budget;
-pub mod log_runs;
+mod profile;
+mod batches;
+mod listing;
+mod predicate;
+mod prune;
 mod scalar_samples;
 mod overlaps;
 pub mod pin;
@@ -13,24 +17,31 @@ mod pin_rows;
 mod pin_source;
 pub mod reference;
 mod dedup;
-mod trace_order;
+mod split_traces;
+mod top_logs;
 mod series_filter;
 mod times;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use thiserror::Error;
 
-pub use crate::column::values::{Scalar, TextFilter};
-use crate::model::{LogRow, Metric, Point, Series, Shard, Signal, SpanRow, Stream, Tenant};
-pub use crate::page::{IdTest, Number, Predicate, Projection, SpanColumns, ValueTest};
+pub use crate::attributes::AttributeColumn;
+pub use crate::column::search::TextFilter;
+pub use crate::column::{FormatError, Scalar, TextVectorBuilder, Vector, retain_by_mask};
+pub use crate::index::dictionaries::Listing;
+use crate::model::{AnyValue, Metric, Point, Series, Shard, Signal, SpanRow, Stream, Tenant};
+pub use crate::page::{ColumnBatch, Field, Number, Projection, StreamColumn};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
-pub use log_runs::{LogRun, RunsBy};
 pub use pin::Pin;
+pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};
+pub use profile::{Counter, Phase, PhaseTimer, Profile};
 pub use reference::RowSet;
 pub use scalar_samples::ScalarSeries;
+pub use top_logs::{TopLogs, read_logs};
 
 /// The tenant, shards and time range that a scan covers.
 #[derive(Clone, Debug)]
@@ -43,7 +54,7 @@ pub struct ScanScope {
     pub time_unix_nano: Range<u64>,
 }
 
-/// The time order in which a scan returns rows.
+/// The time order in which a scan delivers batches, by their oldest or newest row. Batches can overlap in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     OldestFirst,
@@ -52,32 +63,68 @@ pub enum Order {
     Any,
 }
 
-/// Filters, projection and limit of a log scan.
-pub struct LogFilter<'a> {
-    /// Selects the streams to scan. Called once per stream.
-    pub streams: &'a mut dyn FnMut(&Stream) -> bool,
-    /// Best-effort filter on log lines. It is not applied to non-string bodies or to pages in the legacy
-    /// format, so the caller must check those records.
-    pub line: Option<TextFilter<'a>>,
-    /// Best-effort pushdown predicate: the scan may still return records that do not match.
-    pub predicate: &'a Predicate<'a>,
-    pub projection: Projection<'a>,
-    /// Limit pushdown: the maximum number of records that the caller will consume from a time-ordered scan.
-    pub first: Option<usize>,
+impl Order {
+    /// Maps a timestamp to a sort key. Smaller keys come first.
+    fn rank(self, time_unix_nano: u64) -> u64 {
+        if self == Order::NewestFirst { !time_unix_nano } else { time_unix_nano }
+    }
 }
 
-impl<'a> LogFilter<'a> {
-    /// Creates a filter that selects all records of the streams for which `take` returns true.
-    pub fn streams(take: &'a mut dyn FnMut(&Stream) -> bool) -> Self {
-        LogFilter {
-            streams: take,
-            line: None,
-            predicate: &Predicate::True,
-            projection: Projection::ALL,
-            first: None,
+/// How a scan treats rows that are stored more than once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deduplication {
+    /// Delivers every stored copy and version. This is the cheapest, and suits callers that build a set.
+    Off,
+    /// Delivers each log record or span of a shard once. Traces with duplicates come last, regardless of order.
+    Rows,
+    /// Same as `Rows`, and the spans of a trace in one shard are adjacent in one batch, sorted by (start, span id, kind).
+    WholeTraces,
+}
+
+/// A scan of log records or spans.
+#[derive(Clone, Copy)]
+pub struct ScanRequest<'a> {
+    pub signal: Signal,
+    pub scope: &'a ScanScope,
+    pub predicate: &'a Predicate<'a>,
+    /// The visitor reads at most these fields. Batches of reassembled traces may lack the others.
+    pub projection: Projection<'a>,
+    pub order: Order,
+    pub deduplication: Deduplication,
+}
+
+impl fmt::Display for ScanRequest<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let order = match self.order {
+            Order::OldestFirst => ", oldest first",
+            Order::NewestFirst => ", newest first",
+            Order::Any => "",
+        };
+        let deduplication = match self.deduplication {
+            Deduplication::Off => "",
+            Deduplication::Rows => ", deduplicated",
+            Deduplication::WholeTraces => ", grouped by trace",
+        };
+        write!(f, "scan {}{order}{deduplication}", self.signal.name())?;
+        if matches!(self.predicate, Predicate::True) {
+            Ok(())
+        } else {
+            write!(f, "; prune by {}", self.predicate)
         }
     }
 }
+
+/// Tells a scan how to proceed after a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    Continue,
+    /// Rows that come after this event time (Unix nanoseconds) in the scan's order may be omitted from now on.
+    Cutoff(u64),
+    Stop,
+}
+
+/// Receives the non-empty batches of a scan.
+pub type BatchVisitor<'a> = &'a mut dyn FnMut(ColumnBatch<'_>) -> Result<Flow, ScanError>;
 
 /// An error that aborts a scan.
 #[derive(Debug, Error)]
@@ -97,6 +144,9 @@ pub enum ScanError {
     Busy { limit: u64, setting: &'static str },
     #[error("cannot read {what}: {reason}")]
     Corrupt { what: String, reason: String },
+    /// A column of a batch cannot be read. The scan turns this into `Corrupt` to name the file.
+    #[error(transparent)]
+    Column(#[from] FormatError),
 }
 
 /// Whether a scan decodes exemplars. Most queries do not need them.
@@ -200,72 +250,39 @@ pub trait Scan: Send + Sync {
         budget: &ScanBudget,
     ) -> Result<Vec<Arc<Stream>>, ScanError>;
 
-    /// Visits the matching log records in timestamp order. Ties are broken by observed time, request id and
-    /// position in the request, which approximates the send order. `NewestFirst` is the exact reverse of
-    /// `OldestFirst`.
-    fn logs(
+    /// Visits the log records or spans in scope as column batches. Includes every row that satisfies the
+    /// request's predicate, and possibly others.
+    fn scan(
         &self,
-        scope: &ScanScope,
+        request: &ScanRequest<'_>,
         budget: &ScanBudget,
-        order: Order,
-        filter: &mut LogFilter<'_>,
-        visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
+        visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError>;
 
-    /// Visits the matching log records as [`LogRun`]s for count queries, in unspecified order.
-    fn log_runs(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        _by: RunsBy<'_>,
-        filter: &mut LogFilter<'_>,
-        visit: &mut dyn FnMut(LogRun<'_>) -> ControlFlow<()>,
-    ) -> Result<(), ScanError> {
-        self.logs(scope, budget, Order::Any, filter, &mut |row| visit(LogRun::Row(row)))
-    }
-
-    /// Returns the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are
-    /// sorted by id and omitted if they have no such span. Each page is read at most once.
+    /// Visits the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are visited in
+    /// id order, and omitted if they have no such span. Memory use does not grow with the number of traces.
     fn traces_by_id(
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
         trace_ids: &BTreeSet<[u8; 16]>,
-    ) -> Result<Vec<Vec<SpanRow>>, ScanError>;
+        projection: &Projection<'_>,
+        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
+    ) -> Result<(), ScanError>;
 
-    /// Returns the ids of the traces with an in-scope span that matches the predicate, possibly with false
-    /// positives. Sorted by latest in-scope span start, newest first, as in [`Scan::traces`].
-    fn trace_ids(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        condition: &Predicate<'_>,
-    ) -> Result<Vec<[u8; 16]>, ScanError>;
+    /// Returns the numbers of local and of tiered segments that a scan of `scope` would consider.
+    fn segment_counts(&self, _signal: Signal, _scope: &ScanScope) -> (usize, usize) {
+        (0, 0)
+    }
 
-    /// Visits the matching spans within `scope` in columnar form, deduplicated and in unspecified order.
-    ///
-    /// Returns false on reaching a legacy-format page or conflicting versions of a span. The caller must then
-    /// discard what it received and scan full rows instead.
-    fn span_columns(
+    /// Returns the entries of `listing` that are known without reading spans, and the predicate with which a scan
+    /// finds the rest. Entries can stem from superseded versions of a span, or from a repeated attribute key.
+    fn span_dictionary(
         &self,
         _scope: &ScanScope,
         _budget: &ScanBudget,
-        _condition: &Predicate<'_>,
-        _visit: &mut dyn FnMut(&SpanColumns<'_>) -> ControlFlow<()>,
-    ) -> Result<bool, ScanError> {
-        Ok(false)
+        _listing: &Listing,
+    ) -> Result<(Vec<AnyValue>, Predicate<'static>), ScanError> {
+        Ok((Vec::new(), Predicate::True))
     }
-
-    /// Visits each trace once with all its in-scope spans, sorted by (start, span id, kind). Traces are
-    /// ordered by their latest span start, according to `order`. `only` restricts the trace ids, and `parts`
-    /// is the projection.
-    fn traces(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        order: Order,
-        only: Option<&BTreeSet<[u8; 16]>>,
-        parts: &Projection<'_>,
-        visit: &mut dyn FnMut(&[SpanRow]) -> ControlFlow<()>,
-    ) -> Result<(), ScanError>;
 }

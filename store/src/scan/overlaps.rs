@@ -28,10 +28,6 @@ impl Overlaps {
         Overlaps(overlaps)
     }
 
-    pub(super) fn has(&self, time: u64) -> bool {
-        self.touch(time..=time)
-    }
-
     /// Returns whether `range` intersects any of the overlap ranges.
     pub(super) fn touch(&self, range: RangeInclusive<u64>) -> bool {
         let after = self.0.partition_point(|times| times.end() < range.start());
@@ -52,7 +48,7 @@ mod tests {
             let overlaps = Overlaps::of(sources.clone());
             for time in 0..60 {
                 let count = sources.iter().filter(|times| times.contains(&time)).count();
-                prop_assert_eq!(overlaps.has(time), count > 1, "{} in {:?}", time, sources);
+                prop_assert_eq!(overlaps.touch(time..=time), count > 1, "{} in {:?}", time, sources);
             }
         }
     }

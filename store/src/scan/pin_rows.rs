@@ -1,17 +1,14 @@
 //! Row sets that deduplicate by key. If rows with the same key differ, the one whose canonical bytes sort
 //! last wins, regardless of insertion order.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use xxhash_rust::xxh3::xxh3_128;
-
-use super::times::Times;
-use super::{Order, SeriesPoints};
+use super::SeriesPoints;
 use crate::column::FormatError;
-use crate::column::canonical::value_bytes;
-use crate::model::{LogRow, MetricRow, Point, RequestId, Rows, Series, SpanRow, weight};
+use crate::column::canonical::{RowRef, value_bytes};
+use crate::model::{MetricRow, Point, Series, SpanRow, weight};
 use crate::page::{OpenPage, PointFilter, SlotRanges};
 
 /// The metric points collected by a scan, with one unsorted list per selected series.
@@ -105,131 +102,61 @@ pub(super) fn replaces(series: &Arc<Series>, held: &Point, new: &Point) -> bool 
     new > held || new != held && oteld_env::mutant("equal-keys-by-arrival")
 }
 
-/// Maps a timestamp to a sort key for `order`. Rows with smaller keys are returned first.
-pub(super) fn rank(order: Order, time_unix_nano: u64) -> u64 {
-    match order {
-        Order::OldestFirst | Order::Any => time_unix_nano,
-        Order::NewestFirst => !time_unix_nano,
-    }
+/// Resolves a conflict between two log records or spans with the same key: returns true if `new` wins.
+pub(super) fn supersedes<'r>(new: impl Into<RowRef<'r>>, held: impl Into<RowRef<'r>>) -> bool {
+    let (held, new) = (value_bytes(held), value_bytes(new));
+    new > held || new != held && oteld_env::mutant("equal-keys-by-arrival")
 }
-
-/// A priority queue that deduplicates log rows and yields them in scan order.
-pub(super) struct LogSet {
-    order: Order,
-    rows: BTreeMap<(u64, RequestId, u32), LogRow>,
-    /// Buffer of the next rows to return, which all have the same timestamp. The next row is last.
-    taken: Vec<LogRow>,
-}
-
-impl LogSet {
-    pub(super) fn new(order: Order) -> Self {
-        LogSet { order, rows: BTreeMap::new(), taken: Vec::new() }
-    }
-
-    pub(super) fn add(&mut self, row: LogRow) {
-        let rank = rank(self.order, row.record.effective_time_unix_nano());
-        let key = match oteld_env::mutant("equal-logs-merged") {
-            true => (rank, RequestId(xxh3_128(&value_bytes(&row))), 0),
-            false => (rank, row.request, row.ordinal),
-        };
-        keep_greatest(self.rows.entry(key), row, |row| value_bytes(row));
-    }
-
-    /// Pops the next log row if its time sort key ([`rank`]) is below `limit`. The caller must not add
-    /// further rows with a timestamp that was already popped.
-    pub(super) fn pop_below(&mut self, limit: Option<u64>) -> Option<LogRow> {
-        if self.taken.is_empty() {
-            let ((rank, ..), _) = self.rows.first_key_value()?;
-            let rank = *rank;
-            if limit.is_some_and(|limit| rank >= limit) {
-                return None;
-            }
-            while let Some(first) = self.rows.first_entry()
-                && first.key().0 == rank
-            {
-                self.taken.push(first.remove());
-            }
-            self.taken
-                .sort_unstable_by_key(|row| (row.record.observed_time_unix_nano, row.request, row.ordinal));
-            if self.order == Order::OldestFirst {
-                self.taken.reverse();
-            }
-        }
-        self.taken.pop()
-    }
-}
-
-/// Spans of one trace by (span id, kind).
-type SpansOfTrace = BTreeMap<([u8; 8], u8), SpanRow>;
 
 /// Deduplicated spans, grouped by trace id.
 #[derive(Default)]
 pub(super) struct SpanSet {
-    traces: BTreeMap<[u8; 16], SpansOfTrace>,
-    /// Ids of the traces that contain conflicting versions of a span.
-    unsure: BTreeSet<[u8; 16]>,
+    traces: BTreeMap<[u8; 16], Trace>,
+    /// Estimated memory usage.
+    pub(super) bytes: usize,
+    /// Whether a span was added more than once.
+    pub(super) has_duplicates: bool,
+}
+
+#[derive(Default)]
+struct Trace {
+    spans: Vec<SpanRow>,
+    /// The index in `spans` of each (span id, kind).
+    indices: BTreeMap<(u64, u8), usize>,
+    bytes: usize,
 }
 
 impl SpanSet {
-    /// Adds the spans that are within `times` and match `take`. Returns their estimated size in bytes.
-    pub(super) fn add_all(&mut self, rows: Rows, take: impl Fn(&SpanRow) -> bool, times: &Times) -> usize {
-        let Rows::Traces(rows) = rows else { return 0 };
-        let mut bytes = 0;
-        for row in rows {
-            if times.has_span(&row.span) && take(&row) {
-                bytes += weight::of_span(&row.span);
-                let trace_id = row.span.trace_id;
-                let trace = self.traces.entry(trace_id).or_default();
-                let entry = trace.entry((row.span.span_id, row.span.kind));
-                if !keep_greatest(entry, row, |row| value_bytes(row)) {
-                    self.unsure.insert(trace_id);
+    pub(super) fn add(&mut self, row: SpanRow) {
+        let (trace, bytes) = (self.traces.entry(row.span.trace_id).or_default(), row.memory_bytes());
+        match trace.indices.entry((u64::from_le_bytes(row.span.span_id), row.span.kind)) {
+            Entry::Vacant(entry) => {
+                entry.insert(trace.spans.len());
+                trace.spans.push(row);
+            }
+            Entry::Occupied(entry) => {
+                self.has_duplicates = true;
+                let held = &mut trace.spans[*entry.get()];
+                if !supersedes(&row, &*held) {
+                    return;
                 }
+                *held = row;
             }
         }
-        bytes
+        trace.bytes += bytes;
+        self.bytes += bytes;
     }
 
-    pub(super) fn unsure(&self) -> BTreeSet<[u8; 16]> {
-        self.unsure.clone()
+    pub(super) fn remove(&mut self, trace_id: &[u8; 16]) {
+        self.bytes -= self.traces.remove(trace_id).map_or(0, |trace| trace.bytes);
     }
 
-    /// Replaces all spans of a trace with `spans`, which must share one trace id.
-    pub(super) fn replace(&mut self, spans: Vec<SpanRow>) {
-        let Some(trace_id) = spans.first().map(|row| row.span.trace_id) else { return };
-        let spans = spans.into_iter().map(|row| ((row.span.span_id, row.span.kind), row));
-        self.traces.insert(trace_id, spans.collect());
-    }
-
-    /// Returns the traces sorted by (latest span start, trace id) in `order`, with spans sorted by (start,
-    /// span id, kind).
-    pub(super) fn into_traces(self, order: Order) -> Vec<Vec<SpanRow>> {
-        let mut traces: Vec<Vec<SpanRow>> =
-            self.traces.into_values().map(|spans| spans.into_values().collect()).collect();
-        for spans in &mut traces {
+    /// Returns the traces sorted by id, with spans sorted by (start, span id, kind).
+    pub(super) fn into_traces(self) -> Vec<Vec<SpanRow>> {
+        let sorted = |Trace { mut spans, .. }| {
             spans.sort_by_key(|row| (row.span.start_time_unix_nano, row.span.span_id, row.span.kind));
-        }
-        traces
-            .sort_by_key(|spans| spans.last().map(|row| (row.span.start_time_unix_nano, row.span.trace_id)));
-        if order == Order::NewestFirst {
-            traces.reverse();
-        }
-        traces
-    }
-}
-
-/// Inserts `row` unless the entry has a greater or equal value. Returns false if the two values differed.
-fn keep_greatest<K: Ord, R>(entry: Entry<'_, K, R>, row: R, value: impl Fn(&R) -> Vec<u8>) -> bool {
-    match entry {
-        Entry::Vacant(entry) => {
-            entry.insert(row);
-            true
-        }
-        Entry::Occupied(mut entry) => {
-            let (kept, new) = (value(entry.get()), value(&row));
-            if new > kept || new != kept && oteld_env::mutant("equal-keys-by-arrival") {
-                entry.insert(row);
-            }
-            new == kept
-        }
+            spans
+        };
+        self.traces.into_values().map(sorted).collect()
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use foldhash::HashMap;
 use oteld_env::DiskFile;
 
 use super::budget::MemoryReservation;
@@ -15,16 +16,16 @@ use super::pin::Pin;
 use super::pin_rows::Gather;
 use super::series_filter::{SeriesFilter, in_page, slot_ranges};
 use super::times::Times;
-use super::{Exemplars, Projection, ScanBudget, ScanError, ScanScope};
+use super::{ColumnBatch, Counter, Exemplars, ScanBudget, ScanError, ScanScope};
 use crate::column::FormatError;
 use crate::memtable::MemParts;
-use crate::model::{Rows, Shard, Signal, Stream, Window};
-use crate::page::{OpenPage, PageDictionary, PointFilter, Predicate, RowFilter, UNSELECTED};
+use crate::model::{Shard, Signal, Stream, StreamId, Window};
+use crate::page::{OpenPage, PageDictionary, PointFilter, UNSELECTED};
 use crate::segment::open::{LoadedSegment, OpenSegment};
-use crate::segment::{Group, PageInfo, Segment, SegmentError};
+use crate::segment::{Group, PageInfo, Segment, SegmentError, SegmentFile};
 
 /// Number of segments to prefetch from the object store ahead of the scan.
-const PREFETCH_SEGMENTS: usize = 16;
+pub(super) const PREFETCH_SEGMENTS: usize = 16;
 
 /// The unit of decoding in a scan: the selected rows of one memtable batch, or one segment page.
 pub(super) enum ScanChunk<'a> {
@@ -34,17 +35,18 @@ pub(super) enum ScanChunk<'a> {
 
 /// Lightweight reference to a segment page. A scan may queue a year's worth of pages, so the segment's
 /// metadata is not loaded until the page is accessed.
+#[derive(Clone)]
 pub(super) struct PageRef<'a> {
-    segment: &'a OpenSegment,
+    pub(super) segment: &'a OpenSegment,
     pub(super) index: usize,
     pub(super) time_unix_nano: RangeInclusive<u64>,
-    rows: u64,
+    pub(super) rows: u64,
     bytes: u64,
     loaded: OnceCell<LoadedSegment<'a>>,
 }
 
 impl<'a> PageRef<'a> {
-    fn new(segment: &'a OpenSegment, index: usize, page: &PageInfo) -> Self {
+    pub(super) fn new(segment: &'a OpenSegment, index: usize, page: &PageInfo) -> Self {
         let (time_unix_nano, rows, bytes) = (page.time_unix_nano.clone(), page.rows, page.bytes);
         PageRef { segment, index, time_unix_nano, rows, bytes, loaded: OnceCell::new() }
     }
@@ -65,23 +67,25 @@ impl ScanChunk<'_> {
 
     /// Returns a function that converts a decoding error into a `ScanError` identifying this chunk's source.
     pub(super) fn corrupt(&self) -> impl Fn(FormatError) -> ScanError {
-        let what = match self {
-            ScanChunk::Parts(_) => "a memtable batch".to_owned(),
-            ScanChunk::Page(page) => page.segment.path().display().to_string(),
-        };
-        move |error| ScanError::Corrupt { what: what.clone(), reason: error.to_string() }
+        move |error| {
+            let what = match self {
+                ScanChunk::Parts(_) => "a memtable batch".to_owned(),
+                ScanChunk::Page(page) => page.segment.path().display().to_string(),
+            };
+            ScanError::Corrupt { what, reason: error.to_string() }
+        }
     }
 }
 
 /// The memtable batches and segments that may contain rows for a scan's signal, tenant, shards and time
 /// range.
 pub(super) struct Sources<'a> {
-    scope: &'a ScanScope,
-    budget: &'a ScanBudget,
+    pub(super) scope: &'a ScanScope,
+    pub(super) budget: &'a ScanBudget,
     times: Times,
     rows_read: &'a AtomicU64,
-    parts: Vec<MemParts>,
-    segments: Vec<&'a OpenSegment>,
+    pub(super) parts: Vec<MemParts>,
+    pub(super) segments: Vec<&'a OpenSegment>,
     /// Overrides the set of shards to scan, by segment id. Used for segments that still contain rows of
     /// shards that this node has dropped.
     narrowed: BTreeMap<u64, BTreeSet<Shard>>,
@@ -89,6 +93,16 @@ pub(super) struct Sources<'a> {
     file: RefCell<Option<(u64, Arc<dyn DiskFile>)>>,
     /// The most recently loaded segment, cached because consecutive pages often belong to the same segment.
     last: RefCell<Option<(u64, Arc<Segment>)>>,
+    partition: Option<Partition>,
+}
+
+/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates or are tiered,
+/// which requires sequential reads. These pages and all memtable rows are assigned by shard.
+struct Partition {
+    index: usize,
+    count: usize,
+    shards: BTreeSet<Shard>,
+    overlaps: Overlaps,
 }
 
 impl<'a> Sources<'a> {
@@ -135,11 +149,23 @@ impl<'a> Sources<'a> {
             narrowed,
             file: RefCell::default(),
             last: RefCell::default(),
+            partition: None,
         }
     }
 
+    /// Restricts the sources to partition `index` of `count`.
+    pub(super) fn partition(&mut self, index: usize, count: usize) {
+        let shards: BTreeSet<Shard> = self.scope.shards.iter().copied().skip(index).step_by(count).collect();
+        let overlaps = self.overlaps();
+        self.parts.retain_mut(|MemParts { batch, parts }| {
+            parts.retain(|part| shards.contains(&batch.parts()[*part].shard));
+            !parts.is_empty()
+        });
+        self.partition = Some(Partition { index, count, shards, overlaps });
+    }
+
     /// Returns the requested shards, minus those whose rows in `segment` are logically deleted.
-    fn shards(&self, segment: &OpenSegment) -> &BTreeSet<Shard> {
+    pub(super) fn shards(&self, segment: &OpenSegment) -> &BTreeSet<Shard> {
         shards_in(&self.narrowed, self.scope, segment)
     }
 
@@ -149,40 +175,36 @@ impl<'a> Sources<'a> {
     }
 
     /// Starts prefetching the scan's segments. Each call to `next` on the result prefetches one more.
-    pub(super) fn start_prefetch(&self) -> impl Iterator<Item = &'a OpenSegment> {
+    fn start_prefetch(&self) -> impl Iterator<Item = &'a OpenSegment> {
         start_prefetch(self.segments.iter().copied())
     }
 
-    /// Returns the memtable batches and segment pages to scan. Pages that `may_hold` rejects are skipped.
-    pub(super) fn chunks(&'a self, may_hold: MayHold<'_>) -> Result<Vec<ScanChunk<'a>>, ScanError> {
-        Ok(self.parts.iter().map(ScanChunk::Parts).chain(self.pages(may_hold)?).collect())
-    }
-
-    /// Returns the pages that may contain rows in scope and that `may_hold` accepts.
-    fn pages(&'a self, may_hold: MayHold<'_>) -> Result<Vec<ScanChunk<'a>>, ScanError> {
-        let mut chunks = Vec::new();
-        for segment in &self.segments {
-            self.budget.check()?;
-            let directory = segment.directory().map_err(in_segment(segment))?;
-            for (index, page) in directory.pages_of(&self.scope.tenant, self.shards(segment)) {
-                let is_in_time = self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano);
-                if is_in_time && may_hold(segment, page)? {
-                    chunks.push(ScanChunk::Page(PageRef::new(segment, index, page)));
-                }
+    /// Returns the indices of the pages of `segment` that may contain rows in scope.
+    pub(super) fn pages_in_scope(&self, segment: &OpenSegment, directory: &SegmentFile) -> Vec<usize> {
+        let pages = directory.pages_of(&self.scope.tenant, self.shards(segment));
+        let pages = pages
+            .filter(|(_, page)| self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano));
+        let is_assigned = |(index, page): &(usize, &PageInfo)| match &self.partition {
+            Some(partition)
+                if segment.is_tiered() || partition.overlaps.touch(page.time_unix_nano.clone()) =>
+            {
+                partition.shards.contains(&directory.groups()[page.group].shard)
             }
+            Some(partition) => (index + segment.meta.id as usize) % partition.count == partition.index,
+            None => true,
+        };
+        pages.filter(is_assigned).map(|(index, _)| index).collect()
+    }
+
+    /// Returns the pages in scope of the segments that are only partly within the time bounds.
+    fn partial_pages(&self) -> Result<Vec<PageRef<'a>>, ScanError> {
+        let mut pages = Vec::new();
+        for segment in self.segments.iter().filter(|segment| !self.has_whole(segment)) {
+            let directory = segment.directory().map_err(in_segment(segment))?;
+            let indices = self.pages_in_scope(segment, &directory).into_iter();
+            pages.extend(indices.map(|index| PageRef::new(segment, index, &directory.pages()[index])));
         }
-        Ok(chunks)
-    }
-
-    /// Returns a row filter that applies only the scan's time bounds.
-    pub(super) fn in_time<'c>(&self) -> RowFilter<'c> {
-        let (time_unix_nano, end_min_unix_nano) = self.times.bounds();
-        RowFilter { time_unix_nano, end_min_unix_nano, ..RowFilter::all() }
-    }
-
-    /// Fails if the query was cancelled.
-    pub(super) fn check(&self) -> Result<(), ScanError> {
-        self.budget.check()
+        Ok(pages)
     }
 
     /// Returns the time ranges that may contain duplicate rows. Memtables are not deduplicated, so their
@@ -199,20 +221,39 @@ impl<'a> Sources<'a> {
         Overlaps::of(segments.chain(in_memory.clone()).chain(in_memory))
     }
 
-    /// Opens a chunk and charges its rows and bytes to the scan budget.
-    pub(super) fn open<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
-        match chunk {
-            ScanChunk::Parts(parts) => {
-                self.rows_read.fetch_add(parts.row_count(), Ordering::Relaxed);
-                self.budget.spend(parts.row_count(), parts.byte_count())?;
-            }
-            ScanChunk::Page(page) => self.budget.spend(page.rows, page.bytes)?,
+    /// Charges the rows and bytes of a chunk to the scan budget.
+    pub(super) fn charge(&self, chunk: &ScanChunk<'_>) -> Result<(), ScanError> {
+        let (counter, rows, bytes) = match chunk {
+            ScanChunk::Parts(parts) => (Counter::MemtableBatches, parts.row_count(), parts.byte_count()),
+            ScanChunk::Page(page) => (Counter::PagesRead, page.rows, page.bytes),
+        };
+        if let ScanChunk::Parts(_) = chunk {
+            self.rows_read.fetch_add(rows, Ordering::Relaxed);
         }
+        self.budget.profile().add(counter, 1);
+        self.budget.spend(rows, bytes)
+    }
+
+    /// Opens a chunk and charges it to the scan budget.
+    fn open<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
+        self.charge(chunk)?;
         self.open_again(chunk)
     }
 
+    /// Calls `visit` with all rows of a chunk, and adds the chunk's source to column errors.
+    pub(super) fn with_batch<T>(
+        &self,
+        chunk: &ScanChunk<'_>,
+        visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, ScanError>,
+    ) -> Result<T, ScanError> {
+        ColumnBatch::of_page(self.open_again(chunk)?, visit).map_err(|error| match error {
+            ScanError::Column(error) => chunk.corrupt()(error),
+            error => error,
+        })
+    }
+
     /// Opens a chunk that has already been charged to the scan budget.
-    pub(super) fn open_again<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
+    fn open_again<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
         self.budget.check()?;
         match chunk {
             ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(chunk.corrupt()),
@@ -232,10 +273,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns the segment that contains `page`, loading its series or stream dictionary if needed.
-    pub(super) fn load_segment<'p, 's>(
-        &self,
-        page: &'p PageRef<'s>,
-    ) -> Result<&'p LoadedSegment<'s>, ScanError> {
+    fn load_segment<'p, 's>(&self, page: &'p PageRef<'s>) -> Result<&'p LoadedSegment<'s>, ScanError> {
         if let Some(known) = page.loaded.get() {
             return Ok(known);
         }
@@ -249,63 +287,23 @@ impl<'a> Sources<'a> {
         Ok(page.loaded.get_or_init(|| reading))
     }
 
-    /// Materializes the rows of a chunk that match the filter. Legacy positional pages return all rows.
-    pub(super) fn read(
+    /// Calls `visit` for each series or stream that has a row in `chunk` within the scan's time range. Passes
+    /// the chunk's dictionary and the entry's index in it.
+    fn each_reference(
         &self,
         chunk: &ScanChunk<'_>,
-        filter: &mut RowFilter<'_>,
-        row_parts: &Projection<'_>,
-    ) -> Result<Rows, ScanError> {
-        let page = self.open(chunk)?;
-        page.select(filter).and_then(|rows| page.read(&rows, row_parts)).map_err(chunk.corrupt())
-    }
-
-    /// Returns the ids of the traces with an in-scope span that may match the predicate.
-    pub(super) fn traces_with(&self, condition: &Predicate<'_>) -> Result<BTreeSet<[u8; 16]>, ScanError> {
-        let mut found = BTreeSet::new();
-        for piece in with_prefetch(self.chunks(&mut |_, _| Ok(true))?) {
-            let page = self.open(&piece)?;
-            found.extend(page.traces_with(&mut self.in_time(), condition).map_err(piece.corrupt())?);
-        }
-        Ok(found)
-    }
-
-    /// Calls `visit` for each series or stream that has a row in `chunks` within the scan's time range.
-    /// Passes the chunk's dictionary and the entry's index in it.
-    fn each_reference<'p>(
-        &self,
-        chunks: impl IntoIterator<Item = ScanChunk<'p>>,
         visit: &mut dyn FnMut(PageDictionary<'_>, usize),
     ) -> Result<(), ScanError> {
-        for chunk in chunks {
-            let page = self.open(&chunk)?;
-            match page.selected_references(&mut self.in_time()).map_err(chunk.corrupt())? {
-                Some(names) => names.into_iter().for_each(|name| visit(page.dictionary, name)),
-                None => {
-                    let rows = page.read(&page.rows, &Projection::ALL).map_err(chunk.corrupt())?;
-                    self.each_reference_in_rows(&rows, visit);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn each_reference_in_rows(&self, rows: &Rows, visit: &mut dyn FnMut(PageDictionary<'_>, usize)) {
-        let times = &self.times;
-        match rows {
-            Rows::Metrics(rows) => {
-                let in_scope = rows.iter().filter(|row| times.has(row.point.time_unix_nano));
-                in_scope.for_each(|row| visit(PageDictionary::Series(std::slice::from_ref(&row.series)), 0));
-            }
-            Rows::Logs(rows) => {
-                let in_scope = rows.iter().filter(|row| times.has(row.record.effective_time_unix_nano()));
-                in_scope.for_each(|row| visit(PageDictionary::Streams(std::slice::from_ref(&row.stream)), 0));
-            }
-            Rows::Traces(rows) => {
-                let in_scope = rows.iter().filter(|row| times.has_span(&row.span));
-                in_scope.for_each(|row| visit(PageDictionary::Streams(std::slice::from_ref(&row.stream)), 0));
-            }
-        }
+        self.charge(chunk)?;
+        self.budget.profile().add(Counter::Pages, matches!(chunk, ScanChunk::Page(_)).into());
+        self.with_batch(chunk, |mut batch| {
+            let (min, max) = chunk.times();
+            self.times.filter(&mut batch, min..=max)?;
+            let (dictionary, mut references) = batch.references()?;
+            references.dedup();
+            references.into_iter().for_each(|index| visit(dictionary, index as usize));
+            Ok(())
+        })
     }
 
     /// Adds the in-scope points of the selected series to `points`, reserving memory for them.
@@ -341,6 +339,7 @@ impl<'a> Sources<'a> {
             put_off = 0;
             self.budget.check()?;
             prefetch.next();
+            self.budget.profile().add(Counter::Segments, 1);
             let read = segment.read_points().map_err(in_segment(segment))?;
             let groups = || read.groups_of(&self.scope.tenant, self.shards(segment));
             let places = series.of_segment(&read, groups()).map_err(in_segment(segment))?;
@@ -373,7 +372,10 @@ impl<'a> Sources<'a> {
                     filter.slots[name] != UNSELECTED && page.ids.contains(&segment.all_series()[name].id.0)
                 }),
             };
-            if has_series && self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano) {
+            let is_in_time = self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano);
+            self.budget.profile().add(Counter::Pages, is_in_time.into());
+            self.budget.profile().add(Counter::PagesPruned, (is_in_time && !has_series).into());
+            if has_series && is_in_time {
                 let of_page = PageRef::new(segment.open, index, page);
                 let chunk = ScanChunk::Page(PageRef { loaded: segment.clone().into(), ..of_page });
                 points.add_page(&self.open(&chunk)?, placed.as_ref(), filter).map_err(chunk.corrupt())?;
@@ -401,39 +403,50 @@ impl<'a> Sources<'a> {
                 series.of_list(list);
             }
         }
-        let partial = partial.into_iter().map(ScanChunk::Parts);
-        let pages = self.pages(&mut |segment, _| Ok(!self.has_whole(segment)))?;
-        self.each_reference(partial.chain(pages), &mut |named, index| {
-            if let PageDictionary::Series(found) = named {
-                series.slot(&found[index]);
-            }
+        let pages = self.partial_pages()?.into_iter().map(ScanChunk::Page);
+        partial.into_iter().map(ScanChunk::Parts).chain(pages).try_for_each(|chunk| {
+            self.each_reference(&chunk, &mut |dictionary, index| {
+                if let PageDictionary::Series(found) = dictionary {
+                    series.slot(&found[index]);
+                }
+            })
         })
     }
 
-    /// Visits each stream with a row in the scan's scope, possibly more than once. If the time range covers a
-    /// whole segment, reads its stream list instead of its rows.
-    pub(super) fn each_stream(&self, visit: &mut dyn FnMut(&Arc<Stream>)) -> Result<(), ScanError> {
+    /// Returns the streams with a row in the scan's scope, sorted by id. Reads rows only from chunks that are
+    /// partly out of range and may have a stream that was not found elsewhere.
+    pub(super) fn streams(&self) -> Result<Vec<Arc<Stream>>, ScanError> {
+        let mut found: HashMap<StreamId, Arc<Stream>> = HashMap::default();
+        let add = |found: &mut HashMap<_, _>, stream: &Arc<Stream>| {
+            found.entry(stream.id).or_insert_with(|| stream.clone());
+        };
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
-            self.budget.spend(0, 0)?;
-            read(segment)?.streams(&self.scope.tenant, self.shards(segment)).for_each(&mut *visit);
+            self.budget.check()?;
+            read(segment)?
+                .streams(&self.scope.tenant, self.shards(segment))
+                .for_each(|stream| add(&mut found, stream));
         }
-        let partial = self.chunks(&mut |segment, _| Ok(!self.has_whole(segment)))?;
-        self.each_reference(partial, &mut |named, index| {
-            if let PageDictionary::Streams(streams) = named {
-                visit(&streams[index]);
+        let pages = self.partial_pages()?.into_iter().map(ScanChunk::Page);
+        for chunk in self.parts.iter().map(ScanChunk::Parts).chain(pages) {
+            if let ScanChunk::Page(page) = &chunk {
+                let segment = self.load_segment(page)?;
+                if segment
+                    .page_entries(page.index)
+                    .filter_map(|entry| segment.stream(entry))
+                    .all(|stream| found.contains_key(&stream.id))
+                {
+                    continue;
+                }
             }
-        })
-    }
-
-    /// Returns the ids of the streams in `segment` for which `take` returns true.
-    pub(super) fn selected_streams(
-        &self,
-        segment: &OpenSegment,
-        take: &mut dyn FnMut(&Stream) -> bool,
-    ) -> Result<BTreeSet<u128>, ScanError> {
-        let read = read(segment)?;
-        let streams = read.streams(&self.scope.tenant, self.shards(segment));
-        Ok(streams.filter(|stream| take(stream)).map(|stream| stream.id.0).collect())
+            self.each_reference(&chunk, &mut |dictionary, index| {
+                if let PageDictionary::Streams(streams) = dictionary {
+                    add(&mut found, &streams[index]);
+                }
+            })?;
+        }
+        let mut streams: Vec<_> = found.into_values().collect();
+        streams.sort_unstable_by_key(|stream| stream.id);
+        Ok(streams)
     }
 
     /// Returns whether the scan's tenant, shards and time range cover every row of a memtable batch.
@@ -445,7 +458,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns whether all rows of `segment` are within the scan's time bounds.
-    fn has_whole(&self, segment: &OpenSegment) -> bool {
+    pub(super) fn has_whole(&self, segment: &OpenSegment) -> bool {
         let info = &segment.meta.info;
         self.times.have_all(info.min_time_unix_nano..=info.max_time_unix_nano)
     }
@@ -455,37 +468,10 @@ impl<'a> Sources<'a> {
 fn start_prefetch<'a>(
     segments: impl Iterator<Item = &'a OpenSegment>,
 ) -> impl Iterator<Item = &'a OpenSegment> {
-    let mut prefetch = segments.inspect(|segment| segment.prefetch());
+    let mut prefetch = segments.inspect(|segment| segment.prefetch(true));
     prefetch.by_ref().take(PREFETCH_SEGMENTS).for_each(drop);
     prefetch
 }
-
-/// Iterates over the chunks in order while prefetching the segments of upcoming chunks.
-pub(super) fn with_prefetch(chunks: Vec<ScanChunk<'_>>) -> impl Iterator<Item = ScanChunk<'_>> {
-    let segment_of = |chunk: &ScanChunk<'_>| match chunk {
-        ScanChunk::Page(page) => Some(page.segment.meta.id),
-        ScanChunk::Parts(_) => None,
-    };
-    let mut segments: Vec<&OpenSegment> = Vec::new();
-    for chunk in &chunks {
-        if let ScanChunk::Page(page) = chunk
-            && segments.last().is_none_or(|last| last.meta.id != page.segment.meta.id)
-        {
-            segments.push(page.segment);
-        }
-    }
-    let (mut prefetch, mut last) = (start_prefetch(segments.into_iter()), None);
-    chunks.into_iter().inspect(move |chunk| {
-        let segment = segment_of(chunk);
-        if segment != last {
-            last = segment;
-            prefetch.next();
-        }
-    })
-}
-
-/// Page pruning callback: returns whether a page may contain matching rows.
-pub(super) type MayHold<'a> = &'a mut dyn FnMut(&OpenSegment, &PageInfo) -> Result<bool, ScanError>;
 
 fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
     segment.read().map_err(in_segment(segment))
@@ -495,7 +481,7 @@ fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
 ///
 /// For a segment in the object store, the message names the affected signal and time range instead of a local
 /// path. All replicas then report the same text, and the query coordinator can show it once.
-fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
+pub(super) fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
     move |error: SegmentError| {
         let cause = match (&segment.meta.tiered, &error) {
             (Some(tiered), _) if error.is_row_data_loss() => {

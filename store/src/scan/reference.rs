@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use super::times::Times;
 use super::{
-    Exemplars, LogFilter, Order, Predicate, Projection, Scan, ScanBudget, ScanError, ScanScope, SelectSeries,
-    SeriesPoints,
+    BatchVisitor, ColumnBatch, Exemplars, Projection, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
+    SelectSeries, SeriesPoints,
 };
 use crate::model::{
-    AnyValue, LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
+    LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
 };
 
 /// Unsorted in-memory rows, possibly with duplicates. Rows with equal keys must have equal values, because
@@ -57,6 +57,19 @@ impl RowSet {
     fn records<'a>(&'a self, scope: &'a ScanScope) -> impl Iterator<Item = &'a LogRow> {
         let is_in_time = |times: &Times, row: &LogRow| times.has(row.record.effective_time_unix_nano());
         RowSet::in_scope(&self.logs, scope, Signal::Logs, is_in_time)
+    }
+
+    /// Returns the spans of each trace whose id satisfies `matches`, in id order.
+    fn traces(
+        &self,
+        scope: &ScanScope,
+        matches: impl Fn(&[u8; 16]) -> bool,
+    ) -> impl Iterator<Item = Vec<SpanRow>> {
+        let mut traces: BTreeMap<[u8; 16], Vec<SpanRow>> = BTreeMap::new();
+        for row in self.spans(scope).filter(|row| matches(&row.span.trace_id)) {
+            traces.entry(row.span.trace_id).or_default().push(row.clone());
+        }
+        traces.into_values().map(dedup_and_sort)
     }
 
     fn spans<'a>(&'a self, scope: &'a ScanScope) -> impl Iterator<Item = &'a SpanRow> {
@@ -123,42 +136,25 @@ impl Scan for RowSet {
         Ok(all.into_values().collect())
     }
 
-    fn logs(
+    /// Delivers all rows in scope, deduplicated and in one batch. Nothing is pruned.
+    fn scan(
         &self,
-        scope: &ScanScope,
-        _: &ScanBudget,
-        order: Order,
-        filter: &mut LogFilter<'_>,
-        visit: &mut dyn FnMut(LogRow) -> ControlFlow<()>,
+        request: &ScanRequest<'_>,
+        budget: &ScanBudget,
+        visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError> {
-        let mut taken: BTreeMap<_, bool> = BTreeMap::new();
-        let mut rows = BTreeMap::new();
-        for row in self.records(scope) {
-            let is_line_wanted = match (filter.line, &row.record.body) {
-                (Some(line), AnyValue::String(text)) => {
-                    (line.matches)(text)
-                        && line.needle.is_none_or(|needle| needle.find(text.as_bytes()).is_some())
-                }
-                _ => true,
-            };
-            if *taken.entry(row.stream.id).or_insert_with(|| (filter.streams)(&row.stream)) && is_line_wanted
-            {
-                rows.insert((row.record.effective_time_unix_nano(), row.request, row.ordinal), row);
+        budget.check()?;
+        let rows = match request.signal {
+            Signal::Metrics => return Ok(()),
+            Signal::Logs => {
+                let key = |row: &LogRow| (row.record.effective_time_unix_nano(), row.request, row.ordinal);
+                let rows: BTreeMap<_, _> =
+                    self.records(request.scope).map(|row| (key(row), row.clone())).collect();
+                Rows::Logs(rows.into_values().collect())
             }
-        }
-        let mut rows: Vec<_> = rows.into_iter().collect();
-        rows.sort_by_key(|((time, request, ordinal), row)| {
-            (*time, row.record.observed_time_unix_nano, *request, *ordinal)
-        });
-        if order == Order::NewestFirst {
-            rows.reverse();
-        }
-        for (_, row) in rows {
-            if visit(row.clone()).is_break() {
-                break;
-            }
-        }
-        Ok(())
+            Signal::Traces => Rows::Traces(self.traces(request.scope, |_| true).flatten().collect()),
+        };
+        if rows.is_empty() { Ok(()) } else { ColumnBatch::of_rows(rows, visit).map(drop) }
     }
 
     fn traces_by_id(
@@ -166,49 +162,10 @@ impl Scan for RowSet {
         scope: &ScanScope,
         _: &ScanBudget,
         trace_ids: &BTreeSet<[u8; 16]>,
-    ) -> Result<Vec<Vec<SpanRow>>, ScanError> {
-        let of = |id: &[u8; 16]| self.spans(scope).filter(|row| row.span.trace_id == *id).cloned().collect();
-        let traces = trace_ids.iter().map(|id| dedup_and_sort(of(id)));
-        Ok(traces.filter(|spans| !spans.is_empty()).collect())
-    }
-
-    fn trace_ids(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        _: &Predicate<'_>,
-    ) -> Result<Vec<[u8; 16]>, ScanError> {
-        let mut ids = Vec::new();
-        self.traces(scope, budget, Order::NewestFirst, None, &Projection::ALL, &mut |spans| {
-            ids.push(spans[0].span.trace_id);
-            ControlFlow::Continue(())
-        })?;
-        Ok(ids)
-    }
-
-    fn traces(
-        &self,
-        scope: &ScanScope,
-        _: &ScanBudget,
-        order: Order,
-        only: Option<&BTreeSet<[u8; 16]>>,
         _: &Projection<'_>,
-        visit: &mut dyn FnMut(&[SpanRow]) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut traces: BTreeMap<[u8; 16], Vec<SpanRow>> = BTreeMap::new();
-        for row in self.spans(scope).filter(|row| only.is_none_or(|ids| ids.contains(&row.span.trace_id))) {
-            traces.entry(row.span.trace_id).or_default().push(row.clone());
-        }
-        let mut traces: Vec<_> = traces.into_values().map(dedup_and_sort).collect();
-        traces.sort_by_key(|spans| spans.last().map(|row| row.span.start_time_unix_nano));
-        if order == Order::NewestFirst {
-            traces.reverse();
-        }
-        for spans in traces {
-            if visit(&spans).is_break() {
-                break;
-            }
-        }
+        let _ = self.traces(scope, |id| trace_ids.contains(id)).try_for_each(visit);
         Ok(())
     }
 }

@@ -2,7 +2,9 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use crate::column::FormatError;
 use crate::model::{Signal, Span};
+use crate::page::ColumnBatch;
 
 /// The time bounds that a row must satisfy to be included in a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +37,26 @@ impl Times {
 
     pub(super) fn has_span(&self, span: &Span) -> bool {
         self.event.contains(&span.start_time_unix_nano) && span.last_time_unix_nano() >= self.end_min
+    }
+
+    /// Deselects the rows of `batch` that are out of bounds. `event` includes the event times of all its rows.
+    pub(super) fn filter(
+        &self,
+        batch: &mut ColumnBatch<'_>,
+        event: RangeInclusive<u64>,
+    ) -> Result<(), FormatError> {
+        if self.have_all(event) {
+            return Ok(());
+        }
+        let times = batch.times()?;
+        let mut mask: Vec<bool> =
+            times.iter().map(|time| (*time >= self.event.start) & (*time < self.event.end)).collect();
+        if self.end_min > 0 && times.iter().any(|start| *start < self.end_min) {
+            let ends = times.iter().zip(batch.durations()?).map(|(start, nanos)| start.saturating_add(nanos));
+            mask.iter_mut().zip(ends).for_each(|(is_kept, end)| *is_kept &= end >= self.end_min);
+        }
+        batch.retain(&mask);
+        Ok(())
     }
 
     /// Returns whether a page or segment may overlap the scan's time bounds, given its event time range and

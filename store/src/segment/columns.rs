@@ -17,8 +17,9 @@ use crate::column::{ColumnSource, FormatError, compression, table};
 pub(super) struct FileColumns<'a> {
     segment: &'a OpenSegment,
     file: Arc<dyn DiskFile>,
-    ids: Vec<u32>,
-    columns: Vec<FileColumn>,
+    page: &'a PageInfo,
+    /// The ids and states of the columns. Some queries need no column at all.
+    columns: OnceCell<(Vec<u32>, Vec<FileColumn>)>,
 }
 
 #[derive(Debug)]
@@ -30,36 +31,42 @@ struct FileColumn {
 }
 
 impl<'a> FileColumns<'a> {
-    pub(super) fn new(segment: &'a OpenSegment, file: Arc<dyn DiskFile>, page: &PageInfo) -> Self {
-        let in_columns: u64 = page.columns.iter().map(|column| column.bytes).sum();
-        let mut end = page.offset + page.bytes - in_columns;
-        let column = |column: &PageColumn| {
-            let offset = end;
-            end += column.bytes;
-            let section = Section { len: column.bytes, checksum: column.checksum };
-            FileColumn {
-                offset,
-                section,
-                uncompressed_bytes: column.uncompressed_bytes,
-                bytes: OnceCell::new(),
-            }
-        };
-        FileColumns {
-            segment,
-            file,
-            ids: page.columns.iter().map(|column| column.id).collect(),
-            columns: page.columns.iter().map(column).collect(),
-        }
+    pub(super) fn new(segment: &'a OpenSegment, file: Arc<dyn DiskFile>, page: &'a PageInfo) -> Self {
+        FileColumns { segment, file, page, columns: OnceCell::new() }
+    }
+
+    fn columns(&self) -> &(Vec<u32>, Vec<FileColumn>) {
+        self.columns.get_or_init(|| {
+            let in_columns: u64 = self.page.columns.iter().map(|column| column.bytes).sum();
+            let mut end = self.page.offset + self.page.bytes - in_columns;
+            let column = |&PageColumn { id, bytes: len, checksum, uncompressed_bytes }| {
+                end += len;
+                (
+                    id,
+                    FileColumn {
+                        offset: end - len,
+                        section: Section { len, checksum },
+                        uncompressed_bytes,
+                        bytes: OnceCell::new(),
+                    },
+                )
+            };
+            self.page.columns.iter().map(column).unzip()
+        })
     }
 }
 
 impl ColumnSource for FileColumns<'_> {
     fn ids(&self) -> &[u32] {
-        &self.ids
+        &self.columns().0
+    }
+
+    fn is_accessed(&self) -> bool {
+        self.columns.get().is_some()
     }
 
     fn bytes(&self, place: usize) -> Result<&[u8], FormatError> {
-        let column = &self.columns[place];
+        let column = &self.columns().1[place];
         if let Some(bytes) = column.bytes.get() {
             return Ok(bytes);
         }

@@ -1,27 +1,29 @@
 //! The directory and footer of a segment, which record the location and checksum of every section.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::skip_index::IndexSections;
 use super::{Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
 use crate::column::{
     Effort, FormatError, Reader, Selection, Table, TableFormat, TableWriter, bytes, integers, put_varint,
     table,
 };
 use crate::entities::collect;
+use crate::index::{decode_summaries, encode_summaries};
 use crate::model::{Shard, Signal, Tenant, Window};
 
 const MAGIC: [u8; 4] = *b"OTLS";
 /// Maps the version byte of a segment file to its table format.
-const VERSIONS: [(u8, TableFormat); 6] = [
+const VERSIONS: [(u8, TableFormat); 7] = [
     (1, TableFormat::Positional),
     (2, TableFormat::ById),
     (2, TableFormat::NamedByBlake3),
     (3, TableFormat::Templates),
     (4, TableFormat::ByMetric),
     (5, TableFormat::Compressed),
+    (6, TableFormat::Indexed),
 ];
 pub(super) const HEADER_LEN: u64 = 8;
 pub(super) const FOOTER_LEN: u64 = 40;
@@ -70,10 +72,7 @@ mod page {
     pub(super) const COLUMN_ID: Column = Column::added(10, TableFormat::ById);
     pub(super) const COLUMN_BYTES: Column = Column::added(11, TableFormat::ById);
     pub(super) const COLUMN_CHECKSUM: Column = Column::added(12, TableFormat::ById);
-    /// Column that stores `n + 1` for a page with `n` distinct attribute keys, or 0 if its keys are not
-    /// recorded. The keys themselves are in `KEY`.
-    pub(super) const KEYS: Column = Column::added(13, TableFormat::ById);
-    pub(super) const KEY: Column = Column::added(14, TableFormat::ById);
+    // Columns 13, 14 and 16 to 28 hold the page summaries; see `index`.
     /// Uncompressed length of each page column; 0 if the column is not compressed.
     pub(super) const COLUMN_UNCOMPRESSED: Column = Column::added(15, TableFormat::Compressed);
 }
@@ -95,12 +94,13 @@ impl Section {
     }
 }
 
-/// Describes the layout of a segment file: header, pages, definitions, request ids, directory and footer, in
+/// Describes the layout of a segment file: header, pages, skip indexes, definitions, request ids, directory and footer, in
 /// that order and without gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     pub(super) signal: Signal,
     pub(super) window: Window,
+    pub(super) indexes: IndexSections,
     pub(super) definitions: Section,
     /// Decompressed size in bytes of the series or stream definitions section. `None` if the segment does not
     /// use compression; `Some(0)` if it does, but not for this section.
@@ -117,6 +117,11 @@ impl Directory {
     /// Returns the file offset just past the last page.
     pub(super) fn pages_end(&self) -> u64 {
         self.pages.last().map_or(HEADER_LEN, |page| page.offset + page.bytes)
+    }
+
+    /// Returns the file offset of the definitions, which follow the skip indexes.
+    pub(super) fn definitions_offset(&self) -> u64 {
+        self.pages_end().saturating_add(self.indexes.len())
     }
 
     /// Returns the total number of series or stream entries in the segment's dictionary.
@@ -141,6 +146,9 @@ impl Directory {
         });
         put_varint(&mut out, self.pages.len() as u64);
         table::write(&mut out, Effort::Small, format, |table| encode_pages(table, self.signal, &self.pages));
+        if format >= TableFormat::Indexed {
+            self.indexes.encode(&mut out);
+        }
         out
     }
 
@@ -155,6 +163,10 @@ impl Directory {
         let id_count = reader.varint()?;
         let (mut groups, entry_rows) = decode_groups(&mut reader, format)?;
         let mut pages = decode_pages(&mut reader, signal, format)?;
+        let indexes = match format >= TableFormat::Indexed {
+            true => IndexSections::decode(&mut reader, &pages)?,
+            false => IndexSections::default(),
+        };
         reader.finish()?;
         for (number, group) in groups.iter_mut().enumerate() {
             let of_group =
@@ -174,7 +186,18 @@ impl Directory {
         if groups.last().map_or(0, |group| group.pages.end) != pages.len() {
             return Err(FormatError::Invalid { what: "page range" });
         }
-        Ok(Directory { signal, window, definitions, compressed, ids, id_count, groups, pages, entry_rows })
+        Ok(Directory {
+            signal,
+            window,
+            indexes,
+            definitions,
+            compressed,
+            ids,
+            id_count,
+            groups,
+            pages,
+            entry_rows,
+        })
     }
 }
 
@@ -267,15 +290,7 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
     columns(page::COLUMN_CHECKSUM, |column| column.checksum);
     columns(page::COLUMN_UNCOMPRESSED, |column| column.uncompressed_bytes);
     if signal != Signal::Metrics {
-        table.column(page::KEYS, |out, effort| {
-            let count = |page: &PageInfo| page.keys.as_ref().map_or(0, |keys| keys.len() as i64 + 1);
-            integers::encode(out, effort, pages.iter().map(count));
-        });
-        table.column(page::KEY, |out, effort| {
-            let keys: Vec<&[u8]> =
-                pages.iter().flat_map(|page| page.keys.iter().flatten()).map(|key| key.as_bytes()).collect();
-            bytes::encode(out, effort, &keys);
-        });
+        encode_summaries(table, &pages.iter().map(|page| &page.summary).collect::<Vec<_>>());
     }
 }
 
@@ -297,7 +312,7 @@ fn decode_pages(
     // Zero if the column is missing.
     let mut last_ends = table.read(page::LAST_END, &all, integers::decode_u64)?.into_iter();
     let mut columns = decode_columns(&mut table, count)?.into_iter();
-    let mut keys = decode_keys(&mut table, count)?.into_iter();
+    let mut summaries = decode_summaries(&mut table, count)?.into_iter();
     let mut end = HEADER_LEN;
     collect(table.invalid(), count, || {
         let (offset, bytes) = (end, lengths.next()?);
@@ -330,22 +345,9 @@ fn decode_pages(
             offset,
             checksum: checksums.next()?,
             columns,
-            keys: keys.next()?,
+            summary: summaries.next()?,
         })
     })
-}
-
-/// Decodes the row attribute keys of each page; `None` for pages whose keys are not recorded.
-fn decode_keys(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Option<Vec<Arc<str>>>>, FormatError> {
-    let counts: Vec<u32> = table.read(page::KEYS, &Selection::all(pages), integers::decode_as)?;
-    let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
-    let mut keys = match total {
-        0 => Vec::new(),
-        total => table.read_required(page::KEY, &Selection::all(total), bytes::decode_strings)?,
-    }
-    .into_iter();
-    let of_page = |count: u32| (count > 0).then(|| keys.by_ref().take(count as usize - 1).collect());
-    Ok(counts.into_iter().map(of_page).collect())
 }
 
 /// Decodes the column metadata of each page. The lists are empty if the file does not record it.
@@ -410,6 +412,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::index::{KeySummary, PageSummary};
 
     proptest! {
         #[test]
@@ -425,6 +428,9 @@ mod tests {
             }
             let is_compressed = by_id && is_compressed;
             let column = PageColumn { id: 1, bytes: 90, checksum: 7, uncompressed_bytes: u64::from(is_compressed) * 200 };
+            let key = |key: &str| {
+                KeySummary { key: key.into(), is_event: false, types: u8::MAX, numbers: Default::default() }
+            };
             let page = PageInfo {
                 group: 0,
                 first_row: 0,
@@ -436,12 +442,13 @@ mod tests {
                 offset: HEADER_LEN,
                 checksum: 9,
                 columns: if by_id { vec![column] } else { Vec::new() },
-                keys: by_id.then(|| vec!["a".into(), "b".into()]),
+                summary: PageSummary { keys: by_id.then(|| vec![key("a"), key("b")]), ..PageSummary::default() },
             };
             let group = Group { shard: Shard(1), tenant: Tenant::default(), rows: 3, pages: 0..1, entries: 0..2 };
             let directory = Directory {
                 signal: if is_traces { Signal::Traces } else { Signal::Logs },
                 window: Window(7),
+                indexes: IndexSections::default(),
                 definitions: Section { len: 1, checksum: 2 },
                 compressed: is_compressed.then_some(9),
                 ids: Section::default(),

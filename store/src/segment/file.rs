@@ -28,10 +28,10 @@ const WHOLE_BYTES_MAX: u64 = 4 << 20;
 /// more segments than the descriptor limit allows.
 #[derive(Debug)]
 pub struct SegmentFile {
-    location: SegmentLocation,
+    pub(super) location: SegmentLocation,
     format: TableFormat,
     info: SegmentInfo,
-    directory: Directory,
+    pub(super) directory: Directory,
     row_ends: RowEnds,
     last_end_unix_nano: u64,
 }
@@ -80,7 +80,10 @@ impl SegmentFile {
         }
         // Sections must be contiguous, so that a checksum covers every byte.
         let (definitions, ids) = (directory.definitions, directory.ids);
-        let end = directory.pages_end().checked_add(definitions.len).and_then(|at| at.checked_add(ids.len));
+        let end = directory
+            .definitions_offset()
+            .checked_add(definitions.len)
+            .and_then(|at| at.checked_add(ids.len));
         if end != Some(directory_start) {
             return Err(corrupt(FormatError::Invalid { what: "section lengths" }));
         }
@@ -121,12 +124,12 @@ impl SegmentFile {
         self.location.path()
     }
 
-    /// Prefetches the series or stream definitions from the object store, and also the pages if the segment
-    /// is small.
-    pub(crate) fn prefetch_dictionary(&self) {
-        let (start, names) = (self.directory.pages_end(), self.directory.definitions);
-        let start = if start < WHOLE_BYTES_MAX { 0 } else { start };
-        self.location.prefetch(start..self.directory.pages_end() + names.len);
+    /// Prefetches the series or stream definitions from the object store, and also the pages if `with_pages` is
+    /// set and the segment is small.
+    pub(crate) fn prefetch_dictionary(&self, with_pages: bool) {
+        let (start, names) = (self.directory.definitions_offset(), self.directory.definitions);
+        let start = if with_pages && start < WHOLE_BYTES_MAX { 0 } else { start };
+        self.location.prefetch(start..self.directory.definitions_offset() + names.len);
     }
 
     /// Reads the dictionary of series or streams that the segment's rows reference.
@@ -151,7 +154,7 @@ impl SegmentFile {
     }
 
     fn read_definitions(&self) -> Result<Vec<u8>, SegmentError> {
-        let (start, definitions) = (self.directory.pages_end(), self.directory.definitions);
+        let (start, definitions) = (self.directory.definitions_offset(), self.directory.definitions);
         let bytes = read_section(&*self.file()?, self.path(), start, definitions, "definitions")?;
         match self.directory.compressed {
             None | Some(0) => Ok(bytes),
@@ -195,7 +198,7 @@ impl SegmentFile {
     }
 
     fn read_ids(&self) -> Result<Vec<u8>, SegmentError> {
-        let start = self.directory.pages_end() + self.directory.definitions.len;
+        let start = self.directory.definitions_offset() + self.directory.definitions.len;
         read_section(&*self.file()?, self.path(), start, self.directory.ids, "applied ids")
     }
 
@@ -262,13 +265,20 @@ impl SegmentFile {
         let in_columns: u64 = columns.values().sum();
         let in_pages: u64 = self.pages().iter().map(|page| page.bytes).sum();
         let named = if self.info.signal == Signal::Metrics { "series" } else { "streams" };
-        let Directory { definitions, ids, .. } = &self.directory;
-        let rest = self.info.bytes - in_pages - definitions.len - ids.len;
-        let mut shares: Vec<_> =
-            columns.into_iter().map(|(id, bytes)| (column_name(self.info.signal, id), bytes)).collect();
+        let Directory { indexes, definitions, ids, .. } = &self.directory;
+        let rest = self.info.bytes - in_pages - indexes.len() - definitions.len - ids.len;
+        let mut shares: Vec<(String, u64)> = Vec::new();
+        for (id, bytes) in columns {
+            let name = column_name(self.info.signal, id);
+            match shares.iter_mut().find(|(other, _)| *other == name) {
+                Some((_, total)) => *total += bytes,
+                None => shares.push((name, bytes)),
+            }
+        }
         shares.extend([
             ("column offsets".to_owned(), in_pages - in_columns),
             (format!("{named} and resources"), definitions.len),
+            ("skip indexes".to_owned(), indexes.len()),
             ("request ids".to_owned(), ids.len),
             ("page directory".to_owned(), rest),
         ]);
@@ -287,13 +297,19 @@ impl SegmentFile {
 
     /// Estimates the memory usage of the loaded directory in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let keys = |page: &PageInfo| page.keys.as_ref().map_or(0, |keys| keys.len() * 48);
-        let page = |page: &PageInfo| size_of::<PageInfo>() + size_of_val(&*page.columns) + keys(page);
+        let keys = |page: &PageInfo| page.summary.keys.as_ref().map_or(0, |keys| keys.len() * 48);
+        let page = |page: &PageInfo| {
+            size_of::<PageInfo>()
+                + size_of_val(&*page.columns)
+                + keys(page)
+                + size_of_val(&*page.summary.body_bytes)
+        };
         let group = |group: &Group| size_of::<Group>() + group.tenant.0.len();
         size_of::<SegmentFile>()
             + self.pages().iter().map(page).sum::<usize>()
             + self.groups().iter().map(group).sum::<usize>()
             + self.row_ends.memory_bytes()
+            + self.directory.indexes.memory_bytes()
     }
 
     /// Reads up to `len` raw bytes at `offset`. Returns an empty vector at the end of the file.
@@ -308,7 +324,7 @@ impl SegmentFile {
     /// tiered segment. Returns the offset of the index within the segment.
     pub(crate) fn write_index(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
         let (from, to) = (self.file().map_err(std::io::Error::other)?, disk.open(path, true)?);
-        let start = self.directory.pages_end() + self.directory.definitions.len;
+        let start = self.directory.definitions_offset() + self.directory.definitions.len;
         to.write_all_at(0, &header(self.format, self.info.signal))?;
         let mut at = start;
         while at < self.info.bytes {

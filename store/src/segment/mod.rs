@@ -18,6 +18,7 @@ pub(crate) mod location;
 mod reader;
 mod request_filter;
 mod row_ends;
+pub(crate) mod skip_index;
 mod interner;
 pub(crate) mod staging;
 mod writer;
@@ -26,12 +27,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::column::{FormatError, TableFormat};
+use crate::index::PageSummary;
 use crate::model::{LogRow, MetricRow, RequestId, Shard, Signal, SpanRow, Tenant, Window};
 pub use file::SegmentFile;
 pub use key::RowKey;
@@ -220,8 +221,7 @@ pub struct PageInfo {
     checksum: u64,
     /// Metadata for reading the page's columns individually; empty if the file does not record it.
     columns: Vec<PageColumn>,
-    /// The distinct attribute keys of the page's rows; `None` if not recorded.
-    keys: Option<Vec<Arc<str>>>,
+    pub(crate) summary: PageSummary,
 }
 
 /// Id, size and checksum of a page column. Columns are stored contiguously, up to the end of the page.
@@ -276,7 +276,7 @@ impl SegmentError {
     /// Returns whether the segment's rows, series or streams failed a checksum or are missing from the object
     /// store.
     pub(crate) fn is_row_data_loss(&self) -> bool {
-        let rows = ["page", "column", "definitions", "segment"];
+        let rows = ["page", "column", "definitions", "skip index", "segment"];
         match self {
             SegmentError::Corrupt { source: FormatError::Checksum { what }, .. } => rows.contains(what),
             SegmentError::Corrupt { .. } => false,

@@ -410,7 +410,7 @@ impl OpenSegment {
     /// Returns `read` unchanged, recording any data loss that it reveals. Corruption of a live local file
     /// takes the whole replica out of service. A missing or corrupt object in the object store marks only
     /// this segment as lost, which keeps the replica's other segments usable.
-    fn check_loss<T>(&self, read: Result<T, SegmentError>) -> Result<T, SegmentError> {
+    pub(crate) fn check_loss<T>(&self, read: Result<T, SegmentError>) -> Result<T, SegmentError> {
         if let Err(error) = &read
             && !self.obsolete.load(Ordering::Acquire)
         {
@@ -443,13 +443,13 @@ impl OpenSegment {
     }
 
     /// Starts prefetching from the object store if the segment is tiered and not cached.
-    pub(crate) fn prefetch(&self) {
+    pub(crate) fn prefetch(&self, with_pages: bool) {
         // Ignore errors here; the actual read reports them.
         if self.is_tiered()
             && self.context.cache.segment(self.cache_key).is_none()
             && let Ok(directory) = self.directory()
         {
-            directory.prefetch_dictionary();
+            directory.prefetch_dictionary(with_pages);
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Segment {
     dictionary: SegmentDictionary,
     /// True if the rows of each series or stream are contiguous and in dictionary order.
     has_runs: bool,
+    /// The first dictionary index of each stream. A stream has one entry per shard in which it has rows.
+    distinct_streams: Vec<u32>,
 }
 
 impl Deref for Segment {
@@ -44,7 +46,15 @@ impl Segment {
     pub(crate) fn of(file: Arc<SegmentFile>) -> Result<Self, SegmentError> {
         let dictionary = file.read_dictionary()?;
         let has_runs = file.info().signal != Signal::Traces && dictionary.has_unique_ids(file.groups());
-        Ok(Segment { file, dictionary, has_runs })
+        let streams: &[_] = if let SegmentDictionary::Streams(streams) = &dictionary { streams } else { &[] };
+        // Streams are interned.
+        let mut seen = foldhash::HashSet::default();
+        let distinct_streams = (0..)
+            .zip(streams)
+            .filter(|(_, stream)| seen.insert(Arc::as_ptr(stream)))
+            .map(|(index, _)| index)
+            .collect();
+        Ok(Segment { file, dictionary, has_runs, distinct_streams })
     }
 
     /// Opens a metrics segment whose series are loaded on demand; `None` if the file does not support that.
@@ -54,6 +64,7 @@ impl Segment {
             file,
             dictionary: SegmentDictionary::LazySeries(index),
             has_runs: true,
+            distinct_streams: Vec::new(),
         }))
     }
 
@@ -85,7 +96,7 @@ impl Segment {
 
     /// Estimates the dictionary's memory usage in bytes, excluding the interned series or streams.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.dictionary.memory_bytes()
+        self.dictionary.memory_bytes() + size_of_val(&*self.distinct_streams)
     }
 
     /// Returns the series of `tenant` in `shards`, ordered by shard; empty unless this is a metrics segment.
@@ -130,9 +141,20 @@ impl Segment {
         Some(runs)
     }
 
+    /// Returns a range of the dictionary that includes every series or stream of a page.
+    pub(crate) fn page_entries(&self, page: usize) -> Range<usize> {
+        let of_runs = self.runs(page).and_then(|runs| Some(runs.first()?.0..runs.last()?.0 + 1));
+        of_runs.unwrap_or_else(|| self.groups()[self.pages()[page].group].entries.clone())
+    }
+
     /// Returns the stream at `index` in the segment's stream dictionary; `None` for a metrics segment.
     pub(crate) fn stream(&self, index: usize) -> Option<&Arc<Stream>> {
         if let SegmentDictionary::Streams(streams) = &self.dictionary { streams.get(index) } else { None }
+    }
+
+    /// Yields one dictionary index per distinct stream, of all tenants and shards.
+    pub(crate) fn distinct_streams(&self) -> impl ExactSizeIterator<Item = usize> {
+        self.distinct_streams.iter().map(|index| *index as usize)
     }
 
     /// Returns the streams of `tenant` in `shards`, ordered by shard; empty for a metrics segment.
@@ -174,14 +196,16 @@ impl Segment {
         index: usize,
     ) -> Result<OpenPage<'a>, SegmentError> {
         let page = &self.pages()[index];
-        if !integers::may_hold(page.uncompressed_bytes(), page.rows) {
+        if !integers::may_hold(page.bytes, page.rows)
+            && !integers::may_hold(page.uncompressed_bytes(), page.rows)
+        {
             return Err(SegmentError::corrupt(self.path())(FormatError::Truncated { what: "page" }));
         }
         Ok(OpenPage {
             columns,
             format: self.table_format(),
             signal: self.info().signal,
-            keys: page.keys.as_deref(),
+            summary: Some(&page.summary),
             runs: self.runs(index),
             times: Some(page.time_unix_nano.clone()),
             dictionary: self.dictionary.as_page_dictionary(),

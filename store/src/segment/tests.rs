@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::column::canonical::row_bytes;
-use crate::column::values::TextFilter;
+use crate::column::search::TextFilter;
 use crate::column::{Effort, Selection, TableFormat};
 use crate::entities::{Entities, SeriesSet, StreamSet};
 use crate::model::sample::Sample;
@@ -17,10 +17,7 @@ use crate::model::{
     Attributes, Exemplar, Histogram, LogRecord, Metric, MetricKind, Point, PointValue, Resource, Rows, Scope,
     Series, SeriesId, Span, SpanEvent, SpanLink, Temporality, weight,
 };
-use crate::page::{
-    self, LogKeysProjection, OpenPage, PageColumns, PageDictionary, PointFilter, Predicate, Projection,
-    RowFilter,
-};
+use crate::page::{self, ColumnBatch, Field, OpenPage, PageColumns, PageDictionary, PointFilter, Projection};
 use crate::segment::open::{OpenSegment, SegmentContext};
 use disk::OneFile;
 
@@ -90,7 +87,7 @@ fn bits(row: &SegmentRow) -> Vec<u8> {
     }
 }
 
-const FORMATS: [TableFormat; 6] = TableFormat::ALL;
+const FORMATS: [TableFormat; 7] = TableFormat::ALL;
 
 /// A segment file in memory.
 struct Fixture {
@@ -225,9 +222,9 @@ proptest! {
                     hostile[at] = random.next_u64() as u8;
                 }
                 let rows = Selection::all(names.len());
-                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), format, signal, keys: None, runs: None, times: None, dictionary, rows };
+                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), format, signal, summary: None, runs: None, times: None, dictionary, rows };
                 let _ = page.read(&page.rows, &Projection::ALL);
-                read_columns(&page);
+                read_columns(page);
                 let _ = definitions::decode(&hostile, format, signal, names.len());
                 let _ = ids::decode(&hostile, format, names.len() as u64, |_| true);
             }
@@ -236,40 +233,41 @@ proptest! {
 }
 
 /// Exercises every page read path that works on columns without materializing rows.
-fn read_columns(page: &OpenPage<'_>) {
-    let any = |_: &str| true;
-    let takes = |text: &str| text.len() > 3;
-    let needle = Finder::new("e");
-    let line = Some(TextFilter { needle: Some(&needle), needle_decides: false, matches: &takes });
-    let in_time = || RowFilter { time_unix_nano: 0..u64::MAX - 1, end_min_unix_nano: 1, ..RowFilter::all() };
-    let condition = Predicate::And(vec![
-        Predicate::Name(Box::new(any)),
-        Predicate::Attribute {
-            keys: Box::new(|key| key == "a"),
-            needle: None,
-            matches: Box::new(|_, _| true),
-        },
-    ]);
-    match page.signal {
-        Signal::Metrics => {
-            let places = vec![0; 40];
-            let filter = PointFilter { slots: &places, time_unix_nano: 0..u64::MAX, exemplars: false };
-            for placed in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
-                let _ = page.each_point(placed, &filter, &mut |_, _| {});
-                let _ = page.scalar_samples(placed, &filter);
-            }
-        }
-        Signal::Logs => {
-            let keys = LogKeysProjection { severity: true, unless_key: Some(&|_| false), ids: true };
-            let _ = page.log_keys(&mut RowFilter { line, ..in_time() }, &keys);
-        }
-        Signal::Traces => {
-            let _ = page.traces_with(&mut in_time(), &condition);
-            let _ = page.each_span(&mut in_time(), &mut |_| {});
-            let _ = page.span_columns(&mut in_time(), &condition);
+fn read_columns(page: OpenPage<'_>) {
+    let signal = page.signal;
+    if signal == Signal::Metrics {
+        let filter = PointFilter { slots: &[0; 40], time_unix_nano: 0..u64::MAX, exemplars: false };
+        for placed in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
+            let _ = page.each_point(placed, &filter, &mut |_, _| {});
+            let _ = page.scalar_samples(placed, &filter);
         }
     }
-    let _ = page.selected_references(&mut in_time());
+    let needle = Finder::new("e");
+    let line = TextFilter { needle: Some(&needle), needle_decides: false, matches: &|text| text.len() > 3 };
+    let _ = ColumnBatch::of_page(page, |batch| {
+        let mask: Vec<bool> = (0..batch.len()).map(|row| row % 3 > 0).collect();
+        for batch in [batch.subset(&mask), batch] {
+            let _ = (batch.times(), batch.references(), batch.streams());
+            let mut vectors = match signal {
+                Signal::Metrics => continue,
+                Signal::Logs => {
+                    let _ = (batch.search_bodies(line), batch.body_lengths(), batch.record_keys());
+                    vec![batch.bodies(), batch.field(Field::SeverityNumber), batch.field(Field::SeverityText)]
+                }
+                Signal::Traces => {
+                    let _ =
+                        (batch.durations(), batch.parent_ids(), batch.are_roots(), batch.page_trace_ids());
+                    vec![batch.field(Field::SpanName), batch.field(Field::Kind)]
+                }
+            };
+            let _ = (batch.trace_ids(), batch.span_ids(), batch.attribute_keys());
+            vectors.push(batch.attribute("a"));
+            for vector in vectors.into_iter().flatten() {
+                assert_eq!(vector.map(|value| value.is_some()).len(), batch.len());
+            }
+        }
+        Ok::<_, FormatError>(())
+    });
 }
 
 #[test]

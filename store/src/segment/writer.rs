@@ -11,6 +11,7 @@ use oteld_env::{Disk, DiskFile, bound};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::directory::{Directory, Footer, Section, header};
+use super::skip_index::IndexSections;
 use super::{
     AppliedId, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError, SegmentInfo,
     SegmentRow, definitions, ids,
@@ -18,12 +19,18 @@ use super::{
 use crate::column::compression::ColumnCompressor;
 use crate::column::{Effort, TableFormat, table};
 use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
+use crate::index::IndexBuilder;
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
 use crate::page;
 
-/// Maximum number of distinct attribute keys listed in a page's metadata. A page with more keys gets no list;
-/// such keys are usually generated dynamically.
-const PAGE_KEYS_MAX: usize = 256;
+/// A segment with fewer bytes of pages than this gets no filters or dictionaries: it is cheap to scan, and
+/// their checksums would be a significant part of its size.
+const INDEXED_BYTES_MIN: u64 = 256 << 10;
+
+/// A page of spans that is within this many rows of being full ends with the current trace. Scans do extra work
+/// for traces that span pages.
+const TRACE_ROWS_SLACK: usize = 256;
+
 /// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -45,6 +52,7 @@ pub struct SegmentWriter {
     group: OpenGroup,
     page: OpenPage,
     last: Option<RowKey>,
+    index: IndexBuilder,
     /// The zstd compressor; `None` unless compression is enabled.
     compressor: Option<ColumnCompressor>,
 }
@@ -102,6 +110,7 @@ impl SegmentWriter {
             group: OpenGroup::default(),
             page: OpenPage::new(signal),
             last: None,
+            index: IndexBuilder::new(format),
             compressor: None,
         })
     }
@@ -109,7 +118,10 @@ impl SegmentWriter {
     /// Enables zstd compression for subsequent writes. It is slower, so it is meant for long-lived segments.
     /// Has no effect if the table format does not support compression.
     pub(crate) fn enable_compression(&mut self) {
-        self.compressor = (self.format >= TableFormat::Compressed).then(ColumnCompressor::new);
+        self.compressor = (self.format >= TableFormat::Compressed).then(|| match self.signal {
+            Signal::Metrics => ColumnCompressor::new(),
+            Signal::Logs | Signal::Traces => ColumnCompressor::with_long_matches(),
+        });
     }
 
     fn effort(&self) -> Effort {
@@ -138,7 +150,10 @@ impl SegmentWriter {
         match self.groups.last().map(|group| (group.shard, &group.tenant)) {
             Some(last) if last == place => {
                 assert!(self.last <= Some(key), "rows must come in order of their keys");
-                if self.page.rows.len() >= bound("page rows", PAGE_ROWS_MAX)
+                let starts_trace =
+                    self.signal == Signal::Traces && self.last.is_some_and(|last| last.id != key.id);
+                if starts_trace && self.page.rows.len() + TRACE_ROWS_SLACK >= PAGE_ROWS_MAX
+                    || self.page.rows.len() >= bound("page rows", PAGE_ROWS_MAX)
                     || self.page.weight + weight > PAGE_BYTES_MAX
                 {
                     self.finish_page()?;
@@ -225,20 +240,18 @@ impl SegmentWriter {
         group.rows += rows;
         let mut bytes = Vec::new();
         page::encode(&mut bytes, self.effort(), self.format, &page.rows, &page.references);
-        let columns = match self.format {
-            TableFormat::Positional => Vec::new(),
-            _ => table::column_ranges(&bytes).expect("a table that was just written"),
-        };
-        let keys = page::attribute_keys(self.signal, &columns, &bytes).expect("a page that was just written");
-        let keys = (self.format != TableFormat::Positional && keys.len() <= PAGE_KEYS_MAX).then_some(keys);
-        let (bytes, columns) = match &mut self.compressor {
-            Some(compressor) => compress_page(compressor, &bytes, columns),
-            None => {
-                let column = |(id, place): (u32, Range<usize>)| PageColumn::of(id, &bytes[place], 0);
-                let columns = columns.into_iter().map(column).collect();
-                (bytes, columns)
+        let (bytes, columns) = match self.format {
+            TableFormat::Positional => (bytes, Vec::new()),
+            format => {
+                let mut columns = table::column_ranges(&bytes).expect("a table that was just written");
+                if format >= TableFormat::Indexed {
+                    page::split_attributes(self.signal, &bytes, page.rows.len(), &mut columns)
+                        .expect("a page that was just written");
+                }
+                store_columns(self.compressor.as_mut(), &bytes, columns)
             }
         };
+        let summary = self.index.add_page(self.groups.len() as u32 - 1, &page.rows, bytes.len());
         let section = Section::of(&bytes);
         self.pages.push(PageInfo {
             group: self.groups.len() - 1,
@@ -251,9 +264,25 @@ impl SegmentWriter {
             offset: self.output.position(),
             checksum: section.checksum,
             columns,
-            keys,
+            summary,
         });
         self.output.write(&bytes)
+    }
+
+    fn write_indexes(&mut self) -> Result<IndexSections, SegmentError> {
+        let data_bytes = self.output.position();
+        if data_bytes < INDEXED_BYTES_MIN {
+            self.pages.iter_mut().for_each(|page| page.summary.filters = Default::default());
+            return Ok(IndexSections::default());
+        }
+        let mut checksums = Vec::new();
+        for stripe in self.index.stripes().filter(|stripe| !stripe.is_empty()) {
+            checksums.push(Section::of(&stripe).checksum);
+            self.output.write(&stripe)?;
+        }
+        let dictionaries = self.index.dictionaries(data_bytes as usize);
+        self.output.write(&dictionaries)?;
+        Ok(IndexSections::new(&self.pages, checksums, Section::of(&dictionaries)))
     }
 
     /// Writes the remaining rows and the metadata, then fsyncs the file. The caller must fsync the parent
@@ -263,6 +292,7 @@ impl SegmentWriter {
     /// If the shards of an entry in `ids` are not sorted.
     pub fn finish(mut self, ids: &[AppliedId]) -> Result<SegmentInfo, SegmentError> {
         self.finish_group()?;
+        let indexes = self.write_indexes()?;
         let (series, streams) = (&self.series, &self.streams);
         let mut definitions =
             definitions::encode(self.effort(), self.format, self.signal, &self.entities, series, streams);
@@ -278,6 +308,7 @@ impl SegmentWriter {
         let directory = Directory {
             signal: self.signal,
             window: self.window,
+            indexes,
             definitions: Section::of(&definitions),
             compressed: unpacked_bytes,
             ids: Section::of(&encoded_ids),
@@ -306,24 +337,26 @@ impl PageColumn {
     }
 }
 
-/// Compresses each column of `page` that benefits from it. Returns the new page and its column metadata.
-fn compress_page(
-    compressor: &mut ColumnCompressor,
+/// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
+/// column metadata.
+fn store_columns(
+    mut compressor: Option<&mut ColumnCompressor>,
     page: &[u8],
     columns: Vec<(u32, Range<usize>)>,
 ) -> (Vec<u8>, Vec<PageColumn>) {
     let mut infos = Vec::with_capacity(columns.len());
     let mut compress_one = |(id, place): (u32, Range<usize>)| {
         let plain = &page[place];
-        let (bytes, unpacked_bytes) = match compressor.compress(plain) {
-            Some(packed) => (packed.into(), plain.len() as u64),
-            None => (Cow::Borrowed(plain), 0),
-        };
+        let (bytes, unpacked_bytes) =
+            match compressor.as_mut().and_then(|compressor| compressor.compress(plain)) {
+                Some(packed) => (packed.into(), plain.len() as u64),
+                None => (Cow::Borrowed(plain), 0),
+            };
         infos.push(PageColumn::of(id, &bytes, unpacked_bytes));
         (id, bytes)
     };
     let columns: Vec<_> = columns.into_iter().map(&mut compress_one).collect();
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
     table::write_encoded(&mut out, &columns);
     (out, infos)
 }

@@ -1,13 +1,12 @@
 //! Tests of disk corruption: a torn WAL tail is truncated, and data loss is always reported.
 
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use oteld_env::Disk;
 use oteld_ids::{LogPosition, LogPrefix};
 use oteld_store::model::{Shard, Signal, Tenant};
-use oteld_store::scan::{LogFilter, Order, Scan, ScanBudget, ScanError, ScanScope};
+use oteld_store::scan::{Order, ScanBudget, ScanError, ScanScope, read_logs};
 use oteld_store::{OpenError, Store, StoreError, TailError};
 
 use crate::world::{Request, SHARDS, START, World};
@@ -139,9 +138,7 @@ fn scan_logs(store: &Store) -> Result<(), ScanError> {
     ["default", "other"].into_iter().try_for_each(|tenant| {
         let shards = Arc::new((0..SHARDS).map(Shard).collect());
         let scope = ScanScope { tenant: Tenant::new(tenant), shards, time_unix_nano: 0..u64::MAX };
-        let (budget, pin) = (ScanBudget::unlimited(), store.pin());
-        let visit = &mut |_| ControlFlow::Continue(());
-        pin.logs(&scope, &budget, Order::OldestFirst, &mut LogFilter::streams(&mut |_| true), visit)
+        read_logs(&store.pin(), &scope, &ScanBudget::unlimited(), Order::OldestFirst, usize::MAX).map(drop)
     })
 }
 

@@ -2,12 +2,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
+mod dataset;
 mod gate;
+mod reads;
 mod world;
 
 mod appends;
 mod claims;
+mod column_batches;
 mod corruption;
+mod deduplication;
 mod digests;
 mod histories;
 mod installs;
@@ -15,6 +19,7 @@ mod leave;
 mod limits;
 mod overlaps;
 mod points;
+mod pruning;
 mod races;
 mod scans;
 mod snapshots;

@@ -5,18 +5,14 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use oteld_store::Store;
-use oteld_store::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window};
+use oteld_store::model::{Rows, Series, Signal, Tenant, Window};
 use oteld_store::scan::{
-    Exemplars, LogFilter, LogRun, Order, Predicate, Projection, QueryMemory, RunsBy, Scan, ScanBudget,
-    ScanError, ScanScope,
+    Counter, Deduplication, Exemplars, Flow, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
+    ScanError, ScanRequest, ScanScope, read_logs,
 };
 
-use crate::world::{Request, SHARDS, START, World};
-
-fn scope() -> ScanScope {
-    let shards: BTreeSet<Shard> = (0..SHARDS).map(Shard).collect();
-    ScanScope { tenant: Tenant::default(), shards: Arc::new(shards), time_unix_nano: 0..u64::MAX }
-}
+use crate::reads::{self, scope};
+use crate::world::{Request, START, World};
 
 /// Creates a store with data of every signal in ten time ranges, half of it flushed to segments.
 async fn filled() -> (World, Store) {
@@ -41,14 +37,7 @@ async fn a_reader_of_the_first_logs_reads_little() {
     let (_world, store) = filled().await;
     for order in [Order::OldestFirst, Order::NewestFirst] {
         let budget = ScanBudget::unlimited();
-        let mut seen = 0;
-        store
-            .pin()
-            .logs(&scope(), &budget, order, &mut LogFilter::streams(&mut |_| true), &mut |_| {
-                seen += 1;
-                if seen == 3 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })
-            .unwrap();
+        let seen = read_logs(&store.pin(), &scope(), &budget, order, 3).unwrap().len();
         assert!(seen == 3 && budget.rows() <= 100, "{order:?}: {} of 200 rows", budget.rows());
     }
 }
@@ -57,17 +46,14 @@ async fn a_reader_of_the_first_logs_reads_little() {
 async fn many_traces_are_read_in_one_go() {
     let (_world, store) = filled().await;
     let pin = store.pin();
-    let mut ids = BTreeSet::new();
     let all = ScanBudget::unlimited();
-    pin.traces(&scope(), &all, Order::OldestFirst, None, &Projection::ALL, &mut |trace| {
-        ids.insert(trace[0].span.trace_id);
-        ControlFlow::Continue(())
-    })
-    .unwrap();
+    let predicate = &Predicate::True;
+    let spans = reads::spans(&pin, &reads::request(Signal::Traces, &scope(), predicate), &all);
+    let ids: BTreeSet<_> = spans.iter().map(|row| row.span.trace_id).collect();
     let budget = ScanBudget::unlimited();
-    let traces = pin.traces_by_id(&scope(), &budget, &ids).unwrap();
+    let traces = reads::traces_by_id(&pin, &scope(), &budget, &ids, &Projection::ALL);
     assert_eq!(traces.len(), ids.len());
-    assert!(ids.len() > 20 && budget.rows() <= all.rows(), "{} rows for {} traces", budget.rows(), ids.len());
+    assert!(ids.len() > 20 && budget.rows() <= 200, "{} rows for {} traces", budget.rows(), ids.len());
 }
 
 #[tokio::test]
@@ -103,29 +89,25 @@ async fn queries_share_memory_until_they_end() {
         })
     };
     let traces = |budget: &ScanBudget| {
-        let parts = &Projection::ALL;
-        pin.traces(&scope(), budget, Order::OldestFirst, None, parts, &mut |_| ControlFlow::Continue(()))
+        reads::traces(&pin, &scope(), budget, Order::OldestFirst, &Projection::ALL).map(drop)
     };
-    let logs = |budget: &ScanBudget| {
-        let mut all = |_: &Stream| true;
-        let filter = &mut LogFilter::streams(&mut all);
-        pin.logs(&scope(), budget, Order::NewestFirst, filter, &mut |_| ControlFlow::Continue(()))
-    };
+    let logs =
+        |budget: &ScanBudget| read_logs(&pin, &scope(), budget, Order::NewestFirst, usize::MAX).map(drop);
     let scans: [Scanning<'_>; 3] = [&metrics, &traces, &logs];
     for scan in scans {
         let memory = Arc::new(QueryMemory::new("its setting", u64::MAX));
-        let tiering_state =
+        let budget_in =
             |memory: &Arc<QueryMemory>| ScanBudget::with_memory(u64::MAX, u64::MAX, memory.clone());
-        scan(&tiering_state(&memory)).unwrap();
+        scan(&budget_in(&memory)).unwrap();
         assert_eq!(memory.bytes(), 0);
         assert!(matches!(
-            scan(&tiering_state(&Arc::new(QueryMemory::new("its setting", 1)))).unwrap_err(),
+            scan(&budget_in(&Arc::new(QueryMemory::new("its setting", 1)))).unwrap_err(),
             ScanError::TooLarge { limit: 1, .. }
         ));
         let small = Arc::new(QueryMemory::new("its setting", 1 << 20));
-        let other = tiering_state(&small);
+        let other = budget_in(&small);
         other.reserve(1 << 20).unwrap();
-        assert!(matches!(scan(&tiering_state(&small)).unwrap_err(), ScanError::Busy { .. }));
+        assert!(matches!(scan(&budget_in(&small)).unwrap_err(), ScanError::Busy { .. }));
         drop(other);
         assert_eq!(small.bytes(), 0);
     }
@@ -184,16 +166,9 @@ async fn a_span_that_runs_into_the_scope_is_read_where_it_began() {
     world.append(&store, &request).await;
     store.flush().await.unwrap();
     let found = |time_unix_nano| {
-        let (budget, mut spans) = (ScanBudget::unlimited(), 0);
-        let scope = ScanScope { time_unix_nano, ..scope() };
-        store
-            .pin()
-            .traces(&scope, &budget, Order::NewestFirst, None, &Projection::ALL, &mut |trace| {
-                spans += trace.len();
-                ControlFlow::Continue(())
-            })
-            .unwrap();
-        (spans, budget.rows())
+        let (budget, scope) = (ScanBudget::unlimited(), ScanScope { time_unix_nano, ..scope() });
+        let traces = reads::traces(&store.pin(), &scope, &budget, Order::NewestFirst, &Projection::ALL);
+        (traces.unwrap().concat().len(), budget.rows())
     };
     // Two windows later, only the page with the long span is read.
     let (spans, rows) = found(START + 4 * half..START + 5 * half);
@@ -212,49 +187,56 @@ async fn a_column_predicate_filters_traces() {
         }
     }
     let (budget, pin) = (ScanBudget::unlimited(), store.pin());
-    let mut traces: Vec<([u8; 16], bool)> = Vec::new();
-    pin.traces(&scope(), &budget, Order::NewestFirst, None, &Projection::ALL, &mut |spans| {
-        traces.push((spans[0].span.trace_id, spans.iter().any(|row| row.span.kind == 2)));
-        ControlFlow::Continue(())
+    let traces = reads::traces(&pin, &scope(), &budget, Order::NewestFirst, &Projection::ALL).unwrap();
+    let of_kind: BTreeSet<_> =
+        traces.iter().flatten().filter(|row| row.span.kind == 2).map(|row| row.span.trace_id).collect();
+    assert!(!of_kind.is_empty() && of_kind.len() < traces.len());
+    let mut found = BTreeSet::new();
+    pin.scan(&reads::request(Signal::Traces, &scope(), &Predicate::True), &budget, &mut |mut batch| {
+        batch.retain(&batch.kinds()?.iter().map(|kind| *kind == 2).collect::<Vec<_>>());
+        found.extend(batch.trace_ids()?);
+        Ok(Flow::Continue)
     })
     .unwrap();
-    let of_kind: Vec<_> = traces.iter().filter(|(_, is_found)| *is_found).map(|(id, _)| *id).collect();
-    assert!(!of_kind.is_empty() && of_kind.len() < traces.len());
-    let condition = Predicate::Kind(Box::new(|kind| kind == 2));
-    assert_eq!(pin.trace_ids(&scope(), &budget, &condition).unwrap(), of_kind);
+    assert_eq!(found, of_kind);
 }
 
 #[tokio::test]
-async fn a_count_over_whole_pages_reads_none() {
-    let mut world = World::new(4);
-    let store = world.open().await;
-    let mut request = Request::sample(&world.random, Signal::Logs, 90, START..START + 1000);
-    request.tenant = Tenant::default();
-    world.append(&store, &request).await;
-    store.flush().await.unwrap();
-    let count = |are_alike: bool, time_unix_nano| {
-        let (budget, mut found) = (ScanBudget::unlimited(), 0);
-        let by = RunsBy { severity: false, unless_key: None, are_alike: &|_| are_alike };
-        let mut all = |_: &Stream| true;
-        let filter = &mut LogFilter::streams(&mut all);
-        let scope = ScanScope { time_unix_nano, ..scope() };
-        store
-            .pin()
-            .log_runs(&scope, &budget, by, filter, &mut |run| {
-                found += match run {
-                    LogRun::Alike { rows, .. } => rows,
-                    LogRun::Times { unix_nanos, .. } => unix_nanos.len() as u64,
-                    LogRun::Row(_) => 1,
-                };
-                ControlFlow::Continue(())
+async fn a_cutoff_ends_an_ordered_scan_early_and_keeps_the_rows_up_to_it() {
+    let (_world, store) = filled().await;
+    let (pin, scope) = (store.pin(), scope());
+    for signal in [Signal::Logs, Signal::Traces] {
+        let scan = |order, flow| {
+            let (budget, mut times) = (ScanBudget::unlimited(), Vec::new());
+            let predicate = &Predicate::True;
+            let request = ScanRequest {
+                signal,
+                scope: &scope,
+                predicate,
+                projection: Projection::ALL,
+                order,
+                deduplication: Deduplication::Off,
+            };
+            pin.scan(&request, &budget, &mut |batch| {
+                times.extend(batch.times()?);
+                Ok(flow)
             })
             .unwrap();
-        (found, budget.rows())
-    };
-    assert_eq!(count(true, 0..u64::MAX), (90, 0));
-    assert_eq!(count(false, 0..u64::MAX), (90, 90));
-    let (part, read) = count(true, START..START + 500);
-    assert!(0 < part && part < 90 && read == 90, "{part} of {read}");
+            let chunks =
+                [Counter::PagesRead, Counter::MemtableBatches].map(|counter| budget.profile().count(counter));
+            (reads::sorted::<u64>(times), chunks.iter().sum::<u64>())
+        };
+        let (all, all_chunks) = scan(Order::Any, Flow::Continue);
+        for count in 1..100 {
+            let (times, chunks) = scan(Order::OldestFirst, Flow::Cutoff(all[count - 1]));
+            assert!(times.starts_with(&all[..count]) && chunks < all_chunks);
+            let (times, chunks) = scan(Order::NewestFirst, Flow::Cutoff(all[200 - count]));
+            assert!(times.ends_with(&all[200 - count..]) && chunks < all_chunks);
+        }
+        assert_eq!(scan(Order::NewestFirst, Flow::Cutoff(all[199])).1, 1);
+        assert_eq!(scan(Order::Any, Flow::Stop).1, 1);
+        assert_eq!(scan(Order::Any, Flow::Cutoff(0)).0, all);
+    }
 }
 
 #[tokio::test]

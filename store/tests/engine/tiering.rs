@@ -159,6 +159,8 @@ async fn without_the_object_store_writes_go_on_and_old_rows_are_reported_missing
     let request = world.request();
     world.append(&store, &request).await;
     store.flush().await.unwrap();
+    // A segment is tiered only after it has been compressed.
+    store.compact().await.unwrap();
     assert!(store.tier().await.is_err());
     assert_eq!((store.lost(), store.status().read_only), (None, None));
     // A restart does not need the object store either.

@@ -16,10 +16,12 @@ use oteld_store::model::{
     AnyValue, LogRow, MetricRow, RequestId, Rows, Series, Shard, Signal, SpanRow, Stream, Tenant, Window,
 };
 use oteld_store::scan::{
-    Exemplars, LogFilter, Order, Predicate, Projection, RowSet, Scalar, Scan, ScanBudget, ScanScope,
-    TextFilter,
+    Deduplication, Exemplars, Flow, KeyPattern, Order, Predicate, Projection, RowSet, Scan, ScanBudget,
+    ScanRequest, ScanScope, TextFilter, TopLogs, ValueTest,
 };
 use oteld_store::{AppendError, AppendOutcome, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
+
+use crate::reads;
 
 pub(crate) const SHARDS: u32 = 3;
 /// The earliest event time used in tests, in Unix nanoseconds.
@@ -68,7 +70,7 @@ impl Request {
 }
 
 /// Partitions rows into shards by series, stream or trace id.
-fn split(rows: Rows) -> Vec<(Shard, Rows)> {
+pub(crate) fn split(rows: Rows) -> Vec<(Shard, Rows)> {
     let mut parts: BTreeMap<Shard, Rows> = BTreeMap::new();
     let signal = rows.signal();
     let mut part = |n: u128, push: &mut dyn FnMut(&mut Rows)| {
@@ -272,44 +274,29 @@ fn greatest<K: Ord, R: Clone>(
 type Conditions = [(Predicate<'static>, fn(&SpanRow) -> bool); 4];
 
 fn conditions() -> Conditions {
-    let is_even = |text: &str| text.len().is_multiple_of(2);
-    let has_even = |row: &SpanRow| {
-        let value = |(_, value): (&str, &AnyValue)| match value {
-            AnyValue::String(text) => text.len().is_multiple_of(2),
-            AnyValue::Int(number) => *number > 0,
-            _ => false,
-        };
-        row.span.attributes.iter().filter(|(key, _)| *key == "a").any(value)
-    };
-    let takes = move |_: &str, value: Scalar<'_>| match value {
-        Scalar::Text(text) => is_even(text),
-        Scalar::Int(number) => number > 0,
-        _ => false,
-    };
-    let of_name = Predicate::Name(Box::new(is_even));
-    let of_kind = || Predicate::Kind(Box::new(|kind| kind == 2));
-    let some_stream = Predicate::Stream(Box::new(|stream| stream.id.0.is_multiple_of(2)));
-    let of_code = Predicate::StatusCode(Box::new(|code| code == 1));
+    let is_even = || Predicate::stream("with an even id", |stream| stream.id.0.is_multiple_of(2));
     [
-        (
-            Predicate::Attribute { keys: Box::new(|key| key == "a"), needle: None, matches: Box::new(takes) },
-            has_even,
-        ),
-        (Predicate::And(vec![of_name, of_kind()]), |row| {
-            row.span.name.len().is_multiple_of(2) && row.span.kind == 2
+        (Predicate::Attribute(KeyPattern::exact("a"), ValueTest::Range(1.0..=f64::INFINITY)), |row| {
+            row.span
+                .attributes
+                .iter()
+                .any(|pair| matches!(pair, ("a", AnyValue::String(_) | AnyValue::Int(1..))))
         }),
-        (Predicate::Or(vec![some_stream, of_code]), |row| {
+        (Predicate::all([is_even(), Predicate::Level(2..=2)]), |row| {
+            row.stream.id.0.is_multiple_of(2) && row.span.status_code == 2
+        }),
+        (Predicate::any([is_even(), Predicate::Level(1..=1)]), |row| {
             row.stream.id.0.is_multiple_of(2) || row.span.status_code == 1
         }),
-        (Predicate::Duration(Box::new(|nanos| nanos.is_multiple_of(3))), |row| {
-            let span = &row.span;
-            span.end_time_unix_nano.wrapping_sub(span.start_time_unix_nano).is_multiple_of(3)
-        }),
+        (Predicate::Duration(0.0..=4e9), |row| reads::duration(&row.span) <= 4_000_000_000),
     ]
 }
 
+/// Named scan results.
+type Answers = Vec<(&'static str, Vec<Vec<u8>>)>;
+
 /// Returns the result of each [`Scan`] method as canonical bytes, so that NaNs compare equal.
-fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>>)> {
+fn answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
     let budget = ScanBudget::unlimited();
     let mut answers = Vec::new();
     let some = |id: u128| !id.is_multiple_of(4);
@@ -342,101 +329,84 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Vec<(&'static str, Vec<Vec<u8>
         let name = if signal == Signal::Logs { "log streams" } else { "span streams" };
         answers.push((name, streams.iter().map(|stream| stream.id.0.to_be_bytes().to_vec()).collect()));
     }
-    for (name, order) in [("oldest logs", Order::OldestFirst), ("newest logs", Order::NewestFirst)] {
-        const FIRST: usize = 5;
-        let mut rows = Vec::new();
-        let mut take = |stream: &Stream| some(stream.id.0);
-        let mut filter = LogFilter { first: Some(FIRST), ..LogFilter::streams(&mut take) };
-        scan.logs(scope, &budget, order, &mut filter, &mut |row| {
-            rows.push(row_bytes(&row));
-            if rows.len() < FIRST { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })
-        .unwrap();
-        answers.push((name, rows));
-    }
-    for (body, even) in [(false, false), (true, false), (true, true)] {
-        let is_even = |line: &str| line.len().is_multiple_of(2);
-        let mut take = |stream: &Stream| some(stream.id.0);
-        let needle = Finder::new("e");
-        let line =
-            even.then_some(TextFilter { needle: Some(&needle), needle_decides: false, matches: &is_even });
-        let projection = Projection { body, fields: even, attributes: Some(&|_| false), events: false };
-        let some_traces = BTreeSet::from([[0; 16], [1; 16]]);
-        let condition = match even {
-            true => Predicate::TraceId(Box::new(|id| some_traces.contains(id))),
-            false => Predicate::True,
-        };
-        let mut counted = Vec::new();
-        scan.logs(
-            scope,
-            &budget,
-            Order::Any,
-            &mut LogFilter { line, projection, predicate: &condition, ..LogFilter::streams(&mut take) },
-            &mut |row| {
-                // Pages in older formats return all rows of a stream, so filter again.
-                let is_line = !matches!(&row.record.body, AnyValue::String(line) if !is_even(line) || !line.contains('e'));
-                if even && !(is_line && some_traces.contains(&row.record.trace_id)) {
-                    return ControlFlow::Continue(());
-                }
-                let key =
-                    (row.stream.id.0, row.record.effective_time_unix_nano(), row.request.0, row.ordinal);
-                let shown = if body { format!("{:?}", row.record.body) } else { String::new() };
-                counted.push(format!("{key:?} {shown}").into_bytes());
-                ControlFlow::Continue(())
-            },
-        )
-        .unwrap();
-        counted.sort();
-        answers.push(("logs in any order", counted));
-    }
+    answers.extend(log_answers(scan, scope));
+    answers.extend(trace_answers(scan, scope));
+    answers
+}
+
+fn log_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
+    let (budget, mut answers) = (ScanBudget::unlimited(), Answers::new());
+    let is_selected = |stream: &Stream| !stream.id.0.is_multiple_of(4);
+    let streams = || Predicate::stream("with some ids", |stream| is_selected(stream));
     for order in [Order::OldestFirst, Order::NewestFirst] {
-        let mut logs = Vec::new();
-        scan.logs(
-            scope,
-            &budget,
-            order,
-            &mut LogFilter::streams(&mut |stream| some(stream.id.0)),
-            &mut |row| {
-                logs.push(row_bytes(&row));
-                ControlFlow::Continue(())
-            },
-        )
-        .unwrap();
-        answers.push(("logs", logs));
-        let mut spans = Vec::new();
-        let mut ids = BTreeSet::new();
-        scan.traces(scope, &budget, order, None, &Projection::ALL, &mut |trace| {
-            spans.push(vec![trace.len() as u8]);
-            spans.extend(trace.iter().map(row_bytes));
-            ids.extend(trace.iter().map(|row| row.span.trace_id));
-            ControlFlow::Continue(())
-        })
-        .unwrap();
-        answers.push(("traces", spans));
-        let projection = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
-        let mut names = Vec::new();
-        scan.traces(scope, &budget, order, None, &projection, &mut |trace| {
-            let shown =
-                |row: &SpanRow| format!("{:?} {} {}", row.span.span_id, row.span.name, row.span.status_code);
-            names.push(trace.iter().map(shown).collect::<String>().into_bytes());
-            ControlFlow::Continue(())
-        })
-        .unwrap();
-        answers.push(("parts of traces", names));
-        for (condition, holds) in conditions() {
-            // The result may include false positives.
-            let found: BTreeSet<_> =
-                scan.trace_ids(scope, &budget, &condition).unwrap().into_iter().collect();
-            assert!(found.is_subset(&ids), "a trace that is not in scope");
-            let traces = scan.traces_by_id(scope, &budget, &found).unwrap();
-            let held = traces.iter().filter(|spans| spans.iter().any(holds));
-            answers
-                .push(("traces by condition", held.map(|spans| spans[0].span.trace_id.to_vec()).collect()));
+        for limit in [5, usize::MAX] {
+            let (mut top, predicate) = (TopLogs::new(order, limit, &budget), streams());
+            let request = ScanRequest {
+                order,
+                deduplication: Deduplication::Off,
+                ..reads::request(Signal::Logs, scope, &predicate)
+            };
+            scan.scan(&request, &budget, &mut |mut batch| {
+                let column = batch.streams()?;
+                let mask = column.indices.iter().map(|index| is_selected(column.streams[*index as usize]));
+                batch.retain(&mask.collect::<Vec<_>>());
+                top.add(batch)
+            })
+            .unwrap();
+            answers.push(("ordered logs", top.into_rows().iter().map(row_bytes).collect()));
         }
-        ids.insert([9; 16]);
-        let of_ids = scan.traces_by_id(scope, &budget, &ids).unwrap().into_iter().flatten();
-        answers.push(("trace", of_ids.map(|row| row_bytes(&row)).collect()));
     }
+    let (needle, is_even) = (Finder::new("e"), |line: &str| line.len().is_multiple_of(2));
+    let line = TextFilter { needle: Some(&needle), needle_decides: false, matches: &is_even };
+    let traces = BTreeSet::from([[0; 16], [1; 16]]);
+    let matches = |row: &LogRow| {
+        traces.contains(&row.record.trace_id)
+            && !matches!(&row.record.body, AnyValue::String(line) if !is_even(line) || !line.contains('e'))
+    };
+    for (body, is_filtered) in [(false, false), (true, false), (true, true)] {
+        let projection =
+            Projection { body, fields: is_filtered, attributes: Some(&|_| false), events: false };
+        let of_traces = is_filtered.then(|| Predicate::TraceIds(traces.clone()));
+        let predicate = Predicate::all(of_traces.into_iter().chain([streams()]));
+        let mut rows = Vec::new();
+        scan.scan(&reads::request(Signal::Logs, scope, &predicate), &budget, &mut |mut batch| {
+            if is_filtered && let Some(mask) = batch.search_bodies(line)? {
+                batch.retain(&mask);
+            }
+            rows.extend(batch.logs(&projection)?);
+            Ok(Flow::Continue)
+        })
+        .unwrap();
+        rows.retain(|row| is_selected(&row.stream) && (!is_filtered || matches(row)));
+        answers.push(("logs in any order", reads::sorted(rows.iter().map(row_bytes))));
+    }
+    answers
+}
+
+fn trace_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
+    let (budget, mut answers) = (ScanBudget::unlimited(), Answers::new());
+    let bytes = |traces: &[Vec<SpanRow>]| -> Vec<Vec<u8>> {
+        traces.iter().map(|spans| spans.iter().flat_map(row_bytes).collect()).collect()
+    };
+    let narrow = Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
+    let mut ids = BTreeSet::from([[9; 16]]);
+    for order in [Order::OldestFirst, Order::NewestFirst] {
+        for projection in [&Projection::ALL, &narrow] {
+            let traces = reads::traces(scan, scope, &budget, order, projection).unwrap();
+            ids.extend(traces.iter().map(|spans| spans[0].span.trace_id));
+            answers.push(("traces", bytes(&traces)));
+        }
+    }
+    for (predicate, matches) in conditions() {
+        let spans = reads::spans(scan, &reads::request(Signal::Traces, scope, &predicate), &budget);
+        assert!(spans.iter().all(|row| ids.contains(&row.span.trace_id)), "a trace that is not in scope");
+        // The result may include false positives.
+        answers.push((
+            "spans by predicate",
+            reads::sorted(spans.iter().filter(|row| matches(row)).map(row_bytes)),
+        ));
+    }
+    answers.push(("traces by id", bytes(&reads::traces_by_id(scan, scope, &budget, &ids, &Projection::ALL))));
     answers
 }
 

@@ -7,6 +7,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may")]
 #![allow(clippy::disallowed_methods, reason = "copies files of the repository")]
 
+mod indexed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
@@ -20,7 +22,10 @@ use oteld_store::batch::{Batch, PartRows};
 use oteld_store::canonical::row_bytes;
 use oteld_store::model::sample::Sample;
 use oteld_store::model::{AnyValue, MetricRow, RequestId, Rows, Series, Shard, Signal, Tenant, Window};
-use oteld_store::scan::{Exemplars, LogFilter, Order, Projection, Scan, ScanBudget, ScanScope};
+use oteld_store::scan::{
+    Deduplication, Exemplars, Flow, Order, Predicate, Projection, Scan, ScanBudget, ScanRequest, ScanScope,
+    read_logs,
+};
 use oteld_store::{AppendOutcome, FenceEntry, Store, StoreOptions};
 
 const SHARDS: u32 = 2;
@@ -79,18 +84,29 @@ fn rows_of(scan: &dyn Scan) -> String {
         ControlFlow::Continue(())
     })
     .unwrap();
-    let logs = rows.entry("logs").or_default();
-    scan.logs(&scope, &budget, Order::OldestFirst, &mut LogFilter::streams(&mut |_| true), &mut |row| {
-        logs.push(row_bytes(&row));
+    let logs = read_logs(scan, &scope, &budget, Order::OldestFirst, usize::MAX).unwrap();
+    rows.insert("logs", logs.iter().map(row_bytes).collect());
+    let request = ScanRequest {
+        signal: Signal::Traces,
+        scope: &scope,
+        predicate: &Predicate::True,
+        projection: Projection::ALL,
+        order: Order::Any,
+        deduplication: Deduplication::Off,
+    };
+    let (mut ids, mut traces) = (BTreeSet::new(), Vec::new());
+    scan.scan(&request, &budget, &mut |batch| {
+        ids.extend(batch.trace_ids()?);
+        Ok(Flow::Continue)
+    })
+    .unwrap();
+    scan.traces_by_id(&scope, &budget, &ids, &Projection::ALL, &mut |trace| {
+        traces.push(trace);
         ControlFlow::Continue(())
     })
     .unwrap();
-    let traces = rows.entry("traces").or_default();
-    scan.traces(&scope, &budget, Order::OldestFirst, None, &Projection::ALL, &mut |trace| {
-        traces.extend(trace.iter().map(row_bytes));
-        ControlFlow::Continue(())
-    })
-    .unwrap();
+    traces.sort_by_key(|trace| trace.last().map(|row| row.span.start_time_unix_nano));
+    rows.insert("traces", traces.iter().flatten().map(row_bytes).collect());
     rows.into_iter().fold(String::new(), |mut text, (signal, rows)| {
         let hash = xxhash_rust::xxh3::xxh3_128(&rows.concat());
         writeln!(text, "{signal} {} {hash:032x}", rows.len()).unwrap();
@@ -106,45 +122,66 @@ fn batch_file(signal: Signal, number: usize) -> String {
 async fn every_version_since_the_first_is_read() {
     let versions = versions();
     assert!(!versions.is_empty());
-    for version in versions {
-        let scratch = tempfile::tempdir().unwrap();
-        copy(&version.join("store"), scratch.path());
-        let store = Store::open(Env::real(), options(scratch.path().to_owned())).await.unwrap();
-        let expected = fs::read_to_string(version.join("rows.txt")).unwrap();
-        assert_eq!(rows_of(&store.pin()), expected, "{}", version.display());
-        assert_eq!(store.cluster_id(), Some(7));
-        assert_eq!(store.entry(Shard(1)).map(|entry| entry.epoch), Some(3));
-        for signal in Signal::ALL {
-            for number in 0..2 {
-                let bytes = fs::read(version.join(batch_file(signal, number))).unwrap();
-                let batch = Batch::parse(bytes.into()).unwrap();
-                let parts: Vec<usize> = (0..batch.parts().len()).collect();
-                let again = store.append(&batch, &parts).await.unwrap();
-                assert_eq!(
-                    again,
-                    vec![AppendOutcome::Duplicate; parts.len()],
-                    "{signal:?} of {}",
-                    version.display()
-                );
-            }
-        }
-        // Rewrite the data with this version: flush the WAL, then compact old and new segments together.
-        store.flush().await.unwrap();
-        store.compact().await.unwrap();
-        assert_eq!(rows_of(&store.pin()), expected, "{}, rewritten", version.display());
-        store.close().await;
+    for (version, number) in versions.iter().zip(1..) {
+        check_version(version, number >= indexed::FIRST_VERSION).await;
     }
 }
 
-/// Writes a new golden directory with two batches per signal: one flushed to a segment and one only in the
-/// WAL.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newly_written_version_is_read() {
+    let version = tempfile::tempdir().unwrap();
+    write_version(version.path()).await;
+    check_version(version.path(), true).await;
+}
+
+async fn check_version(version: &Path, is_indexed: bool) {
+    let scratch = tempfile::tempdir().unwrap();
+    copy(&version.join("store"), scratch.path());
+    let store = Store::open(Env::real(), options(scratch.path().to_owned())).await.unwrap();
+    let expected = fs::read_to_string(version.join("rows.txt")).unwrap();
+    assert_eq!(rows_of(&store.pin()), expected, "{}", version.display());
+    if is_indexed {
+        indexed::check(&store.pin());
+    }
+    assert_eq!(store.cluster_id(), Some(7));
+    assert_eq!(store.entry(Shard(1)).map(|entry| entry.epoch), Some(3));
+    for signal in Signal::ALL {
+        for number in 0..2 {
+            let bytes = fs::read(version.join(batch_file(signal, number))).unwrap();
+            let batch = Batch::parse(bytes.into()).unwrap();
+            let parts: Vec<usize> = (0..batch.parts().len()).collect();
+            let again = store.append(&batch, &parts).await.unwrap();
+            assert_eq!(
+                again,
+                vec![AppendOutcome::Duplicate; parts.len()],
+                "{signal:?} of {}",
+                version.display()
+            );
+        }
+    }
+    // Rewrite the data with this version: flush the WAL, then compact old and new segments together.
+    store.flush().await.unwrap();
+    store.compact().await.unwrap();
+    assert_eq!(rows_of(&store.pin()), expected, "{}, rewritten", version.display());
+    store.close().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes the files of a new version"]
 async fn write_the_next_version() {
-    let version = folder().join((versions().len() + 1).to_string());
-    let store = Store::open(Env::real(), options(version.join("store"))).await.unwrap();
+    write_version(&folder().join((versions().len() + 1).to_string())).await;
+}
+
+/// Writes a golden directory with two batches per signal, one flushed to a segment and one only in the WAL, and
+/// with the segments of [`indexed`].
+async fn write_version(version: &Path) {
+    // Retain only the small WAL files.
+    let options = StoreOptions { wal_retention_bytes: 128 << 10, ..options(version.join("store")) };
+    let store = Store::open(Env::real(), options).await.unwrap();
     store.set_cluster_id(7).await.unwrap();
     store.raise_entry(Shard(1), FenceEntry { epoch: 3, encoded: "entry".into() }).await.unwrap();
+    indexed::append(&store).await;
+    store.flush().await.unwrap();
     let random = Random::from_seed(14);
     for number in 0..2 {
         for signal in Signal::ALL {

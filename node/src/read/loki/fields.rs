@@ -77,7 +77,7 @@ async fn fields(
     let logql::Plan::Entries(request) = &plan else { return Err(not_logs()) };
     let found = query_leaves(state, parameters, logql::LeafRequest::Entries(request.clone())).await?;
     let limits = state.limits.clone();
-    let detect = move || match plan.finish(found.replies, &limits)? {
+    let detect = move || match plan.finish(found.replies, &limits, &found.budget)? {
         QueryResult::Entries(entries) => Ok((detect_fields(&entries), found.incomplete)),
         _ => Err(not_logs()),
     };

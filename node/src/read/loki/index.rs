@@ -82,7 +82,8 @@ pub(super) async fn volume(
         bytes_scanned: found.bytes_scanned,
         elapsed: started.elapsed(),
     };
-    respond::query(QueryResult::Vector { time_unix_nano: end, samples }, false, spent, found.incomplete)
+    let result = QueryResult::Vector { time_unix_nano: end, samples };
+    respond::query(result, false, spent, found.incomplete, found.budget)
 }
 
 async fn volumes(

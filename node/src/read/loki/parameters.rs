@@ -13,6 +13,7 @@ use oteld_store::model::Tenant;
 use super::error::LokiError;
 use super::time::{parse_step, parse_time};
 use crate::read::leaf_client::ReadState;
+use crate::read::profile::record_form;
 use crate::tenancy::RequestContext;
 
 /// Header with which clients request structured metadata and parsed labels separately from stream labels.
@@ -51,6 +52,7 @@ impl FromRequest<ReadState> for Parameters {
         if request.method() == Method::POST && request.headers().contains_key(header::CONTENT_TYPE) {
             let form = Form::<Vec<(String, String)>>::from_request(request, state).await;
             let Form(more) = form.map_err(|error| LokiError::status(error.status(), error.body_text()))?;
+            record_form(&more);
             pairs.extend(more);
         }
         Ok(Parameters {

@@ -10,6 +10,7 @@ use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{LogReplies, query_leaves, respond};
 use crate::read::leaf_client::ReadState;
+use crate::read::profile::time_stage;
 
 /// Handles `query`: evaluates a metric query at a single timestamp.
 pub(super) async fn instant(
@@ -40,7 +41,7 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     let text = parameters.query()?;
     let (limit, direction) = (parameters.limit()?, parameters.direction()?);
     let limits = state.limits.clone();
-    let planning = state.env.stages.time(Stage::Plan);
+    let planning = time_stage(&state.env.stages, Stage::Plan);
     // Plan on the blocking pool: a malicious query's regexes can be slow to compile.
     let planned = state.env.tasks.blocking(move || {
         let plan = logql::plan(&text, QueryParameters { kind, limit, direction }, &limits)?;
@@ -50,18 +51,18 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     drop(planning);
     let found = match request {
         Some(request) => query_leaves(&state, &parameters, request).await?,
-        None => LogReplies::default(),
+        None => LogReplies { budget: state.leaf_client.budget(), ..LogReplies::default() },
     };
-    let _merging = state.env.stages.time(Stage::Merge);
+    let _merging = time_stage(&state.env.stages, Stage::Merge);
     let (limits, categorized) = (state.limits.clone(), parameters.categorized);
     let respond = move || {
-        let LogReplies { replies, mut incomplete, rows_scanned, bytes_scanned, budget: _held } = found;
+        let LogReplies { replies, mut incomplete, rows_scanned, bytes_scanned, budget } = found;
         if !incomplete.is_empty() && oteld_env::mutant("partial-flag-swallowed-by-loki") {
             incomplete.clear();
         }
-        let result = plan.finish(replies, &limits)?;
+        let result = plan.finish(replies, &limits, &budget)?;
         let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
-        respond::query(result, categorized, spent, incomplete)
+        respond::query(result, categorized, spent, incomplete, budget)
     };
     state.env.tasks.blocking(respond).await
 }

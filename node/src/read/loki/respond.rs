@@ -1,15 +1,18 @@
 //! Loki response bodies. Field order matches Loki's, because clients parse the stream incrementally and need
 //! the encoding flags before the values.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use oteld_query::logql::{Entry, Labels, LogStream, QueryResult, group_streams};
+use oteld_store::scan::ScanBudget;
 use serde::ser::{Serialize, SerializeTuple, Serializer};
 use serde_json::{Value, json};
 
 use super::error::LokiError;
+use crate::read::json_body::json_body;
 
 /// Execution statistics of a query.
 pub(super) struct QueryStats {
@@ -127,6 +130,7 @@ pub(super) fn query(
     categorized: bool,
     spent: QueryStats,
     warnings: Vec<String>,
+    budget: Arc<ScanBudget>,
 ) -> Result<Response, LokiError> {
     let mut encoding_flags = Vec::new();
     let mut entries_returned = 0;
@@ -162,7 +166,7 @@ pub(super) fn query(
     let stats = stats(&spent, entries_returned);
     let data = QueryData { result_type, encoding_flags, result, stats };
     let partial = !warnings.is_empty();
-    send(&Body { status: "success", warnings, data }, partial)
+    send(&Body { status: "success", warnings, data }, partial, budget)
 }
 
 /// Serializes one live tail message. `dropped` holds the labels and timestamp to report in `dropped_entries`.
@@ -212,7 +216,7 @@ fn stats(spent: &QueryStats, entries_returned: usize) -> Value {
 /// Builds a response of the form `{"status":"success","data":...}`.
 pub(super) fn data(data: impl Serialize, warnings: Vec<String>) -> Result<Response, LokiError> {
     let partial = !warnings.is_empty();
-    send(&Body { status: "success", warnings, data }, partial)
+    send(&Body { status: "success", warnings, data }, partial, Arc::default())
 }
 
 /// Builds a response without the `status`/`data` envelope, adding `warnings` if there are any.
@@ -221,11 +225,11 @@ pub(super) fn top_level(mut body: Value, warnings: Vec<String>) -> Result<Respon
     if let (Value::Object(fields), true) = (&mut body, partial) {
         fields.insert("warnings".to_owned(), json!(warnings));
     }
-    send(&body, partial)
+    send(&body, partial, Arc::default())
 }
 
-fn send(body: &impl Serialize, partial: bool) -> Result<Response, LokiError> {
-    let body = serde_json::to_vec(body).map_err(|error| LokiError::internal(error.to_string()))?;
+fn send(body: &impl Serialize, partial: bool, budget: Arc<ScanBudget>) -> Result<Response, LokiError> {
+    let body = json_body(body, budget)?;
     let json = (header::CONTENT_TYPE, HeaderValue::from_static("application/json; charset=UTF-8"));
     let mut response = (StatusCode::OK, [json], body).into_response();
     if partial {

@@ -167,7 +167,8 @@ impl Follower {
         let found =
             query_leaves(&self.state, &self.parameters, LeafRequest::Entries(request.clone())).await?;
         let (plan, limits) = (Plan::Entries(request), self.state.limits.clone());
-        let entries = self.state.env.tasks.blocking(move || plan.finish(found.replies, &limits)).await?;
+        let entries =
+            self.state.env.tasks.blocking(move || plan.finish(found.replies, &limits, &found.budget)).await?;
         let QueryResult::Entries(entries) = entries else { return Ok(None) };
         let is_truncated = entries.len() >= limit;
         let missing = (!found.incomplete.is_empty()).then(|| found.incomplete.join("; "));

@@ -6,6 +6,7 @@ use axum::extract::{Path, State};
 use oteld_query::QueryError;
 use oteld_query::promql::translate::normalize_name;
 use oteld_query::promql::{Catalog, CatalogWhat, LeafRequest, Matcher, merge_catalogs};
+use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors, unescape_label_name};
@@ -59,11 +60,13 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
     }
     with_timeout(options, async {
         let request = LeafRequest::Catalog { selectors, start_ms: start_ms - 1, end_ms, what: what.clone() };
-        let (replies, warnings) = prom_replies(query_leaves(state, params, request, options).await?)?;
+        let responses = query_leaves(state, params, request, options).await?;
+        let budget = responses.budget.clone();
+        let (replies, warnings) = prom_replies(responses)?;
         let limits = state.limits.clone();
         let merged = state.env.tasks.blocking(move || {
             let catalog = merge_catalogs(replies, &what, &limits)?;
-            Ok::<_, QueryError>(render(catalog, limit, warnings))
+            render(catalog, limit, warnings, &budget)
         });
         merged.await.map_err(ApiError::execution)
     })
@@ -76,7 +79,12 @@ struct Limit {
     per_metric: Option<usize>,
 }
 
-fn render(catalog: Catalog, limit: Limit, mut warnings: BTreeSet<String>) -> Success {
+fn render(
+    catalog: Catalog,
+    limit: Limit,
+    mut warnings: BTreeSet<String>,
+    budget: &ScanBudget,
+) -> Result<Success, QueryError> {
     let entries = limit.entries.unwrap_or(usize::MAX);
     let mut truncated = |length: usize| {
         if length > entries {
@@ -107,5 +115,5 @@ fn render(catalog: Catalog, limit: Limit, mut warnings: BTreeSet<String>) -> Suc
             serde_json::Value::Object(kept.collect()).to_string()
         }
     };
-    Success::new(&data, &warnings, &BTreeSet::new())
+    Success::charged(&data, &warnings, budget)
 }

@@ -12,6 +12,7 @@ use oteld_store::model::Tenant;
 
 use super::error::ApiError;
 use crate::read::leaf_client::LeafOptions;
+use crate::read::profile::record_form;
 use crate::tenancy::RequestContext;
 
 /// Largest accepted magnitude of a timestamp or duration in milliseconds; far beyond any sample's timestamp.
@@ -41,6 +42,7 @@ impl<S: Send + Sync> FromRequest<S> for Params {
             let Form(in_form) = Form::<Vec<(String, String)>>::from_request(request, state)
                 .await
                 .map_err(|error| ApiError::bad_data(error.to_string()))?;
+            record_form(&in_form);
             pairs = in_form;
         }
         pairs.extend(in_url);

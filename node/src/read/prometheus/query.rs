@@ -14,6 +14,7 @@ use super::error::ApiError;
 use super::params::Params;
 use super::respond::{ApiResult, Success, exemplar_data};
 use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
+use crate::read::profile::time_stage;
 
 /// Prometheus' warning text for a result truncated by `limit`.
 pub(super) const TRUNCATED: &str = "results truncated due to limit";
@@ -53,11 +54,12 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
             let request = promql::LeafRequest::Exemplars { selectors, start_ms: start_ms - 1, end_ms };
             answer = query_leaves(&state, &params, request, options).await?;
         }
+        let budget = answer.budget.clone();
         let (replies, incomplete) = prom_replies(answer)?;
         let limits = state.limits.clone();
         let merged = state.env.tasks.blocking(move || {
             let merged = promql::merge_exemplars(replies, &limits)?;
-            Ok::<_, QueryError>(Success::new(&exemplar_data(&merged), &incomplete, &BTreeSet::new()))
+            Success::charged(&exemplar_data(&merged), &incomplete, &budget)
         });
         merged.await.map_err(ApiError::execution)
     })
@@ -91,7 +93,7 @@ async fn evaluate(
     let limit = params.limit("limit")?.unwrap_or(usize::MAX);
     with_timeout(options, async {
         let limits = state.limits.clone();
-        let planning = state.env.stages.time(Stage::Plan);
+        let planning = time_stage(&state.env.stages, Stage::Plan);
         let plan = state.env.tasks.blocking(move || plan(&limits)).await.map_err(ApiError::planning)?;
         drop(planning);
         let mut request = plan.leaf_request();
@@ -99,9 +101,9 @@ async fn evaluate(
         loop {
             let answer = match request {
                 Some(request) => query_leaves(state, params, request, options).await?,
-                None => LeafResponses::default(),
+                None => LeafResponses { budget: state.leaf_client.budget(), ..LeafResponses::default() },
             };
-            let _merging = state.env.stages.time(Stage::Merge);
+            let _merging = time_stage(&state.env.stages, Stage::Merge);
             let budget = CancelledOnDrop(answer.budget.clone());
             let (replies, incomplete) = prom_replies(answer)?;
             let (plan_of_work, limits, for_work) = (plan.clone(), state.limits.clone(), budget.0.clone());

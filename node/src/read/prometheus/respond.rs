@@ -9,8 +9,10 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http::header;
+use oteld_query::QueryError;
 use oteld_query::promql::number::format_sample;
 use oteld_query::promql::{Data, ExemplarSeries, Labels, MatrixSeries, NativeHistogram, QueryOutput, Sample};
+use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 
@@ -33,6 +35,16 @@ impl Success {
         body.push_str(data);
         write_end(&mut body, warnings, infos);
         Success(body, None)
+    }
+
+    /// Same as [`Success::new`], but first charges `data` and its copy in the body.
+    pub(super) fn charged(
+        data: &str,
+        warnings: &BTreeSet<String>,
+        budget: &ScanBudget,
+    ) -> Result<Self, QueryError> {
+        budget.reserve(2 * data.len())?;
+        Ok(Success::new(data, warnings, &BTreeSet::new()))
     }
 
     /// Builds the response for a query result. Keeps `held`, the memory reservation, alive until

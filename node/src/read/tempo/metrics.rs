@@ -10,8 +10,8 @@ use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::{Series, series};
 use oteld_query::traceql::{self, MetricsReply};
 use oteld_query::{Limits, QueryError};
-use serde::Serialize;
-use serde_json::Value as Json;
+use oteld_store::model::AnyValue;
+use serde::{Serialize, Serializer};
 
 use super::search::{SearchMetrics, attributes, search_metrics};
 use crate::read::traces::{MergedResult, Params};
@@ -90,9 +90,9 @@ pub(super) fn response(
     found: &MergedResult<MetricsReply>,
     limits: &Limits,
 ) -> Result<Response, QueryError> {
-    let all = series(&question.query, &found.value, question.intervals, limits)?;
+    let all = series(&question.query, &found.value, question.intervals, limits, &found.budget)?;
     let one = |one: Series| {
-        let labels = attributes(&one.labels);
+        let labels = Labels(one.labels);
         match question.is_range {
             true => {
                 SeriesBody::Range { labels, samples: one.samples.into_iter().map(Sample::from).collect() }
@@ -116,19 +116,33 @@ pub(super) struct Response {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum SeriesBody {
-    Range { labels: Vec<Json>, samples: Vec<Sample> },
-    Instant { labels: Vec<Json>, value: Option<f64> },
+    Range { labels: Labels, samples: Vec<Sample> },
+    Instant { labels: Labels, value: Option<f64> },
+}
+
+/// Labels that are converted to JSON values only during serialization, because those are much larger.
+struct Labels(Vec<(String, AnyValue)>);
+
+impl Serialize for Labels {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        attributes(&self.0).serialize(serializer)
+    }
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Sample {
-    timestamp_ms: String,
+    #[serde(serialize_with = "as_string")]
+    timestamp_ms: u64,
     value: f64,
 }
 
 impl From<(u64, f64)> for Sample {
     fn from((unix_nano, value): (u64, f64)) -> Self {
-        Sample { timestamp_ms: (unix_nano / 1_000_000).to_string(), value }
+        Sample { timestamp_ms: unix_nano / 1_000_000, value }
     }
+}
+
+fn as_string<S: Serializer>(number: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(number)
 }

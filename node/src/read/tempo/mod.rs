@@ -23,6 +23,7 @@ use serde_json::json;
 
 use self::otlp::{PartialStatus, TraceByIdMetrics, TraceByIdResponse};
 use super::traces::{self, Failure, MergedResult, Params};
+use crate::read::json_body::json_body;
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -114,6 +115,7 @@ async fn fetch_trace(
             value: otlp::trace(&rows),
             incomplete: found.incomplete,
             bytes_scanned: found.bytes_scanned,
+            budget: found.budget,
         }),
         None => Err(Failure::of_missing_trace(&found.incomplete).into()),
     }
@@ -286,7 +288,7 @@ async fn metrics(
     let (is_empty, incomplete) = (found.value.series.is_empty(), found.incomplete.clone());
     let limits = state.limits.clone();
     // Serializing millions of samples takes seconds, so use the blocking pool.
-    let respond =
-        move || metrics::response(&question, &found, &limits).map(|body| Json(body).into_response());
-    list(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)
+    let respond = move || json_body(&metrics::response(&question, &found, &limits)?, found.budget);
+    let body = state.env.tasks.blocking(respond).await?;
+    list(([(header::CONTENT_TYPE, "application/json")], body).into_response(), is_empty, &incomplete)
 }

@@ -3,32 +3,40 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use oteld_store::scan::MemoryReservation;
+
 use super::super::ast::{Grouping, VectorOp};
-use super::super::view::Labels;
+use super::super::series_labels::SeriesLabels;
 use super::Values;
 use super::windows::variance;
+use crate::QueryError;
+use crate::footprint::btree_bytes;
 
 /// Aggregates the series to one value per group and step. `topk` and `bottomk` keep the original labels.
 /// `sort` is a no-op here because ordering is applied to the final result.
+///
+/// `memory` includes `series`. Group state is charged after each input series, which is then freed.
 pub(super) fn aggregate(
     op: VectorOp,
     parameter: Option<f64>,
     grouping: &Grouping,
-    series: BTreeMap<Labels, Values>,
-) -> BTreeMap<Labels, Values> {
+    series: BTreeMap<SeriesLabels, Values>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
     if let VectorOp::Sort | VectorOp::SortDesc = op {
-        return series;
+        return Ok(series);
     }
     if let VectorOp::TopK | VectorOp::BottomK = op {
         let k = parameter.map_or(0, |k| k as usize);
-        return select(op == VectorOp::TopK, k, grouping, series);
+        return select(op == VectorOp::TopK, k, grouping, series, memory);
     }
     if let VectorOp::StdDev | VectorOp::StdVar = op {
-        return spread(op == VectorOp::StdDev, grouping, series);
+        return spread(op == VectorOp::StdDev, grouping, series, memory);
     }
-    let mut groups: BTreeMap<Labels, BTreeMap<u32, (f64, u64)>> = BTreeMap::new();
+    let mut groups: BTreeMap<SeriesLabels, BTreeMap<u32, (f64, u64)>> = BTreeMap::new();
     for (labels, values) in series {
         let group = groups.entry(group_of(&labels, grouping)).or_default();
+        let (steps_before, input_bytes) = (group.len(), size_of_val(&values[..]));
         for (step, value) in values {
             let state = group.entry(step);
             state
@@ -38,6 +46,9 @@ pub(super) fn aggregate(
                 })
                 .or_insert((value, 1));
         }
+        memory.release(input_bytes);
+        let state_bytes = btree_bytes::<u32, (f64, u64)>;
+        memory.add(state_bytes(group.len()) - state_bytes(steps_before))?;
     }
     let finish = |(value, count): (f64, u64)| match op {
         VectorOp::Count => count as f64,
@@ -46,21 +57,26 @@ pub(super) fn aggregate(
     };
     let finish_all =
         |steps: BTreeMap<u32, _>| steps.into_iter().map(|(step, state)| (step, finish(state))).collect();
-    groups.into_iter().map(|(labels, steps)| (labels, finish_all(steps))).collect()
+    Ok(groups.into_iter().map(|(labels, steps)| (labels, finish_all(steps))).collect())
 }
 
 /// Computes the standard deviation (if `deviation`) or the variance of each group at each step.
 fn spread(
     deviation: bool,
     grouping: &Grouping,
-    series: BTreeMap<Labels, Values>,
-) -> BTreeMap<Labels, Values> {
-    let mut groups: BTreeMap<Labels, BTreeMap<u32, Vec<f64>>> = BTreeMap::new();
+    series: BTreeMap<SeriesLabels, Values>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
+    let mut groups: BTreeMap<SeriesLabels, BTreeMap<u32, Vec<f64>>> = BTreeMap::new();
     for (labels, values) in series {
         let group = groups.entry(group_of(&labels, grouping)).or_default();
+        let steps_before = group.len();
         for (step, value) in values {
             group.entry(step).or_default().push(value);
         }
+        // The input's charge covers the values, apart from the initial capacity of each vector.
+        let state_bytes = |steps| btree_bytes::<u32, Vec<f64>>(steps) + steps * size_of::<[f64; 4]>();
+        memory.add(state_bytes(group.len()) - state_bytes(steps_before))?;
     }
     let value = |values: Vec<f64>| {
         let variance = variance(&values);
@@ -68,7 +84,7 @@ fn spread(
     };
     let all =
         |steps: BTreeMap<u32, _>| steps.into_iter().map(|(step, values)| (step, value(values))).collect();
-    groups.into_iter().map(|(labels, steps)| (labels, all(steps))).collect()
+    Ok(groups.into_iter().map(|(labels, steps)| (labels, all(steps))).collect())
 }
 
 fn combine(op: VectorOp, so_far: f64, value: f64) -> f64 {
@@ -81,10 +97,8 @@ fn combine(op: VectorOp, so_far: f64, value: f64) -> f64 {
 }
 
 /// The labels of the group that a series belongs to.
-fn group_of(labels: &Labels, grouping: &Grouping) -> Labels {
-    let named = |name: &String| grouping.labels.binary_search(name).is_ok();
-    let kept = labels.iter().filter(|(name, _)| named(name) != grouping.without);
-    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+fn group_of(labels: &SeriesLabels, grouping: &Grouping) -> SeriesLabels {
+    labels.project(&grouping.labels, !grouping.without)
 }
 
 /// Selects the `k` largest or smallest values per group and step. Ties are broken by label order.
@@ -92,15 +106,24 @@ fn select(
     greatest: bool,
     k: usize,
     grouping: &Grouping,
-    series: BTreeMap<Labels, Values>,
-) -> BTreeMap<Labels, Values> {
+    series: BTreeMap<SeriesLabels, Values>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
     let series: Vec<_> = series.into_iter().collect();
-    let mut slots: BTreeMap<Labels, Vec<usize>> = BTreeMap::new();
+    let mut slots: BTreeMap<SeriesLabels, Vec<usize>> = BTreeMap::new();
     for (slot, (labels, _)) in series.iter().enumerate() {
-        slots.entry(group_of(labels, grouping)).or_default().push(slot);
+        let group = group_of(labels, grouping);
+        let bytes = group.bytes() + size_of::<[usize; 8]>();
+        let members = slots.entry(group).or_default();
+        if members.is_empty() {
+            memory.add(bytes)?;
+        }
+        members.push(slot);
     }
     let mut kept: Vec<Values> = vec![Values::new(); series.len()];
     for slots in slots.into_values() {
+        // The samples move from the ranking to the result, with spare capacity in both.
+        memory.add(slots.iter().map(|slot| size_of_val(&series[*slot].1[..]) * 3 / 2).sum())?;
         let mut steps: BTreeMap<u32, Vec<(f64, usize)>> = BTreeMap::new();
         for slot in slots {
             for (step, value) in &series[slot].1 {
@@ -108,14 +131,16 @@ fn select(
             }
         }
         for (step, mut values) in steps {
-            values.sort_by(|a, b| rank(greatest, a.0, b.0).then(a.1.cmp(&b.1)));
+            if k < values.len() {
+                values.select_nth_unstable_by(k, |a, b| rank(greatest, a.0, b.0).then(a.1.cmp(&b.1)));
+            }
             for (value, slot) in values.into_iter().take(k) {
                 kept[slot].push((step, value));
             }
         }
     }
     let labels = series.into_iter().map(|(labels, _)| labels);
-    labels.zip(kept).filter(|(_, values)| !values.is_empty()).collect()
+    Ok(labels.zip(kept).filter(|(_, values)| !values.is_empty()).collect())
 }
 
 /// Orders values descending if `greatest`, otherwise ascending. NaN always sorts last.

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_store::scan::MemoryReservation;
+
 use super::super::ast::{BinaryOp, Group, Matching};
 use super::super::pipeline::compare;
-use super::super::view::Labels;
+use super::super::series_labels::SeriesLabels;
 use super::{Value, Values};
 use crate::QueryError;
+use crate::footprint::btree_bytes;
 
 /// Evaluates `left op right`.
 pub(super) fn binary(
@@ -15,8 +18,18 @@ pub(super) fn binary(
     matching: &Matching,
     left: Value,
     right: Value,
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<Value, QueryError> {
     let sample = |left: f64, right: f64, kept: f64| result(op, returns_bool, left, right, kept);
+    if let (Value::Series(left), Value::Series(right)) = (&left, &right) {
+        // Matching moves the samples into maps by step. Set operations also copy the matching labels.
+        let is_set = matches!(op, BinaryOp::And | BinaryOp::Or | BinaryOp::Unless);
+        let growth = left.iter().chain(right).map(|(labels, values)| {
+            let signature = if is_set { labels.bytes() } else { 0 };
+            signature + btree_bytes::<u32, (f64, usize)>(values.len()) - size_of_val(&values[..])
+        });
+        memory.add(growth.sum())?;
+    }
     Ok(match (left, right) {
         // A comparison of two scalars cannot filter, so it always yields 0 or 1.
         (Value::Scalar(left), Value::Scalar(right)) => {
@@ -31,17 +44,17 @@ pub(super) fn binary(
                 None => one_to_one(matching, left, right, &sample)?,
                 Some(group) if group.right => {
                     let turned = |many: f64, one: f64| result(op, returns_bool, one, many, one);
-                    many_to_one(matching, group, right, left, &turned)?
+                    many_to_one(matching, group, right, left, &turned, memory)?
                 }
                 Some(group) => {
-                    many_to_one(matching, group, left, right, &|many, one| sample(many, one, many))?
+                    many_to_one(matching, group, left, right, &|many, one| sample(many, one, many), memory)?
                 }
             },
         }),
     })
 }
 
-fn each(series: BTreeMap<Labels, Values>, sample: impl Fn(f64) -> Option<f64>) -> Value {
+fn each(series: BTreeMap<SeriesLabels, Values>, sample: impl Fn(f64) -> Option<f64>) -> Value {
     let keep = |values: Values| {
         values.into_iter().filter_map(|(step, value)| Some((step, sample(value)?))).collect::<Values>()
     };
@@ -69,10 +82,8 @@ fn result(op: BinaryOp, returns_bool: bool, left: f64, right: f64, kept: f64) ->
 }
 
 /// Returns the labels on which a series is matched, after applying `on` or `ignoring`.
-fn signature(labels: &Labels, matching: &Matching) -> Labels {
-    let named = |name: &String| matching.labels.binary_search(name).is_ok();
-    let kept = labels.iter().filter(|(name, _)| named(name) == matching.on);
-    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+fn signature(labels: &SeriesLabels, matching: &Matching) -> SeriesLabels {
+    labels.project(&matching.labels, matching.on)
 }
 
 /// Joins each series in `many` with its match in `one`. Results have the labels of the "many" side, plus the
@@ -80,17 +91,19 @@ fn signature(labels: &Labels, matching: &Matching) -> Labels {
 fn many_to_one(
     matching: &Matching,
     group: &Group,
-    many: BTreeMap<Labels, Values>,
-    one: BTreeMap<Labels, Values>,
+    many: BTreeMap<SeriesLabels, Values>,
+    one: BTreeMap<SeriesLabels, Values>,
     sample: &dyn Fn(f64, f64) -> Option<f64>,
-) -> Result<BTreeMap<Labels, Values>, QueryError> {
+    memory: &mut MemoryReservation<'_>,
+) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
     // Per signature and step: the value and the index of its labels in `copied`.
-    let mut ones: BTreeMap<Labels, BTreeMap<u32, (f64, usize)>> = BTreeMap::new();
-    let mut copied: Vec<Labels> = Vec::new();
+    let mut ones: BTreeMap<SeriesLabels, BTreeMap<u32, (f64, usize)>> = BTreeMap::new();
+    let mut copied: Vec<SeriesLabels> = Vec::new();
     for (labels, values) in one {
-        let taken =
-            group.labels.iter().map(|name| (name.clone(), labels.get(name).cloned().unwrap_or_default()));
-        copied.push(taken.collect());
+        let taken = group.labels.iter().map(|name| (name.as_str(), labels.get(name)));
+        let taken: SeriesLabels = taken.collect();
+        memory.add(taken.bytes())?;
+        copied.push(taken);
         let steps = ones.entry(signature(&labels, matching)).or_default();
         for (step, value) in values {
             if steps.insert(step, (value, copied.len() - 1)).is_some() {
@@ -101,7 +114,7 @@ fn many_to_one(
             }
         }
     }
-    let mut results: BTreeMap<Labels, BTreeMap<u32, f64>> = BTreeMap::new();
+    let mut results: BTreeMap<SeriesLabels, BTreeMap<u32, f64>> = BTreeMap::new();
     for (labels, values) in many {
         let Some(one) = ones.get(&signature(&labels, matching)) else { continue };
         let mut by_place: BTreeMap<usize, Values> = BTreeMap::new();
@@ -111,9 +124,8 @@ fn many_to_one(
             by_place.entry(*slot).or_default().push((step, value));
         }
         for (slot, values) in by_place {
-            let mut labels = labels.clone();
-            labels.extend(copied[slot].clone());
-            labels.retain(|_, value| !value.is_empty());
+            let labels = labels.with(copied[slot].iter());
+            memory.add(labels.bytes() + btree_bytes::<u32, f64>(1))?;
             let result = results.entry(labels).or_default();
             for (step, value) in values {
                 if result.insert(step, value).is_some() {
@@ -122,17 +134,18 @@ fn many_to_one(
                 }
             }
         }
+        memory.release(labels.bytes());
     }
     Ok(results.into_iter().map(|(labels, values)| (labels, values.into_iter().collect())).collect())
 }
 
 fn one_to_one(
     matching: &Matching,
-    left: BTreeMap<Labels, Values>,
-    right: BTreeMap<Labels, Values>,
+    left: BTreeMap<SeriesLabels, Values>,
+    right: BTreeMap<SeriesLabels, Values>,
     sample: &dyn Fn(f64, f64, f64) -> Option<f64>,
-) -> Result<BTreeMap<Labels, Values>, QueryError> {
-    let many = |side: &str, labels: &Labels| {
+) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
+    let many = |side: &str, labels: &SeriesLabels| {
         let message = format!(
             "found duplicate series for the match group {labels:?} on the {side} side of the operation; \
              many-to-one matching must be explicit (group_left/group_right)"
@@ -140,7 +153,7 @@ fn one_to_one(
         QueryError::bad(message)
     };
     // Per signature and step: the right-hand value and whether it has been matched already.
-    let mut others: BTreeMap<Labels, BTreeMap<u32, (f64, bool)>> = BTreeMap::new();
+    let mut others: BTreeMap<SeriesLabels, BTreeMap<u32, (f64, bool)>> = BTreeMap::new();
     for (labels, values) in right {
         let signature = signature(&labels, matching);
         let other = others.entry(signature).or_default();
@@ -150,7 +163,7 @@ fn one_to_one(
             }
         }
     }
-    let mut results: BTreeMap<Labels, BTreeMap<u32, f64>> = BTreeMap::new();
+    let mut results: BTreeMap<SeriesLabels, BTreeMap<u32, f64>> = BTreeMap::new();
     for (labels, values) in left {
         let signature = signature(&labels, matching);
         let Some(other) = others.get_mut(&signature) else { continue };
@@ -172,11 +185,11 @@ fn one_to_one(
 fn set(
     op: BinaryOp,
     matching: &Matching,
-    left: BTreeMap<Labels, Values>,
-    right: BTreeMap<Labels, Values>,
-) -> BTreeMap<Labels, Values> {
-    type Steps = BTreeMap<Labels, BTreeSet<u32>>;
-    let there = |series: &BTreeMap<Labels, Values>| {
+    left: BTreeMap<SeriesLabels, Values>,
+    right: BTreeMap<SeriesLabels, Values>,
+) -> BTreeMap<SeriesLabels, Values> {
+    type Steps = BTreeMap<SeriesLabels, BTreeSet<u32>>;
+    let there = |series: &BTreeMap<SeriesLabels, Values>| {
         let mut there = Steps::new();
         for (labels, values) in series {
             let steps = there.entry(signature(labels, matching)).or_default();
@@ -184,7 +197,7 @@ fn set(
         }
         there
     };
-    let only = |series: BTreeMap<Labels, Values>, others: &Steps, wanted: bool| {
+    let only = |series: BTreeMap<SeriesLabels, Values>, others: &Steps, wanted: bool| {
         let mut kept = BTreeMap::new();
         for (labels, mut values) in series {
             let other = others.get(&signature(&labels, matching));
@@ -200,7 +213,7 @@ fn set(
         BinaryOp::Unless => only(left, &there(&right), false),
         _ => {
             let more = only(right, &there(&left), false);
-            let mut all: BTreeMap<Labels, BTreeMap<u32, f64>> = BTreeMap::new();
+            let mut all: BTreeMap<SeriesLabels, BTreeMap<u32, f64>> = BTreeMap::new();
             for (labels, values) in left.into_iter().chain(more) {
                 all.entry(labels).or_default().extend(values);
             }

@@ -9,11 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_store::model::RequestId;
+use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::ast::VectorOp;
-use super::leaf::{EntriesReply, LeafReply, SeriesPartials};
+use super::leaf::{EntriesReply, LeafReply, SeriesPartials, too_many_series};
 use super::request::{Direction, EntriesRequest, Node, SamplesRequest};
+use super::series_labels::SeriesLabels;
 use super::view::Labels;
+use crate::footprint::{btree_bytes, log_labels_bytes};
 use crate::{Limits, QueryError, QueryErrorKind};
 
 /// The result of a LogQL query.
@@ -79,10 +82,29 @@ type Values = Vec<(u32, f64)>;
 /// The value of an expression at all steps.
 enum Value {
     Scalar(f64),
-    Series(BTreeMap<Labels, Values>),
+    Series(BTreeMap<SeriesLabels, Values>),
 }
 
-pub(super) fn entries(request: &EntriesRequest, replies: Vec<LeafReply>) -> Result<QueryResult, QueryError> {
+impl Value {
+    fn bytes(&self) -> usize {
+        match self {
+            Value::Scalar(_) => 0,
+            Value::Series(series) => series_bytes(series),
+        }
+    }
+}
+
+/// Estimates the memory size of a vector's series.
+fn series_bytes(series: &BTreeMap<SeriesLabels, Values>) -> usize {
+    let samples = |values: &Values| size_of::<Values>() + values.capacity() * size_of::<(u32, f64)>();
+    series.iter().map(|(labels, values)| labels.bytes() + samples(values)).sum()
+}
+
+pub(super) fn entries(
+    request: &EntriesRequest,
+    replies: Vec<LeafReply>,
+    budget: &ScanBudget,
+) -> Result<QueryResult, QueryError> {
     let mut all = Vec::new();
     for reply in replies {
         let LeafReply::Entries(EntriesReply { streams, entries }) = reply else { return Err(wrong_reply()) };
@@ -99,6 +121,10 @@ pub(super) fn entries(request: &EntriesRequest, replies: Vec<LeafReply>) -> Resu
         all.reverse();
     }
     all.truncate(request.limit);
+    // `group_streams` copies the labels of every entry that forms a stream of its own.
+    let labelled = all.iter().filter(|(entry, _)| !entry.metadata.is_empty() || !entry.parsed.is_empty());
+    let labels = labelled.flat_map(|(entry, stream)| [&entry.metadata, &entry.parsed, &**stream]);
+    budget.reserve(all.len() * size_of::<Entry>() + labels.map(log_labels_bytes).sum::<usize>())?;
     let entries = all.into_iter().map(|(entry, stream)| Entry {
         time_unix_nano: entry.time_unix_nano,
         line: entry.line,
@@ -116,6 +142,7 @@ pub(super) fn metric(
     instant: bool,
     replies: Vec<LeafReply>,
     limits: &Limits,
+    budget: &ScanBudget,
 ) -> Result<QueryResult, QueryError> {
     let mut ranges: Vec<Vec<Vec<SeriesPartials>>> = vec![Vec::new(); request.ranges.len()];
     for reply in replies {
@@ -128,15 +155,29 @@ pub(super) fn metric(
         }
     }
     let merged = ranges.into_iter().zip(&request.ranges);
-    let merged = merged.map(|(partials, range)| windows::merge(range, request.steps, partials, limits));
+    let merged =
+        merged.map(|(partials, range)| windows::merge(range, request.steps, partials, limits, budget));
+    let (steps, memory) = (request.steps.count() as u32, budget.reservation());
     let mut evaluation =
-        Evaluation { ranges: merged.collect::<Result<_, _>>()?, steps: request.steps.count() as u32, limits };
+        Evaluation { ranges: merged.collect::<Result<_, _>>()?, steps, limits, budget, memory };
     let value = evaluation.value(node)?;
+    evaluation.memory.release(evaluation.memory.bytes());
+    budget.reserve(value.bytes())?;
+    if let Value::Series(series) = &value {
+        if series.len() > limits.series_max {
+            return Err(too_many_series(limits));
+        }
+        budget.reserve(
+            series.keys().map(|labels| btree_bytes::<String, String>(labels.iter().count())).sum(),
+        )?;
+    }
     let steps = request.steps;
     Ok(match (value, instant) {
         (Value::Scalar(value), true) => QueryResult::Scalar { time_unix_nano: steps.start_unix_nano, value },
         (Value::Series(series), true) => {
-            let samples = series.into_iter().filter_map(|(labels, values)| Some((labels, values.first()?.1)));
+            let samples = series
+                .into_iter()
+                .filter_map(|(labels, values)| Some((labels.to_labels(), values.first()?.1)));
             let samples = ordered(node, samples.collect());
             QueryResult::Vector { time_unix_nano: steps.start_unix_nano, samples }
         }
@@ -149,7 +190,9 @@ pub(super) fn metric(
                 values.into_iter().map(|(step, value)| (steps.time_unix_nano(step), value)).collect()
             };
             let series = series.into_iter().filter(|(_, values)| !values.is_empty());
-            QueryResult::Matrix(series.map(|(labels, v)| Samples { labels, values: times(v) }).collect())
+            QueryResult::Matrix(
+                series.map(|(labels, v)| Samples { labels: labels.to_labels(), values: times(v) }).collect(),
+            )
         }
     })
 }
@@ -170,21 +213,35 @@ fn ordered(node: &Node, mut samples: Vec<(Labels, f64)>) -> Vec<(Labels, f64)> {
 }
 
 struct Evaluation<'a> {
-    /// The merged series of each range aggregation. Each element is consumed once, by its plan node.
-    ranges: Vec<BTreeMap<Labels, Values>>,
+    /// The merged series of each range aggregation. Each element is consumed once, by its plan node. Until
+    /// then, the charge for the replies covers it.
+    ranges: Vec<BTreeMap<SeriesLabels, Values>>,
     steps: u32,
     limits: &'a Limits,
+    budget: &'a ScanBudget,
+    /// Reservation for the live intermediate values.
+    memory: MemoryReservation<'a>,
 }
 
 impl Evaluation<'_> {
+    /// Evaluates a node. The size of the result replaces the charges of the operator and its inputs.
     fn value(&mut self, node: &Node) -> Result<Value, QueryError> {
+        self.budget.spend(0, 0)?;
+        let held_before = self.memory.bytes();
+        let value = self.apply(node)?;
+        self.memory.release(self.memory.bytes() - held_before);
+        self.memory.add(value.bytes())?;
+        Ok(value)
+    }
+
+    fn apply(&mut self, node: &Node) -> Result<Value, QueryError> {
         Ok(match node {
             Node::Scalar(value) => Value::Scalar(*value),
             Node::Vector(value) => Value::Series(self.constant(*value)),
             Node::Range(place) => Value::Series(std::mem::take(&mut self.ranges[*place])),
             Node::Aggregate { op, parameter, grouping, of } => match self.value(of)? {
                 Value::Series(series) => {
-                    Value::Series(aggregate::aggregate(*op, *parameter, grouping, series))
+                    Value::Series(aggregate::aggregate(*op, *parameter, grouping, series, &mut self.memory)?)
                 }
                 Value::Scalar(_) => {
                     return Err(QueryError::bad("an aggregation needs a vector, not a scalar"));
@@ -195,26 +252,28 @@ impl Evaluation<'_> {
                 let found: BTreeSet<u32> = found.into_values().flatten().map(|(step, _)| step).collect();
                 let absent = (0..self.steps).filter(|step| !found.contains(step));
                 let values: Values = absent.map(|step| (step, 1.0)).collect();
-                let series = (!values.is_empty()).then(|| (labels.clone(), values));
+                let series = (!values.is_empty()).then(|| (labels.iter().collect(), values));
                 Value::Series(series.into_iter().collect())
             }
             Node::LabelReplace { rule, of } => match self.value(of)? {
-                Value::Series(series) => Value::Series(relabel::label_replace(rule, series)?),
+                Value::Series(series) => {
+                    Value::Series(relabel::label_replace(rule, series, &mut self.memory)?)
+                }
                 Value::Scalar(_) => {
                     return Err(QueryError::bad("label_replace needs a vector, not a scalar"));
                 }
             },
             Node::Binary { op, returns_bool, matching, sides } => {
                 let (left, right) = (self.value(&sides.0)?, self.value(&sides.1)?);
-                binary::binary(*op, *returns_bool, matching, left, right)?
+                binary::binary(*op, *returns_bool, matching, left, right, &mut self.memory)?
             }
         })
     }
 
-    fn constant(&self, value: f64) -> BTreeMap<Labels, Values> {
+    fn constant(&self, value: f64) -> BTreeMap<SeriesLabels, Values> {
         // Alignment can add one step at each end of the requested range.
         debug_assert!(self.steps as usize <= self.limits.steps_max.max(1) + 2, "the plan checks the steps");
-        BTreeMap::from([(Labels::new(), (0..self.steps).map(|step| (step, value)).collect())])
+        BTreeMap::from([(SeriesLabels::default(), (0..self.steps).map(|step| (step, value)).collect())])
     }
 }
 

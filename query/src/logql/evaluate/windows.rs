@@ -1,116 +1,118 @@
 //! Merges the storage nodes' partial aggregates into the final values of range aggregations.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+
+use oteld_store::scan::ScanBudget;
 
 use super::super::ast::{RangeAggregation, RangeOp};
-use super::super::leaf::{self, Partial, SeriesPartials};
+use super::super::leaf::{self, PackedValues, Partial, SeriesPartials};
 use super::super::request::Steps;
-use super::super::view::Labels;
+use super::super::series_labels::SeriesLabels;
 use super::Values;
+use crate::vectorized::Statistics;
 use crate::{Limits, QueryError};
 
-/// The aggregate of one series in one range window, merged across all storage nodes.
-struct MergedWindow {
-    rows: u64,
-    sum: f64,
-    /// Partial sums from the second and later storage nodes to report this range window. They are sorted
-    /// before being added, so floating-point rounding does not depend on reply order.
-    more: Vec<f64>,
-    min: f64,
-    max: f64,
-    values: Vec<(u64, f64)>,
-}
-
-impl MergedWindow {
-    fn new(partial: Partial) -> Self {
-        let Partial { rows, sum, min, max, values } = partial;
-        MergedWindow { rows, sum, more: Vec::new(), min, max, values }
-    }
-
-    fn add(&mut self, partial: Partial) {
-        self.rows += partial.rows;
-        self.more.push(partial.sum);
-        self.min = self.min.min(partial.min);
-        self.max = self.max.max(partial.max);
-        self.values.extend(partial.values);
-    }
-
-    /// Sorts the samples by time, then by value, and returns their values.
-    fn values(&mut self) -> Vec<f64> {
-        self.values.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
-        self.values.iter().map(|(_, value)| *value).collect()
-    }
-
-    /// Computes the value of the window ending at `end_unix_nano`. Returns `None` if there are too few
-    /// samples.
-    fn value(mut self, range: &RangeAggregation, end_unix_nano: u64) -> Option<f64> {
-        let sum = if self.more.is_empty() {
-            self.sum
-        } else {
-            self.more.push(self.sum);
-            self.more.sort_by(f64::total_cmp);
-            self.more.iter().sum()
-        };
-        let seconds = range.range_nanos as f64 / 1e9;
-        Some(match range.op {
-            RangeOp::RateCounter => {
-                self.values();
-                let start = i128::from(end_unix_nano)
-                    - i128::from(range.offset_nanos)
-                    - i128::from(range.range_nanos);
-                return counter_rate(&self.values, start, seconds);
-            }
-            RangeOp::Count | RangeOp::Absent => self.rows as f64,
-            RangeOp::Rate | RangeOp::BytesRate => sum / seconds,
-            RangeOp::Bytes | RangeOp::Sum => sum,
-            RangeOp::Avg => sum / self.rows as f64,
-            RangeOp::Min => self.min,
-            RangeOp::Max => self.max,
-            RangeOp::StdVar => variance(&self.values()),
-            RangeOp::StdDev => variance(&self.values()).sqrt(),
-            RangeOp::Quantile => quantile(range.parameter.unwrap_or(f64::NAN), self.values()),
-            RangeOp::First => self.values().first().copied().unwrap_or(f64::NAN),
-            RangeOp::Last => self.values().last().copied().unwrap_or(f64::NAN),
-        })
-    }
-}
-
+/// Merges the replies one series at a time. The result is smaller than the replies, which the caller has charged.
 pub(super) fn merge(
     range: &RangeAggregation,
-    request_steps: Steps,
+    steps: Steps,
     replies: Vec<Vec<SeriesPartials>>,
     limits: &Limits,
-) -> Result<BTreeMap<Labels, Values>, QueryError> {
-    let mut series: BTreeMap<Labels, BTreeMap<u32, MergedWindow>> = BTreeMap::new();
-    let mut samples = 0_usize;
-    for SeriesPartials { labels, steps } in replies.into_iter().flatten() {
-        let merged = series.entry(labels).or_default();
-        for (step, partial) in steps {
-            samples += partial.values.len();
-            match merged.entry(step) {
-                Entry::Occupied(mut merged) => merged.get_mut().add(partial),
-                Entry::Vacant(place) => {
-                    place.insert(MergedWindow::new(partial));
-                    samples += 1;
-                }
+    budget: &ScanBudget,
+) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
+    let mut all: Vec<SeriesPartials> = replies.into_iter().flatten().collect();
+    all.sort_by(|a, b| a.labels.cmp(&b.labels));
+    let (mut merged, mut samples) = (Vec::new(), 0);
+    for parts in all.chunk_by_mut(|a, b| a.labels == b.labels) {
+        let mut partials = std::mem::take(&mut parts[0].steps);
+        parts.iter_mut().for_each(|part| partials.extend(std::mem::take(&mut part.steps)));
+        let mut packed: Vec<_> = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.packed)).collect();
+        // Sums are sorted so that their rounding does not depend on the order of the replies.
+        partials.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.sum.total_cmp(&b.1.sum)));
+        packed.sort_by_key(|packed| (packed.steps.start, packed.steps.end));
+        samples += packed.iter().map(|packed| packed.values.len() / size_of::<f64>()).sum::<usize>();
+        let mut values = Values::new();
+        for partials in partials.chunk_by(|a, b| a.0 == b.0) {
+            let step = partials[0].0;
+            let started = &packed[..packed.partition_point(|packed| packed.steps.start <= step)];
+            let window = Window {
+                partials,
+                packed: &started[started.partition_point(|packed| packed.steps.end <= step)..],
+            };
+            let mut memory = budget.reservation();
+            if range.op.needs_values() {
+                budget.check()?;
+                memory.add(window.sample_bytes())?;
             }
+            samples += 1 + window.partials().map(|partial| partial.values.len()).sum::<usize>();
+            values.extend(window.value(range, steps.time_unix_nano(step)).map(|value| (step, value)));
         }
+        merged.push((std::mem::take(&mut parts[0].labels), values));
         if samples > limits.samples_max {
             return Err(leaf::too_many_samples(limits.samples_max));
         }
-        if series.len() > limits.series_max {
-            return Err(leaf::too_many_series(limits));
-        }
     }
-    let values = |steps: BTreeMap<u32, MergedWindow>| {
-        let value = |(step, merged): (u32, MergedWindow)| {
-            Some((step, merged.value(range, request_steps.time_unix_nano(step))?))
-        };
-        steps.into_iter().filter_map(value).collect::<Values>()
-    };
-    let series = series.into_iter().map(|(labels, steps)| (labels, values(steps)));
-    Ok(series.filter(|(_, values)| !values.is_empty()).collect())
+    Ok(merged.into_iter().filter(|(_, values)| !values.is_empty()).collect())
+}
+
+/// The data of one series in one range window, from all storage nodes.
+struct Window<'a> {
+    partials: &'a [(u32, Partial)],
+    packed: &'a [PackedValues],
+}
+
+impl Window<'_> {
+    fn partials(&self) -> impl Iterator<Item = &Partial> {
+        self.partials.iter().map(|(_, partial)| partial)
+    }
+
+    fn sample_bytes(&self) -> usize {
+        let timed = self.partials().map(|partial| size_of_val(&partial.values[..]));
+        timed.chain(self.packed.iter().map(|packed| packed.values.len())).sum()
+    }
+
+    /// Returns the samples that have a timestamp, sorted by time, then by value.
+    fn timed(&self) -> Vec<(u64, f64)> {
+        let mut values: Vec<_> = self.partials().flat_map(|partial| &partial.values).copied().collect();
+        values.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+        values
+    }
+
+    /// Returns all samples in unspecified order.
+    fn values(&self) -> Vec<f64> {
+        let mut values = Vec::with_capacity(self.sample_bytes() / size_of::<f64>());
+        values.extend(self.partials().flat_map(|partial| &partial.values).map(|(_, value)| value));
+        for packed in self.packed {
+            values.extend(packed.values.as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes)));
+        }
+        values
+    }
+
+    /// Computes the value of the window ending at `end_unix_nano`. Returns `None` if there are too few samples.
+    fn value(&self, range: &RangeAggregation, end_unix_nano: u64) -> Option<f64> {
+        let rows = self.partials().map(|partial| partial.rows).sum::<u64>() as f64;
+        let sum: f64 = self.partials().map(|partial| partial.sum).sum();
+        let seconds = range.range_nanos as f64 / 1e9;
+        Some(match range.op {
+            RangeOp::RateCounter => {
+                let start = i128::from(end_unix_nano)
+                    - i128::from(range.offset_nanos)
+                    - i128::from(range.range_nanos);
+                counter_rate(&self.timed(), start, seconds)?
+            }
+            RangeOp::Count | RangeOp::Absent => rows,
+            RangeOp::Rate | RangeOp::BytesRate => sum / seconds,
+            RangeOp::Bytes | RangeOp::Sum => sum,
+            RangeOp::Avg => sum / rows,
+            RangeOp::Min => self.partials().map(|partial| partial.min).reduce(f64::min)?,
+            RangeOp::Max => self.partials().map(|partial| partial.max).reduce(f64::max)?,
+            RangeOp::StdVar => variance(&self.values()),
+            RangeOp::StdDev => variance(&self.values()).sqrt(),
+            RangeOp::Quantile => quantile(range.parameter.unwrap_or(f64::NAN), self.values()),
+            RangeOp::First => self.timed().first()?.1,
+            RangeOp::Last => self.timed().last()?.1,
+        })
+    }
 }
 
 /// Computes a counter's per-second rate over the `seconds` starting at `start_unix_nano`. The increase is
@@ -138,9 +140,8 @@ fn counter_rate(values: &[(u64, f64)], start_unix_nano: i128, seconds: f64) -> O
 
 /// The population variance.
 pub(super) fn variance(values: &[f64]) -> f64 {
-    let count = values.len() as f64;
-    let mean = values.iter().sum::<f64>() / count;
-    values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count
+    let mean = Statistics::of(values.iter().copied()).sum() / values.len() as f64;
+    Statistics::of(values.iter().map(|value| (value - mean).powi(2))).sum() / values.len() as f64
 }
 
 /// Computes the `q`-quantile with linear interpolation between samples, as Prometheus does.
@@ -151,9 +152,10 @@ fn quantile(q: f64, mut values: Vec<f64>) -> f64 {
     if !(0.0..=1.0).contains(&q) {
         return if q < 0.0 { f64::NEG_INFINITY } else { f64::INFINITY };
     }
-    values.sort_by(f64::total_cmp);
     let rank = q * (values.len() - 1) as f64;
-    let (low, high) = (rank.floor() as usize, rank.ceil() as usize);
-    let weight = rank - rank.floor();
-    values[low] * (1.0 - weight) + values[high] * weight
+    let (_, low, above) = values.select_nth_unstable_by(rank as usize, f64::total_cmp);
+    match above.iter().copied().min_by(f64::total_cmp) {
+        Some(high) if rank.fract() > 0.0 => *low * (1.0 - rank.fract()) + high * rank.fract(),
+        _ => *low,
+    }
 }

@@ -1,19 +1,21 @@
 //! Runs a log query on a storage node: selects and filters entries up to the limit.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use oteld_store::model::RequestId;
-use oteld_store::scan::{LogFilter, Order};
+use oteld_store::model::{LogRow, RequestId, Signal};
+use oteld_store::scan::{
+    Deduplication, Order, Phase, Projection, ScanBudget, ScanError, ScanRequest, TopLogs,
+};
 use serde::{Deserialize, Serialize};
 
-use super::super::matcher::CompiledSelector;
-use super::super::pipeline::Pipeline;
+use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline, PipelineOutput};
 use super::super::request::{Direction, EntriesRequest};
+use super::super::selector::StreamSelector;
 use super::super::view::Labels;
-use super::{Views, scope, selects};
-use crate::{LeafContext, QueryError, QueryErrorKind};
+use super::{row_projection, scope};
+use crate::footprint::log_labels_bytes;
+use crate::{LeafContext, QueryError, QueryErrorKind, vectorized};
 
 /// Maximum bytes of lines and labels per reply. Bounded because the front node buffers all storage nodes'
 /// replies at once.
@@ -51,66 +53,84 @@ pub(super) fn entries(
     context: &LeafContext<'_>,
     request: &EntriesRequest,
 ) -> Result<EntriesReply, QueryError> {
-    let selector = CompiledSelector::new(&request.query.selector)?;
-    let pipeline = Pipeline::new(&request.query.stages)?;
+    let (budget, stages) = (context.budget, &request.query.stages);
+    let (selector, pipeline) =
+        (StreamSelector::new(&request.query.selector, budget)?, Pipeline::new(stages)?);
+    let (plan, projection) = (BatchPlan::new(&pipeline, Some(Demand::default())), row_projection(stages, []));
     let order = match request.direction {
         Direction::Forward => Order::OldestFirst,
         Direction::Backward => Order::NewestFirst,
     };
-    let limit = request.limit.min(context.limits.entries_max);
-    let mut reply = EntriesReply::default();
-    let mut slots: BTreeMap<Arc<Labels>, u32> = BTreeMap::new();
-    let mut views = Views::default();
-    let mut bytes = 0;
-    let takes_line = |line: &str| pipeline.matches_line(line);
-    let condition = pipeline.predicate();
-    context.scan.logs(
-        &scope(context, request.time_unix_nano.clone()),
-        context.budget,
+    let scan = ScanRequest {
+        signal: Signal::Logs,
+        scope: &scope(context, request.time_unix_nano.clone()),
+        predicate: &pipeline.predicate(&selector, None),
+        projection: Projection::ALL,
         order,
-        &mut LogFilter {
-            line: pipeline.lines(&takes_line),
-            predicate: &condition,
-            // The limit can be pushed down only if no stage can drop records.
-            first: request.query.stages.is_empty().then_some(limit),
-            ..LogFilter::streams(&mut |stream| selects(&selector, stream))
-        },
-        &mut |row| {
-            if reply.entries.len() >= limit {
-                return ControlFlow::Break(());
-            }
-            let view = views.of(&row);
-            let Some(passed) = pipeline.run(&row, &view, None) else { return ControlFlow::Continue(()) };
-            let stream = *slots.entry(passed.labels.stream.clone()).or_insert_with(|| {
-                reply.streams.push(passed.labels.stream.clone());
-                reply.streams.len() as u32 - 1
-            });
-            bytes += passed.bytes();
-            if bytes > REPLY_BYTES_MAX {
-                return ControlFlow::Break(());
-            }
-            reply.entries.push(LeafEntry {
-                stream,
-                time_unix_nano: row.record.effective_time_unix_nano(),
-                request: row.request,
-                ordinal: row.ordinal,
-                line: passed.line.into_owned(),
-                metadata: passed.labels.metadata,
-                parsed: passed.labels.parsed,
-                observed_time_unix_nano: row.record.observed_time_unix_nano,
-            });
-            match reply.entries.len() < limit {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
-            }
-        },
-    )?;
-    if bytes > REPLY_BYTES_MAX {
-        return Err(QueryError::new(
-            QueryErrorKind::Limit,
-            format!("the query reached its limit of {REPLY_BYTES_MAX} bytes of lines; request fewer lines"),
-        ));
+        // The heap deduplicates.
+        deduplication: Deduplication::Off,
+    };
+    let limit = request.limit.min(context.limits.entries_max);
+    let mut top = TopLogs::new(order, limit, budget);
+    budget.profile().describe(|| format!("{plan} | limit {limit}"));
+    vectorized::scan(context, &scan, &mut |batch| {
+        let timer = budget.profile().time(Phase::Filter);
+        let mut frame = Frame::new(batch, &selector, budget)?;
+        frame.run(&plan)?;
+        if !plan.is_complete {
+            let passes = |(row, view)| {
+                budget.check().map(|()| pipeline.run(&row, view, projection.as_ref()).is_some())
+            };
+            let mask: Vec<bool> =
+                frame.rows(projection.as_deref(), true)?.map(passes).collect::<Result<_, ScanError>>()?;
+            frame.retain(&mask);
+        }
+        drop(timer);
+        Ok(top.add(frame.batch)?)
+    })?;
+    let _timer = budget.profile().time(Phase::Materialize);
+    reply(top.into_rows(), &selector, &pipeline, budget)
+}
+
+/// Builds the lines and all labels of the selected rows.
+fn reply(
+    rows: Vec<LogRow>,
+    selector: &StreamSelector<'_>,
+    pipeline: &Pipeline,
+    budget: &ScanBudget,
+) -> Result<EntriesReply, QueryError> {
+    let (mut reply, mut streams, mut bytes) = (EntriesReply::default(), BTreeMap::new(), 0);
+    for row in rows {
+        budget.check()?;
+        let output = selector.view(&row.stream).and_then(|view| pipeline.run(&row, &view, None));
+        let Some(PipelineOutput { line, labels }) = output else { continue };
+        let pairs = labels.metadata.iter().chain(&labels.parsed);
+        bytes += line.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        if bytes > REPLY_BYTES_MAX {
+            return Err(QueryError::new(
+                QueryErrorKind::Limit,
+                format!(
+                    "the query reached its limit of {REPLY_BYTES_MAX} bytes of lines; request fewer lines"
+                ),
+            ));
+        }
+        let mut memory = size_of::<LeafEntry>() + line.len();
+        let stream = *streams.entry(labels.stream).or_insert_with_key(|labels| {
+            memory += log_labels_bytes(labels);
+            reply.streams.push(labels.clone());
+            reply.streams.len() as u32 - 1
+        });
+        budget.reserve(memory + log_labels_bytes(&labels.metadata) + log_labels_bytes(&labels.parsed))?;
+        reply.entries.push(LeafEntry {
+            stream,
+            time_unix_nano: row.record.effective_time_unix_nano(),
+            request: row.request,
+            ordinal: row.ordinal,
+            line: line.into_owned(),
+            metadata: labels.metadata,
+            parsed: labels.parsed,
+            observed_time_unix_nano: row.record.observed_time_unix_nano,
+        });
     }
-    context.budget.reserve(bytes)?;
     Ok(reply)
 }

@@ -1,17 +1,21 @@
 //! Lists log streams and measures their volume.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
+use std::sync::Arc;
 
 use oteld_store::model::Signal;
-use oteld_store::scan::{LogFilter, Order, Projection};
+use oteld_store::scan::{Deduplication, Flow, FormatError, Order, Phase, Projection, ScanRequest};
 use serde::{Deserialize, Serialize};
 
 use super::super::ast::Matcher;
 use super::super::matcher::CompiledSelector;
-use super::super::view::{self, Labels, StreamView};
-use super::{Views, scope, selects, too_many_series};
-use crate::{LeafContext, QueryError};
+use super::super::pipeline::Frame;
+use super::super::selector::StreamSelector;
+use super::super::view::{Labels, StreamView};
+use super::{scope, too_many_series};
+use crate::footprint::log_labels_bytes;
+use crate::{LeafContext, QueryError, vectorized};
 
 /// The entry and byte counts of one log stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,14 +39,16 @@ pub(super) fn streams(
     let mut found = BTreeSet::new();
     for stream in streams {
         let view = StreamView::new(&stream);
-        if selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&view.labels)) {
-            found.insert(view.labels);
+        if (selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&view)))
+            && found.insert(view.labels().clone())
+        {
+            context.budget.reserve(log_labels_bytes(view.labels()))?;
         }
         if found.len() > context.limits.series_max {
             return Err(too_many_series(context.limits));
         }
     }
-    Ok(found.into_iter().map(|labels| (*labels).clone()).collect())
+    Ok(found.into_iter().map(Arc::unwrap_or_clone).collect())
 }
 
 /// Counts the entries and bytes of each matching stream by scanning its rows.
@@ -51,31 +57,56 @@ pub(super) fn volumes(
     selector: &[Matcher],
     time_unix_nano: Range<u64>,
 ) -> Result<Vec<StreamVolume>, QueryError> {
-    let selector = CompiledSelector::new(selector)?;
-    let mut views = Views::default();
-    let mut volumes = BTreeMap::new();
-    let mut over_limit = false;
-    context.scan.logs(
-        &scope(context, time_unix_nano),
-        context.budget,
-        Order::Any,
-        &mut LogFilter {
-            projection: Projection { fields: false, attributes: Some(&|_| false), ..Projection::ALL },
-            ..LogFilter::streams(&mut |stream| selects(&selector, stream))
-        },
-        &mut |row| {
-            let bytes = view::line(&row.record.body).len() as u64;
-            let volume = volumes.entry(views.of(&row).labels.clone()).or_insert((0_u64, 0_u64));
-            *volume = (volume.0 + 1, volume.1 + bytes);
-            over_limit = volumes.len() > context.limits.series_max;
-            if over_limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        },
-    )?;
-    if over_limit {
+    let selector = StreamSelector::new(selector, context.budget)?;
+    let scan = ScanRequest {
+        signal: Signal::Logs,
+        scope: &scope(context, time_unix_nano),
+        predicate: &selector.predicate(),
+        projection: Projection::ALL,
+        order: Order::Any,
+        deduplication: Deduplication::Rows,
+    };
+    let mut volumes = foldhash::HashMap::default();
+    vectorized::scan(context, &scan, &mut |batch| {
+        let _timer = context.budget.profile().time(Phase::Aggregate);
+        let mut frame = Frame::new(batch, &selector, context.budget)?;
+        for (stream, added) in
+            stream_volumes(&mut frame)?.into_iter().enumerate().filter(|(_, added)| added.0 > 0)
+        {
+            let labels = frame.view(stream as u32).labels();
+            let (_, entries, bytes) = volumes
+                .entry(frame.batch.streams()?.streams[stream].id)
+                .or_insert_with(|| (labels.clone(), 0, 0));
+            if *entries == 0 {
+                context.budget.reserve(log_labels_bytes(labels))?;
+            }
+            (*entries, *bytes) = (*entries + added.0, *bytes + added.1);
+        }
+        Ok(Flow::Continue)
+    })?;
+    let mut merged: BTreeMap<Arc<Labels>, (u64, u64)> = BTreeMap::new();
+    for (labels, entries, bytes) in volumes.into_values() {
+        let total = merged.entry(labels).or_default();
+        *total = (total.0 + entries, total.1 + bytes);
+    }
+    if merged.len() > context.limits.series_max {
         return Err(too_many_series(context.limits));
     }
-    let volumes = volumes.into_iter();
-    Ok(volumes
+    Ok(merged
+        .into_iter()
         .map(|(labels, (entries, bytes))| StreamVolume { labels: (*labels).clone(), entries, bytes })
         .collect())
+}
+
+/// Returns the entries and bytes of each of the batch's streams.
+fn stream_volumes(frame: &mut Frame<'_, '_>) -> Result<Vec<(u64, u64)>, FormatError> {
+    if let Some(volumes) = frame.batch.stream_volumes() {
+        return Ok(volumes);
+    }
+    let mut volumes = vec![(0, 0); frame.views.len()];
+    for (len, stream) in frame.line_lengths()?.into_iter().zip(&*frame.batch.streams()?.indices) {
+        let (entries, bytes) = &mut volumes[*stream as usize];
+        (*entries, *bytes) = (*entries + 1, *bytes + u64::from(len as u32));
+    }
+    Ok(volumes)
 }

@@ -1,12 +1,15 @@
 //! Label filters: predicates on the labels of a row.
 
-use super::super::ast::{CompareOp, LabelFilter, MatchOp, Matcher, Quantity};
+use super::super::ast::{CompareOp, Conversion, LabelFilter, MatchOp, Matcher, Quantity};
 use super::super::matcher::CompiledMatcher;
 use super::super::quantity;
-use super::RowLabels;
 use super::ip::IpRange;
+use super::{LabelSink, RowLabels};
 use crate::QueryError;
 use crate::duration::duration_seconds;
+
+/// The `__error__` value for a label that a comparison cannot parse.
+pub(super) const FILTER_ERROR: &str = "LabelFilterErr";
 
 /// A label filter with its expressions compiled.
 pub(super) enum CompiledFilter {
@@ -48,6 +51,18 @@ impl CompiledFilter {
         })
     }
 
+    /// Returns the names of the labels that the filter reads.
+    pub(super) fn labels(&self) -> Vec<&str> {
+        match self {
+            CompiledFilter::Any => Vec::new(),
+            CompiledFilter::Matches(matcher) => vec![&matcher.name],
+            CompiledFilter::Compare { name, .. } | CompiledFilter::Ip { name, .. } => vec![name],
+            CompiledFilter::And(parts) | CompiledFilter::Or(parts) => {
+                parts.iter().flat_map(Self::labels).collect()
+            }
+        }
+    }
+
     /// Returns whether the row passes the filter. A numeric or IP comparison drops rows that lack the label.
     /// A row with an unparsable number passes with an error label, so that a metric query does not lose it
     /// silently.
@@ -62,12 +77,13 @@ impl CompiledFilter {
             CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels)),
             CompiledFilter::Compare { name, op, value } => {
                 let Some(text) = labels.get(name) else { return false };
-                match compares(text, *op, value) {
-                    Some(holds) => holds,
+                let (conversion, operand) = operand(value);
+                match convert(text, conversion) {
+                    Some(number) => compare(*op, number, operand),
                     None => {
                         let details =
                             format!("cannot parse value {text:?} of label {name} as a {}", kind(value));
-                        labels.fail("LabelFilterErr", || details);
+                        labels.fail(FILTER_ERROR, || details);
                         true
                     }
                 }
@@ -76,18 +92,21 @@ impl CompiledFilter {
     }
 }
 
-/// Compares the label value `text` with `value`. Returns `None` if `text` cannot be parsed.
-pub(super) fn compares(text: &str, op: CompareOp, value: &Quantity) -> Option<bool> {
-    read(text, value).map(|(found, wanted)| compare(op, found, wanted))
+/// Returns how a comparison with `value` parses labels, and the number to compare with.
+pub(super) fn operand(value: &Quantity) -> (Conversion, f64) {
+    match *value {
+        Quantity::Number(number) => (Conversion::None, number),
+        Quantity::Duration(seconds) => (Conversion::Duration, seconds),
+        Quantity::Bytes(bytes) => (Conversion::Bytes, bytes),
+    }
 }
 
-/// Parses `text` as a number, duration or byte size, according to the variant of `value`. Returns both as
-/// floats for comparison.
-fn read(text: &str, value: &Quantity) -> Option<(f64, f64)> {
-    match value {
-        Quantity::Number(wanted) => Some((text.parse().ok()?, *wanted)),
-        Quantity::Duration(wanted) => Some((duration_seconds(text)?, *wanted)),
-        Quantity::Bytes(wanted) => Some((quantity::bytes(text)?, *wanted)),
+/// Parses a label value as a number, a duration in seconds or a size in bytes.
+pub(super) fn convert(text: &str, conversion: Conversion) -> Option<f64> {
+    match conversion {
+        Conversion::None => text.parse().ok(),
+        Conversion::Duration => duration_seconds(text),
+        Conversion::Bytes => quantity::bytes(text),
     }
 }
 
@@ -100,6 +119,7 @@ fn kind(value: &Quantity) -> &'static str {
 }
 
 /// Evaluates `left op right`. If either side is NaN, only `!=` is true.
+#[inline]
 pub(in super::super) fn compare(op: CompareOp, left: f64, right: f64) -> bool {
     match op {
         CompareOp::Equal => left == right,

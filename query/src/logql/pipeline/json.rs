@@ -1,11 +1,14 @@
 //! The `json` stage: fields of a JSON line become labels.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::fmt;
 
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::RowLabels;
+use super::LabelSink;
 use crate::QueryError;
 
 /// Maximum nesting depth of JSON objects; the same as `serde_json`'s recursion limit.
@@ -13,7 +16,55 @@ const DEPTH_MAX: usize = 128;
 
 /// The fields of a JSON object with their raw values, which preserves formatting such as `1.10` or spaces in
 /// arrays.
-type Fields<'a> = BTreeMap<String, &'a RawValue>;
+type Fields<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
+
+/// A JSON string, which is copied only if it has escapes.
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
+/// Collects the fields whose key satisfies a predicate, and only validates the others.
+struct FieldVisitor<F>(F);
+
+impl<'a, F: FnMut(&str) -> bool> Visitor<'a> for FieldVisitor<F> {
+    type Value = Fields<'a>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Fields<'a>, A::Error> {
+        let mut fields = Vec::new();
+        while let Some(Text(key)) = map.next_key()? {
+            if self.0(&key) {
+                fields.push((key, map.next_value()?));
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(fields)
+    }
+}
+
+/// Parses an object and returns the fields that satisfy `wants`, sorted by key. The last of equal keys wins.
+fn object(json: &str, wants: impl FnMut(&str) -> bool) -> serde_json::Result<Fields<'_>> {
+    let mut parser = serde_json::Deserializer::from_str(json);
+    let mut fields = parser.deserialize_map(FieldVisitor(wants))?;
+    parser.end()?;
+    fields.reverse();
+    fields.sort_by(|a, b| a.0.cmp(&b.0));
+    fields.dedup_by(|a, b| a.0 == b.0);
+    Ok(fields)
+}
+
+fn field<'a>(fields: &Fields<'a>, key: &str) -> Option<&'a RawValue> {
+    fields.iter().find(|(other, _)| other == key).map(|(_, value)| *value)
+}
+
+/// Returns the value of the first of `keys` that is a top-level string field of `line`.
+pub(in super::super) fn find_string<'a>(line: &'a str, keys: &[&str]) -> Option<Cow<'a, str>> {
+    let fields = object(line, |key| keys.contains(&key)).ok()?;
+    keys.iter().filter_map(|key| field(&fields, key)).find(|value| value.get().starts_with('"')).map(text)
+}
 
 /// One step of a path such as `a.b[0]["c d"]`.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,16 +74,18 @@ pub(super) enum Step {
 }
 
 /// Extracts `fields` from a JSON line into `labels`, or all fields if `fields` is empty.
-pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut RowLabels) {
-    let document: Fields<'_> = match serde_json::from_str(line) {
+pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut impl LabelSink) {
+    if fields.is_empty() {
+        return flatten(line, &mut String::new(), 1, labels);
+    }
+    let starts_path =
+        |key: &str| fields.iter().any(|(_, path)| matches!(&path[0], Step::Key(first) if first == key));
+    let document = match object(line, starts_path) {
         Ok(document) => document,
         Err(error) => return labels.fail("JSONParserErr", || error.to_string()),
     };
-    if fields.is_empty() {
-        return flatten("", &document, 1, labels);
-    }
     for (label, path) in fields {
-        labels.extract(label, &find(&document, path).map_or_else(String::new, text));
+        labels.extract(label, &find(&document, path).map(text).unwrap_or_default());
     }
 }
 
@@ -40,9 +93,9 @@ pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut R
 fn find<'a>(document: &Fields<'a>, path: &[Step]) -> Option<&'a RawValue> {
     let (first, rest) = path.split_first()?;
     let Step::Key(key) = first else { return None };
-    let start = *document.get(key)?;
+    let start = field(document, key)?;
     rest.iter().try_fold(start, |value, step| match step {
-        Step::Key(key) => serde_json::from_str::<Fields<'a>>(value.get()).ok()?.get(key).copied(),
+        Step::Key(key) => field(&object(value.get(), |other| other == key).ok()?, key),
         Step::Index(index) => {
             serde_json::from_str::<Vec<&'a RawValue>>(value.get()).ok()?.get(*index).copied()
         }
@@ -51,7 +104,7 @@ fn find<'a>(document: &Fields<'a>, path: &[Step]) -> Option<&'a RawValue> {
 
 /// Extracts the labels from a line written by Promtail's `pack` stage. Returns the original line from
 /// `_entry`, if present.
-pub(super) fn unpack(line: &str, labels: &mut RowLabels) -> Option<String> {
+pub(super) fn unpack(line: &str, labels: &mut impl LabelSink) -> Option<String> {
     let fields = match serde_json::from_str(line) {
         Ok(Value::Object(fields)) => fields,
         Ok(_) => {
@@ -76,32 +129,39 @@ pub(super) fn unpack(line: &str, labels: &mut RowLabels) -> Option<String> {
 }
 
 /// Extracts all fields. Nested objects join their keys with underscores; arrays are left out, as in Loki.
-fn flatten(prefix: &str, fields: &Fields<'_>, depth: usize, labels: &mut RowLabels) {
+fn flatten(json: &str, path: &mut String, depth: usize, labels: &mut impl LabelSink) {
+    let prefix_len = path.len();
+    let enter = |path: &mut String, key: &str| {
+        path.truncate(prefix_len);
+        path.extend([if prefix_len == 0 { "" } else { "_" }, key]);
+    };
+    let fields = match object(json, |key| prefix_len > 0 || labels.wants(key)) {
+        Ok(fields) => fields,
+        Err(error) => return labels.fail("JSONParserErr", || error.to_string()),
+    };
     for (key, value) in fields {
-        let name = if prefix.is_empty() { key.clone() } else { format!("{prefix}_{key}") };
+        enter(path, &key);
         match value.get().as_bytes().first() {
+            _ if !labels.wants(path) => {}
             Some(b'{') if depth == DEPTH_MAX => {
                 labels.fail("JSONParserErr", || format!("JSON is nested more than {DEPTH_MAX} levels deep"));
             }
-            Some(b'{') => match serde_json::from_str(value.get()) {
-                Ok(fields) => flatten(&name, &fields, depth + 1, labels),
-                Err(error) => labels.fail("JSONParserErr", || error.to_string()),
-            },
+            Some(b'{') => flatten(value.get(), path, depth + 1, labels),
             Some(b'[' | b'n') | None => {}
-            Some(_) => labels.extract(&name, &text(value)),
+            Some(_) => labels.extract(path, &text(value)),
         }
     }
 }
 
 /// Converts a JSON value to a label value: strings are unquoted, null becomes empty, and other values stay
 /// verbatim.
-fn text(value: &RawValue) -> String {
+fn text(value: &RawValue) -> Cow<'_, str> {
     match value.get() {
-        "null" => String::new(),
+        "null" => Cow::Borrowed(""),
         text if text.starts_with('"') => {
-            serde_json::from_str(text).unwrap_or_else(|_| text.trim_matches('"').to_owned())
+            serde_json::from_str(text).map_or_else(|_| text.trim_matches('"').into(), |Text(text)| text)
         }
-        text => text.to_owned(),
+        text => Cow::Borrowed(text),
     }
 }
 
@@ -134,8 +194,10 @@ pub(super) fn path(text: &str) -> Result<Vec<Step>, QueryError> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::sync::Arc;
 
+    use super::super::RowLabels;
     use super::*;
 
     #[test]

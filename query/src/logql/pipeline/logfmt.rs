@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::RowLabels;
+use super::LabelSink;
 
 /// Extracts `fields`, given as (label, key), or all keys if `fields` is empty. If a listed key repeats, its
 /// last value wins. Malformed pairs are skipped, or are an error if `strict`. Keys without a value are
@@ -12,15 +12,15 @@ pub(in super::super) fn extract(
     strict: bool,
     keep_empty: bool,
     fields: &[(String, String)],
-    labels: &mut RowLabels,
+    labels: &mut impl LabelSink,
 ) {
     let mut found = Vec::new();
     let mut rest = line.trim_start();
     while !rest.is_empty() {
         match pair(&mut rest) {
-            Ok((key, value)) => found.push((key, value)),
+            Ok((key, value)) if !fields.is_empty() || labels.wants(key) => found.push((key, value)),
             Err(reason) if strict => return labels.fail("LogfmtParserErr", || reason.to_owned()),
-            Err(_) => {}
+            _ => {}
         }
         rest = rest.trim_start();
     }
@@ -52,7 +52,7 @@ pub(in super::super) fn find<'a>(line: &'a str, names: &[&str]) -> Option<Cow<'a
 
 /// Consumes one `key=value` pair from `rest`. Consumes at least one character, even on error.
 fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str> {
-    let end = rest.find(|c: char| c == '=' || c.is_whitespace()).unwrap_or(rest.len());
+    let end = token_len(rest, b'=');
     let (key, after) = rest.split_at(end);
     if key.is_empty() {
         *rest = &rest[1..];
@@ -78,14 +78,27 @@ fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str>
             }
         };
     }
-    let end = value.find(char::is_whitespace).unwrap_or(value.len());
+    let end = token_len(value, b' ');
     *rest = &value[end..];
     Ok((key, Cow::Borrowed(&value[..end])))
 }
 
+/// Returns the length of `text` up to the first whitespace or `delimiter`.
+#[inline]
+fn token_len(text: &str, delimiter: u8) -> usize {
+    let ascii = text.bytes().take_while(|byte| byte.is_ascii_graphic() && *byte != delimiter).count();
+    match text.as_bytes().get(ascii) {
+        Some(byte) if *byte != delimiter && *byte != b' ' => {
+            let end = text[ascii..].find(|c: char| c == char::from(delimiter) || c.is_whitespace());
+            end.map_or(text.len(), |end| ascii + end)
+        }
+        _ => ascii,
+    }
+}
+
 /// Unescapes a quoted value up to its closing quote. Returns the value and the remaining input.
 fn unquote(quoted: &str) -> Option<(Cow<'_, str>, &str)> {
-    let plain = quoted.find(['"', '\\'])?;
+    let plain = memchr::memchr2(b'"', b'\\', quoted.as_bytes())?;
     if let Some(after) = quoted[plain..].strip_prefix('"') {
         return Some((Cow::Borrowed(&quoted[..plain]), after));
     }

@@ -1,7 +1,9 @@
 //! Patterns for the `pattern` stage and the line filters `|>` and `!>`. `<name>` captures a label and `<_>`
 //! is a wildcard.
 
-use super::RowLabels;
+use memchr::memmem::Finder;
+
+use super::LabelSink;
 use crate::QueryError;
 
 #[derive(Debug)]
@@ -9,14 +11,14 @@ pub(super) struct Pattern {
     /// Text before the first capture; the line must start with it.
     prefix: String,
     /// Each capture's name (`None` for `<_>`) and the literal that terminates it (empty for end of line).
-    captures: Vec<(Option<String>, String)>,
+    captures: Vec<(Option<String>, Finder<'static>)>,
 }
 
 impl Pattern {
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         let bad = |reason: &str| QueryError::bad(format!("invalid pattern `{text}`: {reason}"));
         let (prefix, mut rest) = until_capture(text);
-        let mut captures: Vec<(Option<String>, String)> = Vec::new();
+        let mut captures: Vec<(Option<String>, Finder<'static>)> = Vec::new();
         while let Some(name) = rest {
             let (name, after) = name;
             let (literal, next) = until_capture(after);
@@ -27,7 +29,7 @@ impl Pattern {
             if named.is_some() && captures.iter().any(|(other, _)| *other == named) {
                 return Err(bad("duplicate capture name"));
             }
-            captures.push((named, literal.to_owned()));
+            captures.push((named, Finder::new(literal).into_owned()));
             rest = next;
         }
         if captures.iter().all(|(name, _)| name.is_none()) {
@@ -36,15 +38,19 @@ impl Pattern {
         Ok(Pattern { prefix: prefix.to_owned(), captures })
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.captures.iter().filter_map(|(name, _)| name.as_deref())
+    }
+
     /// Extracts captures into `labels`, stopping when the line no longer matches the pattern.
-    pub(super) fn extract(&self, line: &str, labels: &mut RowLabels) {
+    pub(super) fn extract(&self, line: &str, labels: &mut impl LabelSink) {
         let Some(mut rest) = line.strip_prefix(self.prefix.as_str()) else { return };
         for (name, end) in &self.captures {
-            let (value, after) = match end.is_empty() {
-                true => (rest, Some("")),
-                false => {
-                    rest.split_once(end.as_str()).map_or((rest, None), |(value, after)| (value, Some(after)))
-                }
+            let (value, after) = match end.needle().len() {
+                0 => (rest, Some("")),
+                len => end
+                    .find(rest.as_bytes())
+                    .map_or((rest, None), |at| (&rest[..at], Some(&rest[at + len..]))),
             };
             if let Some(name) = name {
                 labels.extract(name, value);
@@ -80,6 +86,11 @@ impl LinePattern {
             capture = next;
         }
         Ok(LinePattern { first: first.to_owned(), rest })
+    }
+
+    /// The strings that every matching line contains.
+    pub(super) fn literals(&self) -> impl Iterator<Item = &String> {
+        [&self.first].into_iter().chain(&self.rest)
     }
 
     pub(super) fn matches(&self, line: &str) -> bool {

@@ -1,16 +1,17 @@
 //! The `unwrap` stage: a label's value becomes the sample.
 
 use super::super::ast::{Conversion, Unwrap};
-use super::super::quantity;
-use super::RowLabels;
-use super::filter::CompiledFilter;
+use super::filter::{CompiledFilter, convert};
+use super::{LabelSink, RowLabels};
 use crate::QueryError;
-use crate::duration::duration_seconds;
+
+/// The `__error__` value for a label that `unwrap` cannot parse.
+pub(super) const UNWRAP_ERROR: &str = "SampleExtractionErr";
 
 pub(in super::super) struct CompiledUnwrap {
-    label: String,
-    conversion: Conversion,
-    filters: Vec<CompiledFilter>,
+    pub(super) label: String,
+    pub(super) conversion: Conversion,
+    pub(super) filters: Vec<CompiledFilter>,
 }
 
 impl CompiledUnwrap {
@@ -19,20 +20,21 @@ impl CompiledUnwrap {
         Ok(CompiledUnwrap { label: unwrap.label.clone(), conversion: unwrap.conversion, filters })
     }
 
+    /// Yields the names of the labels that the stage and its filters read.
+    pub(in super::super) fn labels(&self) -> impl Iterator<Item = &str> {
+        self.filters.iter().flat_map(CompiledFilter::labels).chain([self.label.as_str()])
+    }
+
     /// Parses the unwrapped label as the row's sample and removes the label. Returns `None` if the label is
     /// missing or a subsequent filter drops the row.
     pub(in super::super) fn sample(&self, labels: &mut RowLabels) -> Option<f64> {
         let text = labels.get(&self.label).filter(|text| !text.is_empty())?.to_owned();
-        let value = match self.conversion {
-            Conversion::None => text.parse().ok(),
-            Conversion::Duration => duration_seconds(&text),
-            Conversion::Bytes => quantity::bytes(&text),
-        };
+        let value = convert(&text, self.conversion);
         match value {
             Some(_) => labels.remove(&self.label),
-            None => labels.fail("SampleExtractionErr", || {
-                format!("cannot parse value {text:?} of label {}", self.label)
-            }),
+            None => {
+                labels.fail(UNWRAP_ERROR, || format!("cannot parse value {text:?} of label {}", self.label))
+            }
         }
         self.filters.iter().all(|filter| filter.matches(labels)).then(|| value.unwrap_or(0.0))
     }

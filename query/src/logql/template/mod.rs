@@ -32,6 +32,10 @@ const VALUE_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Template {
     nodes: Vec<Node>,
     regexes: Regexes,
+    /// The labels that the template reads; `None` if it may read any.
+    pub(super) labels: Option<BTreeSet<String>>,
+    pub(super) may_read_line: bool,
+    pub(super) may_read_time: bool,
 }
 
 /// Parses a template into the form sent to storage nodes. Plain text and substitutions use the `TemplatePart`
@@ -128,7 +132,17 @@ impl Template {
                 commands: vec![value],
             }));
         }
-        Ok(Template { nodes, regexes: Regexes::default() })
+        let mentions = |function| {
+            parts.iter().any(|part| matches!(part, TemplatePart::Program(text) if text.contains(function)))
+        };
+        let mut labels = BTreeSet::new();
+        Ok(Template {
+            labels: nodes_read(&nodes, &mut labels).then_some(labels),
+            may_read_line: parts.contains(&TemplatePart::Line) || mentions("__line__"),
+            may_read_time: mentions("__timestamp__"),
+            nodes,
+            regexes: Regexes::default(),
+        })
     }
 
     /// Renders the template for one log line.

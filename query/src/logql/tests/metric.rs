@@ -248,3 +248,15 @@ fn deviations_counters_and_joins_of_many_to_one() {
     assert_eq!(vector(&rows, text, 45), [(String::new(), 0.875)]);
     assert!(vector(&rows, text, 10).is_empty());
 }
+
+#[test]
+fn the_series_limit_applies_to_the_result_of_an_aggregation() {
+    let rows: Vec<LogRow> =
+        (1..9).map(|second| row("a", second, "", &[("user", &second.to_string())])).collect();
+    let top = |k: usize| {
+        let query = format!(r#"topk({k}, sum by (user) (count_over_time({{service_name="a"}}[10s])))"#);
+        run_over(2, &rows, &query, range(10, 10, 10), &Limits { series_max: 3, ..Limits::default() })
+    };
+    assert!(matches!(top(3), Ok(QueryResult::Matrix(series)) if series.len() == 3));
+    assert_eq!(top(4).unwrap_err().kind, QueryErrorKind::Limit);
+}

@@ -2,14 +2,17 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use super::super::ast::{Aggregation, Grouping, Node};
 use super::super::labels::Labels;
 use super::super::native::NativeHistogram;
 use super::super::number::{format_float, format_sample};
+use super::super::push_down::GROUP_BYTES;
 use super::{Column, Evaluator, Sample, Timeline, drop_empty, native, sum, text};
 use crate::QueryError;
+use crate::footprint::btree_bytes;
 
 impl Evaluator<'_> {
     pub(super) fn aggregate(
@@ -20,17 +23,9 @@ impl Evaluator<'_> {
         grouping: &Grouping,
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
-        let mut groups: BTreeMap<Labels, Vec<Column>> = BTreeMap::new();
-        match expr.own_selector().and_then(|selector| self.stepped.get(selector)) {
-            Some(stepped) => groups = stepped.groups(grouping),
-            None => {
-                for column in self.vector(expr, when)? {
-                    groups.entry(grouping.key(&column.labels)).or_default().push(column);
-                }
-            }
-        }
+        let groups = self.groups(expr, grouping, when)?;
         let params = match (op, param) {
-            (Aggregation::CountValues, Some(label)) => return count_values(groups, text(label)?, when),
+            (Aggregation::CountValues, Some(label)) => return self.count_values(groups, text(label)?, when),
             (_, Some(param)) => self.scalar(param, when)?,
             (_, None) => Vec::new(),
         };
@@ -68,12 +63,79 @@ impl Evaluator<'_> {
                         .then(|| Sample::Float(reduce(op, &members, params.get(step).copied()))),
                 }
             };
-            aggregated.push(Column::of(labels, (0..when.steps()).map(step_value)));
+            aggregated.push(Column::of(labels, (0..when.steps()).map(step_value), &mut self.reservation)?);
+            self.reservation.release(group.len() * Column::float_bytes(when.steps()));
         }
         if mixed {
             self.warn("encountered a mix of histograms and floats for aggregation");
         }
         Ok(drop_empty(aggregated))
+    }
+
+    /// Evaluates an aggregation's input and groups its series.
+    fn groups(
+        &mut self,
+        expr: &Node,
+        grouping: &Grouping,
+        when: &Timeline,
+    ) -> Result<BTreeMap<Labels, Vec<Column>>, QueryError> {
+        if let Some(stepped) = expr.own_selector().and_then(|selector| self.stepped.get(selector)) {
+            return stepped.groups(grouping, &mut self.reservation);
+        }
+        let mut groups: BTreeMap<Labels, Vec<Column>> = BTreeMap::new();
+        for column in self.vector(expr, when)? {
+            match groups.entry(grouping.key(&column.labels)) {
+                Entry::Occupied(group) => group.into_mut().push(column),
+                Entry::Vacant(group) => {
+                    self.reservation.add(GROUP_BYTES + group.key().shallow_bytes())?;
+                    group.insert(vec![column]);
+                }
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Implements `count_values`: one series per distinct value in each group, with the value in `label`.
+    /// Groups that differed only in that label are merged.
+    fn count_values(
+        &mut self,
+        groups: BTreeMap<Labels, Vec<Column>>,
+        label: &str,
+        when: &Timeline,
+    ) -> Result<Vec<Column>, QueryError> {
+        if label.is_empty() {
+            return Err(QueryError::bad("invalid label name \"\" in count_values"));
+        }
+        let mut counted: Vec<Column> = Vec::new();
+        // Indexes into `counted`, by group and value.
+        let mut slots: BTreeMap<Labels, BTreeMap<String, usize>> = BTreeMap::new();
+        for (labels, group) in groups {
+            self.reservation.add(btree_bytes::<String, usize>(1))?;
+            let by_value = slots.entry(labels.without(&[label])).or_default();
+            for column in group {
+                self.budget.spend(0, 0)?;
+                for step in 0..when.steps() {
+                    let value = match column.at(step) {
+                        Some(Sample::Float(value)) => format_float(value),
+                        Some(Sample::Histogram(histogram)) => histogram.to_string(),
+                        None => continue,
+                    };
+                    let slot = match by_value.entry(value) {
+                        Entry::Occupied(slot) => *slot.get(),
+                        Entry::Vacant(slot) => {
+                            let mut labels = labels.clone();
+                            self.set_label(&mut labels, label, slot.key())?;
+                            self.reservation.add(GROUP_BYTES + slot.key().capacity())?;
+                            counted.push(Column::empty(labels, when.steps(), &mut self.reservation)?);
+                            *slot.insert(counted.len() - 1)
+                        }
+                    };
+                    *counted[slot].values[step].get_or_insert(0.0) += 1.0;
+                }
+            }
+        }
+        counted.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        Ok(counted)
     }
 }
 
@@ -148,40 +210,4 @@ fn select_k(op: Aggregation, mut group: Vec<Column>, k: &[f64], when: &Timeline)
         group.sort_by(|a, b| order(a.values[0].unwrap_or(f64::NAN), b.values[0].unwrap_or(f64::NAN)));
     }
     group
-}
-
-/// Implements `count_values`: one series per distinct value in each group, with the value in `label`. Groups
-/// that differed only in that label are merged.
-fn count_values(
-    groups: BTreeMap<Labels, Vec<Column>>,
-    label: &str,
-    when: &Timeline,
-) -> Result<Vec<Column>, QueryError> {
-    if label.is_empty() {
-        return Err(QueryError::bad("invalid label name \"\" in count_values"));
-    }
-    let mut counted: BTreeMap<Labels, Vec<Option<f64>>> = BTreeMap::new();
-    for (labels, group) in groups {
-        let mut by_value: BTreeMap<String, Vec<Option<f64>>> = BTreeMap::new();
-        for column in &group {
-            for step in 0..when.steps() {
-                let value = match column.at(step) {
-                    Some(Sample::Float(value)) => format_float(value),
-                    Some(Sample::Histogram(histogram)) => histogram.to_string(),
-                    None => continue,
-                };
-                let counts = by_value.entry(value).or_insert_with(|| vec![None; when.steps()]);
-                counts[step] = Some(counts[step].unwrap_or(0.0) + 1.0);
-            }
-        }
-        for (value, values) in by_value {
-            let mut labels = labels.clone();
-            labels.set(label, &value);
-            let counts = counted.entry(labels).or_insert_with(|| vec![None; when.steps()]);
-            for (count, more) in counts.iter_mut().zip(values) {
-                *count = more.map(|more| count.unwrap_or(0.0) + more).or(*count);
-            }
-        }
-    }
-    Ok(counted.into_iter().map(|(labels, values)| Column::floats(labels, values)).collect())
 }

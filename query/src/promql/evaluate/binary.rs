@@ -1,7 +1,10 @@
 //! Binary operators: scalar-scalar, vector-scalar, and vector-vector with matching.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+
+use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Matching, Node, Operator, Side};
 use super::super::labels::Labels;
@@ -20,23 +23,25 @@ impl Evaluator<'_> {
     ) -> Result<Value, QueryError> {
         let (lhs, rhs) = (self.node(lhs, when)?, self.node(rhs, when)?);
         let mut mismatches = BTreeSet::new();
+        let memory = &mut self.reservation;
+        let return_bool = matching.return_bool;
         let value = match (lhs, rhs) {
             (Value::Scalar(lhs), Value::Scalar(rhs)) => {
                 let pairs = lhs.into_iter().zip(rhs);
                 Value::Scalar(pairs.map(|(a, b)| compute(op, a, b)).collect())
             }
             (Value::Vector(vector), Value::Scalar(scalar)) => {
-                Value::Vector(with_scalar(op, vector, &scalar, false, matching.return_bool, &mut mismatches)?)
+                Value::Vector(with_scalar(op, vector, &scalar, false, return_bool, &mut mismatches, memory)?)
             }
             (Value::Scalar(scalar), Value::Vector(vector)) => {
-                Value::Vector(with_scalar(op, vector, &scalar, true, matching.return_bool, &mut mismatches)?)
+                Value::Vector(with_scalar(op, vector, &scalar, true, return_bool, &mut mismatches, memory)?)
             }
             (Value::Vector(lhs), Value::Vector(rhs)) if op.is_set() => {
-                Value::Vector(set(op, lhs, rhs, matching, when)?)
+                Value::Vector(set(op, lhs, rhs, matching, when, memory)?)
             }
             (Value::Vector(lhs), Value::Vector(rhs)) => {
                 self.budget.spend(0, 0)?;
-                Value::Vector(matched(op, &lhs, &rhs, matching, when, &mut mismatches)?)
+                Value::Vector(matched(op, &lhs, &rhs, matching, when, &mut mismatches, memory)?)
             }
             _ => {
                 return Err(QueryError::bad(
@@ -143,12 +148,15 @@ fn combine(op: Operator, a: &Sample, b: &Sample, return_bool: bool) -> Option<Sa
 }
 
 /// Negates every sample and drops the metric name.
-pub(super) fn negate(mut columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
+pub(super) fn negate(
+    mut columns: Vec<Column>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Vec<Column>, QueryError> {
     for column in &mut columns {
         for value in column.values.iter_mut().flatten() {
             *value = -*value;
         }
-        super::native::change(&mut column.histograms, |_, histogram| histogram.scale(-1.0));
+        super::native::change(&mut column.histograms, memory, |_, histogram| histogram.scale(-1.0))?;
     }
     super::without_names(columns)
 }
@@ -160,6 +168,7 @@ fn with_scalar(
     scalar_first: bool,
     return_bool: bool,
     mismatches: &mut TypeMismatches,
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Column>, QueryError> {
     let of = |step: usize, value: f64| {
         let (a, b) = if scalar_first { (scalar[step], value) } else { (value, scalar[step]) };
@@ -168,10 +177,13 @@ fn with_scalar(
     let by_scalar = op == Operator::Mul || (op == Operator::Div && !scalar_first);
     if by_scalar && vector.iter().any(|column| !column.histograms.is_empty()) {
         for column in &mut vector {
-            let samples: Vec<_> = (0..scalar.len())
-                .map(|step| combine(op, &column.at(step)?, &Sample::Float(scalar[step]), return_bool))
-                .collect();
-            *column = Column::of(std::mem::take(&mut column.labels), samples.into_iter());
+            for (step, value) in column.values.iter_mut().enumerate() {
+                *value = value.and_then(|value| of(step, value));
+            }
+            super::native::change(&mut column.histograms, memory, |step, histogram| match op {
+                Operator::Mul => histogram.scale(scalar[step]),
+                _ => histogram.divide(scalar[step]),
+            })?;
         }
         return super::without_names(vector);
     }
@@ -198,15 +210,27 @@ struct Groups {
 }
 
 impl Groups {
-    fn new(lhs: &[Column], rhs: &[Column], matching: &Matching) -> Self {
+    fn new(
+        lhs: &[Column],
+        rhs: &[Column],
+        matching: &Matching,
+        memory: &mut MemoryReservation<'_>,
+    ) -> Result<Self, QueryError> {
+        let held_before = memory.bytes();
         let mut numbers: HashMap<Labels, usize> = HashMap::new();
         let mut number = |column: &Column| {
             let next = numbers.len();
-            *numbers.entry(matching.key(&column.labels)).or_insert(next)
+            match numbers.entry(matching.key(&column.labels)) {
+                Entry::Occupied(number) => Ok(*number.get()),
+                Entry::Vacant(number) => {
+                    memory.add(number.key().shallow_bytes()).map(|()| *number.insert(next))
+                }
+            }
         };
-        let lhs = lhs.iter().map(&mut number).collect();
-        let rhs = rhs.iter().map(&mut number).collect();
-        Groups { lhs, rhs, count: numbers.len() }
+        let lhs = lhs.iter().map(&mut number).collect::<Result<_, _>>()?;
+        let rhs = rhs.iter().map(&mut number).collect::<Result<_, _>>()?;
+        memory.release(memory.bytes() - held_before);
+        Ok(Groups { lhs, rhs, count: numbers.len() })
     }
 }
 
@@ -216,8 +240,9 @@ fn set(
     mut rhs: Vec<Column>,
     matching: &Matching,
     when: &Timeline,
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Column>, QueryError> {
-    let groups = Groups::new(&lhs, &rhs, matching);
+    let groups = Groups::new(&lhs, &rhs, matching, memory)?;
     let mut present = vec![false; groups.count];
     for step in 0..when.steps() {
         present.fill(false);
@@ -248,8 +273,9 @@ fn matched(
     matching: &Matching,
     when: &Timeline,
     mismatches: &mut TypeMismatches,
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Column>, QueryError> {
-    let groups = Groups::new(lhs, rhs, matching);
+    let groups = Groups::new(lhs, rhs, matching, memory)?;
     // Iterate over the "many" side. The other side has at most one series per group and step.
     let swapped = matching.side == Side::Right;
     let (many, many_groups, one, one_groups) =
@@ -286,12 +312,12 @@ fn matched(
                     "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)",
                 ));
             }
-            let slot = *results.entry((index, other)).or_insert_with(|| {
+            let slot = *results.entry((index, other)).or_insert(columns.len());
+            if slot == columns.len() {
                 let labels = result_labels(op, &column.labels, &one[other].labels, matching);
-                columns.push(Column::floats(labels, vec![None; when.steps()]));
-                columns.len() - 1
-            });
-            columns[slot].set(step, Some(result));
+                columns.push(Column::empty(labels, when.steps(), memory)?);
+            }
+            columns[slot].insert(step, result, memory)?;
         }
     }
     merge_duplicates(columns).map_err(|_| {
@@ -305,7 +331,7 @@ fn result_labels(op: Operator, many: &Labels, one: &Labels, matching: &Matching)
         labels = if matching.on { labels.only(&matching.labels) } else { labels.without(&matching.labels) };
     }
     for name in &matching.include {
-        labels.set(name, one.get(name));
+        labels.copy_from(one, name);
     }
     labels
 }

@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use chrono::{DateTime, Datelike, Timelike, Utc};
 
 use super::super::ast::Node;
-use super::super::labels::Labels;
 use super::{Column, Evaluator, Timeline, Value, drop_empty, map, map_steps, native, without_names};
 use crate::QueryError;
 
@@ -87,12 +86,8 @@ fn date(name: &str) -> Option<fn(f64) -> f64> {
     })
 }
 
-fn seconds(when: &Timeline) -> Vec<f64> {
-    (0..when.steps()).map(|step| when.at(step) as f64 / 1000.0).collect()
-}
-
-fn unlabelled(values: Vec<f64>) -> Vec<Column> {
-    vec![Column::floats(Labels::default(), values.into_iter().map(Some).collect())]
+fn seconds(when: &Timeline, step: usize) -> f64 {
+    when.at(step) as f64 / 1000.0
 }
 
 impl Evaluator<'_> {
@@ -108,7 +103,10 @@ impl Evaluator<'_> {
         if let Some(f) = date(function) {
             let times = match args.first() {
                 Some(arg) => self.vector(arg, when)?,
-                None => unlabelled(seconds(when)),
+                None => {
+                    let times = self.per_step(when, |step| seconds(when, step))?;
+                    self.unlabelled(&times, when)?
+                }
             };
             return Ok(Value::Vector(map(times, f)?));
         }
@@ -117,21 +115,14 @@ impl Evaluator<'_> {
             return Ok(Value::Vector(without_names(columns)?));
         }
         Ok(Value::Vector(match function {
-            "time" => return Ok(Value::Scalar(seconds(when))),
-            "pi" => return Ok(Value::Scalar(vec![std::f64::consts::PI; when.steps()])),
+            "time" => return Ok(Value::Scalar(self.per_step(when, |step| seconds(when, step))?)),
+            "pi" => return Ok(Value::Scalar(self.per_step(when, |_| std::f64::consts::PI)?)),
             "scalar" => {
                 let columns = self.vector(&args[0], when)?;
-                return Ok(Value::Scalar((0..when.steps()).map(|step| only_value(&columns, step)).collect()));
+                return Ok(Value::Scalar(self.per_step(when, |step| only_value(&columns, step))?));
             }
-            "vector" => unlabelled(self.scalar(&args[0], when)?),
-            "timestamp" => {
-                let times = seconds(when);
-                let columns = self.vector(&args[0], when)?.into_iter().map(|column| {
-                    let time = |step: usize| column.is_at(step).then_some(times[step]);
-                    Column::floats(column.labels.clone(), (0..when.steps()).map(time).collect())
-                });
-                without_names(columns.collect())?
-            }
+            "vector" => self.scalar(&args[0], when).and_then(|values| self.unlabelled(&values, when))?,
+            "timestamp" => without_names(step_times(self.vector(&args[0], when)?, when))?,
             "clamp" => {
                 let (low, high) = (self.scalar(&args[1], when)?, self.scalar(&args[2], when)?);
                 let within = |step: usize, value: f64| {
@@ -154,7 +145,7 @@ impl Evaluator<'_> {
             "round" => {
                 let nearest = match args.get(1) {
                     Some(arg) => self.scalar(arg, when)?,
-                    None => vec![1.0; when.steps()],
+                    None => self.per_step(when, |_| 1.0)?,
                 };
                 let round = |step: usize, value: f64| {
                     let inverse = 1.0 / nearest[step];
@@ -179,6 +170,17 @@ impl Evaluator<'_> {
             other => return Err(QueryError::not_supported(format!("the function {other}()"))),
         }))
     }
+}
+
+/// Replaces each sample with the time of its step, in seconds.
+fn step_times(mut columns: Vec<Column>, when: &Timeline) -> Vec<Column> {
+    for column in &mut columns {
+        for step in 0..when.steps() {
+            column.values[step] = column.is_at(step).then(|| seconds(when, step));
+        }
+        column.histograms = Vec::new();
+    }
+    columns
 }
 
 /// Go's `math.Max`: +Inf if either argument is +Inf, otherwise NaN if either is NaN.

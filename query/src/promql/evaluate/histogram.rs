@@ -3,6 +3,8 @@
 
 use std::collections::HashMap;
 
+use oteld_store::scan::MemoryReservation;
+
 use super::super::labels::{Labels, METRIC_NAME};
 use super::{Column, Evaluator, Timeline, drop_empty, native, without_names};
 use crate::QueryError;
@@ -17,6 +19,9 @@ struct Bucket {
     count: f64,
 }
 
+/// A classic histogram's labels without `le`, and the upper bound and series of each bucket.
+type ClassicHistogram = (Labels, Vec<(f64, Column)>);
+
 impl Evaluator<'_> {
     pub(super) fn histogram_quantile(
         &mut self,
@@ -25,10 +30,10 @@ impl Evaluator<'_> {
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
         self.warn_of_quantiles(quantiles);
-        let (columns, native) = split(columns);
+        let (columns, native) = split(columns, &mut self.reservation)?;
         let mut results =
             native::map_histograms(native, |step, histogram| native::quantile(quantiles[step], histogram));
-        for (labels, mut parts) in self.classic(columns) {
+        for (labels, mut parts) in self.classic(columns)? {
             self.budget.spend(0, 0)?;
             parts.sort_by(|a, b| a.0.total_cmp(&b.0));
             let mut corrected = false;
@@ -39,7 +44,8 @@ impl Evaluator<'_> {
                 corrected |= forced;
                 Some(value)
             };
-            let values = (0..when.steps()).map(step_value).collect();
+            let values = self.per_step(when, step_value)?;
+            self.reservation.release(parts.len() * Column::float_bytes(when.steps()));
             if corrected {
                 self.inform(format!(
                     "input to histogram_quantile needed to be fixed for monotonicity (see https://prometheus.io/docs/prometheus/latest/querying/functions/#histogram_quantile) for metric name {:?}",
@@ -58,11 +64,11 @@ impl Evaluator<'_> {
         columns: Vec<Column>,
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
-        let (columns, native) = split(columns);
+        let (columns, native) = split(columns, &mut self.reservation)?;
         let mut results = native::map_histograms(native, |step, histogram| {
             native::fraction(lower[step], upper[step], histogram)
         });
-        for (labels, mut parts) in self.classic(columns) {
+        for (labels, mut parts) in self.classic(columns)? {
             self.budget.spend(0, 0)?;
             parts.sort_by(|a, b| a.0.total_cmp(&b.0));
             let mut buckets = Vec::with_capacity(parts.len());
@@ -70,17 +76,17 @@ impl Evaluator<'_> {
                 present(&parts, step, &mut buckets)?;
                 Some(bucket_fraction(lower[step], upper[step], &mut buckets))
             };
-            let values = (0..when.steps()).map(step_value).collect();
+            let values = self.per_step(when, step_value)?;
+            self.reservation.release(parts.len() * Column::float_bytes(when.steps()));
             results.push(Column::floats(labels, values));
         }
         without_names(drop_empty(results))
     }
 
-    /// Groups `le` bucket series into classic histograms: (labels without `le`, list of (upper bound,
-    /// series)).
-    fn classic(&mut self, columns: Vec<Column>) -> Vec<(Labels, Vec<(f64, Column)>)> {
+    /// Groups `le` bucket series into classic histograms.
+    fn classic(&mut self, columns: Vec<Column>) -> Result<Vec<ClassicHistogram>, QueryError> {
         let mut slots: HashMap<Labels, usize> = HashMap::new();
-        let mut histograms: Vec<(Labels, Vec<(f64, Column)>)> = Vec::new();
+        let mut histograms: Vec<ClassicHistogram> = Vec::new();
         for column in columns {
             let Some(bound) = parse_bound(column.labels.get("le")) else {
                 self.warn(format!(
@@ -91,30 +97,38 @@ impl Evaluator<'_> {
                 continue;
             };
             let labels = column.labels.without(&["le"]);
-            let slot = *slots.entry(labels.clone()).or_insert_with(|| {
+            let slot = *slots.entry(labels.clone()).or_insert(histograms.len());
+            if slot == histograms.len() {
+                self.reservation.add(2 * (Column::float_bytes(0) + labels.shallow_bytes()))?;
                 histograms.push((labels, Vec::new()));
-                histograms.len() - 1
-            });
+            }
             histograms[slot].1.push((bound, column));
         }
-        histograms
+        Ok(histograms)
     }
 }
 
 /// Splits series into (float series, native histogram series).
-fn split(columns: Vec<Column>) -> (Vec<Column>, Vec<Column>) {
+fn split(
+    columns: Vec<Column>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<(Vec<Column>, Vec<Column>), QueryError> {
     let (mut floats, mut native) = (Vec::new(), Vec::new());
     for mut column in columns {
         if !column.histograms.is_empty() {
-            let values = vec![None; column.values.len()];
+            if column.values.iter().all(Option::is_none) {
+                native.push(column);
+                continue;
+            }
+            let empty = Column::empty(column.labels.clone(), column.values.len(), memory)?;
             let histograms = std::mem::take(&mut column.histograms);
-            native.push(Column { labels: column.labels.clone(), values, histograms });
+            native.push(Column { histograms, ..empty });
         }
         if !column.is_empty() {
             floats.push(column);
         }
     }
-    (floats, native)
+    Ok((floats, native))
 }
 
 /// Fills `buckets` with the buckets that have a value at `step`. Returns `None` if there are none.

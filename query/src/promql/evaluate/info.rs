@@ -1,6 +1,9 @@
 //! `info()`: adds resource attributes to series without an explicit join.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
+
+use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::InfoLabels;
 use super::super::labels::{Labels, METRIC_NAME};
@@ -16,6 +19,7 @@ pub(super) fn enrich(
     infos: &[Column],
     wanted: &InfoLabels,
     when: &Timeline,
+    memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Column>, QueryError> {
     let identity = |labels: &Labels| labels.only(&[JOB, INSTANCE]);
     let mut by_target: HashMap<Labels, Vec<&Column>> = HashMap::new();
@@ -36,23 +40,35 @@ pub(super) fn enrich(
         let target = by_target.get(&identity(&column.labels)).map_or(&[][..], Vec::as_slice);
         // A series splits into several when its resource attributes change.
         let mut slots: HashMap<Vec<usize>, usize> = HashMap::new();
-        for step in (0..when.steps()).filter(|step| column.is_at(*step)) {
+        let mut key_bytes = 0;
+        for step in 0..when.steps() {
+            let Some(sample) = column.at(step) else { continue };
             let there: Vec<usize> = (0..target.len()).filter(|info| target[*info].is_at(step)).collect();
             if there.is_empty() && wanted.required {
                 continue;
             }
-            let slot = *slots.entry(there).or_insert_with_key(|there| {
-                let mut labels = column.labels.clone();
-                for (name, value) in there.iter().flat_map(|info| target[*info].labels.iter()) {
-                    if labels.get(name).is_empty() && wanted.includes(name) {
-                        labels.set(name, value);
-                    }
+            let slot = match slots.entry(there) {
+                Entry::Occupied(slot) => *slot.get(),
+                Entry::Vacant(slot) => {
+                    key_bytes += size_of_val(&slot.key()[..]);
+                    memory.add(size_of_val(&slot.key()[..]))?;
+                    let mut labels = column.labels.clone();
+                    slot.key().iter().for_each(|info| add_labels(&mut labels, &target[*info].labels, wanted));
+                    enriched.push(Column::empty(labels, when.steps(), memory)?);
+                    *slot.insert(enriched.len() - 1)
                 }
-                enriched.push(Column::floats(labels, vec![None; when.steps()]));
-                enriched.len() - 1
-            });
-            enriched[slot].set(step, column.at(step));
+            };
+            enriched[slot].insert(step, sample, memory)?;
         }
+        memory.release(key_bytes + Column::float_bytes(when.steps()));
     }
     merge_duplicates(enriched)
+}
+
+fn add_labels(labels: &mut Labels, info: &Labels, wanted: &InfoLabels) {
+    for (name, _) in info.iter() {
+        if labels.get(name).is_empty() && wanted.includes(name) {
+            labels.copy_from(info, name);
+        }
+    }
 }

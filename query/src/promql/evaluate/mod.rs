@@ -1,8 +1,12 @@
 //! PromQL evaluation on the front node. Each expression is evaluated for all steps at once, so labels are
 //! processed once per series instead of once per step.
+//!
+//! An operator charges memory before allocating it. A single histogram or label set is charged once its size
+//! is known. When the operator returns, the size of its result replaces its charges and its inputs' charges.
 
 mod aggregate;
 mod binary;
+mod column;
 mod functions;
 mod histogram;
 mod increase;
@@ -20,7 +24,7 @@ use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{AbsentOf, Node, Shift};
-use super::labels::Labels;
+use super::labels::{Labels, label_bytes};
 use super::leaf::check_limit;
 use super::merge::{MergedReplies, Samples, Series, merge};
 use super::native::NativeHistogram;
@@ -28,6 +32,7 @@ use super::plan::{Plan, Root, Timeline};
 use super::push_down::{self, MergedStepValues, PushedDown};
 use super::{Histograms, LeafReply, is_stale};
 use crate::{Limits, QueryError};
+pub(crate) use column::Column;
 pub(crate) use functions::is_function;
 
 /// The result data of a PromQL query. Times are milliseconds since the Unix epoch.
@@ -85,17 +90,35 @@ pub(crate) struct Annotations {
 
 impl Annotations {
     pub(crate) fn warn(&mut self, warning: impl Into<String>) {
-        self.warnings.insert(format!("PromQL warning: {}", warning.into()));
+        annotate(&mut self.warnings, format!("PromQL warning: {}", warning.into()));
     }
 
     pub(crate) fn inform(&mut self, info: impl Into<String>) {
-        self.infos.insert(format!("PromQL info: {}", info.into()));
+        annotate(&mut self.infos, format!("PromQL info: {}", info.into()));
+    }
+}
+
+/// Maximum number of warnings, and of infos, that one evaluation produces. Each step or series can cause one.
+const ANNOTATIONS_MAX: usize = 100;
+
+/// Maximum length of an annotation, which can quote label values.
+const ANNOTATION_BYTES_MAX: usize = 1024;
+
+/// Adds an annotation. Keeps the first ones in sort order, so that the order of series does not matter.
+fn annotate(all: &mut BTreeSet<String>, mut text: String) {
+    if text.len() > ANNOTATION_BYTES_MAX {
+        text = text[..text.floor_char_boundary(ANNOTATION_BYTES_MAX)].to_owned();
+    }
+    all.insert(text);
+    if all.len() > ANNOTATIONS_MAX {
+        all.pop_last();
     }
 }
 
 /// Merges the storage nodes' replies to [`Plan::leaf_request`] and evaluates the query. Returns `None` if the
 /// pushed-down results are unusable; the caller must then retry with [`Plan::sample_request`]. Blocking: do
-/// not call it on an async runtime thread. `budget` tracks memory and cancellation.
+/// not call it on an async runtime thread. `budget` tracks memory and cancellation. The caller charges
+/// the replies; the result stays charged until `budget` is dropped.
 ///
 /// # Errors
 /// [`crate::QueryErrorKind::BadQuery`] if the data does not allow an operation (such as many-to-many
@@ -108,9 +131,10 @@ pub fn evaluate(
 ) -> Result<Option<QueryOutput>, QueryError> {
     let (mut stepped, mut merged) = (Vec::new(), MergedReplies::default());
     let mut notes = Annotations::default();
+    let mut merge_memory = budget.reservation();
     match push_down::merge(&mut replies, plan, limits)? {
         push_down::Merge::Stepped(selected, warnings) => (stepped, notes.warnings) = (selected, warnings),
-        push_down::Merge::Samples => merged = merge(replies, &plan.selectors, limits)?,
+        push_down::Merge::Samples => merged = merge(replies, &plan.selectors, limits, &mut merge_memory)?,
         push_down::Merge::Insufficient => return Ok(None),
     }
     notes.warnings.append(&mut merged.warnings);
@@ -125,6 +149,7 @@ pub fn evaluate(
         limits,
         budget,
         reservation: budget.reservation(),
+        has_computed_labels: false,
         notes,
     };
     let when = plan.timeline;
@@ -132,6 +157,9 @@ pub fn evaluate(
         Root::Range(range) => evaluator.raw_range(range, &when)?,
         Root::Node(node) => result_data(evaluator.node(node, &when)?, plan.instant, &when),
     };
+    let result_bytes = evaluator.reservation.bytes();
+    evaluator.reservation.release(result_bytes);
+    budget.reserve(result_bytes)?;
     let Annotations { warnings, infos } = evaluator.notes;
     Ok(Some(QueryOutput { data, warnings, infos }))
 }
@@ -142,13 +170,22 @@ pub(crate) fn at_steps(
     pushed: &PushedDown,
     series: Samples<'_>,
     notes: &mut Annotations,
-) -> Vec<Option<Sample>> {
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Vec<Option<Sample>>, QueryError> {
     let when = &pushed.timeline;
     match pushed.function {
-        None => select::latest_samples(series, pushed.range_ms, pushed.shift, when).collect(),
+        None => Ok(select::latest_samples(series, pushed.range_ms, pushed.shift, when).collect()),
         Some(function) => {
             let window = (pushed.shift, pushed.range_ms);
-            over_range::over_series(function, &select::without_stale(series), window, when, &[], notes)
+            over_range::over_series(
+                function,
+                &select::without_stale(series),
+                window,
+                when,
+                &[],
+                notes,
+                memory,
+            )
         }
     }
 }
@@ -197,68 +234,6 @@ pub(crate) enum Value {
     Vector(Vec<Column>),
 }
 
-/// Estimated memory size of a native histogram, which typically has a few dozen buckets.
-const HISTOGRAM_BYTES: usize = 512;
-
-/// One series of an instant vector: for each step a float, a histogram or neither.
-#[derive(Clone, Debug)]
-pub(crate) struct Column {
-    pub(crate) labels: Labels,
-    pub(crate) values: Vec<Option<f64>>,
-    /// The histogram at each step. Either empty or as long as `values`.
-    pub(crate) histograms: Histograms,
-}
-
-impl Column {
-    pub(crate) fn floats(labels: Labels, values: Vec<Option<f64>>) -> Self {
-        Column { labels, values, histograms: Vec::new() }
-    }
-
-    pub(crate) fn of(labels: Labels, samples: impl Iterator<Item = Option<Sample>>) -> Self {
-        let mut column = Column::floats(labels, Vec::with_capacity(samples.size_hint().0));
-        for (step, sample) in samples.enumerate() {
-            column.values.push(None);
-            column.set(step, sample);
-        }
-        column
-    }
-
-    pub(crate) fn at(&self, step: usize) -> Option<Sample> {
-        let histogram = || self.histogram(step).cloned().map(Sample::Histogram);
-        self.values[step].map(Sample::Float).or_else(histogram)
-    }
-
-    pub(crate) fn histogram(&self, step: usize) -> Option<&Arc<NativeHistogram>> {
-        self.histograms.get(step)?.as_ref()
-    }
-
-    pub(crate) fn is_at(&self, step: usize) -> bool {
-        self.values[step].is_some() || self.histogram(step).is_some()
-    }
-
-    pub(crate) fn set(&mut self, step: usize, sample: Option<Sample>) {
-        self.values[step] = None;
-        if !self.histograms.is_empty() || matches!(sample, Some(Sample::Histogram(_))) {
-            self.histograms.resize(self.values.len(), None);
-            self.histograms[step] = None;
-        }
-        match sample {
-            Some(Sample::Float(value)) => self.values[step] = Some(value),
-            Some(Sample::Histogram(histogram)) => self.histograms[step] = Some(histogram),
-            None => {}
-        }
-    }
-
-    /// Returns the approximate memory size of the series' values in bytes.
-    fn bytes(&self) -> usize {
-        self.values.len() * size_of::<Option<f64>>() + self.histograms.len() * HISTOGRAM_BYTES
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.values.iter().all(Option::is_none) && self.histograms.iter().all(Option::is_none)
-    }
-}
-
 pub(crate) struct Evaluator<'a> {
     selected: &'a [Vec<Series>],
     /// Per-selector results that the storage nodes evaluated. Empty if the query was not pushed down.
@@ -268,6 +243,8 @@ pub(crate) struct Evaluator<'a> {
     budget: &'a ScanBudget,
     /// Memory reservation for the live intermediate values.
     reservation: MemoryReservation<'a>,
+    /// Whether an operator has created label text. Until then, all text is charged as part of the replies.
+    has_computed_labels: bool,
     notes: Annotations,
 }
 
@@ -276,19 +253,11 @@ impl Evaluator<'_> {
         self.budget.spend(0, 0)?;
         let held_before = self.reservation.bytes();
         let value = match node {
-            Node::Number(number) => Value::Scalar(vec![*number; when.steps()]),
+            Node::Number(number) => Value::Scalar(self.per_step(when, |_| *number)?),
             Node::String(text) => Value::String(text.clone()),
-            Node::Select { selector, shift } => {
-                let series = &self.selected[*selector];
-                Value::Vector(
-                    self.collect_columns(select::instant(series, self.lookback_ms, *shift, when), when)?,
-                )
-            }
+            Node::Select { selector, shift } => Value::Vector(self.instant(*selector, *shift, when)?),
             Node::SelectTimestamp { selector, shift } => {
-                let series = &self.selected[*selector];
-                let columns =
-                    self.collect_columns(select::timestamps(series, self.lookback_ms, *shift, when), when)?;
-                Value::Vector(without_names(columns)?)
+                Value::Vector(without_names(self.timestamps(*selector, *shift, when)?)?)
             }
             Node::OverRange { function, range, args } => {
                 Value::Vector(self.over_range(*function, range, args, when)?)
@@ -298,15 +267,12 @@ impl Evaluator<'_> {
             Node::Info { expr, selector, labels } => {
                 let base = self.vector(expr, when)?;
                 let now = Shift { at_ms: None, offset_ms: 0 };
-                let infos = self.collect_columns(
-                    select::instant(&self.selected[*selector], self.lookback_ms, now, when),
-                    when,
-                )?;
-                Value::Vector(info::enrich(base, &infos, labels, when)?)
+                let infos = self.instant(*selector, now, when)?;
+                Value::Vector(info::enrich(base, &infos, labels, when, &mut self.reservation)?)
             }
             Node::Negate(inner) => match self.node(inner, when)? {
                 Value::Scalar(values) => Value::Scalar(values.into_iter().map(|value| -value).collect()),
-                other => Value::Vector(binary::negate(vector(other)?)?),
+                other => Value::Vector(binary::negate(vector(other)?, &mut self.reservation)?),
             },
             Node::Aggregate { op, expr, param, grouping } => {
                 Value::Vector(self.aggregate(*op, expr, param.as_deref(), grouping, when)?)
@@ -315,26 +281,42 @@ impl Evaluator<'_> {
         };
         // The node's inputs have been dropped.
         self.reservation.release(self.reservation.bytes() - held_before);
-        if let Value::Vector(columns) = &value {
-            check_limit("samples", columns.len().saturating_mul(when.steps()), self.limits.samples_max)?;
-            self.reservation.add(columns.iter().map(Column::bytes).sum())?;
+        match &value {
+            Value::Vector(columns) => {
+                check_limit("samples", columns.len().saturating_mul(when.steps()), self.limits.samples_max)?;
+                self.reservation.add(columns.iter().map(Column::bytes).sum())?;
+                if self.has_computed_labels {
+                    self.reservation
+                        .add(columns.iter().map(|column| column.labels.text_share_bytes()).sum())?;
+                }
+            }
+            Value::Scalar(values) => self.reservation.add(size_of_val(&values[..]))?,
+            Value::String(_) => {}
         }
         Ok(value)
     }
 
-    /// Collects the non-empty series, checking the sample and memory limits after each one.
-    fn collect_columns(
-        &mut self,
-        columns: impl Iterator<Item = Column>,
-        when: &Timeline,
-    ) -> Result<Vec<Column>, QueryError> {
-        let mut kept = Vec::new();
-        for column in columns {
-            self.push_column(column, &mut kept, when)?;
-        }
-        Ok(kept)
+    /// Builds a vector of `value(step)` for all steps.
+    fn per_step<T>(&mut self, when: &Timeline, value: impl FnMut(usize) -> T) -> Result<Vec<T>, QueryError> {
+        self.reservation.add(when.steps() * size_of::<T>())?;
+        Ok((0..when.steps()).map(value).collect())
     }
 
+    /// Converts a scalar to a vector with one series without labels.
+    fn unlabelled(&mut self, values: &[f64], when: &Timeline) -> Result<Vec<Column>, QueryError> {
+        Ok(vec![Column::floats(Labels::default(), self.per_step(when, |step| Some(values[step]))?)])
+    }
+
+    /// Sets a label to a computed value.
+    fn set_label(&mut self, labels: &mut Labels, name: &str, value: &str) -> Result<(), QueryError> {
+        self.has_computed_labels = true;
+        // An insertion can double the capacity of the label set.
+        self.reservation.add(label_bytes(name, value) + labels.shallow_bytes())?;
+        labels.set(name, value);
+        Ok(())
+    }
+
+    /// Appends a series that is already charged and checks the sample limit. Releases an empty series.
     fn push_column(
         &mut self,
         column: Column,
@@ -342,8 +324,9 @@ impl Evaluator<'_> {
         when: &Timeline,
     ) -> Result<(), QueryError> {
         self.budget.spend(0, 0)?;
-        if !column.is_empty() {
-            self.reservation.add(column.bytes())?;
+        if column.is_empty() {
+            self.reservation.release(column.bytes());
+        } else {
             kept.push(column);
             check_limit("samples", kept.len().saturating_mul(when.steps()), self.limits.samples_max)?;
         }
@@ -377,7 +360,7 @@ impl Evaluator<'_> {
             }
         };
         let absent = |step: usize| columns.iter().all(|column| !column.is_at(step));
-        let values = (0..when.steps()).map(|step| absent(step).then_some(1.0)).collect();
+        let values = self.per_step(when, |step| absent(step).then_some(1.0))?;
         Ok(drop_empty(vec![Column::floats(labels.clone(), values)]))
     }
 }
@@ -429,16 +412,26 @@ pub(crate) fn without_names(mut columns: Vec<Column>) -> Result<Vec<Column>, Que
 
 pub(crate) fn drop_empty(mut columns: Vec<Column>) -> Vec<Column> {
     columns.retain(|column| !column.is_empty());
+    // Only the remaining series are charged.
+    columns.shrink_to(2 * columns.len());
     columns
 }
 
 /// Merges series with identical labels. Fails if two of them have a value at the same step.
 pub(crate) fn merge_duplicates(columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
-    let mut slots: HashMap<Labels, usize> = HashMap::with_capacity(columns.len());
-    let mut united: Vec<Column> = Vec::with_capacity(columns.len());
-    for column in columns.into_iter().filter(|column| !column.is_empty()) {
-        if let Some(slot) = slots.get(&column.labels) {
-            let kept = &mut united[*slot];
+    let columns = drop_empty(columns);
+    let mut by_labels: HashMap<&Labels, usize> = HashMap::with_capacity(columns.len());
+    let slots = columns.iter().map(|column| {
+        let next = by_labels.len();
+        *by_labels.entry(&column.labels).or_insert(next)
+    });
+    let slots: Vec<usize> = slots.collect();
+    if by_labels.len() == columns.len() {
+        return Ok(columns);
+    }
+    let mut united: Vec<Column> = Vec::with_capacity(by_labels.len());
+    for (column, slot) in columns.into_iter().zip(slots) {
+        if let Some(kept) = united.get_mut(slot) {
             for step in (0..column.values.len()).filter(|step| column.is_at(*step)) {
                 if kept.is_at(step) {
                     return Err(QueryError::bad("vector cannot contain metrics with the same labelset"));
@@ -446,7 +439,6 @@ pub(crate) fn merge_duplicates(columns: Vec<Column>) -> Result<Vec<Column>, Quer
                 kept.set(step, column.at(step));
             }
         } else {
-            slots.insert(column.labels.clone(), united.len());
             united.push(column);
         }
     }

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use oteld_store::scan::MemoryReservation;
+
 use super::super::native::{NativeBucket, NativeHistogram};
 use super::{Column, Histograms, sum::Sum};
+use crate::QueryError;
 
 /// Looks up a function that maps a native histogram to a number, such as `histogram_count`.
 pub(super) fn of_histogram(name: &str) -> Option<fn(&NativeHistogram) -> f64> {
@@ -22,11 +25,11 @@ pub(super) fn map_histograms(
     columns: Vec<Column>,
     f: impl Fn(usize, &NativeHistogram) -> f64,
 ) -> Vec<Column> {
-    let column = |column: Column| {
-        let of =
-            |(step, histogram): (usize, &Option<Arc<NativeHistogram>>)| Some(f(step, histogram.as_ref()?));
-        let values = column.histograms.iter().enumerate().map(of).collect();
-        Column::floats(column.labels, values)
+    let column = |mut column: Column| {
+        for (step, histogram) in std::mem::take(&mut column.histograms).into_iter().enumerate() {
+            column.values[step] = histogram.map(|histogram| f(step, &histogram));
+        }
+        column
     };
     columns.into_iter().filter(|column| !column.histograms.is_empty()).map(column).collect()
 }
@@ -40,13 +43,21 @@ pub(super) fn sum<'a>(
     Some(total)
 }
 
-/// Modifies each histogram of a series in place with `f(step, histogram)`.
-pub(super) fn change(histograms: &mut Histograms, f: impl Fn(usize, &mut NativeHistogram)) {
+/// Modifies each histogram of a series with `f(step, histogram)`. Copies and charges shared histograms.
+pub(super) fn change(
+    histograms: &mut Histograms,
+    memory: &mut MemoryReservation<'_>,
+    f: impl Fn(usize, &mut NativeHistogram),
+) -> Result<(), QueryError> {
     for (step, histogram) in histograms.iter_mut().enumerate() {
         if let Some(histogram) = histogram {
+            if Arc::strong_count(histogram) > 1 {
+                memory.add(histogram.bytes())?;
+            }
             f(step, Arc::make_mut(histogram));
         }
     }
+    Ok(())
 }
 
 /// Estimates the variance, representing each bucket by the geometric mean of its bounds (0 for the zero

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use oteld_store::scan::MemoryReservation;
+
 use super::super::ast::{Node, Range, RangeFunction, Shift};
 use super::super::labels::METRIC_NAME;
 use super::super::native::NativeHistogram;
@@ -23,15 +25,25 @@ impl Evaluator<'_> {
         if function == RangeFunction::Quantile {
             self.warn_of_quantiles(&param);
         }
+        self.reservation.add(when.steps() * size_of::<Option<Sample>>())?;
+        let mut scratch = self.budget.reservation();
         let mut columns = Vec::new();
         for series in self.range_series(range, when)? {
             let window = (range.shift(), range.range_ms());
-            let values = over_series(function, &series, window, when, &param, &mut self.notes);
+            let values = over_series(function, &series, window, when, &param, &mut self.notes, &mut scratch)?;
+            if scratch.bytes() > 0 {
+                scratch.release(scratch.bytes());
+            }
             let labels = match function.keeps_name() {
                 true => series.labels.into_owned(),
                 false => series.labels.without_name(),
             };
-            self.push_column(Column::of(labels, values.into_iter()), &mut columns, when)?;
+            if let Range::Subquery { .. } = range {
+                // The input series is consumed.
+                self.reservation.release(series.times.len() * size_of::<Option<f64>>());
+            }
+            let column = Column::of(labels, values.into_iter(), &mut self.reservation)?;
+            self.push_column(column, &mut columns, when)?;
         }
         merge_duplicates(columns)
     }
@@ -47,7 +59,7 @@ impl Evaluator<'_> {
 }
 
 /// Evaluates a range function for one series at each step of `when`, over windows of `range_ms`. `params`
-/// holds the function's scalar argument per step, if it takes one.
+/// holds the function's scalar argument per step, if it takes one. Charges new histograms to `memory`.
 pub(super) fn over_series(
     function: RangeFunction,
     series: &RangeSeries<'_>,
@@ -55,7 +67,8 @@ pub(super) fn over_series(
     when: &Timeline,
     params: &[f64],
     notes: &mut Annotations,
-) -> Vec<Option<Sample>> {
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Vec<Option<Sample>>, QueryError> {
     let name = series.labels.get(METRIC_NAME);
     let native = !series.histograms.is_empty();
     let counts = !native && matches!(function, RangeFunction::Rate | RangeFunction::Increase);
@@ -65,18 +78,30 @@ pub(super) fn over_series(
             "metric might not be a counter, name does not end in _total/_sum/_count/_bucket: {name:?}"
         ));
     }
-    series.windows(shift, range_ms, when, |window| {
+    let mut charged = Ok(());
+    let values = series.windows(shift, range_ms, when, |window| {
         let param = params.get(window.step).copied();
         if window.histograms.iter().all(Option::is_none) {
             let value = apply(function, &window, param.unwrap_or(f64::NAN), when.at(window.step));
             return value.map(Sample::Float);
         }
+        if charged.is_err() {
+            return None;
+        }
         let histograms: Option<Vec<_>> = window.histograms.iter().map(Option::as_ref).collect();
         if histograms.is_none() {
             notes.warn(format!("encountered a mix of histograms and floats for metric name {name:?}"));
         }
-        apply_native(function, &window, &histograms?)
-    })
+        let sample = apply_native(function, &window, &histograms?)?;
+        if let Sample::Histogram(histogram) = &sample
+            && Arc::strong_count(histogram) == 1
+        {
+            charged = memory.add(histogram.bytes());
+        }
+        Some(sample)
+    });
+    charged?;
+    Ok(values)
 }
 
 /// Applies a range function to a non-empty window of floats. `step_ms` is the step's unshifted timestamp.

@@ -3,6 +3,7 @@
 use super::super::ast::Node;
 use super::{Column, Evaluator, Timeline, merge_duplicates, text};
 use crate::QueryError;
+use crate::label_value::{check_length, expand};
 use crate::regexp::whole;
 
 impl Evaluator<'_> {
@@ -20,10 +21,8 @@ impl Evaluator<'_> {
         check_name(target, "label_replace")?;
         for column in &mut columns {
             let Some(captures) = regex.captures(column.labels.get(source)) else { continue };
-            let mut value = String::new();
-            captures.expand(replacement, &mut value);
-            drop(captures);
-            column.labels.set(target, &value);
+            let value = expand(&captures, replacement)?;
+            self.set_label(&mut column.labels, target, &value)?;
         }
         merge_duplicates(columns)
     }
@@ -35,8 +34,10 @@ impl Evaluator<'_> {
         check_name(target, "label_join")?;
         for column in &mut columns {
             let values: Vec<&str> = sources.iter().map(|source| column.labels.get(source)).collect();
+            let separators = separator.len() * values.len().saturating_sub(1);
+            check_length("label_join", separators + values.iter().map(|value| value.len()).sum::<usize>())?;
             let joined = values.join(separator);
-            column.labels.set(target, &joined);
+            self.set_label(&mut column.labels, target, &joined)?;
         }
         merge_duplicates(columns)
     }

@@ -7,47 +7,60 @@ use std::sync::Arc;
 use super::super::ast::{Range, Shift};
 use super::super::merge::Samples;
 use super::super::native::NativeHistogram;
-use super::{Column, Data, Evaluator, MatrixSeries, Sample, Series, Timeline, is_stale};
+use super::{Column, Data, Evaluator, MatrixSeries, Sample, Timeline, is_stale};
 use crate::QueryError;
 
-/// Evaluates an instant selector: at each step, the latest sample within the lookback, unless it is a stale
-/// marker.
-pub(super) fn instant(
-    series: &[Series],
-    lookback_ms: i64,
-    shift: Shift,
-    when: &Timeline,
-) -> impl Iterator<Item = Column> {
-    series.iter().map(move |series| {
-        Column::of(series.labels.clone(), latest_samples(series.samples(), lookback_ms, shift, when))
-    })
+/// Temporary memory per sample of the current [`RangeSeries`]: copies of timestamps and values, counter
+/// resets and a sorted window.
+const RANGE_SAMPLE_BYTES: usize = 32;
+
+impl Evaluator<'_> {
+    /// Evaluates an instant selector: at each step, the latest sample within the lookback, unless it is a
+    /// stale marker.
+    pub(super) fn instant(
+        &mut self,
+        selector: usize,
+        shift: Shift,
+        when: &Timeline,
+    ) -> Result<Vec<Column>, QueryError> {
+        let mut columns = Vec::new();
+        for series in &self.selected[selector] {
+            let samples = latest_samples(series.samples(), self.lookback_ms, shift, when);
+            let column = Column::of(series.labels.clone(), samples, &mut self.reservation)?;
+            self.push_column(column, &mut columns, when)?;
+        }
+        Ok(columns)
+    }
+
+    /// Returns the timestamps, in seconds, of the samples that [`Self::instant`] selects.
+    pub(super) fn timestamps(
+        &mut self,
+        selector: usize,
+        shift: Shift,
+        when: &Timeline,
+    ) -> Result<Vec<Column>, QueryError> {
+        let mut columns = Vec::new();
+        for series in &self.selected[selector] {
+            let time = |at: Option<usize>| Some(Sample::Float(series.times[at?] as f64 / 1000.0));
+            let times = latest(series.samples(), self.lookback_ms, shift, when).map(time);
+            let column = Column::of(series.labels.clone(), times, &mut self.reservation)?;
+            self.push_column(column, &mut columns, when)?;
+        }
+        Ok(columns)
+    }
 }
 
-/// Evaluates an instant selector for a single series; see [`instant`].
+/// Evaluates an instant selector for a single series; see [`Evaluator::instant`].
 pub(super) fn latest_samples<'a>(
     series: Samples<'a>,
     lookback_ms: i64,
     shift: Shift,
     when: &'a Timeline,
-) -> impl Iterator<Item = Option<Sample>> + 'a {
+) -> impl ExactSizeIterator<Item = Option<Sample>> + 'a {
     latest(series, lookback_ms, shift, when).map(move |at| {
         let at = at?;
         let histogram = series.histograms.get(at).and_then(Option::clone);
         Some(histogram.map_or(Sample::Float(series.values[at]), Sample::Histogram))
-    })
-}
-
-/// Returns the timestamps, in seconds, of the samples that [`instant`] selects.
-pub(super) fn timestamps(
-    series: &[Series],
-    lookback_ms: i64,
-    shift: Shift,
-    when: &Timeline,
-) -> impl Iterator<Item = Column> {
-    series.iter().map(move |series| {
-        let time = |at: Option<usize>| Some(series.times[at?] as f64 / 1000.0);
-        let times = latest(series.samples(), lookback_ms, shift, when).map(time).collect();
-        Column::floats(series.labels.clone(), times)
     })
 }
 
@@ -57,7 +70,7 @@ fn latest<'a>(
     lookback_ms: i64,
     shift: Shift,
     when: &'a Timeline,
-) -> impl Iterator<Item = Option<usize>> + 'a {
+) -> impl ExactSizeIterator<Item = Option<usize>> + 'a {
     let mut after = 0;
     (0..when.steps()).map(move |step| {
         let time_ms = shift.apply(when.at(step));
@@ -213,26 +226,28 @@ impl<'a> RangeSeries<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    /// Evaluates a range selector or subquery into series that cover all steps.
+    /// Evaluates a range selector or subquery into series that cover all steps. The series are built one at
+    /// a time.
     pub(super) fn range_series(
         &mut self,
         range: &Range,
         when: &Timeline,
-    ) -> Result<Vec<RangeSeries<'a>>, QueryError> {
+    ) -> Result<Box<dyn Iterator<Item = RangeSeries<'a>> + 'a>, QueryError> {
         match range {
             Range::Select { selector, .. } => {
-                Ok(self.selected[*selector].iter().map(|series| without_stale(series.samples())).collect())
+                let selected = &self.selected[*selector];
+                let longest = selected.iter().map(|series| series.times.len()).max().unwrap_or(0);
+                self.reservation.add(longest * RANGE_SAMPLE_BYTES)?;
+                Ok(Box::new(selected.iter().map(|series| without_stale(series.samples()))))
             }
             Range::Subquery { expr, shift, range_ms, step_ms } => {
                 let inner = when.inner(*shift, *range_ms, *step_ms);
                 let columns = match self.node(expr, &inner)? {
-                    super::Value::Scalar(values) => {
-                        let values = values.into_iter().map(Some).collect();
-                        vec![Column::floats(super::Labels::default(), values)]
-                    }
+                    super::Value::Scalar(values) => self.unlabelled(&values, &inner)?,
                     other => super::vector(other)?,
                 };
-                let series = columns.into_iter().map(|column| {
+                self.reservation.add(inner.steps() * RANGE_SAMPLE_BYTES)?;
+                let series = columns.into_iter().map(move |column| {
                     let steps: Vec<usize> =
                         (0..column.values.len()).filter(|step| column.is_at(*step)).collect();
                     let value = |step: &usize| {
@@ -246,7 +261,7 @@ impl<'a> Evaluator<'a> {
                     let labels = Cow::Owned(column.labels);
                     RangeSeries::new(labels, (times, values), histograms, false, Cow::Borrowed(&[]))
                 });
-                Ok(series.collect())
+                Ok(Box::new(series))
             }
         }
     }
@@ -255,6 +270,7 @@ impl<'a> Evaluator<'a> {
     pub(super) fn raw_range(&mut self, range: &Range, when: &Timeline) -> Result<Data, QueryError> {
         let mut matrix = Vec::new();
         for series in self.range_series(range, when)? {
+            self.reservation.add(Column::float_bytes(series.times.len()) + series.labels.shallow_bytes())?;
             let (mut samples, mut histograms) = (Vec::new(), Vec::new());
             series.windows(range.shift(), range.range_ms(), when, |window| {
                 for (index, time_ms) in window.times.iter().enumerate() {
@@ -265,7 +281,7 @@ impl<'a> Evaluator<'a> {
                 }
                 None
             });
-            self.reservation.add(samples.len() * size_of::<(i64, f64)>())?;
+            samples.shrink_to_fit();
             if !samples.is_empty() || !histograms.is_empty() {
                 matrix.push(MatrixSeries { labels: series.labels.into_owned(), samples, histograms });
             }

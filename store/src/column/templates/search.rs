@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use memchr::memmem::Finder;
+use memchr::memmem;
 
 use super::{
     DECIMALS_MAX, HOLE, NUMBER, TEXT, Template, Templates, Values, Variable, is_variable, number_of, runs,
@@ -30,7 +30,7 @@ impl Part<'_> {
             Part::Whole(part) => run == part,
             Part::Start(part) => run.starts_with(part),
             Part::End(part) => run.ends_with(part),
-            Part::Within(part) => part.len() <= run.len() && Finder::new(part).find(run).is_some(),
+            Part::Within(part) => part.len() <= run.len() && memmem::find(run, part).is_some(),
         }
     }
 
@@ -121,8 +121,10 @@ impl Variable {
     fn narrow(self, part: Part<'_>, values: &Values<'_>, holds: &mut [bool]) {
         let slots = self.value_range(holds.len());
         if self.kind == TEXT {
-            let values = slots.map(|slot| values.others.get(slot));
-            holds.iter_mut().zip(values).for_each(|(holds, value)| *holds &= part.is_in(value));
+            holds
+                .iter_mut()
+                .zip(slots)
+                .for_each(|(holds, slot)| *holds = *holds && part.is_in(values.others.get(slot)));
             return;
         }
         let values = values.numbers[slots].iter();

@@ -1,0 +1,259 @@
+//! Runs pipeline stages on the vectors of a batch. Results equal those of the row interpreter.
+
+use std::sync::Arc;
+
+use oteld_store::scan::{Scalar, ScanError, TextVectorBuilder, Vector};
+
+use super::super::ast::Conversion;
+use super::super::template::Template;
+use super::super::view::may_become;
+use super::batch_plan::Step;
+use super::filter::{self, CompiledFilter, FILTER_ERROR};
+use super::frame::is_empty;
+use super::line_filter::CompiledLine;
+use super::parser::Parser;
+use super::unwrap::UNWRAP_ERROR;
+use super::{
+    BatchPlan, CompiledSource, CompiledStage, CompiledUnwrap, Demand, ERROR, Frame, LabelSink, RowLabels,
+    TEMPLATE_ERROR,
+};
+use crate::text::scalar_text;
+use crate::vectorized::{Distinct, combine, text_vector};
+
+/// Collects the labels in use from a parser.
+struct VectorSink<'a> {
+    row: usize,
+    labels: Vec<(&'a str, TextVectorBuilder)>,
+}
+
+impl LabelSink for VectorSink<'_> {
+    #[inline]
+    fn wants(&self, key: &str) -> bool {
+        self.labels.iter().any(|(label, _)| may_become(key, label))
+    }
+
+    fn insert(&mut self, name: &str, value: &str) {
+        if let Some((_, builder)) = self.labels.iter_mut().find(|(label, _)| *label == name) {
+            builder.set(self.row, value);
+        }
+    }
+
+    fn fail(&mut self, error: &str, _: impl FnOnce() -> String) {
+        self.insert(ERROR, error);
+    }
+}
+
+/// Same as [`filter::convert`] on the value's text, without formatting numbers.
+#[inline]
+fn convert(value: Scalar<'_>, conversion: Conversion) -> Option<f64> {
+    match (value, conversion) {
+        (Scalar::Int(number), Conversion::None) => Some(number as f64),
+        (Scalar::Double(number), Conversion::None) => Some(number),
+        _ => filter::convert(&scalar_text(Some(value)), conversion),
+    }
+}
+
+impl<'a> Frame<'a, '_> {
+    pub(in super::super) fn run(&mut self, plan: &BatchPlan<'a>) -> Result<(), ScanError> {
+        for Step { stage, outputs } in &plan.steps {
+            self.budget.check()?;
+            match stage {
+                _ if self.batch.is_empty() => break,
+                CompiledStage::Line(filter) => self.filter_lines(filter)?,
+                CompiledStage::Filter(filter) => self.filter_labels(filter)?,
+                CompiledStage::Parser(parser) => self.parse(parser, outputs)?,
+                CompiledStage::LineFormat(template) => {
+                    let lines = self.render(template)?;
+                    self.replace_lines(lines)?;
+                }
+                CompiledStage::LabelFormat(assignments) => {
+                    assignments.iter().try_for_each(|(name, source)| self.assign(name, source))?;
+                }
+                CompiledStage::Drop(picks) | CompiledStage::Keep(picks) => {
+                    for name in &outputs.labels {
+                        let label = if stage.always_removes(name) {
+                            Vector::nulls(self.len())
+                        } else {
+                            self.take_label(name)?
+                        };
+                        let is_picked = |value: &str| picks.iter().any(|pick| pick.matches(name, value));
+                        let drops = matches!(stage, CompiledStage::Drop(_));
+                        self.labels.insert(
+                            name,
+                            label.null_if(|value| is_picked(&scalar_text(Some(value))) == drops),
+                        );
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn filter_lines(&mut self, filter: &CompiledLine) -> Result<(), ScanError> {
+        let mask = match if self.lines.is_none() { filter.search(&self.batch)? } else { None } {
+            Some(mask) => mask,
+            None => self.lines()?.map(|line| filter.matches(&scalar_text(line))),
+        };
+        self.retain(&mask);
+        Ok(())
+    }
+
+    fn filter_labels(&mut self, filter: &'a CompiledFilter) -> Result<(), ScanError> {
+        if let CompiledFilter::And(parts) = filter {
+            return parts.iter().try_for_each(|part| self.filter_labels(part));
+        }
+        let mask = self.evaluate(filter, vec![true; self.len()])?;
+        self.retain(&mask);
+        Ok(())
+    }
+
+    /// Returns the `active` rows that pass. Other rows get no error label, as in short-circuit evaluation.
+    fn evaluate(
+        &mut self,
+        filter: &'a CompiledFilter,
+        mut active: Vec<bool>,
+    ) -> Result<Vec<bool>, ScanError> {
+        let passes = match filter {
+            CompiledFilter::Any => return Ok(active),
+            CompiledFilter::Matches(matcher) => {
+                self.label(&matcher.name)?.map(|value| matcher.matches(&scalar_text(value)))
+            }
+            CompiledFilter::Ip { name, negative, range } => self
+                .label(name)?
+                .map(|value| value.is_some() && range.matches(&scalar_text(value)) != *negative),
+            CompiledFilter::Compare { name, op, value } => {
+                let (conversion, operand) = filter::operand(value);
+                let results = self.label(name)?.map(|value| match value {
+                    Some(value) => {
+                        convert(value, conversion).map(|number| filter::compare(*op, number, operand))
+                    }
+                    None => Some(false),
+                });
+                let failed =
+                    results.iter().zip(&active).map(|(result, is_active)| result.is_none() & is_active);
+                self.fail(FILTER_ERROR, &failed.collect::<Vec<_>>())?;
+                results.into_iter().map(|result| result.unwrap_or(true)).collect()
+            }
+            CompiledFilter::And(parts) => {
+                return parts.iter().try_fold(active, |active, part| self.evaluate(part, active));
+            }
+            CompiledFilter::Or(parts) => {
+                let mut undecided = active.clone();
+                for part in parts {
+                    let passes = self.evaluate(part, undecided.clone())?;
+                    combine(&mut undecided, &passes, |is_undecided, passes| is_undecided & !passes);
+                }
+                undecided.into_iter().map(|is_undecided| !is_undecided).collect()
+            }
+        };
+        combine(&mut active, &passes, |is_active, passes| is_active & passes);
+        Ok(active)
+    }
+
+    /// Sets the error label of the rows at which `failed` is true, unless they already have one.
+    fn fail(&mut self, error: &str, failed: &[bool]) -> Result<(), ScanError> {
+        if failed.iter().fold(false, |any, failed| any | failed) {
+            let errors = self
+                .take_label(ERROR)?
+                .coalesce(text_vector(failed.iter().map(|failed| failed.then_some(error))));
+            self.labels.insert(ERROR, errors);
+        }
+        Ok(())
+    }
+
+    /// Parses the lines that lack one of the `outputs`. An existing label takes precedence over a parsed one.
+    fn parse(&mut self, parser: &Parser, outputs: &Demand<'a>) -> Result<(), ScanError> {
+        let (len, reserved) = (self.len(), self.memory.bytes());
+        let mut is_needed = vec![outputs.line; len];
+        for name in &outputs.labels {
+            is_needed
+                .iter_mut()
+                .zip(self.label(name)?.codes())
+                .for_each(|(is_needed, code)| *is_needed |= *code == 0);
+        }
+        if !is_needed.contains(&true) {
+            return Ok(());
+        }
+        let labels = outputs.labels.iter().map(|name| (*name, TextVectorBuilder::new(len))).collect();
+        let (mut sink, mut changed) = (VectorSink { row: 0, labels }, TextVectorBuilder::new(len));
+        let lines = self.lines()?.clone();
+        for row in (0..len).filter(|row| is_needed[*row]) {
+            self.budget.check()?;
+            sink.row = row;
+            if let Some(line) = parser.run(&scalar_text(lines.get(row)), &mut sink) {
+                changed.set(row, &line);
+            }
+            self.memory
+                .resize(reserved + sink.labels.iter().map(|(_, builder)| builder.bytes()).sum::<usize>())?;
+        }
+        for (name, builder) in sink.labels {
+            let label = self.take_label(name)?.coalesce(builder.finish());
+            self.labels.insert(name, label);
+        }
+        self.memory.add(changed.bytes())?;
+        self.replace_lines(changed.finish())
+    }
+
+    /// Replaces the lines for which `lines` is not null.
+    fn replace_lines(&mut self, lines: Vector) -> Result<(), ScanError> {
+        self.lines = Some(if lines.has_nulls() { lines.coalesce(self.lines()?.clone()) } else { lines });
+        Ok(())
+    }
+
+    /// Runs one assignment of `label_format`.
+    fn assign(&mut self, name: &'a str, source: &'a CompiledSource) -> Result<(), ScanError> {
+        let values = match source {
+            CompiledSource::Template(template) => self.render(template)?,
+            CompiledSource::Rename(from) => {
+                let values = self.take_label(from)?;
+                self.labels.insert(from, Vector::nulls(self.len()));
+                values
+            }
+        };
+        let label = values.coalesce(self.take_label(name)?);
+        self.labels.insert(name, label);
+        Ok(())
+    }
+
+    /// Renders a template once per distinct input. Rows on which it fails are null and get an error label.
+    fn render(&mut self, template: &'a Template) -> Result<Vector, ScanError> {
+        let (len, reserved) = (self.len(), self.memory.bytes());
+        let inputs = template.labels.iter().flatten().map(|name| Ok((name, self.label(name)?.clone())));
+        let inputs: Vec<_> = inputs.collect::<Result<_, ScanError>>()?;
+        let lines = if template.may_read_line { self.lines()?.clone() } else { Vector::nulls(len) };
+        let times = if template.may_read_time { self.batch.times()?.to_vec() } else { vec![0; len] };
+        let by_time = Vector::from_ints(times.iter().map(|time| *time as i64).collect());
+        let distinct = Distinct::new(len, inputs.iter().map(|(_, label)| label).chain([&lines, &by_time]));
+        let (mut texts, stream) = (TextVectorBuilder::new(distinct.rows.len()), Arc::default());
+        for (index, row) in distinct.rows.into_iter().enumerate() {
+            self.budget.check()?;
+            let labels = inputs.iter().filter_map(|(name, label)| {
+                Some(((*name).clone(), scalar_text(Some(label.get(row)?)).into()))
+            });
+            let labels = RowLabels::new(Arc::clone(&stream), labels.collect());
+            if let Ok(text) = template.render(&scalar_text(lines.get(row)), times[row], &labels) {
+                texts.set(index, &text);
+                self.memory.resize(reserved + texts.bytes())?;
+            }
+        }
+        let texts = texts.finish().gather(&distinct.indices.into_vec());
+        self.fail(TEMPLATE_ERROR, &texts.map(|text| text.is_none()))?;
+        Ok(texts)
+    }
+
+    /// Sets the samples as [`CompiledUnwrap::sample`] does, and drops the rows without one.
+    pub(in super::super) fn unwrap(&mut self, unwrap: &'a CompiledUnwrap) -> Result<(), ScanError> {
+        let is_present = self.label(&unwrap.label)?.map(|value| value.is_some_and(|value| !is_empty(value)));
+        self.retain(&is_present);
+        let label = self.take_label(&unwrap.label)?;
+        let samples = label.map(|value| convert(value?, unwrap.conversion));
+        self.samples = Some(samples.iter().map(|sample| sample.unwrap_or(0.0)).collect());
+        self.labels.insert(&unwrap.label, Vector::nulls(self.len()));
+        if samples.iter().any(Option::is_none) {
+            self.labels
+                .insert(&unwrap.label, label.null_if(|value| convert(value, unwrap.conversion).is_some()));
+            self.fail(UNWRAP_ERROR, &samples.iter().map(Option::is_none).collect::<Vec<_>>())?;
+        }
+        unwrap.filters.iter().try_for_each(|filter| self.filter_labels(filter))
+    }
+}

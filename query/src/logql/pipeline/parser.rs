@@ -1,0 +1,72 @@
+//! The stages whose only input is the line: parsers and `decolorize`.
+
+use std::borrow::Cow;
+
+use regex::Regex;
+
+use super::super::view::may_become;
+use super::pattern::Pattern;
+use super::{ERROR, ERROR_DETAILS, LabelSink, json, logfmt};
+
+pub(super) enum Parser {
+    Json(Vec<(String, Vec<json::Step>)>),
+    Logfmt {
+        strict: bool,
+        keep_empty: bool,
+        fields: Vec<(String, String)>,
+    },
+    Unpack,
+    /// Strips the ANSI colour codes that the regular expression matches.
+    Decolorize(Regex),
+    Pattern(Pattern),
+    Regexp(Regex),
+}
+
+impl Parser {
+    /// Extracts labels from `line`. Returns the new line if the stage changes it.
+    pub(super) fn run(&self, line: &str, labels: &mut impl LabelSink) -> Option<String> {
+        match self {
+            Parser::Json(fields) => json::extract(line, fields, labels),
+            Parser::Logfmt { strict, keep_empty, fields } => {
+                logfmt::extract(line, *strict, *keep_empty, fields, labels)
+            }
+            Parser::Unpack => return json::unpack(line, labels),
+            Parser::Decolorize(regex) => {
+                if let Cow::Owned(text) = regex.replace_all(line, "") {
+                    return Some(text);
+                }
+            }
+            Parser::Pattern(pattern) => pattern.extract(line, labels),
+            Parser::Regexp(regex) => {
+                for (name, found) in regex.capture_names().zip(regex.captures(line)?.iter()) {
+                    name.zip(found)
+                        .into_iter()
+                        .for_each(|(name, found)| labels.extract(name, found.as_str()));
+                }
+            }
+        }
+        None
+    }
+
+    pub(super) fn writes_line(&self) -> bool {
+        matches!(self, Parser::Unpack | Parser::Decolorize(_))
+    }
+
+    /// Returns false if the stage never sets `label`.
+    pub(super) fn may_write(&self, label: &str) -> bool {
+        if label == ERROR || label == ERROR_DETAILS {
+            return matches!(self, Parser::Json(_) | Parser::Unpack | Parser::Logfmt { strict: true, .. });
+        }
+        let supplies = |name: &str| may_become(name, label);
+        match self {
+            Parser::Json(fields) => fields.is_empty() || fields.iter().any(|(name, _)| supplies(name)),
+            Parser::Logfmt { fields, .. } => {
+                fields.is_empty() || fields.iter().any(|(name, _)| supplies(name))
+            }
+            Parser::Unpack => true,
+            Parser::Decolorize(_) => false,
+            Parser::Pattern(pattern) => pattern.names().any(supplies),
+            Parser::Regexp(regex) => regex.capture_names().flatten().any(supplies),
+        }
+    }
+}

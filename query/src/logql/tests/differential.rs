@@ -1,0 +1,285 @@
+//! Random queries on a real store must equal a model that interprets every stage on every row and evaluates each
+//! window separately.
+
+use std::collections::BTreeMap;
+
+use oteld_env::Random;
+use oteld_store::scan::Counter;
+
+use super::super::ast::{LogQuery, RangeAggregation, RangeOp};
+use super::super::matcher::CompiledSelector;
+use super::super::pipeline::{CompiledUnwrap, ERROR, Pipeline, PipelineOutput};
+use super::super::request::Steps;
+use super::super::view::StreamView;
+use super::*;
+use crate::test_store::{
+    SHARDS, START, TestStore, UNSPLIT_SHARDS, attributes, expand, padding, pick, stream,
+};
+
+const KEYS: &[&str] =
+    &["a", "a", "a", "n", "n", "n", "c", "a.b", "a_b", "level", "k8s.pod.name", "trace_id", "1st"];
+
+const GRAMMAR: &[(&str, &str)] = &[
+    (
+        "value",
+        "x; x; y; 7; 0.5; 2s; true; warn; error; unknown; 10.0.0.1; 00000000000000000000000000000007; ",
+    ),
+    ("word", "timeout; Timeout; meou; refused; error; 10.0.0.1; x; id-48151623; 481516"),
+    ("key", "a; a; n; c; d; a.b; level; service_name"),
+    (
+        "body",
+        r#"{"$key":"$value","$key":7,"a":{"b":"$value"}}; {"$key":"$value","_entry":"$key=$value"};
+        $key=$value $key="$word $value"; $word $value $word; $word; {"$key":"$word"; $key="open"#,
+    ),
+    (
+        "label",
+        "a; a; a; n; n; c; d; a_b; a_extracted; level; detected_level; service_name; k8s_pod_name; key_1st;
+        scope_name; severity_text; severity_number; trace_id; flags; __error__",
+    ),
+    (
+        "filter",
+        r#"$label="$value"; $label!="$value"; $label=~"$value|$value"; $label!=""; $label > 1; n <= 0.5;
+        n == 7; $label >= 1s; $label < 2KB; $label = ip("10.0.0.0/8"); ($filter or $filter);
+        ($filter and $filter); __error__=""; __error_details__=~".*value.*""#,
+    ),
+    (
+        "template",
+        "{{.$label}}; d={{.$label}} {{__line__}}; {{ div 14 .$label }}; {{ __timestamp__ | unixEpoch }}",
+    ),
+    (
+        "stage",
+        r#"|= "$word"; != "$word"; |= "$word" or "$word"; |~ "(?i)$word"; |~ "$word.*($word|x)"; !~ "$word .";
+        |> "<_>$word<_>"; | $filter; | $filter; | $filter; | $filter; | json; | json; | json d="a.b", a="n"; | logfmt;
+        | logfmt --strict; | logfmt --keep-empty; | logfmt c="a"; | unpack; | decolorize; | pattern "<a> <d> <_>";
+        | regexp "(?P<n>[0-9]+)(?P<d>s)?"; | line_format "$template"; | label_format c="$template";
+        | label_format d=$label; | drop $label; | drop $label="$value"; | keep $label, n, a=~"x|7""#,
+    ),
+    ("selector", r#"{service_name=~".+"}; {service_name=~".+"}; {service_name="x"}"#),
+    ("logs", "$selector; $selector $stage; $selector $stage $stage; $selector $stage $stage $stage $stage"),
+    ("errors", r#"| __error__=""; | drop __error__; "#),
+    ("range", "[10s]; [3s]; [25s]; [1h]; [14s] offset 4s"),
+    ("by", "by ($label); by ($label); by ($label, $label); without (padding, flags)"),
+    (
+        "unwrapped",
+        r#"$logs $errors | unwrap n $range; $logs | unwrap $label | __error__="" $range;
+        $logs | unwrap duration(a) | $filter $range"#,
+    ),
+    ("function", "avg_over_time; min_over_time; first_over_time; last_over_time; stdvar_over_time"),
+    (
+        "metric",
+        "sum $by (count_over_time($logs $errors $range)); sum $by (bytes_over_time($logs $errors $range));
+        sum $by (sum_over_time($unwrapped)); max $by (max_over_time($unwrapped)); $function($unwrapped) $by;
+        quantile_over_time(0.5, $unwrapped) $by",
+    ),
+];
+
+async fn dataset(random: &Random) -> (Vec<LogRow>, TestStore) {
+    let streams: Vec<_> = (0..2 * SHARDS).map(|_| stream(random, KEYS)).collect();
+    let row = |ordinal: u32| {
+        // The first pages overlap no other source in time.
+        let seconds = if ordinal % SHARDS < UNSPLIT_SHARDS { 0..30 } else { 30..100 };
+        let mut record = LogRecord {
+            time_unix_nano: START + random.in_range(seconds) * SECOND,
+            severity_number: if ordinal % SHARDS < 8 { 9 } else { pick(random, &[0, 0, 13, 17, 99]) },
+            severity_text: pick(random, &["", "", "", "Warning", "x"]).into(),
+            body: match random.in_range(0..50) {
+                0 => AnyValue::KeyValues(attributes(random, KEYS, 3)),
+                _ => expand(random, GRAMMAR, "$body").into(),
+            },
+            attributes: attributes(random, KEYS, 3),
+            trace_id: pick(random, &[0_u128, 0, 0, 0, 1, 2, 3, 7]).to_be_bytes(),
+            flags: pick(random, &[0, 7]),
+            ..LogRecord::default()
+        };
+        record.attributes.0.push(padding(random));
+        LogRow {
+            stream: streams[ordinal as usize % streams.len()].clone(),
+            request: RequestId(1),
+            ordinal,
+            record,
+        }
+    };
+    let rows: Vec<LogRow> = (0..400).map(row).collect();
+    let chunks = rows.iter().map(|row| (Shard(row.ordinal % SHARDS), Rows::Logs(vec![row.clone()])));
+    let store = TestStore::new(random, chunks).await;
+    (rows, store)
+}
+
+fn interpret<'a>(rows: &'a [LogRow], query: &LogQuery) -> Vec<(u64, u32, PipelineOutput<'a>)> {
+    let (selector, pipeline) =
+        (CompiledSelector::new(&query.selector).unwrap(), Pipeline::new(&query.stages).unwrap());
+    let output = |row: &'a LogRow| {
+        let view = Some(StreamView::new(&row.stream)).filter(|view| selector.matches(view))?;
+        Some((row.record.time_unix_nano, row.ordinal, pipeline.run(row, &view, None)?))
+    };
+    rows.iter().filter_map(output).collect()
+}
+
+/// Returns the value of each series at each step, or `None` if a row in a window has a fatal error.
+fn model(rows: &[LogRow], range: &RangeAggregation, steps: Steps) -> Option<BTreeMap<(Labels, u64), f64>> {
+    let (grouping, mut windows) = (range.grouping.as_ref().unwrap(), BTreeMap::<_, Vec<(u64, f64)>>::new());
+    let unwrap = range.unwrap.as_ref().map(|unwrap| CompiledUnwrap::new(unwrap).unwrap());
+    for (time, _, PipelineOutput { line, mut labels }) in interpret(rows, &range.query) {
+        let Some(value) =
+            unwrap.as_ref().map_or(Some(line.len() as f64), |unwrap| unwrap.sample(&mut labels))
+        else {
+            continue;
+        };
+        let mut group = labels.all();
+        group.retain(|name, _| grouping.labels.contains(name) != grouping.without);
+        let time = time + range.offset_nanos as u64;
+        let ends = (0..steps.count() as u32).map(|step| steps.time_unix_nano(step));
+        for end in ends.filter(|end| end - range.range_nanos < time && time <= *end) {
+            if labels.has_error() && !grouping.labels.iter().any(|label| label == ERROR) {
+                return None;
+            }
+            windows.entry((group.clone(), end)).or_default().push((time, value));
+        }
+    }
+    Some(windows.into_iter().map(|(key, samples)| (key, aggregate(range.op, samples))).collect())
+}
+
+fn aggregate(op: RangeOp, mut samples: Vec<(u64, f64)>) -> f64 {
+    samples.sort_by(|a, b| a.1.total_cmp(&b.1));
+    if matches!(op, RangeOp::First | RangeOp::Last) {
+        samples.sort_by_key(|(time, _)| *time);
+    }
+    let values: Vec<f64> = samples.into_iter().map(|(_, value)| value).collect();
+    let (len, sum) = (values.len(), values.iter().sum::<f64>());
+    match op {
+        RangeOp::Count => len as f64,
+        RangeOp::Bytes | RangeOp::Sum => sum,
+        RangeOp::Avg => sum / len as f64,
+        RangeOp::Min | RangeOp::First => values[0],
+        RangeOp::Max | RangeOp::Last => values[len - 1],
+        RangeOp::Quantile => values[len / 2].midpoint(values[(len - 1) / 2]),
+        RangeOp::StdVar => values.iter().map(|value| (value - sum / len as f64).powi(2) / len as f64).sum(),
+        op => unreachable!("{op:?} is not in the grammar"),
+    }
+}
+
+fn random_plan(random: &Random, rule: &str) -> (String, Plan) {
+    let (text, start) = (expand(random, GRAMMAR, rule), START / SECOND);
+    let (limit, direction) =
+        (pick(random, &[3, 40]), pick(random, &[Direction::Forward, Direction::Backward]));
+    let parameters =
+        QueryParameters { limit, direction, ..range(start + 20, start + 90, pick(random, &[10, 100])) };
+    let plan = plan(&text, parameters, &Limits::default()).expect(&text);
+    (text, plan)
+}
+
+fn execute(store: &TestStore, plan: &Plan, budget: &ScanBudget) -> Result<QueryResult, QueryError> {
+    let replies: Result<_, _> =
+        store.on_log_partitions(budget, |context| leaf(context, &plan.request().unwrap()));
+    plan.finish(replies?, &Limits::default(), budget)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_queries_equal_the_model() {
+    let (random, budget, mut non_empty) = (&Random::from_seed(1), ScanBudget::unlimited(), 0);
+    let (rows, store) = dataset(random).await;
+    for _ in 0..1000 {
+        let (text, plan) = random_plan(random, "$logs $stage");
+        let (Plan::Entries(request), Ok(QueryResult::Entries(entries))) =
+            (&plan, execute(&store, &plan, &budget))
+        else {
+            panic!("{text}");
+        };
+        let expected = interpret(&rows, &request.query).into_iter().map(|(time, ordinal, _)| (time, ordinal));
+        let mut expected: Vec<_> =
+            expected.filter(|(time, _)| request.time_unix_nano.contains(time)).collect();
+        expected.sort_by(|a, b| if request.direction == Direction::Forward { a.cmp(b) } else { b.cmp(a) });
+        expected.truncate(request.limit);
+        assert_eq!(
+            entries.iter().map(|entry| (entry.time_unix_nano, entry.key.1)).collect::<Vec<_>>(),
+            expected,
+            "{text}"
+        );
+        non_empty += usize::from(!entries.is_empty());
+    }
+    assert!(non_empty > 500, "only {non_empty} results are non-empty");
+    assert!(
+        budget.profile().count(Counter::IndexBytes) > 0
+            && budget.profile().count(Counter::PagesPruned) > 5000
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metric_queries_equal_the_model() {
+    let (random, budget, mut non_empty) = (&Random::from_seed(2), ScanBudget::unlimited(), 0);
+    let (rows, store) = dataset(random).await;
+    for _ in 0..1000 {
+        let (text, mut plan) = random_plan(random, "$metric");
+        let Plan::Metric { request, .. } = &mut plan else { panic!("{text}") };
+        request.accepts_packed = pick(random, &[true, false]);
+        match (model(&rows, &request.ranges[0], request.steps), execute(&store, &plan, &budget)) {
+            (None, Err(error)) => assert!(error.message.starts_with("pipeline error"), "{text}: {error}"),
+            (Some(mut expected), Ok(QueryResult::Matrix(series))) => {
+                non_empty += usize::from(!series.is_empty());
+                for Samples { labels, values } in series {
+                    for (time, value) in values {
+                        let model = expected.remove(&(labels.clone(), time)).unwrap_or(f64::NAN);
+                        assert!(
+                            (value - model).abs() <= 1e-9 * model.abs(),
+                            "{text}: {labels:?}: {value} != {model}"
+                        );
+                    }
+                }
+                assert_eq!(expected.first_key_value(), None, "{text}");
+            }
+            (_, result) => panic!("{text}: only one side failed: {:?}", result.err()),
+        }
+    }
+    assert!(non_empty > 500, "only {non_empty} results are non-empty");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_equal_the_model() {
+    let (rows, store) = dataset(&Random::from_seed(3)).await;
+    let query =
+        LogQuery { selector: parse_selector(r#"{service_name=~"x|y"}"#, 99).unwrap(), stages: Vec::new() };
+    for time_unix_nano in [0..u64::MAX, START + 20 * SECOND..START + 90 * SECOND] {
+        let mut expected = BTreeMap::<Labels, (u64, u64)>::new();
+        for (.., output) in interpret(&rows, &query).iter().filter(|(time, ..)| time_unix_nano.contains(time))
+        {
+            let volume = expected.entry((*output.labels.stream).clone()).or_default();
+            *volume = (volume.0 + 1, volume.1 + output.line.len() as u64);
+        }
+        let (request, mut found) =
+            (LeafRequest::Volumes { selector: query.selector.clone(), time_unix_nano }, BTreeMap::new());
+        for reply in
+            store.on_log_partitions::<_, Vec<_>>(&ScanBudget::unlimited(), |context| leaf(context, &request))
+        {
+            let Ok(LeafReply::Volumes(volumes)) = reply else { panic!("{reply:?}") };
+            for StreamVolume { labels, entries, bytes } in volumes {
+                let volume = found.entry(labels).or_insert((0, 0));
+                *volume = (volume.0 + entries, volume.1 + bytes);
+            }
+        }
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn plans_keep_only_the_stages_and_fields_in_use() {
+    for (query, expected) in [
+        (r#"{a="b"} | json | logfmt | line_format "{{.x}}""#, "limit"),
+        (r#"{a="b"} | json | x="1" |= "y""#, "filter(line) | json(x) | filter(x) | limit"),
+        (r#"sum(rate({a="b"} | json [1m]))"#, "aggregate"),
+        (r#"sum by (x) (rate({a="b"} | json y | drop __error__ [1m]))"#, "drop(__error__) | aggregate"),
+        (r#"sum by (x) (rate({a="b"} | json [1m]))"#, "json(__error__, x) | aggregate"),
+        (r#"rate({a="b"} |= "y" | json [1m])"#, "filter(line) | run the pipeline row by row"),
+    ] {
+        let (budget, limits) = (&ScanBudget::unlimited(), &Limits::default());
+        let context = LeafContext {
+            scan: &RowSet::default(),
+            tenant: Tenant::default(),
+            shards: Arc::default(),
+            budget,
+            limits,
+        };
+        leaf(&context, &plan(query, range(0, 60, 60), limits).unwrap().request().unwrap()).unwrap();
+        let plan = budget.profile().plan().concat();
+        assert!(plan.starts_with(&format!("select streams | {expected}")), "{query}: {plan}");
+    }
+}

@@ -1,0 +1,57 @@
+//! Describes PromQL leaf requests for the physical plan in a query profile.
+
+use chrono::{DateTime, SecondsFormat};
+use oteld_store::scan::Profile;
+
+use super::{CatalogWhat, LeafRequest, MatchOp, Matcher, Selector};
+
+/// Adds one plan line per selector of `request`.
+pub(crate) fn describe(request: &LeafRequest, profile: &Profile) {
+    let list = |what: &str, selectors: &[Vec<Matcher>], start_ms, end_ms| {
+        let all = selectors.is_empty().then(Vec::new);
+        for matchers in selectors.iter().chain(&all) {
+            profile.describe(|| format!("list {what} of {}", selection(matchers, start_ms, end_ms)));
+        }
+    };
+    match request {
+        LeafRequest::Samples(selectors) => {
+            selectors.iter().for_each(|selector| profile.describe(|| samples(selector)));
+        }
+        LeafRequest::Catalog { selectors, start_ms, end_ms, what } => {
+            let what = match what {
+                CatalogWhat::LabelNames => "label names",
+                CatalogWhat::LabelValues(_) => "label values",
+                CatalogWhat::Series => "series",
+                CatalogWhat::Metadata(_) => "metadata",
+            };
+            list(what, selectors, *start_ms, *end_ms);
+        }
+        LeafRequest::Exemplars { selectors, start_ms, end_ms } => {
+            list("exemplars", selectors, *start_ms, *end_ms)
+        }
+    }
+}
+
+fn samples(selector: &Selector) -> String {
+    let selection = selection(&selector.matchers, selector.windows.start_ms(), selector.windows.last_ms);
+    let Some(pushed) = &selector.pushed_down else {
+        return format!("select {selection}; no pushdown: send raw samples");
+    };
+    let function = pushed.function.map_or("latest sample".to_owned(), |function| format!("{function:?}"));
+    let (range_seconds, steps) = (pushed.range_ms as f64 / 1e3, pushed.timeline.steps());
+    format!("select {selection}; pushdown: {function} over {range_seconds}s per series, steps: {steps}")
+}
+
+fn selection(matchers: &[Matcher], start_ms: i64, end_ms: i64) -> String {
+    let matchers = matchers.iter().map(|Matcher { name, op, value }| match op {
+        MatchOp::Equal => format!("{name}={value:?}"),
+        MatchOp::NotEqual => format!("{name}!={value:?}"),
+        MatchOp::Regex => format!("{name}=~{value:?}"),
+        MatchOp::NotRegex => format!("{name}!~{value:?}"),
+    });
+    let time = |unix_ms| match DateTime::from_timestamp_millis(unix_ms) {
+        Some(time) => time.to_rfc3339_opts(SecondsFormat::Secs, true),
+        None => format!("{unix_ms} ms"),
+    };
+    format!("{{{}}} from {} to {}", matchers.collect::<Vec<_>>().join(", "), time(start_ms), time(end_ms))
+}

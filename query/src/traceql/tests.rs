@@ -1,0 +1,254 @@
+//! Random queries on a real store must equal a model that runs the row interpreter on every whole trace.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use oteld_env::Random;
+use oteld_store::model::{Rows, Shard, Span, SpanEvent, SpanLink, SpanRow};
+use oteld_store::scan::{Counter, ScanBudget};
+
+use super::ast::{Expr, Field, Spanset};
+use super::fields::{Parts, Subject};
+use super::filter::Filter;
+use super::metrics::Intervals;
+use super::trace::{TraceFacts, service_name};
+use super::*;
+use crate::test_store::{SHARDS, START, TestStore, attributes, expand, padding, pick, stream};
+
+const SECOND: u64 = 1_000_000_000;
+const KEYS: &[&str] = &["a", "a", "n", "c"];
+
+const GRAMMAR: &[(&str, &str)] = &[
+    (
+        "attribute",
+        "span.a; span.a; span.n; .a; .n; resource.a; resource.service.name; event.a; link.a; instrumentation.a",
+    ),
+    ("text", "$attribute; name; event:name; instrumentation:name; rootName; rootServiceName"),
+    ("number", "$attribute; span.n; duration; traceDuration; event:timeSinceStart"),
+    ("field", "$text; $number; kind; status; span:parentID; nestedSetLeft"),
+    ("op", "=; =; !=; >; <="),
+    (
+        "condition",
+        r#"$text $op "x"; $text = "y"; $text =~ "x|7"; $text !~ "x"; $attribute $op 7; $attribute $op 0.5;
+        $attribute = true; $attribute != nil; duration $op 4s; traceDuration $op 8s; status = error; kind != server;
+        nestedSetParent < 0; span:childCount > 1; span.n > .a + 1; trace:id = "00000000000000000000000000000007";
+        !($condition); ($condition && $condition); ($condition && $condition); ($condition || $condition)"#,
+    ),
+    ("set", "{ $condition }; { $condition }; { $condition }; {}"),
+    ("join", "&&; ||; >; >>; <<; ~; !>; &>>"),
+    (
+        "query",
+        "$set; $set; $set; $set $join $set; $set | count() $op 2; $set | by(name) | count() > 1; $set | select(.a)",
+    ),
+];
+
+/// Returns traces whose root encloses the other spans, although some roots are missing.
+async fn dataset(random: &Random) -> (Vec<Vec<SpanRow>>, TestStore) {
+    let streams: Vec<_> = (0..30).map(|_| stream(random, KEYS)).collect();
+    let (mut traces, mut chunks) = (Vec::new(), Vec::new());
+    for trace in 1..130_u32 {
+        let (start, name) =
+            (START + random.in_range(0..90) * SECOND, || pick(random, &["x", "y", "z"]).into());
+        let span = |id: u64| {
+            let start_time_unix_nano = start + (id - 1) * SECOND;
+            let seconds = if id == 1 { random.in_range(8..11) } else { random.in_range(0..5) };
+            let event = |_| SpanEvent {
+                time_unix_nano: start + SECOND,
+                name: name(),
+                attributes: attributes(random, KEYS, 2),
+                ..Default::default()
+            };
+            let link = |_| SpanLink { attributes: attributes(random, KEYS, 2), ..Default::default() };
+            let mut span = Span {
+                trace_id: u128::from(trace).to_be_bytes(),
+                span_id: id.to_be_bytes(),
+                parent_span_id: (id / 2).to_be_bytes(),
+                name: name(),
+                kind: pick(random, &[1, 2, 3]),
+                status_code: pick(random, &[0, 0, 0, 0, 1, 2]),
+                start_time_unix_nano,
+                end_time_unix_nano: start_time_unix_nano + seconds * SECOND,
+                attributes: attributes(random, KEYS, 3),
+                events: (0..pick(random, &[0, 0, 0, 0, 1, 2])).map(event).collect(),
+                links: (0..pick(random, &[0, 0, 0, 2])).map(link).collect(),
+                ..Span::default()
+            };
+            span.attributes.0.push(padding(random));
+            SpanRow { stream: pick(random, &streams), span }
+        };
+        let spans: Vec<SpanRow> = (pick(random, &[1, 1, 1, 2])..random.in_range(3..7)).map(span).collect();
+        let parts = spans.chunks(pick(random, &[2, 9, 9]));
+        chunks.extend(parts.map(|part| (Shard(trace % SHARDS), Rows::Traces(part.to_vec()))));
+        traces.push(spans);
+    }
+    (traces, TestStore::new(random, chunks).await)
+}
+
+fn random_time(random: &Random) -> Range<u64> {
+    pick(random, &[START - SECOND..START + 200 * SECOND, START + 30 * SECOND..START + 70 * SECOND])
+}
+
+/// Returns the start of the latest candidate span that overlaps `time`.
+fn latest(spans: &[SpanRow], filter: &Filter, time: &Range<u64>) -> Option<u64> {
+    let in_range = spans
+        .iter()
+        .filter(|row| row.span.start_time_unix_nano < time.end && row.span.end_time_unix_nano >= time.start);
+    in_range.filter(|row| filter.is_candidate(row)).map(|row| row.span.start_time_unix_nano).max()
+}
+
+/// Returns each value of a field as typed text and, if possible, as a number.
+fn values(subject: Subject<'_>, field: &Field) -> Vec<((ValueKind, String), Option<f64>)> {
+    let (mut parts, mut values) = (Parts::default(), Vec::new());
+    parts.add(field);
+    let _ = parts.each(subject, &mut |subject| {
+        subject.items(field, &mut |item| {
+            let (kind, text) = names::kind_and_text(item);
+            values.push(((kind, text.into()), item.number()));
+        });
+        ControlFlow::Continue(())
+    });
+    values
+}
+
+fn for_each_selected(traces: &[Vec<SpanRow>], query: &Spanset, mut visit: impl FnMut(Subject<'_>)) {
+    let filter = Filter::new(query).unwrap();
+    for facts in traces.iter().map(|spans| TraceFacts::of(spans)) {
+        filter.select(&facts).into_iter().for_each(|index| visit(Subject::of_trace(&facts, index)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn searches_equal_the_model() {
+    let (random, budget, mut non_empty) = (&Random::from_seed(1), ScanBudget::unlimited(), 0);
+    let (traces, store) = dataset(random).await;
+    for _ in 0..600 {
+        let text = expand(random, GRAMMAR, "$query");
+        let tag = Expr::Text {
+            key: pick(random, KEYS).to_owned(),
+            value: pick(random, &["x", "7", "0.5", "true", ""]).to_owned(),
+        };
+        let request = SearchRequest {
+            query: if random.in_range(0..10) == 0 {
+                Spanset::Filter(tag)
+            } else {
+                parse(&text, 9999).expect(&text)
+            },
+            time_unix_nano: random_time(random),
+            trace_duration_nanos: (pick(random, &[0, 0, 0, 10 * SECOND]), u64::MAX),
+            limit: pick(random, &[1, 5, 200]),
+            spans_per_trace: 1,
+        };
+        let filter = Filter::new(&request.query).unwrap();
+        let expected = traces.iter().filter_map(|spans| {
+            let facts = Some(TraceFacts::of(spans))
+                .filter(|facts| facts.duration_nanos() >= request.trace_duration_nanos.0)?;
+            let matched = filter.sets(&facts).first()?.spans.len() as u64;
+            Some((Reverse(latest(spans, &filter, &request.time_unix_nano)?), spans[0].span.trace_id, matched))
+        });
+        let expected: Vec<_> = expected.collect::<BTreeSet<_>>().into_iter().take(request.limit).collect();
+        let reply = search::merge(
+            store.on_leaves(&budget, |context| search::leaf(context, &request).unwrap()),
+            request.limit,
+        );
+        let found =
+            reply.traces.iter().map(|trace| (Reverse(trace.latest_unix_nano), trace.trace_id, trace.matched));
+        assert_eq!(found.collect::<Vec<_>>(), expected, "{request:?}");
+        non_empty += usize::from(!expected.is_empty());
+    }
+    assert!(non_empty > 300, "only {non_empty} results are non-empty");
+    assert!(budget.profile().count(Counter::IndexBytes) > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_and_value_listings_equal_the_model() {
+    let (random, budget, mut non_empty) = (&Random::from_seed(2), ScanBudget::unlimited(), 0);
+    let (traces, store) = dataset(random).await;
+    for _ in 0..400 {
+        let text = expand(random, GRAMMAR, "$query | sum_over_time($number) by ($field, $field)");
+        let intervals = Intervals::aligned(random_time(random), 10 * SECOND, 100).unwrap();
+        let request = series::request(&parse_metrics(&text, 9999).expect(&text), intervals);
+        let (mut sums, mut names) = (BTreeMap::<_, (u64, f64)>::new(), BTreeSet::new());
+        for_each_selected(&traces, &request.query, |subject| {
+            names.extend(
+                values(subject, &request.by[0])
+                    .into_iter()
+                    .map(|((kind, text), _)| Name::Value { kind, text }),
+            );
+            let start = subject.row.span.start_time_unix_nano;
+            let interval = (0..intervals.count)
+                .find(|index| intervals.start_unix_nano < start && start <= intervals.end_unix_nano(*index));
+            let value = values(subject, request.of.as_ref().unwrap()).iter().find_map(|(_, number)| *number);
+            let Some((interval, value)) = interval.zip(value) else { return };
+            let group: Vec<_> =
+                request.by.iter().map(|field| Some(values(subject, field).first()?.0.clone())).collect();
+            let (count, sum) = sums.entry((group, interval)).or_default();
+            (*count, *sum) = (*count + 1, *sum + value);
+        });
+        let reply =
+            metrics::merge(store.on_leaves(&budget, |context| metrics::leaf(context, &request).unwrap()));
+        let found = reply.series.iter().flat_map(|(group, summaries)| {
+            summaries
+                .iter()
+                .map(|(interval, summary)| ((group.clone(), *interval), (summary.count, summary.sum)))
+        });
+        assert_eq!(found.collect::<BTreeMap<_, _>>(), sums, "{text}");
+        non_empty += usize::from(!sums.is_empty());
+
+        // Unfiltered listings also include shadowed values.
+        if request.query != Spanset::all() {
+            let of = NamesOf::Values { field: request.by[0].clone(), query: request.query };
+            let request = NamesRequest { of, time_unix_nano: 0..u64::MAX };
+            let replies = store.on_leaves(&budget, |context| names::leaf(context, &request).unwrap());
+            assert_eq!(names::merge(replies, usize::MAX).names, names, "{text}");
+        }
+    }
+    assert!(non_empty > 200, "only {non_empty} results are non-empty");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dependencies_and_operations_equal_the_model() {
+    let ((traces, store), budget) = (dataset(&Random::from_seed(3)).await, ScanBudget::unlimited());
+    let (mut calls, mut operations) = (BTreeMap::new(), BTreeSet::new());
+    let service = |row: &SpanRow| service_name(&row.stream.resource).to_owned();
+    for (spans, child) in traces.iter().flat_map(|spans| spans.iter().map(move |child| (spans, child))) {
+        let parent = spans.iter().find(|row| row.span.span_id == child.span.parent_span_id).unwrap_or(child);
+        *calls.entry((service(parent), service(child))).or_default() += 1;
+        let operation = Name::Operation { name: child.span.name.to_string(), kind: child.span.kind };
+        operations.extend((service(child) == "x").then_some(operation));
+    }
+    calls.retain(|(parent, child), _| parent != child);
+    let request = DependenciesRequest { time_unix_nano: 0..u64::MAX };
+    let replies = store.on_leaves(&budget, |context| dependencies::leaf(context, &request).unwrap());
+    assert_eq!(dependencies::merge(replies).unwrap().calls, calls);
+    let request =
+        NamesRequest { of: NamesOf::Operations { service: "x".to_owned() }, time_unix_nano: 0..u64::MAX };
+    let replies = store.on_leaves(&budget, |context| names::leaf(context, &request).unwrap());
+    assert_eq!(names::merge(replies, usize::MAX).names, operations);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trace_in_two_shards_counts_once() {
+    let (random, budget) = (&Random::from_seed(4), ScanBudget::unlimited());
+    let (traces, _) = dataset(random).await;
+    let halves = traces.iter().flat_map(|spans| spans.chunks(3).zip([Shard(6), Shard(8)]));
+    let store =
+        TestStore::new(random, halves.map(|(spans, shard)| (shard, Rows::Traces(spans.to_vec())))).await;
+    let time_unix_nano = START - SECOND..START + 200 * SECOND;
+    let query = parse_metrics("{} | count_over_time() by (rootName)", 99).unwrap();
+    let request = series::request(&query, Intervals::one(time_unix_nano.clone()));
+    let reply = metrics::merge(store.on_leaves(&budget, |context| metrics::leaf(context, &request).unwrap()));
+    let count: u64 = reply.series.values().map(|summaries| summaries[&0].count).sum();
+    assert_eq!(count as usize, traces.iter().flatten().count());
+
+    let (query, limit) = (parse("{} | count() > 0", 99).unwrap(), 100);
+    let request = SearchRequest {
+        query,
+        time_unix_nano,
+        trace_duration_nanos: (0, u64::MAX),
+        limit,
+        spans_per_trace: 1,
+    };
+    let replies = store.on_leaves(&budget, |context| search::leaf(context, &request).unwrap());
+    assert_eq!(search::merge(replies, limit).traces.len(), limit);
+}

@@ -1,0 +1,10 @@
+//! Compares the peak allocation of queries with their memory budget, on data that amplifies their needs.
+//! Run with `--nocapture` to see the measurements.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+
+mod harness;
+mod promql;
+mod coverage;
+mod logql;
+mod traceql;

@@ -1,0 +1,281 @@
+//! Memory of every PromQL function, aggregation, operator and metadata request.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use oteld_query::promql::{self, CatalogWhat, Plan, Timeline};
+use oteld_query::{LeafReply, LeafRequest, Limits};
+use oteld_store::model::identity::series_id;
+use oteld_store::model::*;
+
+use crate::harness::{Harness, Outcome, SECOND, START};
+
+const START_MS: i64 = (START / 1_000_000) as i64;
+const DAY_MS: i64 = 86_400_000;
+
+/// Query templates, each with the names that replace `NAME`. `INPUT` is a selector.
+const TEMPLATES: &[(&str, &str)] = &[
+    (
+        "NAME(INPUT)",
+        "abs acos acosh asin asinh atan atanh ceil cos cosh deg exp floor ln log10 log2 rad sgn sin sinh \
+         sqrt tan tanh year month day_of_month day_of_week day_of_year days_in_month hour minute round \
+         scalar sort sort_desc timestamp absent info histogram_count histogram_sum histogram_avg \
+         histogram_stddev histogram_stdvar",
+    ),
+    (
+        "NAME(INPUT[1d])",
+        "rate increase delta irate idelta avg_over_time min_over_time max_over_time sum_over_time \
+         count_over_time stddev_over_time stdvar_over_time first_over_time last_over_time \
+         present_over_time absent_over_time changes resets deriv",
+    ),
+    ("NAME(INPUT)", "sum avg min max count group stddev stdvar"),
+    ("NAME without () (rate(INPUT[1d]))", "sum avg count"),
+    ("NAME by (n, le) (-INPUT)", "sum max"),
+    ("NAME(-INPUT)", "timestamp"),
+    ("NAME((-INPUT)[10m:1m])", "rate last_over_time"),
+    ("NAME(0.5, INPUT[1d])", "quantile_over_time"),
+    ("NAME(INPUT[1d], 60)", "predict_linear"),
+    ("NAME(1, INPUT)", "topk bottomk quantile histogram_quantile"),
+    ("NAME(0, 9, INPUT)", "histogram_fraction"),
+    ("NAME(INPUT, 0, 9)", "clamp"),
+    ("NAME(INPUT, 9)", "clamp_min clamp_max"),
+    ("NAME(scalar(INPUT))", "vector"),
+    ("INPUT * NAME()", "time pi"),
+    (r#"NAME("v", INPUT)"#, "count_values"),
+    (r#"NAME(INPUT, "v", "-", "n", "job")"#, "label_join"),
+    (r#"NAME(INPUT, "v", "$1$1", "n", "(.*)")"#, "label_replace"),
+    ("INPUT NAME INPUT", "+ - * / % ^ atan2 == != < > <= >= and or unless"),
+    ("INPUT NAME on (job) group_left (note) target_info", "* >"),
+];
+
+/// Builds `count` series of `points` points, one per minute. `value` takes the series and point numbers.
+fn metric(
+    name: &str,
+    kind: MetricKind,
+    (count, points): (u64, u64),
+    value: impl Fn(u64, u64) -> PointValue,
+) -> Rows {
+    let note = "x".repeat(20_000);
+    let attributes = [("service.name", "shop"), ("service.instance.id", "1"), ("note", &note)];
+    let resource = Arc::new(Resource { attributes: attributes.into_iter().collect(), ..Resource::default() });
+    let (unit, description, metadata) = ("".into(), "help".into(), Attributes::default());
+    let metric = Arc::new(Metric { name: name.into(), unit, description, kind, metadata });
+    let scope = Arc::new(Scope::default());
+    let mut rows = Vec::new();
+    for number in 0..count {
+        let text = number.to_string();
+        let attributes: Attributes =
+            ["a", "b", "c", "n"].map(|key| (key, text.as_str())).into_iter().collect();
+        let id = series_id(&Tenant::default(), &resource, &scope, &metric, &attributes);
+        let (resource, scope, metric) = (resource.clone(), scope.clone(), metric.clone());
+        let series = Arc::new(Series { id, resource, scope, metric, attributes });
+        rows.extend((0..points).map(|at| {
+            let (time_unix_nano, value) = (START + at * 60 * SECOND, value(number, at));
+            let point =
+                Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() };
+            MetricRow { series: series.clone(), point }
+        }));
+    }
+    Rows::Metrics(rows)
+}
+
+fn gauges(name: &str, size: (u64, u64)) -> Rows {
+    metric(name, MetricKind::Gauge, size, |series, at| PointValue::Double((series * 10_000 + at) as f64))
+}
+
+/// Builds classic histograms whose bounds move by `drift` from point to point.
+fn classic(name: &str, size: (u64, u64), drift: u64) -> Rows {
+    metric(name, MetricKind::Histogram { temporality: Temporality::Cumulative }, size, |_, at| {
+        let explicit_bounds = (0..49).map(|bound| (bound + at * drift) as f64).collect();
+        let (count, bucket_counts) = (50 * (at + 1), vec![at + 1; 50]);
+        PointValue::Histogram(Box::new(Histogram {
+            count,
+            bucket_counts,
+            explicit_bounds,
+            ..Default::default()
+        }))
+    })
+}
+
+/// Builds native histograms whose bucket indexes move by `drift` from point to point.
+fn native(name: &str, temporality: Temporality, size: (u64, u64), drift: u64) -> Rows {
+    metric(name, MetricKind::ExponentialHistogram { temporality }, size, |_, at| {
+        let positive = ExponentialBuckets { offset: (at * drift) as i32, bucket_counts: vec![at + 1; 100] };
+        let histogram =
+            ExponentialHistogram { count: 100 * (at + 1), scale: 8, positive, ..Default::default() };
+        PointValue::ExponentialHistogram(Box::new(histogram))
+    })
+}
+
+fn replies(reply: Option<LeafReply>) -> Vec<promql::LeafReply> {
+    match reply {
+        Some(LeafReply::Prom(reply)) => vec![reply],
+        _ => Vec::new(),
+    }
+}
+
+/// Runs a query with one step per minute, or an instant query if `steps` is 1. The lookback is a day.
+fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
+    let (limits, start_ms, step_ms) = (Limits::default(), START_MS + 60_000, 60_000);
+    let timeline = Timeline { start_ms, end_ms: start_ms + (steps - 1) * step_ms, step_ms };
+    let plan = match steps {
+        1 => Plan::instant(query, START_MS + DAY_MS - 1, DAY_MS, &limits),
+        _ => Plan::range(query, timeline, DAY_MS, &limits),
+    };
+    let plan = plan.unwrap_or_else(|error| panic!("{query}: {error}"));
+    let request = plan.leaf_request().map(LeafRequest::Prom);
+    harness.run(&format!("{steps} steps of {query}"), request, |reply, budget| {
+        promql::evaluate(&plan, replies(reply), &limits, budget).map(Option::unwrap)
+    })
+}
+
+/// Runs all templates on `input` and returns the queries that reached a limit.
+fn run_all(harness: &mut Harness, input: &str, steps: i64) -> Vec<String> {
+    let queries = TEMPLATES.iter().flat_map(|(template, names)| {
+        names.split_whitespace().map(|name| template.replace("NAME", name).replace("INPUT", input))
+    });
+    queries.filter(|query| run(harness, query, steps) != Outcome::Success).collect()
+}
+
+/// Finds the implemented names among the string literals of the planner and the function tables.
+#[test]
+fn the_templates_cover_every_function_aggregation_and_operator() {
+    let sources = [
+        include_str!("../../src/promql/ast.rs"),
+        include_str!("../../src/promql/plan.rs"),
+        include_str!("../../src/promql/evaluate/functions.rs"),
+        include_str!("../../src/promql/evaluate/native.rs"),
+    ];
+    let plan = |query: String| Plan::instant(&query, 0, 1, &Limits::default());
+    let is_name = |text: &&str| {
+        let is_word = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_unknown =
+            || plan(format!("{text}()")).is_err_and(|error| error.message.contains("unknown function"));
+        (is_word && !is_unknown()) || plan(format!("a {text} b")).is_ok()
+    };
+    let implemented: BTreeSet<&str> =
+        sources.iter().flat_map(|source| source.split('"')).filter(is_name).collect();
+    assert_eq!(implemented, TEMPLATES.iter().flat_map(|(_, names)| names.split_whitespace()).collect());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_operation_charges_its_steps() {
+    let mut harness = Harness::new([classic("h", (2, 2), 0), gauges("m", (2000, 2))]).await;
+    // Two operands and a result fill more than 80 % of the budget.
+    assert_eq!(run_all(&mut harness, "h_bucket", 1440), [""; 0]);
+    let all = TEMPLATES.iter().flat_map(|(_, names)| names.split_whitespace());
+    assert_eq!(run_all(&mut harness, "m", 1440).len(), all.count());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_operation_charges_its_series() {
+    let mut harness = Harness::new([gauges("m", (3000, 2))]).await;
+    let rejected = run_all(&mut harness, "m", 1);
+    assert_eq!(rejected, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_operation_charges_its_native_histograms() {
+    let mut harness = Harness::new([native("h", Temporality::Cumulative, (8, 2), 0)]).await;
+    let rejected = run_all(&mut harness, "h", 1440);
+    assert!(rejected.contains(&"h + h".to_owned()) && !rejected.contains(&"h and h".to_owned()));
+    for query in ["(-h)[1d:5s]", "rate(h[1d])[1d:1s]", "sum(h)[1d:5s]", "(h + h)[1d:10s]"] {
+        assert_eq!(run(&mut harness, query, 1), Outcome::FrontLimit, "{query}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn count_values_over_a_day_of_gauges_reaches_the_limit() {
+    let mut harness = Harness::new([gauges("m", (100, 1440))]).await;
+    assert_ne!(run(&mut harness, r#"count_values("v", m)"#, 1440), Outcome::Success);
+    assert_eq!(run(&mut harness, r#"count_values("v", m{n=~"1.*"})"#, 1440), Outcome::FrontLimit);
+    assert_eq!(run(&mut harness, r#"m{n=~"[1-4].*"}[1d]"#, 1), Outcome::Success);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn computed_labels_are_bounded() {
+    let mut harness = Harness::new([gauges("m", (2000, 1))]).await;
+    let join = format!(r#"label_join(INPUT, "a", "-"{})"#, r#", "a""#.repeat(10));
+    let replace = format!(r#"label_replace(INPUT, "a", "-{}", "a", "(.*)")"#, "$1".repeat(10));
+    for template in [join, replace] {
+        let nest = |input: &str, depth| {
+            (0..depth).fold(input.to_owned(), |inner, _| template.replace("INPUT", &inner))
+        };
+        assert_eq!(run(&mut harness, &nest("vector(1)", 9), 1), Outcome::FrontLimit);
+        assert_eq!(run(&mut harness, &nest("m", 4), 1), Outcome::FrontLimit);
+        assert_eq!(run(&mut harness, &nest("m", 2), 1), Outcome::Success);
+        assert_eq!(run(&mut harness, &vec![nest("m", 2); 20].join(" ^ "), 1), Outcome::FrontLimit);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scalars_are_charged_and_released() {
+    let mut harness = Harness::new([]).await;
+    for scalar in ["time()", "pi()", "scalar(hour())", "scalar(absent(m))"] {
+        let chain = |op, range| format!("max_over_time(vector({})[{range}:1s])", [scalar; 250].join(op));
+        // `^` is right-associative, so all operands are alive at once.
+        assert_eq!(run(&mut harness, &chain("^", "11d"), 1), Outcome::FrontLimit);
+        assert_eq!(run(&mut harness, &chain("^", "3h"), 1), Outcome::FrontLimit);
+        assert_eq!(run(&mut harness, &chain("+", "3h"), 1), Outcome::Success);
+    }
+    // Each step has a different warning.
+    assert_eq!(run(&mut harness, "quantile(time(), vector(1))[1d:1s]", 1), Outcome::Success);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn series_that_multiply_reach_the_limit() {
+    let rows =
+        [classic("c", (1, 1400), 49), native("d", Temporality::Delta, (1, 400), 100), gauges("m", (100, 1))];
+    let mut harness = Harness::new(rows).await;
+    let changing = r#"m * on () group_left (v) count_values("v", vector(time()))"#;
+    assert_eq!(run(&mut harness, changing, 300), Outcome::FrontLimit);
+    assert_eq!(run(&mut harness, "d", 1), Outcome::FrontLimit);
+    for query in ["c_bucket", "sum(c_bucket)", "sum(d)"] {
+        assert_eq!(run(&mut harness, query, 1), Outcome::LeafLimit, "{query}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_and_exemplars_are_charged() {
+    let Rows::Metrics(mut rows) = gauges("m", (2000, 2)) else { unreachable!() };
+    for MetricRow { point, .. } in &mut rows {
+        let (time_unix_nano, value, filtered_attributes) =
+            (point.time_unix_nano, point.value.clone(), Attributes::default());
+        point.exemplars.push(Exemplar {
+            time_unix_nano,
+            value,
+            trace_id: [1; 16],
+            span_id: [1; 8],
+            filtered_attributes,
+        });
+    }
+    let mut harness = Harness::new([Rows::Metrics(rows), classic("c", (1, 1400), 49)]).await;
+    let (limits, start_ms, end_ms) = (Limits::default(), START_MS - 1, START_MS + DAY_MS);
+    // A matcher on a resource attribute copies the attribute into every series.
+    for selector in ["m", r#"m{note!=""}"#, "c_bucket"] {
+        run(&mut harness, selector, 1);
+        let selectors = vec![promql::parse_selector(selector, &limits).unwrap()];
+        let values = |label: &str| CatalogWhat::LabelValues(label.to_owned());
+        for what in [
+            CatalogWhat::LabelNames,
+            values("n"),
+            values("le"),
+            CatalogWhat::Series,
+            CatalogWhat::Metadata(None),
+        ] {
+            let request = promql::LeafRequest::Catalog {
+                selectors: selectors.clone(),
+                start_ms,
+                end_ms,
+                what: what.clone(),
+            };
+            harness.run(&format!("{what:?} of {selector}"), Some(LeafRequest::Prom(request)), |reply, _| {
+                promql::merge_catalogs(replies(reply), &what, &limits)
+            });
+        }
+        let request = promql::LeafRequest::Exemplars { selectors, start_ms, end_ms };
+        harness.run(&format!("exemplars of {selector}"), Some(LeafRequest::Prom(request)), |reply, _| {
+            promql::merge_exemplars(replies(reply), &limits)
+        });
+    }
+}

@@ -1,0 +1,203 @@
+//! Memory of every TraceQL stage and metrics function, and of lookups, listings and service dependencies.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use oteld_query::Limits;
+use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
+use oteld_query::traceql::metrics::Intervals;
+use oteld_query::traceql::{
+    self, DependenciesRequest, LeafReply, LeafRequest, NamesOf, NamesRequest, SearchRequest, TracesRequest,
+    by_id, dependencies, metrics, names, search, series,
+};
+use oteld_store::model::identity::stream_id;
+use oteld_store::model::*;
+
+use crate::coverage::assert_covers;
+use crate::harness::{Harness, Outcome, SECOND, START};
+
+const TIME: Range<u64> = START..START + 1000 * SECOND;
+
+const SEARCHES: &[&str] = &[
+    "{}",
+    "{ span.n < 0 }",
+    "{ traceDuration > 0s }",
+    "{ span.n > 0 } && { span.n > 1 }",
+    "{ span.n > 0 } || { span.n > 1 }",
+    "{} > {}",
+    "{} >> {}",
+    "{} < {}",
+    "{} << {}",
+    "{} ~ {}",
+    "{} !> {}",
+    "{} &>> {}",
+    "{} | { span.n > 0 }",
+    "{} | by(span.text)",
+    "{} | coalesce()",
+    "{} | select(span.text)",
+    "{} | count() > 0",
+    "{} | min(duration) > 0s",
+    "{} | max(duration) > 0s",
+    "{} | sum(duration) > 0s",
+    "{} | avg(duration) > 0s",
+];
+
+/// Metrics functions. `BY` is the grouping clause.
+const METRICS: &[&str] = &[
+    "rate() BY",
+    "count_over_time() BY",
+    "min_over_time(duration) BY",
+    "max_over_time(duration) BY",
+    "sum_over_time(duration) BY",
+    "avg_over_time(duration) BY",
+    "quantile_over_time(duration, 0.5, 0.9, 0.99) BY",
+    "histogram_over_time(duration) BY",
+    "rate() BY | topk(5)",
+    "rate() BY | bottomk(5)",
+    "rate() BY > 0",
+];
+
+/// Builds `count` spans in binary trees of `per_trace` spans. Each span has a unique name and unique
+/// attributes `n` and `text`.
+fn spans(count: u64, per_trace: u64, text_bytes: usize) -> impl Iterator<Item = Rows> {
+    let streams = ["front", "back"].map(|name| {
+        let attributes = [("service.name", name)].into_iter().collect();
+        let (resource, scope) =
+            (Arc::new(Resource { attributes, ..Resource::default() }), Arc::<Scope>::default());
+        Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope })
+    });
+    let row = move |number: u64| {
+        let (id, text) = (number % per_trace + 1, format!("{number:0text_bytes$}"));
+        let start_time_unix_nano = START + 1 + number * ((TIME.end - START) / count);
+        let span = Span {
+            trace_id: u128::from(number / per_trace + 1).to_be_bytes(),
+            span_id: id.to_be_bytes(),
+            parent_span_id: (id / 2).to_be_bytes(),
+            name: number.to_string().into(),
+            start_time_unix_nano,
+            end_time_unix_nano: start_time_unix_nano + (1 << (number % 30)),
+            attributes: Attributes(vec![
+                ("n".into(), AnyValue::Int(number as i64)),
+                ("text".into(), text.into()),
+            ]),
+            ..Span::default()
+        };
+        SpanRow { stream: streams[number as usize % 2].clone(), span }
+    };
+    (0..count)
+        .step_by(5000)
+        .map(move |first| Rows::Traces((first..count.min(first + 5000)).map(&row).collect()))
+}
+
+fn search_request(query: &str, limit: usize) -> LeafRequest {
+    LeafRequest::Search(SearchRequest {
+        query: traceql::parse(query, 1000).unwrap_or_else(|error| panic!("{query}: {error}")),
+        time_unix_nano: TIME,
+        trace_duration_nanos: (0, u64::MAX),
+        limit,
+        spans_per_trace: 100,
+    })
+}
+
+fn lookups() -> Vec<LeafRequest> {
+    let field = Field::Attribute { scope: AttributeScope::Span, key: "text".to_owned() };
+    let listings = [
+        NamesOf::Services,
+        NamesOf::Operations { service: "front".to_owned() },
+        NamesOf::Attributes { scopes: [AttributeScope::Span].into(), query: None },
+        NamesOf::Values { field, query: Spanset::all() },
+    ];
+    let mut all = listings.map(|of| LeafRequest::Names(NamesRequest { of, time_unix_nano: TIME })).to_vec();
+    all.push(LeafRequest::Dependencies(DependenciesRequest { time_unix_nano: TIME }));
+    let trace_ids = (1..=100).map(u128::to_be_bytes).collect();
+    all.push(LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano: TIME }));
+    all
+}
+
+fn run(harness: &mut Harness, name: &str, request: LeafRequest) {
+    harness.run(name, Some(oteld_query::LeafRequest::Trace(request)), |reply, _| {
+        let Some(oteld_query::LeafReply::Trace(reply)) = reply else { unreachable!() };
+        match reply {
+            LeafReply::Search(reply) => drop(search::merge(vec![reply], 5000)),
+            LeafReply::Traces(reply) => drop(by_id::merge(vec![reply])?),
+            LeafReply::Names(reply) => drop(names::merge(vec![reply], names::NAMES_MAX)),
+            LeafReply::Dependencies(reply) => drop(dependencies::merge(vec![reply])?),
+            LeafReply::Metrics(_) => unreachable!("see run_metrics"),
+        }
+        Ok(())
+    });
+}
+
+fn metrics_text(function: &str, by: &str) -> String {
+    format!("{{}} | {}", function.replace("BY", by))
+}
+
+fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
+    let (query, limits) = (traceql::parse_metrics(text, 1000).unwrap(), Limits::default());
+    let intervals = Intervals::aligned(TIME, SECOND, limits.steps_max).unwrap();
+    let request = LeafRequest::Metrics(series::request(&query, intervals));
+    harness.run(text, Some(oteld_query::LeafRequest::Trace(request)), |reply, budget| {
+        let Some(oteld_query::LeafReply::Trace(reply)) = reply else { unreachable!() };
+        series::series(&query, &metrics::merge(vec![reply.into_metrics()?]), intervals, &limits, budget)
+    })
+}
+
+fn run_all(mut harness: Harness) {
+    for query in SEARCHES {
+        run(&mut harness, query, search_request(query, 5000));
+    }
+    for function in METRICS {
+        run_metrics(&mut harness, &metrics_text(function, ""));
+        run_metrics(&mut harness, &metrics_text(function, "by (span.text)"));
+    }
+    for request in lookups() {
+        run(&mut harness, &format!("{request:?}"), request);
+    }
+}
+
+#[test]
+fn the_queries_cover_every_stage_function_and_listing() {
+    let source = include_str!("../../src/traceql/ast.rs");
+    let searches: Vec<_> = SEARCHES.iter().map(|query| search_request(query, 1)).collect();
+    assert_covers(&searches, source, "Spanset", "query: ");
+    assert_covers(&searches, source, "Relation", "relation: ");
+    assert_covers(&searches, source, "Stage", "stages: [");
+    assert_covers(&searches, source, "AggregateFunction", "function: ");
+    let parse = |function: &&str| traceql::parse_metrics(&metrics_text(function, ""), 1000).unwrap();
+    let metrics: Vec<_> = METRICS.iter().map(parse).collect();
+    assert_covers(&metrics, source, "MetricsFunction", "function: ");
+    assert_covers(&metrics, source, "SeriesStage", "stages: [");
+    assert_covers(&lookups(), include_str!("../../src/traceql/names.rs"), "NamesOf", "of: ");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_is_charged_for_many_traces() {
+    run_all(Harness::new(spans(30_000, 8, 8)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_is_charged_for_long_values() {
+    run_all(Harness::new(spans(8000, 8, 3000)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_is_charged_for_one_large_trace() {
+    run_all(Harness::new(spans(50_000, 50_000, 8)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deduplication_of_single_span_traces_is_charged() {
+    let mut harness = Harness::new(spans(400_000, 1, 1)).await;
+    run(&mut harness, "{} with limit 20", search_request("{}", 20));
+    run_metrics(&mut harness, "{} | rate()");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn zero_filled_series_are_charged() {
+    let mut harness = Harness::new(spans(150, 1, 1)).await;
+    for function in METRICS {
+        assert_eq!(run_metrics(&mut harness, &metrics_text(function, "by (span.n)")), Outcome::Success);
+    }
+    let mut harness = Harness::new(spans(1900, 1, 1)).await;
+    assert_eq!(run_metrics(&mut harness, "{} | rate() by (span.n)"), Outcome::FrontLimit);
+}

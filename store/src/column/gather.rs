@@ -1,0 +1,232 @@
+//! Decodes chosen rows of a column into flat arrays and [`Vector`]s, without allocating per value.
+
+use std::borrow::Cow;
+
+use super::bytes::{by_templates, expanded_max, read_entries};
+use super::integers::{self, BLOCK};
+use super::templates::Templates;
+use super::values::{self, DOUBLE, INT, TEXT, TYPES};
+use super::vector::{Entries, TextBuffer};
+use super::{FormatError, Reader, Selection, Vector, floats};
+
+/// The rows to decode from a column: a selection vector.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Positions<'a> {
+    /// Number of values in the column.
+    pub count: usize,
+    /// Strictly ascending positions below `count`.
+    pub rows: &'a [u32],
+}
+
+impl Positions<'_> {
+    pub(crate) fn is_all(self) -> bool {
+        self.rows.len() == self.count
+    }
+
+    pub(crate) fn selection(self) -> Selection {
+        if self.is_all() {
+            return Selection::all(self.count);
+        }
+        Selection::of(self.count, self.rows.iter().map(|row| *row as usize..*row as usize + 1))
+    }
+
+    /// Returns the chosen elements of `values`, which must contain the whole column.
+    pub(crate) fn take<T: Copy>(self, values: Vec<T>) -> Vec<T> {
+        if self.is_all() { values } else { self.rows.iter().map(|row| values[*row as usize]).collect() }
+    }
+}
+
+/// Maps rows onto a sparse column, in which each row has any number of values.
+pub(crate) struct SparsePositions {
+    count: usize,
+    /// The position of the first value of each chosen row that has one.
+    firsts: Vec<u32>,
+    /// For each chosen row, whether it has a value.
+    pub is_present: Vec<bool>,
+}
+
+impl SparsePositions {
+    /// `lengths` yields the number of values of every row, chosen or not.
+    pub(crate) fn new(at: Positions<'_>, lengths: impl Iterator<Item = u32>) -> Self {
+        let mut count = 0_u32;
+        let starts = lengths.map(|len| {
+            let start = count;
+            count = count.saturating_add(len);
+            if count > start { start } else { u32::MAX }
+        });
+        let mut firsts = at.take(starts.collect());
+        let is_present: Vec<bool> = firsts.iter().map(|first| *first != u32::MAX).collect();
+        super::retain_by_mask(&mut firsts, &is_present);
+        SparsePositions { count: count as usize, firsts, is_present }
+    }
+
+    /// Same as [`SparsePositions::new`] for rows with at most one value, given whether each row has one.
+    pub(crate) fn of_mask(at: Positions<'_>, has_value: Vec<bool>) -> Self {
+        let count = |mask: &[bool]| -> u32 {
+            // Sums of bytes vectorize with the most lanes.
+            mask.chunks(128).map(|chunk| u32::from(chunk.iter().map(|has| u8::from(*has)).sum::<u8>())).sum()
+        };
+        let total = count(&has_value);
+        let firsts = if at.is_all() {
+            (0..total).collect()
+        } else if at.rows.len() * 16 < at.count {
+            let (mut previous, mut position) = (0, 0);
+            let rows = at.rows.iter().map(|row| *row as usize).filter(|row| has_value[*row]);
+            let positions = rows.map(|row| {
+                position += count(&has_value[std::mem::replace(&mut previous, row)..row]);
+                position
+            });
+            positions.collect()
+        } else {
+            return SparsePositions::new(at, has_value.into_iter().map(u32::from));
+        };
+        SparsePositions { count: total as usize, firsts, is_present: at.take(has_value) }
+    }
+
+    pub(crate) fn positions(&self) -> Positions<'_> {
+        Positions { count: self.count, rows: &self.firsts }
+    }
+}
+
+/// Decodes integers. Blocks without a chosen row are skipped.
+pub(crate) fn integers(reader: &mut Reader<'_>, at: Positions<'_>) -> Result<Vec<i64>, FormatError> {
+    if at.is_all() {
+        return all_integers(reader, at.count);
+    }
+    reader.check_count(at.count as u64)?;
+    let (mut values, mut block) = (Vec::with_capacity(at.rows.len()), Vec::with_capacity(BLOCK));
+    let mut rows = at.rows;
+    for start in (0..at.count).step_by(BLOCK) {
+        let len = BLOCK.min(at.count - start);
+        let (within, later) = rows.split_at(rows.partition_point(|row| (*row as usize) < start + len));
+        rows = later;
+        if within.is_empty() {
+            integers::skip_block(reader, len)?;
+            continue;
+        }
+        block.clear();
+        integers::decode_block(reader, len, &mut block)?;
+        values.extend(within.iter().map(|row| block[*row as usize - start]));
+    }
+    Ok(values)
+}
+
+/// Decodes a whole column of `count` integers.
+pub(crate) fn all_integers(reader: &mut Reader<'_>, count: usize) -> Result<Vec<i64>, FormatError> {
+    let mut values = Vec::with_capacity(reader.check_count(count as u64)?);
+    while values.len() < count {
+        integers::decode_block(reader, BLOCK.min(count - values.len()), &mut values)?;
+    }
+    Ok(values)
+}
+
+/// Narrows integers to indices. Fails if one is not in `0..limit`.
+pub(crate) fn as_indices(values: &[i64], limit: usize) -> Result<Vec<u32>, FormatError> {
+    let last = limit.min(u32::MAX as usize) as i64 - 1;
+    let signs = values.iter().fold(0, |signs, value| signs | value | last.wrapping_sub(*value));
+    if signs < 0 {
+        return Err(FormatError::Invalid { what: "index" });
+    }
+    Ok(values.iter().map(|value| *value as u32).collect())
+}
+
+/// The concatenated strings of a byte column, and the index of each chosen row's string.
+struct Strings<'a> {
+    bytes: Cow<'a, [u8]>,
+    lengths: Vec<usize>,
+    indices: Vec<u32>,
+}
+
+fn strings<'a>(reader: &mut Reader<'a>, at: Positions<'_>) -> Result<Strings<'a>, FormatError> {
+    if let Some(stored) = by_templates(reader)? {
+        let bytes_max = expanded_max(&stored);
+        let (bytes, lengths) =
+            Templates::read(stored)?.with_texts(at.count)?.write(&at.selection(), bytes_max)?;
+        return Ok(Strings { bytes: bytes.into(), indices: (0..lengths.len() as u32).collect(), lengths });
+    }
+    let entries = read_entries(reader, at.count)?;
+    let indices = match entries.is_dictionary {
+        true => as_indices(&integers(reader, at)?, entries.lengths.len())?,
+        false => at.rows.to_vec(),
+    };
+    Ok(Strings { bytes: entries.bytes, lengths: entries.lengths, indices })
+}
+
+fn as_ids<'b, const N: usize>(bytes: &'b [u8], lengths: &[usize]) -> Result<&'b [[u8; N]], FormatError> {
+    match lengths.iter().fold(0, |wrong, len| wrong | len ^ N) {
+        0 => Ok(bytes.as_chunks().0),
+        _ => Err(FormatError::Invalid { what: "id length" }),
+    }
+}
+
+/// Decodes ids of `N` bytes.
+pub(crate) fn ids<const N: usize>(
+    reader: &mut Reader<'_>,
+    at: Positions<'_>,
+) -> Result<Vec<[u8; N]>, FormatError> {
+    let Strings { bytes, lengths, indices } = strings(reader, at)?;
+    let ids = as_ids(&bytes, &lengths)?;
+    Ok(indices.iter().map(|index| ids[*index as usize]).collect())
+}
+
+/// Returns every id in a column of `count` ids at least once. Reads only the dictionary if there is one.
+pub(crate) fn id_entries<const N: usize>(
+    reader: &mut Reader<'_>,
+    count: usize,
+) -> Result<Vec<[u8; N]>, FormatError> {
+    if by_templates(&mut reader.clone())?.is_some() {
+        return super::bytes::decode_arrays(reader, &Selection::all(count));
+    }
+    let entries = read_entries(reader, count)?;
+    Ok(as_ids(&entries.bytes, &entries.lengths)?.to_vec())
+}
+
+/// Returns whether each chosen row's id satisfies `matches`, which is called once per dictionary entry.
+pub(crate) fn test_ids<const N: usize>(
+    reader: &mut Reader<'_>,
+    at: Positions<'_>,
+    matches: impl Fn([u8; N]) -> bool,
+) -> Result<Vec<bool>, FormatError> {
+    let Strings { bytes, lengths, indices } = strings(reader, at)?;
+    let results: Vec<bool> = as_ids(&bytes, &lengths)?.iter().copied().map(matches).collect();
+    Ok(indices.iter().map(|index| results[*index as usize]).collect())
+}
+
+/// Decodes a column of values with the type code `code`.
+pub(crate) fn vector(reader: &mut Reader<'_>, code: u8, at: Positions<'_>) -> Result<Vector, FormatError> {
+    Ok(match code {
+        _ if at.rows.is_empty() => {
+            values::skip(reader, code, at.count)?;
+            Vector::default()
+        }
+        TEXT => {
+            let Strings { bytes, lengths: mut ends, indices } = strings(reader, at)?;
+            let mut end = 0;
+            for len in &mut ends {
+                end += *len;
+                *len = end;
+            }
+            Vector::indexed(Entries::Texts(TextBuffer::new(bytes.into_owned(), ends)?), indices)
+        }
+        values::BOOL => {
+            let entries = Entries::Values(vec![false.into(), true.into()]);
+            Vector::indexed(entries, as_indices(&integers(reader, at)?, 2)?)
+        }
+        INT => Vector::from_ints(integers(reader, at)?),
+        DOUBLE => {
+            Vector::plain(Entries::Doubles(at.take(floats::decode(reader, &Selection::all(at.count))?)))
+        }
+        _ => Vector::plain(Entries::Values(values::decode(reader, code, &at.selection())?)),
+    })
+}
+
+/// Decodes a mixed-type column.
+pub(crate) fn mixed(reader: &mut Reader<'_>, at: Positions<'_>) -> Result<Vector, FormatError> {
+    let codes = as_indices(&all_integers(reader, at.count)?, usize::from(TYPES))?;
+    let mut mixed = Vector::nulls(at.rows.len());
+    for code in (0..TYPES).filter(|code| codes.contains(&u32::from(*code))) {
+        let sparse = SparsePositions::new(at, codes.iter().map(|other| u32::from(*other == u32::from(code))));
+        mixed = mixed.coalesce(vector(reader, code, sparse.positions())?.scatter(&sparse.is_present));
+    }
+    Ok(mixed)
+}

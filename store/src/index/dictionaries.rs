@@ -1,0 +1,192 @@
+//! The dictionaries of a trace segment: its distinct operations, attribute keys and attribute values.
+//!
+//! Each entry lists the (shard, tenant) groups in which it occurs. A dictionary with too many entries is
+//! marked as overflowed, and queries then scan the pages instead.
+
+use std::collections::BTreeMap;
+
+use foldhash::{HashMap, HashSet};
+
+use crate::column::{Effort, FormatError, Reader, Selection, bytes, canonical, integers, put_varint};
+use crate::model::{AnyValue, SpanRow};
+
+/// Maximum number of values listed for one attribute.
+const VALUES_MAX: usize = 1024;
+/// Maximum total size of the entries of one dictionary, and of all dictionaries, in bytes.
+const DICTIONARY_BYTES_MAX: usize = 256 << 10;
+const BYTES_MAX: usize = 4 << 20;
+
+/// Identifies a dictionary of the spans in a segment.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Listing {
+    /// Arrays of service name (empty if unset), span name and span kind.
+    Operations,
+    /// The keys of span attributes, as strings.
+    SpanKeys,
+    EventKeys,
+    LinkKeys,
+    /// The values of the span attribute with this key.
+    Values(String),
+}
+
+impl Listing {
+    /// Returns the name under which the dictionary is stored.
+    fn name(&self) -> Vec<u8> {
+        match self {
+            Listing::Operations => vec![0],
+            Listing::SpanKeys => vec![1],
+            Listing::EventKeys => vec![2],
+            Listing::LinkKeys => vec![3],
+            Listing::Values(key) => [&[4], key.as_bytes()].concat(),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Dictionary {
+    /// The groups of each entry, by the entry's canonical bytes.
+    entries: HashMap<Vec<u8>, Vec<u32>>,
+    bytes: usize,
+    is_overflowed: bool,
+}
+
+/// Collects the dictionaries of a segment. Groups must be added in ascending order.
+#[derive(Debug, Default)]
+pub(super) struct DictionariesBuilder {
+    dictionaries: BTreeMap<Listing, Dictionary>,
+    bytes: usize,
+}
+
+impl DictionariesBuilder {
+    /// Adds the operations and link attribute keys of a page.
+    pub(super) fn add_spans(&mut self, group: u32, rows: &[SpanRow]) {
+        let (mut by_stream, mut by_service) = (HashSet::default(), HashSet::default());
+        let operations =
+            rows.iter().filter(|row| by_stream.insert((row.stream.id, &*row.span.name, row.span.kind)));
+        let operations = operations
+            .map(|row| {
+                (
+                    row.stream.resource.attributes.get_str("service.name").unwrap_or_default(),
+                    &*row.span.name,
+                    row.span.kind,
+                )
+            })
+            .filter(|operation| by_service.insert(*operation))
+            .map(|(service, name, kind)| {
+                AnyValue::Array(vec![service.into(), name.into(), i64::from(kind).into()])
+            });
+        self.add(Listing::Operations, group, operations);
+        let links = rows.iter().flat_map(|row| &row.span.links).flat_map(|link| &link.attributes.0);
+        self.add(Listing::LinkKeys, group, links.map(|(key, _)| AnyValue::String(key.clone())));
+    }
+
+    /// Adds entries to a dictionary. Stops consuming `values` if the dictionary overflows.
+    pub(super) fn add(&mut self, listing: Listing, group: u32, values: impl Iterator<Item = AnyValue>) {
+        let entries_max = if matches!(listing, Listing::Values(_)) { VALUES_MAX } else { usize::MAX };
+        if self.bytes > BYTES_MAX {
+            return;
+        }
+        let dictionary = self.dictionaries.entry(listing).or_insert_with_key(|listing| {
+            self.bytes += listing.name().len() + size_of::<Dictionary>();
+            Dictionary::default()
+        });
+        let mut encoded = Vec::new();
+        for value in values.take(if dictionary.is_overflowed { 0 } else { usize::MAX }) {
+            encoded.clear();
+            canonical::put_value(&mut encoded, &value);
+            if let Some(groups) = dictionary.entries.get_mut(&encoded) {
+                groups.extend(Some(group).filter(|group| groups.last() != Some(group)));
+                continue;
+            }
+            if dictionary.entries.len() >= entries_max
+                || dictionary.bytes + encoded.len() > DICTIONARY_BYTES_MAX
+            {
+                self.bytes -= dictionary.bytes;
+                *dictionary = Dictionary { is_overflowed: true, ..Dictionary::default() };
+                return;
+            }
+            dictionary.bytes += encoded.len();
+            self.bytes += encoded.len();
+            dictionary.entries.insert(encoded.clone(), vec![group]);
+        }
+    }
+
+    /// Encodes the dictionaries. The largest are marked as overflowed until the rest fit in `bytes_max`.
+    /// Returns no bytes if there are too many dictionaries.
+    pub(super) fn encode(&self, bytes_max: usize) -> Vec<u8> {
+        let mut encoded: Vec<_> = self
+            .dictionaries
+            .iter()
+            .map(|(listing, dictionary)| (listing.name(), dictionary.encode()))
+            .collect();
+        let names: usize = encoded.iter().map(|(name, _)| name.len() + 4).sum();
+        let Some(mut available) = bytes_max.checked_sub(names).filter(|_| self.bytes <= BYTES_MAX) else {
+            return Vec::new();
+        };
+        encoded.sort_by_key(|(_, payload)| payload.len());
+        let mut out = Vec::new();
+        for (name, payload) in &encoded {
+            let payload = if payload.len() <= available { &payload[..] } else { &[] };
+            available -= payload.len();
+            for field in [name, payload] {
+                put_varint(&mut out, field.len() as u64);
+                out.extend_from_slice(field);
+            }
+        }
+        out
+    }
+}
+
+impl Dictionary {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        if !self.is_overflowed {
+            let entries: BTreeMap<&[u8], &Vec<u32>> =
+                self.entries.iter().map(|(value, groups)| (&value[..], groups)).collect();
+            put_varint(&mut out, entries.len() as u64);
+            bytes::encode_plain(&mut out, Effort::Small, &entries.keys().copied().collect::<Vec<_>>());
+            integers::encode(&mut out, Effort::Small, entries.values().map(|groups| groups.len() as i64));
+            integers::encode(
+                &mut out,
+                Effort::Small,
+                entries.values().copied().flatten().map(|group| i64::from(*group)),
+            );
+        }
+        out
+    }
+}
+
+/// Returns the canonical bytes of a dictionary's entries that occur in a group for which `is_selected` is
+/// true; `None` if the dictionary overflowed.
+pub(crate) fn read(
+    section: &[u8],
+    listing: &Listing,
+    is_selected: &[bool],
+) -> Result<Option<Vec<Vec<u8>>>, FormatError> {
+    let (mut reader, wanted) = (Reader::new(section, "dictionaries"), listing.name());
+    while reader.remaining() > 0 {
+        let mut field = || reader.length().and_then(|len| reader.take(len));
+        let (name, payload) = (field()?, field()?);
+        if name != wanted {
+            continue;
+        }
+        if payload.is_empty() {
+            return Ok(None);
+        }
+        let reader = &mut Reader::new(payload, "dictionary");
+        let all = Selection::all(reader.count()?);
+        let mut entries = bytes::decode_plain(reader, &all, |entry| Ok(entry.to_vec()))?;
+        if !is_selected.contains(&false) {
+            return Ok(Some(entries));
+        }
+        let (counts, of_entries) = integers::decode_counts(reader, &all)?;
+        let groups: Vec<usize> = integers::decode_as(reader, &of_entries)?;
+        let (mut counts, mut groups) = (counts.into_iter(), &groups[..]);
+        entries.retain(|_| {
+            let own = counts.next().and_then(|count| groups.split_off(..count));
+            own.into_iter().flatten().any(|group| is_selected.get(*group) == Some(&true))
+        });
+        return Ok(Some(entries));
+    }
+    Ok(Some(Vec::new()))
+}

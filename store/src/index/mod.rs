@@ -1,0 +1,41 @@
+//! Skip indexes of log and trace segments, which let a scan prune pages without reading them (ADR 18).
+//!
+//! Each page has a [`PageSummary`] with zone maps in the segment's directory, and up to three Bloom filters.
+//! Trace segments also have dictionaries that answer name and value listings. An index can report false
+//! positives but never false negatives.
+
+pub(crate) mod bloom;
+mod builder;
+pub(crate) mod dictionaries;
+pub(crate) mod ngrams;
+mod summary;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+pub(crate) use builder::IndexBuilder;
+pub(crate) use summary::{KeySummary, PageSummary, ZoneMap, decode_summaries, encode_summaries};
+
+/// The Bloom filters of a page, in storage order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FilterKind {
+    /// Trace ids, and the string values of row and event attributes.
+    Values,
+    /// N-grams of the words in log bodies.
+    Words,
+    /// N-grams of the numbers, ids and addresses in log bodies.
+    Identifiers,
+}
+
+/// Number of [`FilterKind`]s.
+pub(crate) const FILTER_KINDS: usize = 3;
+
+/// Returns a function that hashes the string values of attribute `key` for [`FilterKind::Values`].
+pub(crate) fn value_hasher(key: &str) -> impl Fn(&str) -> u64 + use<> {
+    let seed = xxh3_64(key.as_bytes());
+    move |value| xxh3_64_with_seed(value.as_bytes(), seed)
+}
+
+/// Hashes a trace id for [`FilterKind::Values`].
+pub(crate) fn trace_id_hash(id: &[u8; 16]) -> u64 {
+    xxh3_64(id)
+}

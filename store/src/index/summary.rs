@@ -1,0 +1,211 @@
+//! Page summaries: attribute keys, zone maps and filter shapes, stored in the segment's directory.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::FILTER_KINDS;
+use super::bloom::{FilterShape, PROBES_MAX};
+use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
+
+/// Column with `n + 1` for a page that lists `n` attribute keys, or 0 if its keys are not listed.
+const KEY_COUNT: Column = Column::added(13, TableFormat::ById);
+const KEY: Column = Column::added(14, TableFormat::ById);
+/// Columns with one value per listed key: its types, minimum and maximum.
+const KEY_FIELDS: [Column; 3] = [added(16), added(17), added(18)];
+/// Columns with one value per page: the two zone maps, key uniqueness and the three filter shapes.
+const PAGE_FIELDS: [Column; 8] =
+    [added(19), added(20), added(21), added(22), added(23), added(24), added(25), added(26)];
+
+/// Columns with the number of body sizes of each page, and these sizes.
+const BODY_BYTES_COUNT: Column = added(27);
+const BODY_BYTES: Column = added(28);
+/// Bit in the stored types of a key that marks an event attribute.
+const EVENT_FLAG: i64 = 1 << 8;
+
+const fn added(id: u32) -> Column {
+    Column::added(id, TableFormat::Indexed)
+}
+
+/// Bounds of the numbers in a column, rounded outwards. The extremes of `i64` stand for infinities.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ZoneMap {
+    min: i64,
+    max: i64,
+}
+
+impl Default for ZoneMap {
+    /// Returns bounds that exclude nothing.
+    fn default() -> Self {
+        ZoneMap { min: i64::MIN, max: i64::MAX }
+    }
+}
+
+impl ZoneMap {
+    pub(super) fn of(numbers: impl Iterator<Item = f64>) -> Self {
+        let widen = |(min, max): (f64, f64), number: f64| match number.is_nan() {
+            true => (f64::NEG_INFINITY, f64::INFINITY),
+            false => (min.min(number), max.max(number)),
+        };
+        let (min, max) = numbers.fold((f64::INFINITY, f64::NEG_INFINITY), widen);
+        if min > max {
+            ZoneMap { min: 0, max: 0 }
+        } else {
+            ZoneMap { min: min.floor() as i64, max: max.ceil() as i64 }
+        }
+    }
+
+    /// Returns false if no number in the column can be within `range`.
+    pub(crate) fn may_overlap(self, range: &RangeInclusive<f64>) -> bool {
+        let is_below = self.max != i64::MAX && (self.max as f64) < *range.start();
+        let is_above = self.min != i64::MIN && self.min as f64 > *range.end();
+        !is_below && !is_above
+    }
+}
+
+/// An attribute column of a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeySummary {
+    pub key: Arc<str>,
+    /// Whether the attribute belongs to span events rather than to the rows.
+    pub is_event: bool,
+    /// Bit `n` is set if the values may have type code `n`.
+    pub types: u8,
+    pub numbers: ZoneMap,
+}
+
+/// The statistics of a log or trace page. The default excludes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PageSummary {
+    /// The attribute columns; `None` if the page has too many or the file does not list them.
+    pub keys: Option<Vec<KeySummary>>,
+    /// Whether `keys` includes event attributes.
+    pub lists_events: bool,
+    /// Severity numbers of log records, or status codes of spans.
+    pub levels: ZoneMap,
+    /// Span durations in nanoseconds.
+    pub durations: ZoneMap,
+    /// True if no two spans in the page are versions of the same span.
+    pub has_unique_spans: bool,
+    /// The total length of the log bodies of each stream, in row order; empty if a body is not a string.
+    pub body_bytes: Vec<u32>,
+    pub filters: [FilterShape; FILTER_KINDS],
+}
+
+impl PageSummary {
+    /// Returns the columns of row attributes or of event attributes; `None` if they are not listed.
+    pub(crate) fn attributes(&self, of_events: bool) -> Option<impl Iterator<Item = &KeySummary>> {
+        let keys = self.keys.as_ref().filter(|_| self.lists_events || !of_events)?;
+        Some(keys.iter().filter(move |key| key.is_event == of_events))
+    }
+
+    fn fields(&self) -> [i64; PAGE_FIELDS.len()] {
+        let PageSummary { levels, durations, has_unique_spans, .. } = *self;
+        let [values, words, identifiers] =
+            self.filters.map(|shape| i64::from(shape.width) << 4 | i64::from(shape.probes));
+        [
+            levels.min,
+            levels.max,
+            durations.min,
+            durations.max,
+            has_unique_spans.into(),
+            values,
+            words,
+            identifiers,
+        ]
+    }
+
+    fn from_fields(fields: [i64; PAGE_FIELDS.len()]) -> Option<Self> {
+        let shape = |field: i64| {
+            let shape = FilterShape { width: u16::try_from(field >> 4).ok()?, probes: field as u8 & 15 };
+            (shape.probes <= PROBES_MAX).then_some(shape)
+        };
+        Some(PageSummary {
+            keys: None,
+            lists_events: true,
+            body_bytes: Vec::new(),
+            levels: ZoneMap { min: fields[0], max: fields[1] },
+            durations: ZoneMap { min: fields[2], max: fields[3] },
+            has_unique_spans: fields[4] == 1,
+            filters: [shape(fields[5])?, shape(fields[6])?, shape(fields[7])?],
+        })
+    }
+}
+
+/// Adds the summaries of all pages to the directory's page table.
+pub(crate) fn encode_summaries(table: &mut TableWriter<'_>, pages: &[&PageSummary]) {
+    let keys = || pages.iter().flat_map(|page| page.keys.iter().flatten());
+    table.column(KEY_COUNT, |out, effort| {
+        integers::encode(
+            out,
+            effort,
+            pages.iter().map(|page| page.keys.as_ref().map_or(0, |keys| keys.len() as i64 + 1)),
+        );
+    });
+    table.column(KEY, |out, effort| {
+        bytes::encode(out, effort, &keys().map(|key| key.key.as_bytes()).collect::<Vec<_>>())
+    });
+    let sizes = || pages.iter().map(|page| &page.body_bytes);
+    table.column(BODY_BYTES_COUNT, |out, effort| {
+        integers::encode(out, effort, sizes().map(|sizes| sizes.len() as i64))
+    });
+    table.column(BODY_BYTES, |out, effort| {
+        integers::encode(out, effort, sizes().flatten().map(|size| i64::from(*size)))
+    });
+    let fields = |key: &KeySummary| {
+        [i64::from(key.types) + EVENT_FLAG * i64::from(key.is_event), key.numbers.min, key.numbers.max]
+    };
+    for (index, column) in KEY_FIELDS.into_iter().enumerate() {
+        table.column(column, |out, effort| {
+            integers::encode(out, effort, keys().map(|key| fields(key)[index]))
+        });
+    }
+    for (index, column) in PAGE_FIELDS.into_iter().enumerate() {
+        table.column(column, |out, effort| {
+            integers::encode(out, effort, pages.iter().map(|page| page.fields()[index]))
+        });
+    }
+}
+
+/// Reads the summaries of `pages` pages. Statistics that the file lacks exclude nothing.
+pub(crate) fn decode_summaries(
+    table: &mut Table<'_, '_>,
+    pages: usize,
+) -> Result<Vec<PageSummary>, FormatError> {
+    let counts: Vec<u32> = table.read(KEY_COUNT, &Selection::all(pages), integers::decode_as)?;
+    let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
+    let names = table.read_required(KEY, &Selection::all(total), bytes::decode_strings)?;
+    let unknown = |key| KeySummary { key, is_event: false, types: u8::MAX, numbers: ZoneMap::default() };
+    let mut keys: Vec<KeySummary> = names.into_iter().map(unknown).collect();
+    let mut summaries = vec![PageSummary::default(); pages];
+    if table.has(PAGE_FIELDS[0]) {
+        for (key, [types, min, max]) in keys.iter_mut().zip(read_fields(table, KEY_FIELDS, total)?) {
+            (key.types, key.is_event, key.numbers) =
+                (types as u8, types & EVENT_FLAG != 0, ZoneMap { min, max });
+        }
+        let decoded = read_fields(table, PAGE_FIELDS, pages)?.into_iter().map(PageSummary::from_fields);
+        summaries = decoded.collect::<Option<_>>().ok_or_else(|| table.invalid())?;
+        let (counts, all) = table.counts(BODY_BYTES_COUNT, BODY_BYTES, &Selection::all(pages))?;
+        let mut sizes = table.read(BODY_BYTES, &all, integers::decode_as)?.into_iter();
+        for (summary, count) in summaries.iter_mut().zip(counts) {
+            summary.body_bytes = sizes.by_ref().take(count).collect();
+        }
+    }
+    let mut keys = keys.into_iter();
+    for (summary, count) in summaries.iter_mut().zip(counts) {
+        summary.keys = count.checked_sub(1).map(|count| keys.by_ref().take(count as usize).collect());
+    }
+    Ok(summaries)
+}
+
+fn read_fields<const N: usize>(
+    table: &mut Table<'_, '_>,
+    columns: [Column; N],
+    count: usize,
+) -> Result<Vec<[i64; N]>, FormatError> {
+    let mut rows = vec![[0; N]; count];
+    for (index, column) in columns.into_iter().enumerate() {
+        let values = table.read_required(column, &Selection::all(count), integers::decode)?;
+        rows.iter_mut().zip(values).for_each(|(row, value)| row[index] = value);
+    }
+    Ok(rows)
+}

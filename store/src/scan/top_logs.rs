@@ -1,0 +1,114 @@
+//! Collects the first log records in time order from column batches, in a bounded heap.
+
+use std::collections::BTreeMap;
+
+use foldhash::HashMap;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::pin_rows::supersedes;
+use super::{
+    ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate, Projection, Scan,
+    ScanBudget, ScanError, ScanRequest, ScanScope,
+};
+use crate::column::canonical::value_bytes;
+use crate::model::{LogRow, RequestId, Signal};
+
+/// The identity of a record: time, request id and position in the request.
+type RecordKey = (u64, RequestId, u32);
+
+/// The `limit` oldest or newest of the log records added, deduplicated.
+///
+/// Ties are broken by observed time, request id and position in the request, which approximates the send order.
+/// [`Order::NewestFirst`] is the exact reverse of [`Order::OldestFirst`].
+pub struct TopLogs<'a> {
+    order: Order,
+    limit: usize,
+    /// The records by time, observed time and identity.
+    rows: BTreeMap<(u64, u64, RecordKey), Box<LogRow>>,
+    observed_times: HashMap<RecordKey, u64>,
+    bytes: usize,
+    budget: &'a ScanBudget,
+    memory: MemoryReservation<'a>,
+}
+
+impl<'a> TopLogs<'a> {
+    pub fn new(order: Order, limit: usize, budget: &'a ScanBudget) -> Self {
+        let (rows, observed_times) = Default::default();
+        TopLogs { order, limit, rows, observed_times, bytes: 0, budget, memory: budget.reservation() }
+    }
+
+    /// Adds the selected records of `batch`, and returns the cutoff for the rest of the scan. Only records that
+    /// enter the heap are materialized.
+    pub fn add(&mut self, mut batch: ColumnBatch<'_>) -> Result<Flow, ScanError> {
+        let Some(last) = self.limit.checked_sub(1) else { return Ok(Flow::Stop) };
+        let _timer = self.budget.profile().time(Phase::Materialize);
+        if batch.len() > self.limit {
+            let ranks: Vec<u64> = batch.times()?.iter().map(|time| self.order.rank(*time)).collect();
+            let rank_max = *ranks.clone().select_nth_unstable(last).1;
+            batch.retain(&ranks.iter().map(|rank| *rank <= rank_max).collect::<Vec<_>>());
+        }
+        self.budget.profile().add(Counter::RowsMaterialized, batch.len() as u64);
+        batch.logs(&Projection::ALL)?.into_iter().for_each(|row| self.insert(row));
+        while self.rows.len() > self.limit
+            && let Some(key) = self.last()
+        {
+            self.remove(key);
+        }
+        self.memory.resize(self.bytes)?;
+        Ok(self
+            .last()
+            .filter(|_| self.rows.len() == self.limit)
+            .map_or(Flow::Continue, |(time, ..)| Flow::Cutoff(time)))
+    }
+
+    fn insert(&mut self, row: LogRow) {
+        let time = row.record.effective_time_unix_nano();
+        let key = match oteld_env::mutant("equal-logs-merged") {
+            true => (time, RequestId(xxh3_128(&value_bytes(&row))), 0),
+            false => (time, row.request, row.ordinal),
+        };
+        let row = self.remove(key).filter(|held| !supersedes(&row, &**held)).unwrap_or_else(|| Box::new(row));
+        self.bytes += row.memory_bytes();
+        self.observed_times.insert(key, row.record.observed_time_unix_nano);
+        self.rows.insert((time, row.record.observed_time_unix_nano, key), row);
+    }
+
+    fn remove(&mut self, key: RecordKey) -> Option<Box<LogRow>> {
+        let row = self.rows.remove(&(key.0, self.observed_times.remove(&key)?, key))?;
+        self.bytes -= row.memory_bytes();
+        Some(row)
+    }
+
+    /// Returns the record that comes last in the order.
+    fn last(&self) -> Option<RecordKey> {
+        let mut keys = self.rows.keys().map(|(.., key)| *key);
+        if self.order == Order::NewestFirst { keys.next() } else { keys.next_back() }
+    }
+
+    /// Returns the records in order.
+    pub fn into_rows(self) -> Vec<LogRow> {
+        let rows = self.rows.into_values().map(|row| *row);
+        if self.order == Order::NewestFirst { rows.rev().collect() } else { rows.collect() }
+    }
+}
+
+/// Returns the first `limit` log records in `scope`, in the order of [`TopLogs`].
+pub fn read_logs(
+    scan: &dyn Scan,
+    scope: &ScanScope,
+    budget: &ScanBudget,
+    order: Order,
+    limit: usize,
+) -> Result<Vec<LogRow>, ScanError> {
+    let request = ScanRequest {
+        signal: Signal::Logs,
+        scope,
+        predicate: &Predicate::True,
+        projection: Projection::ALL,
+        order,
+        deduplication: Deduplication::Off,
+    };
+    let mut top = TopLogs::new(order, limit, budget);
+    scan.scan(&request, budget, &mut |batch| top.add(batch))?;
+    Ok(top.into_rows())
+}

@@ -1,0 +1,176 @@
+//! Locates and reads the Bloom filter stripes and dictionaries of a segment.
+
+use std::collections::hash_map::Entry;
+
+use foldhash::HashMap;
+use oteld_env::DiskFile;
+
+use super::directory::Section;
+use super::open::OpenSegment;
+use super::{PageInfo, SegmentError, SegmentFile};
+use crate::column::{FormatError, Reader, put_varint};
+use crate::index::bloom::{STRIPES, stripe_of};
+use crate::index::dictionaries::{self, Listing};
+use crate::index::{FILTER_KINDS, FilterKind};
+
+/// Maximum size of the stripes that one reader keeps in memory, in bytes.
+const CACHED_BYTES_MAX: usize = 2 << 20;
+
+/// The directory's description of the skip indexes: the stripes of each filter kind, then the dictionaries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct IndexSections {
+    /// For each filter kind, the offset of each page's partition in a stripe, followed by the stripe's length.
+    /// Derived from the page summaries; empty if no page has such a filter.
+    offsets: [Vec<u64>; FILTER_KINDS],
+    /// The checksums of the non-empty stripes.
+    checksums: Vec<u64>,
+    dictionaries: Section,
+}
+
+impl IndexSections {
+    pub(super) fn new(pages: &[PageInfo], checksums: Vec<u64>, dictionaries: Section) -> Self {
+        let offsets = std::array::from_fn(|kind| {
+            let mut offsets = vec![0];
+            for (index, page) in pages.iter().enumerate() {
+                offsets.push(offsets[index] + u64::from(page.summary.filters[kind].width));
+            }
+            if offsets.last() == Some(&0) { Vec::new() } else { offsets }
+        });
+        IndexSections { offsets, checksums, dictionaries }
+    }
+
+    /// Yields the stripe length of each of the first `kinds` filter kinds that the segment has.
+    fn stripe_lengths(&self, kinds: usize) -> impl Iterator<Item = u64> {
+        self.offsets[..kinds].iter().filter_map(|offsets| offsets.last().copied())
+    }
+
+    fn filters_len(&self, kinds: usize) -> u64 {
+        self.stripe_lengths(kinds).sum::<u64>() * STRIPES as u64
+    }
+
+    /// Returns the stored size of all skip indexes in bytes.
+    pub(super) fn len(&self) -> u64 {
+        self.filters_len(FILTER_KINDS).saturating_add(self.dictionaries.len)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.offsets.iter().chain([&self.checksums]).map(|numbers| size_of_val(&**numbers)).sum()
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.dictionaries.len);
+        let of_dictionaries = (self.dictionaries.len > 0).then_some(&self.dictionaries.checksum);
+        out.extend(
+            of_dictionaries.into_iter().chain(&self.checksums).flat_map(|checksum| checksum.to_le_bytes()),
+        );
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>, pages: &[PageInfo]) -> Result<Self, FormatError> {
+        let len = reader.varint()?;
+        let dictionaries = Section { len, checksum: if len > 0 { reader.u64()? } else { 0 } };
+        let sections = IndexSections::new(pages, Vec::new(), dictionaries);
+        let stripes = sections.stripe_lengths(FILTER_KINDS).count() * STRIPES;
+        Ok(IndexSections {
+            checksums: (0..stripes).map(|_| reader.u64()).collect::<Result<_, _>>()?,
+            ..sections
+        })
+    }
+}
+
+/// Reads the skip indexes of one segment on demand.
+pub(crate) struct IndexReader<'a> {
+    source: Source<'a>,
+    /// Recently read stripes, by filter kind and index.
+    stripes: HashMap<(usize, usize), Vec<u8>>,
+    cached_bytes: usize,
+}
+
+struct Source<'a> {
+    segment: &'a OpenSegment,
+    directory: &'a SegmentFile,
+    file: Option<Box<dyn DiskFile>>,
+    bytes_read: u64,
+}
+
+impl Source<'_> {
+    /// Reads a section at `offset` from the start of the skip indexes.
+    fn read(&mut self, offset: u64, section: Section) -> Result<Vec<u8>, SegmentError> {
+        // A tiered file would mistake nearby stripes for a sequential scan and read ahead.
+        let file = match self.file.take().filter(|_| !self.segment.is_tiered()) {
+            Some(file) => file,
+            None => self.segment.check_loss(self.directory.file())?,
+        };
+        self.bytes_read += section.len;
+        let offset = self.directory.directory.pages_end() + offset;
+        self.segment.read_section(&**self.file.insert(file), offset, section, "skip index")
+    }
+}
+
+impl<'a> IndexReader<'a> {
+    pub(crate) fn new(segment: &'a OpenSegment, directory: &'a SegmentFile) -> Self {
+        IndexReader {
+            source: Source { segment, directory, file: None, bytes_read: 0 },
+            stripes: HashMap::default(),
+            cached_bytes: 0,
+        }
+    }
+
+    pub(crate) fn bytes_read(&self) -> u64 {
+        self.source.bytes_read
+    }
+
+    /// Starts fetching the stripe of a key if the segment is tiered.
+    pub(crate) fn prefetch(&self, kind: FilterKind, hash: u64) {
+        let SegmentFile { directory, location, .. } = self.source.directory;
+        if let Some(len) = directory.indexes.offsets[kind as usize].last() {
+            let start = directory.pages_end()
+                + directory.indexes.filters_len(kind as usize)
+                + stripe_of(hash) as u64 * len;
+            location.prefetch(start..start + len);
+        }
+    }
+
+    /// Returns false if the filter of `page` proves that it lacks the key. Testing the same key against other
+    /// pages needs no further I/O.
+    pub(crate) fn may_contain(
+        &mut self,
+        page: usize,
+        kind: FilterKind,
+        hash: u64,
+    ) -> Result<bool, SegmentError> {
+        let (directory, kind, stripe) = (&self.source.directory.directory, kind as usize, stripe_of(hash));
+        let (shape, sections) = (directory.pages[page].summary.filters[kind], &directory.indexes);
+        let Some(&len) = sections.offsets[kind].last().filter(|_| shape.width > 0) else { return Ok(true) };
+        if self.cached_bytes > CACHED_BYTES_MAX && !self.stripes.contains_key(&(kind, stripe)) {
+            self.stripes.clear();
+            self.cached_bytes = 0;
+        }
+        let bytes = match self.stripes.entry((kind, stripe)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let checksum = sections.checksums[sections.stripe_lengths(kind).count() * STRIPES + stripe];
+                self.cached_bytes += len as usize;
+                entry.insert(
+                    self.source
+                        .read(sections.filters_len(kind) + stripe as u64 * len, Section { len, checksum })?,
+                )
+            }
+        };
+        Ok(shape.may_contain(&bytes[sections.offsets[kind][page] as usize..], hash))
+    }
+
+    /// Reads a dictionary as [`dictionaries::read`] does; `None` if the segment cannot answer the listing.
+    pub(crate) fn dictionary(
+        &mut self,
+        listing: &Listing,
+        is_selected: &[bool],
+    ) -> Result<Option<Vec<Vec<u8>>>, SegmentError> {
+        let sections = &self.source.directory.directory.indexes;
+        if sections.dictionaries.len == 0 {
+            return Ok(None);
+        }
+        let bytes = self.source.read(sections.filters_len(FILTER_KINDS), sections.dictionaries)?;
+        dictionaries::read(&bytes, listing, is_selected)
+            .map_err(SegmentError::corrupt(self.source.segment.path()))
+    }
+}

@@ -1,0 +1,272 @@
+//! Tests of scans over rows that are duplicated, superseded or split across pages, segments and memtables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_env::Random;
+use oteld_store::batch::Batch;
+use oteld_store::canonical::{row_bytes, value_bytes};
+use oteld_store::model::{AnyValue, Attributes, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
+use oteld_store::scan::{
+    Counter, Deduplication, Flow, Listing, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
+    ScanRequest, ScanScope, read_logs,
+};
+use oteld_store::segment::PAGE_ROWS_MAX;
+
+use crate::dataset::{self, Bodies, Row, bits, pick};
+use crate::reads::{self, scope, sorted};
+use crate::world::{Request, START, split};
+
+const ORDERS: [Order; 3] = [Order::Any, Order::OldestFirst, Order::NewestFirst];
+
+/// Appends log records, some of them again in a request with the id `resent_id(original id)`, and checks that
+/// scans deliver each once.
+async fn check_resent_logs(resent_id: impl Fn(RequestId) -> RequestId) {
+    for seed in 0..30 {
+        let world = dataset::world(seed);
+        let (store, random) = (world.open().await, &world.random);
+        let (mut requests, mut expected) = (Vec::<Request>::new(), BTreeMap::new());
+        for digest in 0..8 {
+            let request = if digest > 0 && random.in_range(0..3) == 0 {
+                let original = pick(random, &requests);
+                Request { id: resent_id(original.id), ..original.clone() }
+            } else {
+                let request = Request::sample(random, Signal::Logs, 20, START..START + 2 * Window::NANOS);
+                Request { tenant: Tenant::default(), ..request }
+            };
+            // A new digest prevents the store from rejecting the request as a retry.
+            let mut parts = request.part_rows(|_| true);
+            parts.iter_mut().for_each(|part| part.digest = digest);
+            store
+                .append(&Batch::encode(Signal::Logs, parts), &Vec::from_iter(0..request.parts.len()))
+                .await
+                .unwrap();
+            expected.extend(Row::of_request(&request).iter().map(|row| (row.time(), row.bytes())));
+            requests.push(request);
+            match random.in_range(0..6) {
+                0..3 => store.flush().await.unwrap(),
+                3 => store.compact().await.unwrap(),
+                _ => {}
+            }
+            check_logs(&store.pin(), &expected);
+        }
+    }
+}
+
+/// `expected` has the canonical bytes of each record by its event time.
+fn check_logs(scan: &dyn Scan, expected: &BTreeMap<u64, Vec<u8>>) {
+    let (scope, budget) = (scope(), ScanBudget::unlimited());
+    for order in ORDERS {
+        let request = ScanRequest { order, ..reads::request(Signal::Logs, &scope, &Predicate::True) };
+        let mut times = Vec::<u64>::new();
+        scan.scan(&request, &budget, &mut |batch| {
+            times.extend(batch.times()?);
+            Ok(Flow::Continue)
+        })
+        .unwrap();
+        assert_eq!(times.len(), expected.len(), "{order:?}");
+        assert!(sorted(&times).into_iter().eq(expected.keys()));
+    }
+    for limit in [0, 7, usize::MAX] {
+        let read = |order| {
+            read_logs(scan, &scope, &budget, order, limit).unwrap().into_iter().map(|row| row_bytes(&row))
+        };
+        assert!(read(Order::OldestFirst).eq(expected.values().take(limit).cloned()));
+        assert!(read(Order::NewestFirst).eq(expected.values().rev().take(limit).cloned()));
+    }
+}
+
+#[tokio::test]
+async fn a_log_record_in_several_sources_is_delivered_once() {
+    check_resent_logs(|id| id).await;
+}
+
+#[tokio::test]
+async fn a_restored_log_record_is_delivered_once() {
+    let random = Random::from_seed(1);
+    check_resent_logs(|_| RequestId(random.next_u128())).await;
+}
+
+/// Generates `count` spans. Some are copies, other versions or siblings of `earlier` spans.
+fn spans(random: &Random, count: usize, earlier: &[SpanRow]) -> Vec<SpanRow> {
+    let mut rows = Vec::new();
+    let has_unique_ids = random.in_range(0..3) > 0;
+    for row in Row::of_request(&dataset::request(random, Signal::Traces, count, Bodies::Mixed)) {
+        let Row::Span(mut row) = row else { unreachable!() };
+        if has_unique_ids {
+            row.span.span_id = random.next_u64().to_be_bytes();
+        }
+        if !earlier.is_empty() {
+            let other = pick(random, earlier);
+            match random.in_range(0..20) {
+                0 => row = other.clone(),
+                1 => row.span.trace_id = other.span.trace_id,
+                2 => {
+                    row = other.clone();
+                    row.span.attributes = [("status", random.in_range(0..500) as i64)].into_iter().collect();
+                }
+                3 => {
+                    row = other.clone();
+                    row.span.start_time_unix_nano = START + random.in_range(0..2 * Window::NANOS);
+                }
+                _ => {}
+            }
+        }
+        rows.push(row);
+    }
+    rows
+}
+
+#[tokio::test]
+async fn spans_are_deduplicated_and_grouped_across_sources() {
+    for seed in 0..16 {
+        let mut world = dataset::world(seed);
+        world.options.full_compaction_after = Duration::ZERO;
+        let (store, random, mut all) = (world.open().await, world.random.clone(), Vec::new());
+        let is_large = seed == 1;
+        for round in 0..4 {
+            let count = if is_large && round == 0 { PAGE_ROWS_MAX + 1000 } else { 60 };
+            let mut rows = spans(&random, count, &all);
+            if count > PAGE_ROWS_MAX {
+                // One trace exceeds a page.
+                rows[..PAGE_ROWS_MAX + 10].iter_mut().for_each(|row| row.span.trace_id = [0x80; 16]);
+            }
+            all.extend(rows.clone());
+            let (id, parts) = (RequestId(random.next_u128()), split(Rows::Traces(rows)));
+            world
+                .append(&store, &Request { signal: Signal::Traces, id, tenant: Tenant::default(), parts })
+                .await;
+            if round <= seed % 4 {
+                store.flush().await.unwrap();
+            }
+            if round == 0 || round == 3 {
+                check_traces(&store.pin(), &all, &random, is_large);
+            }
+        }
+        store.flush().await.unwrap();
+        store.compact().await.unwrap();
+        check_traces(&store.pin(), &all, &random, is_large);
+    }
+}
+
+fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: bool) {
+    // A small memory limit makes the scan assemble traces in several passes.
+    let memory = Arc::new(QueryMemory::new("limit", if is_large { 64 << 20 } else { 512 << 10 }));
+    let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, memory);
+    for range in [0..u64::MAX, START + Window::NANOS / 3..START + Window::NANOS / 2] {
+        let in_scope = all.iter().filter(|row| {
+            row.span.start_time_unix_nano < range.end && row.span.last_time_unix_nano() >= range.start
+        });
+        let mut versions: Vec<&SpanRow> = in_scope.collect();
+        versions.sort_by_cached_key(|row| value_bytes(*row));
+        let winners: BTreeMap<_, _> = versions
+            .into_iter()
+            .map(|row| ((row.span.trace_id, row.span.span_id, row.span.kind), row))
+            .collect();
+        let mut expected: Vec<&SpanRow> = winners.into_values().collect();
+        expected.sort_by_key(|row| (row.span.trace_id, row.span.start_time_unix_nano));
+        let bytes: Vec<_> = expected.iter().copied().map(row_bytes).collect();
+        let ids: BTreeSet<_> = expected.iter().map(|row| row.span.trace_id).collect();
+
+        let (scope, order) = (ScanScope { time_unix_nano: range, ..scope() }, *pick(random, &ORDERS));
+        let request = ScanRequest { order, ..reads::request(Signal::Traces, &scope, &Predicate::True) };
+        assert!(sorted(reads::spans(scan, &request, &budget).iter().map(row_bytes)) == sorted(bytes.clone()));
+        for traces in [
+            reads::traces(scan, &scope, &budget, order, &Projection::ALL).unwrap(),
+            reads::traces_by_id(scan, &scope, &budget, &ids, &Projection::ALL),
+        ] {
+            assert_eq!(traces.len(), ids.len());
+            assert!(traces.iter().flatten().map(row_bytes).collect::<Vec<_>>() == bytes);
+        }
+        // A projection must not change which version wins.
+        let ids: BTreeSet<_> = ids.into_iter().step_by(3).chain([[0x77; 16]]).collect();
+        let narrow =
+            Projection { attributes: Some(&|key| key == "status"), events: false, ..Projection::ALL };
+        let summary =
+            |row: &SpanRow| (row.span.start_time_unix_nano, row.span.attributes.get("status").cloned());
+        expected.retain(|row| ids.contains(&row.span.trace_id));
+        assert!(
+            reads::traces_by_id(scan, &scope, &budget, &ids, &narrow)
+                .iter()
+                .flatten()
+                .map(summary)
+                .eq(expected.into_iter().map(summary))
+        );
+    }
+}
+
+/// Returns the entries that `row` contributes to `listing`.
+fn entries(row: &SpanRow, listing: &Listing) -> Vec<AnyValue> {
+    let keys = |attributes: &Attributes| attributes.iter().map(|(key, _)| key.into()).collect::<Vec<_>>();
+    let SpanRow { stream, span } = row;
+    match listing {
+        Listing::Operations => {
+            let service = stream.resource.attributes.get_str("service.name").unwrap_or_default();
+            vec![AnyValue::Array(vec![service.into(), (*span.name).into(), i64::from(span.kind).into()])]
+        }
+        Listing::SpanKeys => keys(&span.attributes),
+        Listing::EventKeys => span.events.iter().flat_map(|event| keys(&event.attributes)).collect(),
+        Listing::LinkKeys => span.links.iter().flat_map(|link| keys(&link.attributes)).collect(),
+        Listing::Values(key) => {
+            span.attributes.iter().filter(|pair| pair.0 == key).map(|pair| pair.1.clone()).collect()
+        }
+    }
+}
+
+#[tokio::test]
+async fn dictionaries_and_the_remaining_scan_list_exactly_the_entries_in_scope() {
+    let mut world = dataset::world(1);
+    let (store, mut all) = (world.open().await, Vec::new());
+    // A segment with dictionaries and two tenants, a segment without dictionaries, and a memtable.
+    for (count, tenant, is_flushed) in
+        [(50, "other", false), (2000, "default", true), (30, "default", true), (20, "default", false)]
+    {
+        let mut request = dataset::request(&world.random, Signal::Traces, count, Bodies::Mixed);
+        request.tenant = Tenant::new(tenant);
+        for (shard, rows) in &mut request.parts {
+            let Rows::Traces(rows) = rows else { unreachable!() };
+            for row in rows {
+                let tenth = (row.span.start_time_unix_nano - START) * 10 / Window::NANOS;
+                row.span.name = format!("{count} {}", shard.0).into();
+                row.span.attributes.0.push(("origin".into(), format!("{} {tenth}", row.span.name).into()));
+                all.extend((tenant == "default").then(|| (*shard, row.clone())));
+            }
+        }
+        world.append(&store, &request).await;
+        if is_flushed {
+            store.flush().await.unwrap();
+        }
+    }
+    let one_shard = ScanScope { shards: Arc::new([Shard(1)].into()), ..scope() };
+    for scope in [scope(), one_shard, ScanScope { time_unix_nano: 0..START + Window::NANOS / 4, ..scope() }] {
+        let values =
+            ["origin", "status", "double", "absent", "session"].map(|key| Listing::Values(key.into()));
+        for listing in [Listing::Operations, Listing::SpanKeys, Listing::EventKeys, Listing::LinkKeys]
+            .iter()
+            .chain(&values)
+        {
+            let (pin, budget) = (store.pin(), ScanBudget::unlimited());
+            let (mut found, rest) = pin.span_dictionary(&scope, &budget, listing).unwrap();
+            let request = ScanRequest {
+                deduplication: Deduplication::Off,
+                ..reads::request(Signal::Traces, &scope, &rest)
+            };
+            found.extend(reads::spans(&pin, &request, &budget).iter().flat_map(|row| entries(row, listing)));
+            let in_scope = all.iter().filter(|(shard, row)| {
+                scope.shards.contains(shard) && scope.time_unix_nano.contains(&row.span.start_time_unix_nano)
+            });
+            let expected: BTreeSet<_> =
+                in_scope.flat_map(|(_, row)| entries(row, listing)).map(|entry| bits(&entry)).collect();
+            assert!(found.iter().map(bits).collect::<BTreeSet<_>>() == expected, "{listing:?} in {scope:?}");
+            if scope.time_unix_nano.end == u64::MAX {
+                let is_overflowed = *listing == Listing::Values("session".into());
+                assert_eq!(
+                    budget.profile().count(Counter::SegmentsPruned),
+                    u64::from(!is_overflowed),
+                    "{listing:?}"
+                );
+            }
+        }
+    }
+}
