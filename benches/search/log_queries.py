@@ -11,6 +11,7 @@ import query as q
 from query import Query, Request
 
 ALL = '{service_name=~".+"}'
+SYNTHETIC = '{service_name=~".+", k8s_namespace_name!="real"}'
 # Selectors of services by body format, as (LogQL, LogsQL).
 TEXT, JSON, LOGFMT = (
     (f'{{service_name="{name}"}}', f'{{service.name="{name}"}}') for name in ("frontend", "checkout", "cart")
@@ -75,13 +76,17 @@ def metric(period, name, logql, logsql, by="", aggregate=AGGREGATES["count"], st
     else:
         request = Request("/loki/api/v1/query", {"query": logql, "time": period.end * 10**9}, q.loki_samples)
     tolerance = QUANTILE_TOLERANCE if "quantile" in logql else Query.tolerance
-    return Query(name, request, q.logsql(period, logsql, q.logsql_samples), tolerance)
+    peer = q.logsql(period, logsql, q.logsql_samples)
+    if by == "severity" and period.logs_dir and "unwrap" not in logql:
+        # The peer does not detect the level of real lines, so only the totals agree.
+        request, peer = q.total_only(request), q.total_only(peer)
+    return Query(name, request, peer, tolerance)
 
 
 def searches(period):
     yield search(period, "newest 1000", ALL, "*")
     yield search(period, "newest 100 of a service", *JSON, limit=100)
-    yield search(period, "newest errors", f'{ALL} | detected_level="error"', "severity:=ERROR")
+    yield search(period, "newest errors", f'{SYNTHETIC} | detected_level="error"', "severity:=ERROR")
     words = {
         "absent word": "xylophone",
         "rare word": q.RARE_WORD,
@@ -160,6 +165,7 @@ def metrics(period):
     sources = f'{LOGFMT[0]} | logfmt | table!=""', f"{LOGFMT[1]} | unpack_logfmt fields (table) | filter table:*"
     yield metric(period, "Drilldown by logfmt field", *sources, "table")
     if period.logs_dir:
+        yield metric(period, "real lines, volume by level", f"{REAL[0]} | drop __error__", REAL[1], "severity", step=60)
         yield metric(
             period, "real lines, count of a phrase", f'{REAL[0]} |= "Failed password"', f'{REAL[1]} "Failed password"'
         )

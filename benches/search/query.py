@@ -38,6 +38,11 @@ def total(values):
     return [len(numbers), math.fsum(numbers)]
 
 
+def total_only(request):
+    """Returns a request whose digest ignores the number of samples."""
+    return dataclasses.replace(request, digest=lambda body: [1, request.digest(body)[1]])
+
+
 def checksum(lines):
     sums = [zlib.crc32(line.encode()) for line in lines]
     return [len(sums), sum(sums) % 1_000_000]

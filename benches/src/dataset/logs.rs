@@ -40,13 +40,13 @@ pub(super) fn add(dataset: &Dataset, index: u64, lines_read: &mut [usize], batch
     });
 }
 
+/// Writes a line as a file tailer does, without a severity.
 fn real(record: &mut Message, file: &LogFile, lines_read: &mut usize, random: &mut Random) {
     let mut line = file.lines[*lines_read % file.lines.len()].clone();
     if *lines_read >= file.lines.len() {
         line = vary_numbers(&line, random);
     }
     *lines_read += 1;
-    severity(record, ["ERROR", "WARN"].into_iter().find(|level| line.contains(level)).unwrap_or("INFO"));
     record.value(BODY, Text(&line));
     record.attributes(ATTRIBUTES, &[("log.file.name", Text(&file.name))]);
 }

@@ -44,13 +44,13 @@ pub struct Dataset {
 }
 
 impl Dataset {
-    /// Returns encoded `ExportLogsServiceRequest` messages in time order.
+    /// Returns encoded `ExportLogsServiceRequest` messages, roughly in time order.
     pub fn logs(&self) -> impl Iterator<Item = Vec<u8>> {
         let mut lines_read = vec![0; self.files.len()];
         self.requests(1, move |index, batch| logs::add(self, index, &mut lines_read, batch))
     }
 
-    /// Returns encoded `ExportTraceServiceRequest` messages in time order.
+    /// Returns encoded `ExportTraceServiceRequest` messages, roughly in time order.
     pub fn traces(&self) -> impl Iterator<Item = Vec<u8>> {
         self.requests(SPANS_PER_TRACE, |index, batch| traces::add(self, index, batch))
     }
@@ -64,7 +64,9 @@ impl Dataset {
         let mut batch = Batch::new(&self.files);
         (0..calls).step_by(step as usize).map(move |first| {
             (first..calls.min(first + step)).for_each(|index| add(index, &mut batch));
-            batch.take_request()
+            // Services export at different times, so the spans of most traces arrive in several requests.
+            let is_due = |service: usize| first + step >= calls || service as u64 % 2 == first / step % 2;
+            batch.take_request(is_due)
         })
     }
 
@@ -80,7 +82,7 @@ fn rare_ordinal(index: u64, count: u64) -> Option<u64> {
     (index % spacing == spacing / 3).then_some(index / spacing)
 }
 
-/// The items of one request, grouped by pod. The envelopes of logs and traces have the same field numbers.
+/// The items that await export, grouped by pod. The envelopes of logs and traces have the same field numbers.
 struct Batch {
     resources: Vec<Message>,
     items: Vec<Message>,
@@ -100,10 +102,11 @@ impl Batch {
         self.items[service * PODS_PER_SERVICE + pod as usize % PODS_PER_SERVICE].nested(2, item);
     }
 
-    fn take_request(&mut self) -> Vec<u8> {
+    /// Encodes and removes the items of the services that satisfy `is_due`.
+    fn take_request(&mut self, is_due: impl Fn(usize) -> bool) -> Vec<u8> {
         let mut request = Message::default();
-        for (resource, items) in self.resources.iter().zip(&mut self.items) {
-            if items.0.is_empty() {
+        for (pod, (resource, items)) in self.resources.iter().zip(&mut self.items).enumerate() {
+            if items.0.is_empty() || !is_due(pod / PODS_PER_SERVICE) {
                 continue;
             }
             request.nested(1, |group| {
