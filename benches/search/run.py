@@ -123,13 +123,12 @@ def requests_for(label, queries):
     return {query.name: request for query in queries if (request := query.peer if label == PEER else query.oteld)}
 
 
-def measure(server, request, options):
-    times = []
+def measure(server, request, times, options):
+    """Runs a request once, and returns its result including the earlier `times`."""
     try:
-        while len(times) < options.repeat and min(times, default=0) < SLOW_MS:
-            begun = time.perf_counter()
-            body = server.get(request.path, request.parameters, options.timeout + 1)
-            times.append((time.perf_counter() - begun) * 1000)
+        begun = time.perf_counter()
+        body = server.get(request.path, request.parameters, options.timeout + 1)
+        times = [*times, (time.perf_counter() - begun) * 1000]
         digest = request.digest(body)
     except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
         text = (
@@ -143,12 +142,17 @@ def measure(server, request, options):
 
 
 def measure_all(server, queries, options):
+    """Runs all queries in rounds, so that a busy moment of the machine affects only one sample of each."""
     results = {}
     server.warm_page_cache()
     server.peak_mib()
-    for name, request in requests_for(server.label, queries).items():
-        result = results[name] = measure(server, request, options)
-        result.update(peak_mib=server.peak_mib(), request=[request.path, request.parameters], time=int(time.time()))
+    for name, request in list(requests_for(server.label, queries).items()) * options.repeat:
+        earlier = results.get(name, {"times_ms": [], "peak_mib": 0})
+        if "failure" in earlier or min(earlier["times_ms"], default=0) >= SLOW_MS:
+            continue
+        result = results[name] = measure(server, request, earlier["times_ms"], options)
+        peak_mib = max(earlier["peak_mib"], server.peak_mib())
+        result.update(peak_mib=peak_mib, request=[request.path, request.parameters], time=int(time.time()))
         outcome = result.get("failure") or f"{result['ms']:.1f} ms"
         print(f"{server.label}: {name}: {outcome}, {result['peak_mib']:.0f} MiB", file=sys.stderr)
         # A cancelled query that keeps running would slow down the next one.
