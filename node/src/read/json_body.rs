@@ -3,11 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use http::header;
 use oteld_query::footprint::grow;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::scan::{ScanBudget, ScanError};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 /// Serializes `value`, charging the buffer as it grows. The returned bytes own `budget`, so a slow client's
 /// response stays charged until it is sent.
@@ -20,6 +22,30 @@ pub(super) fn json_body(value: &impl Serialize, budget: Arc<ScanBudget>) -> Resu
             QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the response: {error}"))
         }
     })
+}
+
+/// Same as [`json_body`], as a response with status 200.
+pub(super) fn json_response(value: &impl Serialize, budget: Arc<ScanBudget>) -> Result<Response, QueryError> {
+    Ok(([(header::CONTENT_TYPE, "application/json")], json_body(value, budget)?).into_response())
+}
+
+/// Returns a body that keeps `budget`, to which the caller has charged `bytes`, until it is sent.
+pub(super) fn charged_body(bytes: Vec<u8>, budget: Arc<ScanBudget>) -> Bytes {
+    Bytes::from_owner(Buffer { bytes, budget })
+}
+
+/// Returns a list whose items are built one at a time while it is serialized. The JSON model of a span is several
+/// times larger than the span, and the budget does not cover it.
+pub(super) fn lazy_list(items: impl Iterator<Item: Serialize> + Clone) -> impl Serialize {
+    LazyList(items)
+}
+
+struct LazyList<I>(I);
+
+impl<I: Iterator<Item: Serialize> + Clone> Serialize for LazyList<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
 }
 
 struct Buffer {

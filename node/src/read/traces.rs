@@ -65,6 +65,13 @@ pub(super) struct MergedResult<T> {
     pub(super) budget: Arc<ScanBudget>,
 }
 
+impl<T> MergedResult<T> {
+    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> MergedResult<U> {
+        let MergedResult { value, incomplete, bytes_scanned, budget } = self;
+        MergedResult { value: convert(value), incomplete, bytes_scanned, budget }
+    }
+}
+
 /// Spans by trace id, sorted by start time, span id and kind.
 pub(super) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
 

@@ -12,7 +12,7 @@ use axum::extract::{Extension, Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use http::header;
+use http::{HeaderValue, header};
 use oteld_query::QueryError;
 use oteld_query::traceql::ast::KIND_NAMES;
 use oteld_query::traceql::{Name, NamesOf, NamesRequest};
@@ -20,10 +20,10 @@ use serde::Serialize;
 
 use self::params::{TracesQuery, dependencies_time, time_of_trace, traces_query};
 use self::shape::{
-    DependencyLink, NO_SERVICE_NAME, Operation, ResponseError, Trace, jaeger_kind, jaeger_service,
-    trace_id_text,
+    DependencyLink, NO_SERVICE_NAME, Operation, ResponseError, jaeger_kind, jaeger_service, trace_id_text,
 };
-use super::traces::{self, ALL_TIME, Failure, NOT_FOUND, Params};
+use super::traces::{self, ALL_TIME, Failure, MergedResult, NOT_FOUND, Params, Traces};
+use crate::read::json_body::{json_response, lazy_list};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -59,19 +59,40 @@ impl IntoResponse for JaegerError {
     }
 }
 
-/// Builds a successful response. Partial-result warnings in `incomplete` are added to `errors` and disable
+/// Builds a successful response within the query's budget. Partial-result warnings are added to `errors` and disable
 /// caching.
-fn success<T: Serialize>(
-    data: T,
+fn success<T>(
+    data: impl Serialize,
     total: usize,
     mut errors: Vec<ResponseError>,
-    incomplete: Vec<String>,
-) -> Response {
-    let partial = !incomplete.is_empty();
-    errors.extend(incomplete.into_iter().map(|msg| ResponseError { code: None, msg, trace_id: None }));
+    found: &MergedResult<T>,
+) -> Result<Response, JaegerError> {
+    errors.extend(found.incomplete.iter().map(|msg| ResponseError {
+        code: None,
+        msg: msg.clone(),
+        trace_id: None,
+    }));
     let errors = (!errors.is_empty()).then_some(errors);
-    let body = Json(shape::Response { data, total, limit: 0, offset: 0, errors });
-    if partial { ([(header::CACHE_CONTROL, "no-store")], body).into_response() } else { body.into_response() }
+    let body = shape::Response { data, total, limit: 0, offset: 0, errors };
+    let mut response = json_response(&body, found.budget.clone())?;
+    if !found.incomplete.is_empty() {
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    Ok(response)
+}
+
+/// Responds with those of the traces `ids` that were found, in that order. Serializes them on the blocking pool.
+async fn traces_response(
+    state: &ReadState,
+    found: MergedResult<Traces>,
+    ids: Vec<[u8; 16]>,
+    errors: Vec<ResponseError>,
+) -> Result<Response, JaegerError> {
+    let respond = move || {
+        let data = ids.iter().filter_map(|id| found.value.get(id)).map(|rows| shape::trace(rows));
+        success(lazy_list(data), 0, errors, &found)
+    };
+    state.env.tasks.blocking(respond).await
 }
 
 async fn services(
@@ -80,25 +101,24 @@ async fn services(
 ) -> Result<Response, JaegerError> {
     let request = NamesRequest { of: NamesOf::Services, time_unix_nano: ALL_TIME };
     let found = traces::names(&state, &context.tenant()?, request, usize::MAX).await?;
-    let names: BTreeSet<String> = found
+    let names: BTreeSet<&str> = found
         .value
         .names
-        .into_iter()
+        .iter()
         .filter_map(|name| match name {
-            Name::Service(name) => Some(jaeger_service(&name).to_owned()),
+            Name::Service(name) => Some(jaeger_service(name)),
             _ => None,
         })
         .collect();
-    let total = names.len();
-    Ok(success(names, total, Vec::new(), found.incomplete))
+    success(&names, names.len(), Vec::new(), &found)
 }
 
-/// Returns a service's operations as (span name, span kind) pairs, and any partial-result warnings.
+/// Returns a service's operations as (span name, span kind) pairs.
 async fn operations_of(
     state: &ReadState,
     context: &RequestContext,
     service: &str,
-) -> Result<(Vec<(String, u8)>, Vec<String>), JaegerError> {
+) -> Result<MergedResult<Vec<(String, u8)>>, JaegerError> {
     let service = if service == NO_SERVICE_NAME { String::new() } else { service.to_owned() };
     let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: ALL_TIME };
     let found = traces::names(state, &context.tenant()?, request, usize::MAX).await?;
@@ -106,7 +126,7 @@ async fn operations_of(
         Name::Operation { name, kind } => Some((name, kind)),
         _ => None,
     };
-    Ok((found.value.names.into_iter().filter_map(pair).collect(), found.incomplete))
+    Ok(found.map(|reply| reply.names.into_iter().filter_map(pair).collect()))
 }
 
 async fn operation_names(
@@ -114,10 +134,9 @@ async fn operation_names(
     Path(service): Path<String>,
     Extension(context): Extension<RequestContext>,
 ) -> Result<Response, JaegerError> {
-    let (operations, incomplete) = operations_of(&state, &context, &service).await?;
-    let names: BTreeSet<String> = operations.into_iter().map(|(name, _)| name).collect();
-    let total = names.len();
-    Ok(success(names, total, Vec::new(), incomplete))
+    let found = operations_of(&state, &context, &service).await?;
+    let names: BTreeSet<&String> = found.value.iter().map(|(name, _)| name).collect();
+    success(&names, names.len(), Vec::new(), &found)
 }
 
 async fn operations(
@@ -132,14 +151,14 @@ async fn operations(
     let kind = params.read("spanKind", |text| {
         KIND_NAMES.iter().position(|name| *name == text).ok_or("unknown span kind")
     })?;
-    let (operations, incomplete) = operations_of(&state, &context, service).await?;
-    let operations: Vec<Operation> = operations
-        .into_iter()
+    let found = operations_of(&state, &context, service).await?;
+    let operations: Vec<Operation> = found
+        .value
+        .iter()
         .filter(|(_, of)| kind.is_none_or(|kind| usize::from(*of) == kind))
-        .map(|(name, kind)| Operation { name, span_kind: jaeger_kind(kind) })
+        .map(|(name, kind)| Operation { name: name.clone(), span_kind: jaeger_kind(*kind) })
         .collect();
-    let total = operations.len();
-    Ok(success(operations, total, Vec::new(), incomplete))
+    success(&operations, operations.len(), Vec::new(), &found)
 }
 
 async fn find_traces(
@@ -150,13 +169,13 @@ async fn find_traces(
     let tenant = context.tenant()?;
     match traces_query(&Params::parse(query)?, state.env.clock.now_unix_nanos())? {
         TracesQuery::Find(request) => {
-            let found = traces::search(&state, &tenant, request).await?;
-            let ids = found.value.traces.iter().map(|trace| trace.trace_id).collect();
-            let whole = traces::by_id(&state, &tenant, ids, ALL_TIME).await?;
-            let order = found.value.traces.iter().filter_map(|trace| whole.value.get(&trace.trace_id));
-            let data: Vec<Trace> = order.map(|rows| shape::trace(rows)).collect();
-            let incomplete: BTreeSet<String> = found.incomplete.into_iter().chain(whole.incomplete).collect();
-            Ok(success(data, 0, Vec::new(), incomplete.into_iter().collect()))
+            let MergedResult { value, incomplete, .. } = traces::search(&state, &tenant, request).await?;
+            let ids: Vec<_> = value.traces.into_iter().map(|trace| trace.trace_id).collect();
+            let mut whole = traces::by_id(&state, &tenant, ids.iter().copied().collect(), ALL_TIME).await?;
+            whole.incomplete.extend(incomplete);
+            whole.incomplete.sort();
+            whole.incomplete.dedup();
+            traces_response(&state, whole, ids, Vec::new()).await
         }
         TracesQuery::Get { trace_ids, time_unix_nano } => {
             let found = traces::by_id(&state, &tenant, trace_ids.clone(), time_unix_nano).await?;
@@ -167,8 +186,7 @@ async fn find_traces(
                 trace_id: Some(trace_id_text(id)),
             });
             let errors = errors.collect();
-            let data: Vec<Trace> = found.value.values().map(|rows| shape::trace(rows)).collect();
-            Ok(success(data, 0, errors, found.incomplete))
+            traces_response(&state, found, trace_ids.into_iter().collect(), errors).await
         }
     }
 }
@@ -182,10 +200,10 @@ async fn get_trace(
     let trace_id = traces::trace_id(&trace_id)?;
     let time = time_of_trace(&Params::parse(query)?)?;
     let found = traces::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
-    match found.value.get(&trace_id) {
-        Some(rows) => Ok(success(vec![shape::trace(rows)], 0, Vec::new(), found.incomplete)),
-        None => Err(Failure::of_missing_trace(&found.incomplete).into()),
+    if !found.value.contains_key(&trace_id) {
+        return Err(Failure::of_missing_trace(&found.incomplete).into());
     }
+    traces_response(&state, found, vec![trace_id], Vec::new()).await
 }
 
 async fn dependencies(
@@ -198,14 +216,14 @@ async fn dependencies(
     let links: Vec<DependencyLink> = found
         .value
         .calls
-        .into_iter()
+        .iter()
         .map(|((parent, child), call_count)| DependencyLink {
-            parent: jaeger_service(&parent).to_owned(),
-            child: jaeger_service(&child).to_owned(),
-            call_count,
+            parent: jaeger_service(parent).to_owned(),
+            child: jaeger_service(child).to_owned(),
+            call_count: *call_count,
         })
         .collect();
-    Ok(success(links, 0, Vec::new(), found.incomplete))
+    success(links, 0, Vec::new(), &found)
 }
 
 async fn metrics(Path(name): Path<String>) -> JaegerError {

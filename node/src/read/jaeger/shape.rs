@@ -12,6 +12,8 @@ use oteld_store::model::{AnyValue, Attributes, Resource, SpanEvent, SpanRow, Str
 use serde::Serialize;
 use serde_json::Value as Json;
 
+use crate::read::json_body::lazy_list;
+
 /// Placeholder service name for resources without `service.name`, same as in the OpenTelemetry Collector.
 pub(super) const NO_SERVICE_NAME: &str = "OTLPResourceNoServiceName";
 
@@ -55,10 +57,11 @@ pub(super) struct DependencyLink {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Trace {
+struct Trace<L> {
     #[serde(rename = "traceID")]
     trace_id: String,
-    spans: Vec<Span>,
+    /// A list of [`Span`].
+    spans: L,
     processes: BTreeMap<String, Process>,
     warnings: Option<Vec<String>>,
 }
@@ -138,7 +141,7 @@ pub(super) fn jaeger_kind(kind: u8) -> &'static str {
 }
 
 /// Converts the spans of one trace to Jaeger's model. `rows` must not be empty.
-pub(super) fn trace(rows: &[SpanRow]) -> Trace {
+pub(super) fn trace(rows: &[SpanRow]) -> impl Serialize {
     let mut processes: Vec<&Resource> = Vec::new();
     let mut process_of: BTreeMap<StreamId, usize> = BTreeMap::new();
     let mut spans = Vec::with_capacity(rows.len());
@@ -150,11 +153,12 @@ pub(super) fn trace(rows: &[SpanRow]) -> Trace {
                 processes.len() - 1
             })
         });
-        spans.push(span(row, &id, &parent, process_id(index)));
+        spans.push((row, id, parent, index));
     }
+    let spans = spans.into_iter().map(|(row, id, parent, index)| span(row, &id, &parent, process_id(index)));
     Trace {
         trace_id: rows.first().map(|row| trace_id_text(&row.span.trace_id)).unwrap_or_default(),
-        spans,
+        spans: lazy_list(spans),
         processes: processes.iter().enumerate().map(|(i, r)| (process_id(i), process(r))).collect(),
         warnings: None,
     }

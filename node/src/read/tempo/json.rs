@@ -6,7 +6,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value as Json, json};
+
+use crate::read::json_body::lazy_list;
 
 /// JSON object builder that omits default values, as protobuf JSON does.
 #[derive(Default)]
@@ -41,15 +45,47 @@ impl Object {
     fn done(self) -> Json {
         Json::Object(self.0)
     }
+
+    /// Completes the object with a field that is too large to be built as a [`Json`] value.
+    fn done_with(self, key: &'static str, value: impl Serialize) -> impl Serialize {
+        LargeObject { fields: self.0, last: (key, value) }
+    }
 }
 
-/// A `ResourceSpans` as JSON.
-pub(super) fn resource_spans(spans: &ResourceSpans) -> Json {
+struct LargeObject<T> {
+    fields: Map<String, Json>,
+    last: (&'static str, T),
+}
+
+impl<T: Serialize> Serialize for LargeObject<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        self.fields.iter().try_for_each(|(key, value)| map.serialize_entry(key, value))?;
+        map.serialize_entry(self.last.0, &self.last.1)?;
+        map.end()
+    }
+}
+
+/// A `tempopb.Trace` in the v1 API, which uses the legacy field name `batches`.
+pub(super) fn trace_v1(spans: &[ResourceSpans]) -> impl Serialize {
+    Object::default().done_with("batches", lazy_list(spans.iter().map(resource_spans)))
+}
+
+/// A `tempopb.TraceByIDResponse`. A non-empty `message` marks it as partial.
+pub(super) fn trace_v2(spans: &[ResourceSpans], message: &str) -> impl Serialize {
+    let trace = Object::default().done_with("resourceSpans", lazy_list(spans.iter().map(resource_spans)));
+    Object::default()
+        .with("metrics", json!({}))
+        .text("status", if message.is_empty() { "" } else { "PARTIAL" })
+        .text("message", message)
+        .done_with("trace", trace)
+}
+
+fn resource_spans(spans: &ResourceSpans) -> impl Serialize {
     Object::default()
         .with("resource", resource(spans.resource.as_ref().unwrap_or(&Resource::default())))
-        .list("scopeSpans", &spans.scope_spans, scope_spans)
         .text("schemaUrl", &spans.schema_url)
-        .done()
+        .done_with("scopeSpans", lazy_list(spans.scope_spans.iter().map(scope_spans)))
 }
 
 fn resource(resource: &Resource) -> Json {
@@ -59,12 +95,11 @@ fn resource(resource: &Resource) -> Json {
         .done()
 }
 
-fn scope_spans(spans: &ScopeSpans) -> Json {
+fn scope_spans(spans: &ScopeSpans) -> impl Serialize {
     Object::default()
         .with("scope", scope(spans.scope.as_ref().unwrap_or(&InstrumentationScope::default())))
-        .list("spans", &spans.spans, span)
         .text("schemaUrl", &spans.schema_url)
-        .done()
+        .done_with("spans", lazy_list(spans.spans.iter().map(span)))
 }
 
 fn scope(scope: &InstrumentationScope) -> Json {

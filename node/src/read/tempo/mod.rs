@@ -11,6 +11,8 @@ mod otlp;
 mod search;
 mod tags;
 
+use std::sync::Arc;
+
 use axum::extract::{Extension, Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -18,12 +20,13 @@ use axum::{Json, Router};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use oteld_query::traceql::{self, NamesReply, NamesRequest};
 use oteld_query::{Limits, QueryError};
+use oteld_store::scan::ScanBudget;
 use prost::Message;
 use serde_json::json;
 
 use self::otlp::{PartialStatus, TraceByIdMetrics, TraceByIdResponse};
 use super::traces::{self, Failure, MergedResult, Params};
-use crate::read::json_body::json_body;
+use crate::read::json_body::{charged_body, json_response};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -100,25 +103,22 @@ async fn buildinfo() -> Response {
     .into_response()
 }
 
-/// Fetches one trace by id, restricted to the request's time range if it has one.
-async fn fetch_trace(
+/// Fetches one trace by id, restricted to the request's time range if it has one, and calls `respond` with it on the
+/// blocking pool.
+async fn trace_response(
     state: &ReadState,
     trace_id: &str,
     context: &RequestContext,
     query: RawQuery,
-) -> Result<MergedResult<otlp::Trace>, TempoError> {
+    respond: impl FnOnce(MergedResult<otlp::Trace>) -> Result<Response, QueryError> + Send + 'static,
+) -> Result<Response, TempoError> {
     let trace_id = traces::trace_id(trace_id)?;
     let time = search::time(&Params::parse(query)?)?;
     let mut found = traces::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
-    match found.value.remove(&trace_id) {
-        Some(rows) => Ok(MergedResult {
-            value: otlp::trace(&rows),
-            incomplete: found.incomplete,
-            bytes_scanned: found.bytes_scanned,
-            budget: found.budget,
-        }),
-        None => Err(Failure::of_missing_trace(&found.incomplete).into()),
-    }
+    let incomplete = found.incomplete.clone();
+    let rows = found.value.remove(&trace_id).ok_or_else(|| Failure::of_missing_trace(&incomplete))?;
+    let response = state.env.tasks.blocking(move || respond(found.map(move |_| otlp::trace(&rows)))).await?;
+    Ok(mark_partial(response, &incomplete))
 }
 
 fn wants_protobuf(headers: &HeaderMap) -> bool {
@@ -126,11 +126,12 @@ fn wants_protobuf(headers: &HeaderMap) -> bool {
     accepted.any(|value| value.contains(PROTOBUF))
 }
 
-fn protobuf(message: &impl Message) -> Response {
-    ([(header::CONTENT_TYPE, PROTOBUF)], message.encode_to_vec()).into_response()
+fn protobuf(message: &impl Message, budget: Arc<ScanBudget>) -> Result<Response, QueryError> {
+    budget.reserve(message.encoded_len())?;
+    Ok(([(header::CONTENT_TYPE, PROTOBUF)], charged_body(message.encode_to_vec(), budget)).into_response())
 }
 
-/// Handles the v1 trace lookup. Returns a `tempopb.Trace`, whose JSON uses the legacy field name `batches`.
+/// Handles the v1 trace lookup. Returns a `tempopb.Trace`.
 async fn trace_v1(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
@@ -138,17 +139,17 @@ async fn trace_v1(
     headers: HeaderMap,
     query: RawQuery,
 ) -> Result<Response, TempoError> {
-    let found = fetch_trace(&state, &trace_id, &context, query).await?;
-    let mut response = if wants_protobuf(&headers) {
-        protobuf(&found.value)
-    } else {
-        let batches: Vec<_> = found.value.resource_spans.iter().map(json::resource_spans).collect();
-        Json(json!({ "batches": batches })).into_response()
+    let respond = move |found: MergedResult<otlp::Trace>| {
+        let mut response = match wants_protobuf(&headers) {
+            true => protobuf(&found.value, found.budget)?,
+            false => json_response(&json::trace_v1(&found.value.resource_spans), found.budget)?,
+        };
+        if !found.incomplete.is_empty() {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        Ok(response)
     };
-    if !found.incomplete.is_empty() {
-        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-    }
-    Ok(mark_partial(response, &found.incomplete))
+    trace_response(&state, &trace_id, &context, query, respond).await
 }
 
 /// Handles the v2 trace lookup. Returns a `tempopb.TraceByIDResponse`.
@@ -159,27 +160,16 @@ async fn trace_v2(
     headers: HeaderMap,
     query: RawQuery,
 ) -> Result<Response, TempoError> {
-    let found = fetch_trace(&state, &trace_id, &context, query).await?;
-    let partial = !found.incomplete.is_empty();
-    let message = found.incomplete.join("; ");
-    let response = if wants_protobuf(&headers) {
-        let status = if partial { PartialStatus::Partial } else { PartialStatus::Complete };
-        protobuf(&TraceByIdResponse {
-            trace: Some(found.value),
-            metrics: Some(TraceByIdMetrics {}),
-            status: status.into(),
-            message,
-        })
-    } else {
-        let spans: Vec<_> = found.value.resource_spans.iter().map(json::resource_spans).collect();
-        let mut body = json!({ "trace": { "resourceSpans": spans }, "metrics": {} });
-        if partial {
-            body["status"] = "PARTIAL".into();
-            body["message"] = message.into();
+    let respond = move |found: MergedResult<otlp::Trace>| {
+        let message = found.incomplete.join("; ");
+        if !wants_protobuf(&headers) {
+            return json_response(&json::trace_v2(&found.value.resource_spans, &message), found.budget);
         }
-        Json(body).into_response()
+        let status = if message.is_empty() { PartialStatus::Complete } else { PartialStatus::Partial };
+        let (trace, metrics) = (Some(found.value), Some(TraceByIdMetrics {}));
+        protobuf(&TraceByIdResponse { trace, metrics, status: status.into(), message }, found.budget)
     };
-    Ok(mark_partial(response, &found.incomplete))
+    trace_response(&state, &trace_id, &context, query, respond).await
 }
 
 /// Parses request parameters on the blocking pool, because compiling regexes can take milliseconds.
@@ -200,8 +190,12 @@ async fn search(
     let params = Params::parse(query)?;
     let request = read(&state, &params, search::search_request).await?;
     let found = traces::search(&state, &context.tenant()?, request).await?;
-    let body = Json(search::response(&found, params.get("q").is_some()));
-    list(body.into_response(), found.value.traces.is_empty(), &found.incomplete)
+    let respond = move || {
+        let response =
+            json_response(&search::response(&found, params.get("q").is_some()), found.budget.clone())?;
+        list(response, found.value.traces.is_empty(), &found.incomplete)
+    };
+    state.env.tasks.blocking(respond).await
 }
 
 /// Sets the status of a search or metrics response: 206 if partial, 503 if partial and empty. Tempo's format
@@ -288,7 +282,6 @@ async fn metrics(
     let (is_empty, incomplete) = (found.value.series.is_empty(), found.incomplete.clone());
     let limits = state.limits.clone();
     // Serializing millions of samples takes seconds, so use the blocking pool.
-    let respond = move || json_body(&metrics::response(&question, &found, &limits)?, found.budget);
-    let body = state.env.tasks.blocking(respond).await?;
-    list(([(header::CONTENT_TYPE, "application/json")], body).into_response(), is_empty, &incomplete)
+    let respond = move || json_response(&metrics::response(&question, &found, &limits)?, found.budget);
+    list(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)
 }

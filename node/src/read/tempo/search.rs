@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::{json, logfmt, otlp};
+use crate::read::json_body::lazy_list;
 use crate::read::traces::{ALL_TIME, MergedResult, Params};
 
 /// Default maximum number of traces in a search result.
@@ -30,8 +31,9 @@ const RESERVED: [&str; 8] = ["q", "tags", "minDuration", "maxDuration", "limit",
 
 /// JSON form of Tempo's `tempopb.SearchResponse` message.
 #[derive(Debug, Serialize)]
-pub(super) struct SearchResponse {
-    traces: Vec<TraceSearchMetadata>,
+struct SearchResponse<L> {
+    /// A list of [`TraceSearchMetadata`].
+    traces: L,
     metrics: SearchMetrics,
 }
 
@@ -207,11 +209,11 @@ fn tag(key: String, value: String) -> Expr {
 }
 
 /// Builds the search response. `with_spans` includes the matching spans, for TraceQL searches.
-pub(super) fn response(found: &MergedResult<SearchReply>, with_spans: bool) -> SearchResponse {
+pub(super) fn response(found: &MergedResult<SearchReply>, with_spans: bool) -> impl Serialize {
     let mut traces: Vec<&TraceSummary> = found.value.traces.iter().collect();
     traces.sort_by_key(|trace| (std::cmp::Reverse(trace.start_unix_nano), trace.trace_id));
     SearchResponse {
-        traces: traces.into_iter().map(|trace| metadata(trace, with_spans)).collect(),
+        traces: lazy_list(traces.into_iter().map(move |trace| metadata(trace, with_spans))),
         metrics: search_metrics(found.value.inspected_traces, found.bytes_scanned, &found.incomplete),
     }
 }
