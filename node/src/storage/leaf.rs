@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use oteld_env::{Env, Stage};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{LeafRequest, Refusal};
@@ -118,7 +118,7 @@ impl Leaf {
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
             let (shared, budget) = (shared.clone(), budget.clone());
-            let work = self.env.tasks.blocking(move || {
+            self.env.tasks.blocking(move || {
                 let (tenant, query, limits, _) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
@@ -129,18 +129,17 @@ impl Leaf {
                     true => execute_on_readable_data(&pin, &budget, answer),
                     false => answer(&pin, &budget),
                 };
-                answered.map(|reply| rmp_serde::to_vec_named(&reply))
-            });
-            async {
-                let reply = work.await.map_err(|error| self.refuse_failed_scan(&error))?;
-                let reply = reply.map_err(|error| {
-                    refuse(Reason::Internal, format!("cannot serialize the query result: {error}"))
-                })?;
-                Ok::<_, Refusal>(Bytes::from(reply))
-            }
+                // The first failure cancels the other scans.
+                answered.and_then(|reply| serialize(&reply)).inspect_err(|_| budget.cancel())
+            })
         });
-        // The first failure cancels the other scans.
-        let replies = timeout_at(deadline, try_join_all(works)).await.map_err(timed_out)??;
+        // Wait for cancelled scans too. Otherwise their memory could make the client's next query fail.
+        let results = timeout_at(deadline, join_all(works)).await.map_err(timed_out)?;
+        let errors = results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(error) = errors.min_by_key(|error| error.kind == QueryErrorKind::Cancelled) {
+            return Err(self.refuse_failed_scan(error));
+        }
+        let replies = results.into_iter().flatten().collect();
         drop(scanning);
         Ok(LeafResult { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes() })
     }
@@ -203,6 +202,12 @@ fn execute_on_readable_data<T>(
         left = fewer;
     }
     if is_unread(&answered) { answer(&pin.without_objects(), &budget.unspent()) } else { answered }
+}
+
+fn serialize(reply: &oteld_query::LeafReply) -> Result<Bytes, QueryError> {
+    rmp_serde::to_vec_named(reply).map(Bytes::from).map_err(|error| {
+        QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the query result: {error}"))
+    })
 }
 
 fn deserialize<'a, T: Deserialize<'a>>(bytes: &'a Bytes, what: &str) -> Result<T, Refusal> {
