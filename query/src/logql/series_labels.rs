@@ -94,7 +94,8 @@ impl PartialOrd for SeriesLabels {
 
 impl Serialize for SeriesLabels {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(memchr::memchr_iter(TERMINATOR, &self.0).count() / 2))?;
+        let texts = self.0.iter().filter(|byte| **byte == TERMINATOR).count();
+        let mut map = serializer.serialize_map(Some(texts / 2))?;
         self.iter().try_for_each(|(name, value)| map.serialize_entry(name, value))?;
         map.end()
     }

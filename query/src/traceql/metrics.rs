@@ -66,7 +66,7 @@ impl Intervals {
         let count = last - first + 1;
         let Some(count) = u32::try_from(count).ok().filter(|count| *count as usize <= steps_max) else {
             let message =
-                format!("the range has {count} steps, more than the limit steps_max of {steps_max}");
+                format!("the range has {count} steps, more than the limit `query.steps_max` of {steps_max}");
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         };
         let start_unix_nano = (first - 1) * step_nanos;
@@ -268,7 +268,7 @@ pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), Qu
     if count <= max {
         return Ok(());
     }
-    let message = format!("the query returns more {what} than the limit {what}_max of {max}");
+    let message = format!("the query returns more {what} than the limit `query.{what}_max` of {max}");
     Err(QueryError::new(QueryErrorKind::Limit, message))
 }
 

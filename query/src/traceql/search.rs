@@ -106,7 +106,10 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
     if request.limit > context.limits.entries_max {
         return Err(QueryError::new(
             QueryErrorKind::Limit,
-            format!("search limit {} exceeds entries_max of {}", request.limit, context.limits.entries_max),
+            format!(
+                "search limit {} exceeds `query.entries_max` of {}",
+                request.limit, context.limits.entries_max
+            ),
         ));
     }
     let filter = &Filter::new(&request.query)?;

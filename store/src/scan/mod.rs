@@ -135,11 +135,12 @@ pub enum ScanError {
     Limit { what: &'static str, limit: u64 },
     #[error(
         "the query needs too much of the {limit} bytes of memory shared by all queries: narrow the query, or raise \
-         `{setting}`"
+         `{setting}` and `node.memory_bytes_max`, which caps it"
     )]
     TooLarge { limit: u64, setting: &'static str },
     #[error(
-        "concurrent queries reached their shared limit of {limit} bytes of memory: retry later, or raise `{setting}`"
+        "concurrent queries reached their shared limit of {limit} bytes of memory: retry later, or raise \
+         `{setting}` and `node.memory_bytes_max`, which caps it"
     )]
     Busy { limit: u64, setting: &'static str },
     #[error("cannot read {what}: {reason}")]

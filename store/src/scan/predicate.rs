@@ -109,7 +109,9 @@ impl fmt::Display for Predicate<'_> {
             Predicate::Stream { description, .. } => write!(f, "stream {description}"),
             Predicate::Attribute(key, test) => write!(f, "attribute {} {test}", key.name),
             Predicate::EventAttribute(key, test) => write!(f, "event attribute {} {test}", key.name),
-            Predicate::Level(range) => write!(f, "level in [{}, {}]", range.start(), range.end()),
+            Predicate::Level(range) => {
+                write!(f, "severity or status in [{}, {}]", range.start(), range.end())
+            }
             Predicate::Duration(range) => write!(f, "duration in [{}, {}] ns", range.start(), range.end()),
             Predicate::TraceIds(_) => f.write_str("trace id in set"),
             Predicate::BodyContains(text) => write!(f, "body contains {text:?}"),

@@ -34,12 +34,12 @@ impl fmt::Display for TokenKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TokenKind::Identifier(name) => write!(f, "`{name}`"),
-            TokenKind::Text(text) => write!(f, "the string {text:?}"),
-            TokenKind::Quantity(Quantity::Number(value)) => write!(f, "the number {value}"),
-            TokenKind::Quantity(Quantity::Duration(_)) => f.write_str("a duration"),
-            TokenKind::Quantity(Quantity::Bytes(_)) => f.write_str("a size in bytes"),
+            TokenKind::Text(text) => write!(f, "string {text:?}"),
+            TokenKind::Quantity(Quantity::Number(value)) => write!(f, "number {value}"),
+            TokenKind::Quantity(Quantity::Duration(_)) => f.write_str("duration"),
+            TokenKind::Quantity(Quantity::Bytes(_)) => f.write_str("size in bytes"),
             TokenKind::Symbol(symbol) => write!(f, "`{symbol}`"),
-            TokenKind::End => f.write_str("the end of the query"),
+            TokenKind::End => f.write_str("end of the query"),
         }
     }
 }

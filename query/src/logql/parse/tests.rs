@@ -150,7 +150,7 @@ fn unsupported_features_are_named() {
 #[test]
 fn invalid_queries_are_rejected_with_a_position() {
     for (text, words) in [
-        ("", "line 1, col 1: unexpected the end of the query"),
+        ("", "line 1, col 1: unexpected end of the query"),
         (r#"{a="b""#, "col 7"),
         (r#"{a="b"} |= 5"#, "expected a string"),
         (r#"{a=~"("}"#, "error parsing regexp"),

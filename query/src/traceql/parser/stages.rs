@@ -47,7 +47,7 @@ impl Parser {
                     self.fields().map(Stage::Select)
                 }
                 word if METRICS.contains(&word) => Err(QueryError::not_supported(format!(
-                    "the TraceQL metrics function {word}() in a search"
+                    "the TraceQL metrics function {word}() in a search or in parentheses"
                 ))),
                 _ => self.having(),
             },
