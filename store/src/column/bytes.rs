@@ -356,7 +356,7 @@ fn decompress(stored: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > stored.len().saturating_mul(EXPANSION_MAX) {
         return None;
     }
-    let mut bytes = vec![0; len];
+    let mut bytes = super::zeroed_buffer(len);
     let written = lz4_flex::block::decompress_into(stored, &mut bytes).ok()?;
     (written == len).then_some(bytes)
 }

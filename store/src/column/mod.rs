@@ -43,6 +43,15 @@ pub enum Effort {
     Compressed,
 }
 
+/// Returns `len` zero bytes for the caller to overwrite. For `vec![0; len]`, jemalloc zeroes a large allocation by
+/// returning its pages to the kernel, and the resulting page faults took a third of the time of a scan.
+pub(crate) fn zeroed_buffer(len: usize) -> Vec<u8> {
+    // Without the barrier, the compiler merges both steps into the same zeroing allocation.
+    let mut bytes = std::hint::black_box(Vec::with_capacity(len));
+    bytes.resize(len, 0);
+    bytes
+}
+
 /// Appends a number as LEB128.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {

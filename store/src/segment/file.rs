@@ -365,7 +365,7 @@ pub(super) fn read_section(
     section: Section,
     what: &'static str,
 ) -> Result<Vec<u8>, SegmentError> {
-    let mut bytes = vec![0; section.len as usize];
+    let mut bytes = crate::column::zeroed_buffer(section.len as usize);
     file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
     let is_right = |bytes: &[u8]| xxh3_64(bytes) == section.checksum;
     if !is_right(&bytes) && file.invalidate_cached(offset, section.len) {
