@@ -33,6 +33,7 @@ impl TestStore {
             min_free_bytes: 0,
             background: false,
             table_format: TableFormat::Indexed,
+            record_classifier: Some(crate::logql::LEVEL_CLASSIFIER),
             ..StoreOptions::default()
         };
         let store = Store::open(Env::real(), options).await.unwrap();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use oteld_env::Objects;
 
 use crate::column::TableFormat;
+use crate::page::RecordClassifier;
 
 /// The directory, the limits and the thresholds of a store.
 #[derive(Clone, Debug)]
@@ -57,6 +58,8 @@ pub struct StoreOptions {
     pub tiering: Option<Tiering>,
     /// Format of new segments, until [`crate::Store::set_table_format`] sets another.
     pub table_format: TableFormat,
+    /// Classifies the log records in new segments; `None` stores no classes.
+    pub record_classifier: Option<RecordClassifier>,
     /// Whether every replica's version supports sharing tiered segments in the object store. If false,
     /// tiering is off until [`crate::Store::allow_sharing`] is called.
     pub may_share: bool,
@@ -108,6 +111,7 @@ impl Default for StoreOptions {
             full_compaction_after: Duration::from_secs(3600),
             tiering: None,
             table_format: TableFormat::default(),
+            record_classifier: None,
             may_share: true,
             query_memory_bytes_max: 1 << 30,
             background: true,

@@ -69,6 +69,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             tiering: tiering.clone(),
             // Use the oldest format until the metadata shows that all peers support a newer one.
             table_format: TableFormat::Positional,
+            record_classifier: Some(oteld_query::logql::LEVEL_CLASSIFIER),
             may_share: false,
             ..StoreOptions::default()
         };

@@ -5,10 +5,11 @@
 
 use std::borrow::Cow;
 
+use oteld_store::RecordClassifier;
 use oteld_store::model::LogRecord;
 
 use super::pipeline::{json, logfmt};
-use super::view::Labels;
+use super::view::{self, Labels};
 
 /// Names of labels and line fields that hold a log level, in order of precedence.
 pub(super) const FIELDS: [&str; 13] = [
@@ -29,6 +30,26 @@ pub(super) const FIELDS: [&str; 13] = [
 
 /// The level reported when none can be detected.
 const UNKNOWN: &str = "unknown";
+
+/// The results of [`of_line`]. Segments store an index into this list, plus one.
+const LINE_LEVELS: [&str; 8] = [UNKNOWN, "trace", "debug", "info", "warn", "error", "critical", "fatal"];
+
+/// Detects the level of lines without a severity number when a segment is written, so that Grafana's volume by level
+/// does not read the lines. Increment the version with any change to the detection rules or to the parsers they use.
+pub const LEVEL_CLASSIFIER: RecordClassifier = RecordClassifier { version: 1, classify };
+
+fn classify(record: &LogRecord) -> u8 {
+    if of_severity_number(record.severity_number).is_some() {
+        return 0;
+    }
+    let level = of_line(&view::line(&record.body));
+    LINE_LEVELS.iter().position(|other| *other == level).expect("the list is complete") as u8 + 1
+}
+
+/// Returns the level that a class of [`LEVEL_CLASSIFIER`] stands for.
+pub(super) fn of_class(class: i64) -> Option<&'static str> {
+    LINE_LEVELS.get(usize::try_from(class).ok()?.checked_sub(1)?).copied()
+}
 
 /// Detects a record's log level. A non-standard level in its metadata, such as `notice` or `emerg`, is
 /// returned unchanged.
@@ -136,6 +157,8 @@ mod tests {
             ("a=b warn: disk", "warn"),
             ("terrors and information", "unknown"),
             ("FATAL error", "fatal"),
+            ("lvl=trc", "trace"),
+            ("[critical] disk", "critical"),
             ("ERROR failed to export trace", "error"),
             ("2026-12-18 12:00:00 ERROR [trace-id=5] x", "error"),
             ("WARN debug mode is on", "warn"),
@@ -147,6 +170,9 @@ mod tests {
             ("ERR-123", "unknown"),
         ] {
             assert_eq!(detect(&record(0), &Labels::new(), line), level, "{line}");
+            // If a change of the rules alters these results, increment the version of `LEVEL_CLASSIFIER`.
+            let class = classify(&LogRecord { body: line.into(), ..record(0) });
+            assert_eq!(of_class(class.into()), Some(level), "{line}");
         }
     }
 }

@@ -63,9 +63,7 @@ impl<'a> StreamSelector<'a> {
         let views: Vec<_> = column.streams.iter().map(|stream| self.view(stream)).collect();
         self.memory.borrow_mut().resize(self.bytes.get())?;
         if views.iter().any(Option::is_none) {
-            let mask: Vec<bool> =
-                column.indices.iter().map(|index| views[*index as usize].is_some()).collect();
-            batch.retain(&mask);
+            batch.retain_streams(&views.iter().map(Option::is_some).collect::<Vec<_>>())?;
         }
         Ok(views)
     }

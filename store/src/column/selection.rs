@@ -119,6 +119,13 @@ impl Selection {
         kept
     }
 
+    /// Returns the selection within `part` of the column, relative to its start.
+    #[must_use]
+    pub(crate) fn slice(&self, part: Range<usize>) -> Self {
+        let clip = |position: usize| position.clamp(part.start, part.end) - part.start;
+        Selection::of(part.len(), self.ranges.iter().map(|range| clip(range.start)..clip(range.end)))
+    }
+
     /// Number of values in the whole column.
     pub fn count(&self) -> usize {
         self.count

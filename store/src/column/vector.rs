@@ -260,6 +260,13 @@ impl Vector {
         Vector { codes: mask.iter().map(code).collect(), ..self }
     }
 
+    /// Appends the rows of `other`.
+    pub(crate) fn append(&mut self, other: Vector) {
+        let offset = self.code_count() as u32 - 1;
+        self.codes.extend(other.codes.iter().map(|code| if *code == 0 { 0 } else { code + offset }));
+        self.dictionary.extend(other.dictionary);
+    }
+
     /// Keeps the rows at which `mask` is true.
     pub fn retain(&mut self, mask: &[bool]) {
         retain_by_mask(&mut self.codes, mask);

@@ -402,7 +402,8 @@ fn write_segment(
                     if output.is_none() {
                         let disk = &*engine.env.disk;
                         let created = SegmentWriter::create(disk, &path, format, signal, window);
-                        output = Some(created.map_err(|error| write_error(&error))?);
+                        let created = created.map_err(|error| write_error(&error))?;
+                        output = Some(created.with_classifier(engine.options.record_classifier));
                     }
                     let writer = output.as_mut().expect("created above");
                     writer.push(**shard, tenant, row).map_err(|error| write_error(&error))?;

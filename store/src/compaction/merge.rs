@@ -185,7 +185,8 @@ fn write_file(
     let inputs = read_all(inputs)?;
     let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
     let mut writer = SegmentWriter::create(&*engine.env.disk, path, format, signal, window)
-        .map_err(|error| write_error(&error))?;
+        .map_err(|error| write_error(&error))?
+        .with_classifier(engine.options.record_classifier);
     // Compressed data stays compressed when it is merged with late data.
     if is_idle || inputs.iter().any(|input| input.is_compressed()) {
         writer.enable_compression();

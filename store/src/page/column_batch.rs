@@ -8,7 +8,10 @@ use std::sync::{Arc, LazyLock};
 use foldhash::HashMap;
 
 use super::attribute_columns::AttributeColumns;
-use super::{OpenPage, PageColumns, PageDictionary, Projection, REFERENCE, logs, metrics, spans};
+use super::record_classes::{CLASSES, RecordClassifier};
+use super::{
+    OpenPage, PageColumns, PageDictionary, Projection, REFERENCE, body_blocks, logs, metrics, spans,
+};
 use crate::attributes::AttributeColumn;
 use crate::column::gather::{self, Positions, SparsePositions};
 use crate::column::search::{self, TextFilter};
@@ -153,6 +156,24 @@ impl<'a> ColumnBatch<'a> {
         retain_by_mask(self.rows.to_mut(), mask);
         self.times.get_mut().into_iter().for_each(|times| retain_by_mask(times, mask));
         self.streams.get_mut().into_iter().for_each(|streams| retain_by_mask(streams.indices.to_mut(), mask));
+    }
+
+    /// Keeps the rows of the streams at which `mask` is true. `mask` is parallel to [`StreamColumn::streams`].
+    pub fn retain_streams(&mut self, mask: &[bool]) -> Result<(), FormatError> {
+        let indices = &self.streams()?.indices;
+        if self.page.runs.is_none() || self.times.get().is_some() {
+            self.retain(&indices.iter().map(|index| mask[*index as usize]).collect::<Vec<_>>());
+            return Ok(());
+        }
+        // The indices of a page with runs are sorted.
+        let start = |stream: u32| indices.partition_point(|index| *index < stream);
+        let runs: Vec<_> =
+            (0..).zip(mask).filter(|run| *run.1).map(|(at, _)| start(at)..start(at + 1)).collect();
+        let take =
+            |values: &[u32]| runs.iter().map(|run| &values[run.clone()]).collect::<Vec<_>>().concat().into();
+        self.rows = take(&self.rows);
+        self.streams.get_mut().into_iter().for_each(|streams| streams.indices = take(&streams.indices));
+        Ok(())
     }
 
     /// Returns a batch of the selected rows at which `mask` is true.
@@ -370,10 +391,20 @@ impl<'a> ColumnBatch<'a> {
 
     /// Returns the bodies of log records.
     pub fn bodies(&self) -> Result<Vector, FormatError> {
-        match if self.is_empty() { None } else { self.page.column(logs::BODY)? } {
-            Some(mut reader) => gather::mixed(&mut reader, self.positions()),
-            None => Ok(Vector::nulls(self.len())),
+        let mut bodies = Vector::default();
+        for (column, selection) in self.body_blocks()? {
+            let Some(mut reader) = self.page.column(column)? else { return Ok(Vector::nulls(self.len())) };
+            let rows: Vec<u32> = selection.ranges().iter().cloned().flatten().map(|row| row as u32).collect();
+            bodies.append(gather::mixed(&mut reader, Positions { count: selection.count(), rows: &rows })?);
         }
+        Ok(bodies)
+    }
+
+    fn body_blocks(&self) -> Result<Vec<(Column, Selection)>, FormatError> {
+        if self.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.page.table(|table| body_blocks::selected_blocks(table, &self.positions().selection()))
     }
 
     /// Returns the length of each log body in bytes; `None` if the page does not record it.
@@ -382,6 +413,14 @@ impl<'a> ColumnBatch<'a> {
             .column(logs::BODY_LENGTH)?
             .map(|mut reader| gather::integers(&mut reader, self.positions()))
             .transpose()
+    }
+
+    /// Returns the class of each log record; `None` unless the page has classes from this version of `classifier`.
+    pub fn record_classes(&self, classifier: RecordClassifier) -> Result<Option<Vector>, FormatError> {
+        let reader = if self.page.signal == Signal::Logs { self.page.column(CLASSES)? } else { None };
+        let Some(mut reader) = reader else { return Ok(None) };
+        let is_current = reader.varint()? == u64::from(classifier.version);
+        is_current.then(|| gather::vector(&mut reader, values::INT, self.positions())).transpose()
     }
 
     /// Returns the record count and body bytes of each of [`ColumnBatch::streams`] without reading a column; `None`
@@ -399,11 +438,17 @@ impl<'a> ColumnBatch<'a> {
         if runs.len() == bytes.len() { volumes.collect() } else { None }
     }
 
-    /// Evaluates `filter` on the encoded log bodies; `None` if the page has a body that is not a string.
+    /// Evaluates `filter` on the encoded log bodies; `None` if it meets a body that is not a string.
     pub fn search_bodies(&self, filter: TextFilter<'_>) -> Result<Option<Vec<bool>>, FormatError> {
-        let Some(mut reader) = self.page.column(logs::BODY)? else { return Ok(None) };
-        let is_all_text = values::skip_codes_if_all_text(&mut reader, self.page.rows.count())?;
-        is_all_text.then(|| search::find(&mut reader, &self.positions().selection(), filter)).transpose()
+        let mut mask = Vec::with_capacity(self.len());
+        for (column, selection) in self.body_blocks()? {
+            let Some(mut reader) = self.page.column(column)? else { return Ok(None) };
+            if !values::skip_codes_if_all_text(&mut reader, selection.count())? {
+                return Ok(None);
+            }
+            mask.extend(search::find(&mut reader, &selection, filter)?);
+        }
+        Ok(Some(mask))
     }
 
     fn attributes(&self) -> Result<&'a AttributeColumns, FormatError> {

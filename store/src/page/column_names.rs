@@ -4,7 +4,7 @@ use crate::model::Signal;
 
 /// Display names of the columns of a metrics page, indexed by column id minus one.
 const METRICS: [&str; 7] = ["series", "time", "start time", "flags", "value", "exemplar counts", "exemplars"];
-const LOGS: [&str; 15] = [
+const LOGS: [&str; 16] = [
     "stream",
     "request",
     "ordinal",
@@ -20,6 +20,7 @@ const LOGS: [&str; 15] = [
     "trace id",
     "span id",
     "body length",
+    "record class",
 ];
 const SPANS: [&str; 21] = [
     "stream",
@@ -49,6 +50,9 @@ const SPANS: [&str; 21] = [
 pub(crate) fn column_name(signal: Signal, id: u32) -> String {
     if signal != Signal::Metrics && super::attribute_columns::is_split_column(id) {
         return "attributes".to_owned();
+    }
+    if signal == Signal::Logs && super::body_blocks::is_block_column(id) {
+        return "body".to_owned();
     }
     let names: &[&str] = match signal {
         Signal::Metrics => &METRICS,

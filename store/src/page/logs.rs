@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{Projection, attribute_columns, put_ids, put_numbers, put_strings, put_times};
+use super::{Projection, attribute_columns, body_blocks, put_ids, put_numbers, put_strings, put_times};
 use crate::attributes;
-use crate::column::{
-    Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers, values,
-};
+use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
 use crate::entities::collect;
 use crate::model::{AnyValue, LogRecord, LogRow, RequestId, Stream};
 
@@ -33,7 +31,7 @@ const BODY_BYTES_MIN: usize = 8;
 
 pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.body {
-        table.exclude(&[BODY]);
+        body_blocks::exclude(table);
     }
     if !parts.fields {
         table.exclude(&[
@@ -62,21 +60,16 @@ pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[LogRow]) {
     table
         .column(SEVERITY_TEXT, |out, effort| put_strings(out, effort, rows, |row| &row.record.severity_text));
     table.column(EVENT_NAME, |out, effort| put_strings(out, effort, rows, |row| &row.record.event_name));
-    let bodies: Vec<&AnyValue> = rows.iter().map(|row| &row.record.body).collect();
-    let mut body_bytes = 0;
-    table.column(BODY, |out, effort| {
-        let start = out.len();
-        values::encode_mixed(out, effort, &bodies);
-        body_bytes = out.len() - start;
-    });
+    let body_bytes = body_blocks::encode(table, rows);
     table.column(BODY_LENGTH, |out, effort| {
-        let len =
-            |body: &&AnyValue| if let AnyValue::String(text) = body { Some(text.len() as i64) } else { None };
+        let len = |row: &LogRow| {
+            if let AnyValue::String(text) = &row.record.body { Some(text.len() as i64) } else { None }
+        };
         if rows.len() >= integers::BLOCK && body_bytes >= rows.len() * BODY_BYTES_MIN {
             integers::encode(
                 out,
                 effort,
-                bodies.iter().map(len).collect::<Option<Vec<_>>>().unwrap_or_default(),
+                rows.iter().map(len).collect::<Option<Vec<_>>>().unwrap_or_default(),
             );
         }
     });
@@ -105,7 +98,7 @@ pub(super) fn decode(
     let mut severities = table.read(SEVERITY_NUMBER, selection, integers::decode_as)?.into_iter();
     let mut severity_texts = table.read(SEVERITY_TEXT, selection, bytes::decode_strings)?.into_iter();
     let mut event_names = table.read(EVENT_NAME, selection, bytes::decode_strings)?.into_iter();
-    let mut bodies = table.read(BODY, selection, values::decode_mixed)?.into_iter();
+    let mut bodies = body_blocks::decode(table, selection)?.into_iter();
     let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut flags = table.read(FLAGS, selection, integers::decode_as)?.into_iter();

@@ -3,11 +3,13 @@
 //! page.
 
 mod attribute_columns;
+mod body_blocks;
 mod column_batch;
 mod column_names;
 mod logs;
 mod metrics;
 mod points;
+mod record_classes;
 mod scalar_samples;
 mod spans;
 
@@ -25,6 +27,7 @@ pub(crate) use attribute_columns::split_attributes;
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
 pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED};
+pub use record_classes::RecordClassifier;
 pub use scalar_samples::Number;
 pub(crate) use scalar_samples::{PageSamples, ScalarSamples};
 

@@ -21,7 +21,7 @@ use crate::column::{Effort, TableFormat, table};
 use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
 use crate::index::IndexBuilder;
 use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
-use crate::page;
+use crate::page::{self, RecordClassifier};
 
 /// A segment with fewer bytes of pages than this gets no filters or dictionaries: it is cheap to scan, and
 /// their checksums would be a significant part of its size.
@@ -53,6 +53,7 @@ pub struct SegmentWriter {
     page: OpenPage,
     last: Option<RowKey>,
     index: IndexBuilder,
+    classifier: Option<RecordClassifier>,
     /// The zstd compressor; `None` unless compression is enabled.
     compressor: Option<ColumnCompressor>,
 }
@@ -111,8 +112,15 @@ impl SegmentWriter {
             page: OpenPage::new(signal),
             last: None,
             index: IndexBuilder::new(format),
+            classifier: None,
             compressor: None,
         })
+    }
+
+    /// Stores the classes of log records, if the table format supports that.
+    #[must_use]
+    pub(crate) fn with_classifier(self, classifier: Option<RecordClassifier>) -> Self {
+        SegmentWriter { classifier, ..self }
     }
 
     /// Enables zstd compression for subsequent writes. It is slower, so it is meant for long-lived segments.
@@ -247,6 +255,9 @@ impl SegmentWriter {
                 if format >= TableFormat::Indexed {
                     page::split_attributes(self.signal, &bytes, page.rows.len(), &mut columns)
                         .expect("a page that was just written");
+                    if let Some(classifier) = self.classifier {
+                        classifier.append(&page.rows, &mut bytes, &mut columns);
+                    }
                 }
                 store_columns(self.compressor.as_mut(), &bytes, columns)
             }

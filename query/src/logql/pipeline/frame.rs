@@ -174,11 +174,8 @@ impl<'a, 'p> Frame<'a, 'p> {
     /// Fills the nulls of `levels` by the rules of [`level::detect`].
     fn detect_levels(&self, levels: Vector) -> Result<Vector, FormatError> {
         let numbers = self.batch.field(Field::SeverityNumber)?;
-        let names = numbers.map_codes(|number| match number {
-            Some(Scalar::Int(number)) => level::of_severity_number(number as u8),
-            _ => None,
-        });
-        let mut levels = levels.coalesce(text_vector(names.into_iter()).gather(numbers.codes()));
+        let mut levels =
+            levels.coalesce(names_of(&numbers, |number| level::of_severity_number(number as u8)));
         for field in level::FIELDS {
             if !levels.has_nulls() {
                 return Ok(levels);
@@ -190,11 +187,21 @@ impl<'a, 'p> Frame<'a, 'p> {
             });
             levels = levels.coalesce(text_vector(names.into_iter()).gather(label.codes()));
         }
+        if let Some(classes) = self.batch.record_classes(level::LEVEL_CLASSIFIER)? {
+            return Ok(levels.coalesce(names_of(&classes, level::of_class)));
+        }
         let is_missing = levels.map(|level| level.is_none());
         let names =
             self.batch.subset(&is_missing).bodies()?.map(|line| Some(level::of_line(&scalar_text(line))));
         Ok(levels.coalesce(text_vector(names.into_iter()).scatter(&is_missing)))
     }
+}
+
+/// Maps a vector of integers to their names.
+fn names_of(numbers: &Vector, name: impl Fn(i64) -> Option<&'static str>) -> Vector {
+    let names =
+        numbers.map_codes(|number| if let Some(Scalar::Int(number)) = number { name(number) } else { None });
+    text_vector(names.into_iter()).gather(numbers.codes())
 }
 
 /// Returns whether a value's text is empty.

@@ -1,0 +1,196 @@
+//! Log bodies in a page. A large segment page stores them in blocks that are page columns of their own, so a query
+//! reads and decompresses only the blocks that have selected rows.
+
+use std::ops::Range;
+
+use super::logs::BODY;
+use crate::column::{
+    Column, FormatError, Reader, Selection, Table, TableFormat, TableWriter, put_varint, values,
+};
+use crate::model::{AnyValue, LogRow};
+
+/// The row count of each block (varints). The following ids are the blocks, each encoded like [`BODY`].
+const BLOCK_ROWS: Column = Column::added(300, TableFormat::Indexed);
+const BLOCKS_MAX: usize = 16;
+
+/// A block ends with the stream in which it reaches this many bytes, or at the latest at [`BLOCK_GROWTH_MAX`] times
+/// that. Smaller blocks compress worse.
+const BLOCK_BYTES_MIN: usize = 64 << 10;
+const BLOCK_GROWTH_MAX: usize = 4;
+
+fn block_column(index: usize) -> Column {
+    Column::added(BLOCK_ROWS.id() + 1 + index as u32, TableFormat::Indexed)
+}
+
+pub(super) fn is_block_column(id: u32) -> bool {
+    (BLOCK_ROWS.id()..block_column(BLOCKS_MAX).id()).contains(&id)
+}
+
+/// Divides rows into at most [`BLOCKS_MAX`] blocks.
+fn blocks_of(rows: &[LogRow]) -> Vec<Range<usize>> {
+    let len = |row: &LogRow| row.record.body.memory_bytes();
+    let mut remaining: usize = rows.iter().map(len).sum();
+    let bytes_min = oteld_env::bound("body block", BLOCK_BYTES_MIN).max(remaining.div_ceil(BLOCKS_MAX));
+    let (mut blocks, mut start, mut bytes) = (Vec::new(), 0, 0);
+    for (end, pair) in (1..).zip(rows.windows(2)) {
+        (bytes, remaining) = (bytes + len(&pair[0]), remaining - len(&pair[0]));
+        let growth = if pair[0].stream.id == pair[1].stream.id { BLOCK_GROWTH_MAX } else { 1 };
+        if bytes >= bytes_min * growth && remaining > bytes_min / 2 {
+            blocks.push(start..end);
+            (start, bytes) = (end, 0);
+        }
+    }
+    blocks.push(start..rows.len());
+    blocks
+}
+
+/// Adds the bodies of `rows` to `table`, and returns their encoded size in bytes.
+pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[LogRow]) -> usize {
+    let mut encoded_bytes = 0;
+    let mut put = |table: &mut TableWriter<'_>, column, rows: &[LogRow]| {
+        let bodies: Vec<&AnyValue> = rows.iter().map(|row| &row.record.body).collect();
+        table.column(column, |out, effort| {
+            let start = out.len();
+            values::encode_mixed(out, effort, &bodies);
+            encoded_bytes += out.len() - start;
+        });
+    };
+    let blocks = if table.format() >= TableFormat::Indexed { blocks_of(rows) } else { Vec::new() };
+    if blocks.len() < 2 {
+        put(table, BODY, rows);
+        return encoded_bytes;
+    }
+    table.column(BLOCK_ROWS, |out, _| blocks.iter().for_each(|block| put_varint(out, block.len() as u64)));
+    blocks.into_iter().enumerate().for_each(|(index, block)| put(table, block_column(index), &rows[block]));
+    encoded_bytes
+}
+
+/// Returns the columns that hold the bodies of the selected rows, each with the selection within it.
+pub(super) fn selected_blocks(
+    table: &mut Table<'_, '_>,
+    selection: &Selection,
+) -> Result<Vec<(Column, Selection)>, FormatError> {
+    let Some(reader) = table.reader(BLOCK_ROWS)? else { return Ok(vec![(BODY, selection.clone())]) };
+    let blocks = read_blocks(reader, selection.count())?.into_iter().enumerate();
+    let blocks = blocks.map(|(index, rows)| (block_column(index), selection.slice(rows)));
+    Ok(blocks.filter(|(_, selection)| !selection.is_empty()).collect())
+}
+
+fn read_blocks(mut reader: Reader<'_>, rows: usize) -> Result<Vec<Range<usize>>, FormatError> {
+    let (mut blocks, mut end) = (Vec::new(), 0_usize);
+    while reader.remaining() > 0 && blocks.len() < BLOCKS_MAX {
+        let start = end;
+        end = end.saturating_add(usize::try_from(reader.varint()?).unwrap_or(usize::MAX));
+        blocks.push(start..end);
+    }
+    if reader.remaining() == 0 && end == rows {
+        Ok(blocks)
+    } else {
+        Err(FormatError::Invalid { what: "body blocks" })
+    }
+}
+
+/// Materializes the selected bodies.
+pub(super) fn decode(table: &mut Table<'_, '_>, selection: &Selection) -> Result<Vec<AnyValue>, FormatError> {
+    if !table.has(BLOCK_ROWS) {
+        return table.read(BODY, selection, values::decode_mixed);
+    }
+    let mut bodies = Vec::with_capacity(selection.len());
+    for (column, selection) in selected_blocks(table, selection)? {
+        bodies.extend(table.read_required(column, &selection, values::decode_mixed)?);
+    }
+    Ok(bodies)
+}
+
+/// Hides the bodies, so that [`decode`] yields empty values.
+pub(super) fn exclude(table: &mut Table<'_, '_>) {
+    table.exclude(&[BODY, BLOCK_ROWS]);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use memchr::memmem::Finder;
+    use proptest::prelude::*;
+
+    use super::super::{ColumnBatch, OpenPage, PageColumns, PageDictionary, Projection};
+    use super::*;
+    use crate::column::search::TextFilter;
+    use crate::column::{Effort, Scalar};
+    use crate::model::{LogRecord, RequestId, Rows, Signal, Stream, StreamId};
+
+    /// Returns the streams, and one row per (stream, repetitions of a word) pair, in stream order.
+    fn rows(mut shapes: Vec<(u32, usize)>) -> (Vec<Arc<Stream>>, Vec<LogRow>) {
+        let stream = |id| Stream { id: StreamId(id), resource: Arc::default(), scope: Arc::default() };
+        let streams: Vec<_> = (0..20).map(stream).map(Arc::new).collect();
+        shapes.sort_by_key(|(stream, _)| *stream);
+        let row = |((stream, repetitions), ordinal): ((u32, usize), u32)| {
+            let body = format!("{} line {ordinal};", "word ".repeat(repetitions)).into();
+            let record = LogRecord { body, ..LogRecord::default() };
+            LogRow { stream: streams[stream as usize].clone(), request: RequestId(1), ordinal, record }
+        };
+        let rows = shapes.into_iter().zip(0..).map(row).collect();
+        (streams, rows)
+    }
+
+    #[test]
+    fn blocks_end_at_stream_boundaries_unless_a_stream_is_large() {
+        let lengths = |streams: &[usize]| {
+            let shapes = (0..).zip(streams).flat_map(|(stream, rows)| vec![(stream, 2000); *rows]);
+            blocks_of(&rows(shapes.collect()).1).iter().map(Range::len).collect::<Vec<_>>()
+        };
+        assert_eq!(lengths(&[3, 3, 3]), [9]);
+        assert_eq!(lengths(&[10, 3, 6, 8, 1]), [10, 9, 9]);
+        assert_eq!(lengths(&[60]), [27, 27, 6]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        #[test]
+        fn any_selection_of_bodies_is_read_from_blocks(
+            shapes in prop::collection::vec((0_u32..20, prop_oneof![0_usize..9, 0_usize..9000]), 40..300),
+            mask in prop::collection::vec(prop::bool::weighted(0.2), 300),
+        ) {
+            let (streams, rows) = rows(shapes);
+            prop_assert!(blocks_of(&rows).len() <= BLOCKS_MAX);
+            let (mut bytes, format, mask) = (Vec::new(), TableFormat::Indexed, &mask[..rows.len()]);
+            let references: Vec<u32> = rows.iter().map(|row| row.stream.id.0 as u32).collect();
+            super::super::encode(&mut bytes, Effort::Small, format, &Rows::Logs(rows.clone()), &references);
+            let page = OpenPage {
+                columns: PageColumns::Loaded(bytes.into()),
+                format,
+                signal: Signal::Logs,
+                summary: None,
+                times: None,
+                dictionary: PageDictionary::Streams(&streams),
+                runs: None,
+                rows: Selection::all(rows.len()),
+            };
+            let expected: Vec<LogRow> = rows.into_iter().zip(mask).filter(|row| *row.1).map(|row| row.0).collect();
+            ColumnBatch::of_page(page, |mut batch| {
+                batch.retain(mask);
+                prop_assert_eq!(&batch.logs(&Projection::ALL)?, &expected);
+                let without = batch.logs(&Projection { body: false, ..Projection::ALL })?;
+                prop_assert!(without.iter().all(|row| row.record.body == AnyValue::Empty));
+                let (bodies, needle) = (batch.bodies()?, Finder::new("7;"));
+                let filter = TextFilter { needle: Some(&needle), needle_decides: true, matches: &|_| true };
+                let found = batch.search_bodies(filter)?.unwrap();
+                prop_assert_eq!((bodies.len(), found.len()), (expected.len(), expected.len()));
+                for (index, row) in expected.iter().enumerate() {
+                    prop_assert_eq!(bodies.get(index), Some(Scalar::from(&row.record.body)));
+                    prop_assert_eq!(found[index], row.ordinal % 10 == 7);
+                }
+                Ok(())
+            })?;
+        }
+    }
+
+    #[test]
+    fn row_counts_must_add_up_to_the_page() {
+        let read = |bytes: &[u8], rows| read_blocks(Reader::new(bytes, "test"), rows).ok();
+        assert_eq!(read(&[2, 3], 5), Some(vec![0..2, 2..5]));
+        assert_eq!([read(&[2, 3], 4), read(&[2, 3], 6), read(&[1; 17], 16)], [None, None, None]);
+    }
+}
