@@ -123,7 +123,12 @@ impl Evaluator<'_, '_> {
             } => {
                 let (op, value) = (*op, Item::from(value));
                 self.test(field, unknown, |column| {
-                    quantify(column, op == Op::Ne, move |item| item.is(op, value))
+                    quantify(
+                        column,
+                        op == Op::Ne,
+                        #[inline(always)]
+                        move |item| item.is(op, value),
+                    )
                 })
             }
             SpanPredicate::Compare { of_trace, .. } => {
@@ -213,11 +218,18 @@ impl Evaluator<'_, '_> {
 /// Tests the value of each span. An array passes if any element does, or all of them if `for_every`.
 #[inline]
 fn quantify(column: &Column, for_every: bool, test: impl Fn(Item<'_>) -> Option<bool>) -> Vec<bool> {
-    column.vector.map(|value| {
-        let mut result = Quantifier { for_every, holds: None };
-        column.items(value, |item| result.add(test(item)));
-        result.holds == Some(true)
-    })
+    column.vector.map(
+        #[inline(always)]
+        |value| {
+            let mut result = Quantifier { for_every, holds: None };
+            column.items(
+                value,
+                #[inline(always)]
+                |item| result.add(test(item)),
+            );
+            result.holds == Some(true)
+        },
+    )
 }
 
 /// Returns false if `stage` rejects every spanset of at most `count` spans.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::column::gather::{self, Positions, SparsePositions};
+use crate::column::gather::{self, Positions, SparsePositions, all_indices};
 use crate::column::{FormatError, Reader, Selection, Vector, bytes, is_constant, values};
 use crate::model::{AnyValue, Attributes};
 
@@ -37,19 +37,16 @@ impl Layout {
         if columns == 0 {
             return Ok(Layout::default());
         }
-        let indices = |reader: &mut Reader<'_>, count, limit| {
-            gather::as_indices(&gather::all_integers(reader, count)?, limit)
-        };
         let keys = bytes::decode_strings(reader, &Selection::all(columns))?;
-        let codes = indices(reader, columns, usize::from(values::TYPES))?;
+        let codes = all_indices(reader, columns, usize::from(values::TYPES))?;
         let nodes = reader.count()?;
-        let parents = indices(reader, nodes, nodes + 1)?;
+        let parents = all_indices(reader, nodes, nodes + 1)?;
         if parents.iter().zip(0..).any(|(parent, index)| *parent > index) {
             return Err(reader.invalid());
         }
         Ok(Layout {
-            nodes: parents.into_iter().zip(indices(reader, nodes, columns)?).collect(),
-            shapes: indices(reader, rows, nodes + 1)?,
+            nodes: parents.into_iter().zip(all_indices(reader, nodes, columns)?).collect(),
+            shapes: all_indices(reader, rows, nodes + 1)?,
             columns: keys
                 .into_iter()
                 .zip(codes)

@@ -120,14 +120,53 @@ pub(crate) fn all_integers(reader: &mut Reader<'_>, count: usize) -> Result<Vec<
     Ok(values)
 }
 
-/// Narrows integers to indices. Fails if one is not in `0..limit`.
-pub(crate) fn as_indices(values: &[i64], limit: usize) -> Result<Vec<u32>, FormatError> {
+/// Decodes dictionary indices. Fails if one is not in `0..limit`.
+pub(crate) fn indices(
+    reader: &mut Reader<'_>,
+    at: Positions<'_>,
+    limit: usize,
+) -> Result<Vec<u32>, FormatError> {
+    if at.is_all() {
+        return all_indices(reader, at.count, limit);
+    }
+    let mut indices = Vec::with_capacity(at.rows.len());
+    narrow(&integers(reader, at)?, limit, &mut indices)?;
+    Ok(indices)
+}
+
+/// Same as [`indices`], for a whole column of `count` values.
+pub(crate) fn all_indices(
+    reader: &mut Reader<'_>,
+    count: usize,
+    limit: usize,
+) -> Result<Vec<u32>, FormatError> {
+    let (mut indices, mut block) = (Vec::with_capacity(reader.check_count(count as u64)?), Vec::new());
+    while indices.len() < count {
+        let len = BLOCK.min(count - indices.len());
+        // Most blocks of indices need not be widened to 64 bits.
+        if let Some((base, offsets)) = integers::read_byte_block(reader, len) {
+            let largest = u32::from(offsets.iter().copied().fold(0, u8::max));
+            let base = u32::try_from(base)
+                .ok()
+                .filter(|base| base.checked_add(largest).is_some_and(|index| (index as usize) < limit));
+            let base = base.ok_or(INVALID_INDEX)?;
+            indices.extend(offsets.iter().map(|offset| base + u32::from(*offset)));
+        } else {
+            block.clear();
+            integers::decode_block(reader, len, &mut block)?;
+            narrow(&block, limit, &mut indices)?;
+        }
+    }
+    Ok(indices)
+}
+
+const INVALID_INDEX: FormatError = FormatError::Invalid { what: "index" };
+
+fn narrow(values: &[i64], limit: usize, indices: &mut Vec<u32>) -> Result<(), FormatError> {
     let last = limit.min(u32::MAX as usize) as i64 - 1;
     let signs = values.iter().fold(0, |signs, value| signs | value | last.wrapping_sub(*value));
-    if signs < 0 {
-        return Err(FormatError::Invalid { what: "index" });
-    }
-    Ok(values.iter().map(|value| *value as u32).collect())
+    indices.extend(values.iter().map(|value| *value as u32));
+    if signs < 0 { Err(INVALID_INDEX) } else { Ok(()) }
 }
 
 /// The concatenated strings of a byte column, and the index of each chosen row's string.
@@ -146,7 +185,7 @@ fn strings<'a>(reader: &mut Reader<'a>, at: Positions<'_>) -> Result<Strings<'a>
     }
     let entries = read_entries(reader, at.count)?;
     let indices = match entries.is_dictionary {
-        true => as_indices(&integers(reader, at)?, entries.lengths.len())?,
+        true => indices(reader, at, entries.lengths.len())?,
         false => at.rows.to_vec(),
     };
     Ok(Strings { bytes: entries.bytes, lengths: entries.lengths, indices })
@@ -210,7 +249,7 @@ pub(crate) fn vector(reader: &mut Reader<'_>, code: u8, at: Positions<'_>) -> Re
         }
         values::BOOL => {
             let entries = Entries::Values(vec![false.into(), true.into()]);
-            Vector::indexed(entries, as_indices(&integers(reader, at)?, 2)?)
+            Vector::indexed(entries, indices(reader, at, 2)?)
         }
         INT => Vector::from_ints(integers(reader, at)?),
         DOUBLE => {
@@ -222,11 +261,43 @@ pub(crate) fn vector(reader: &mut Reader<'_>, code: u8, at: Positions<'_>) -> Re
 
 /// Decodes a mixed-type column.
 pub(crate) fn mixed(reader: &mut Reader<'_>, at: Positions<'_>) -> Result<Vector, FormatError> {
-    let codes = as_indices(&all_integers(reader, at.count)?, usize::from(TYPES))?;
+    let codes = all_indices(reader, at.count, usize::from(TYPES))?;
     let mut mixed = Vector::nulls(at.rows.len());
     for code in (0..TYPES).filter(|code| codes.contains(&u32::from(*code))) {
         let sparse = SparsePositions::new(at, codes.iter().map(|other| u32::from(*other == u32::from(code))));
         mixed = mixed.coalesce(vector(reader, code, sparse.positions())?.scatter(&sparse.is_present));
     }
     Ok(mixed)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::Effort;
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn indices_round_trip_unless_one_is_out_of_range(
+            base in prop_oneof![-2_i64..300, Just(i64::from(u32::MAX) - 3)],
+            offsets in prop_oneof![
+                prop::collection::vec(0_i64..1, 0..300),
+                prop::collection::vec(0_i64..200, 0..300),
+                prop::collection::vec(0_i64..999, 0..300),
+            ],
+            slack in -1_i64..3,
+        ) {
+            let values: Vec<i64> = offsets.iter().map(|offset| base + offset).collect();
+            let limit = (values.iter().copied().max().unwrap_or(0) + slack).clamp(0, i64::from(u32::MAX));
+            let expected: Option<Vec<u32>> =
+                values.iter().map(|value| (0..limit).contains(value).then_some(*value as u32)).collect();
+            for effort in [Effort::Fast, Effort::Small, Effort::Compressed] {
+                let mut bytes = Vec::new();
+                integers::encode(&mut bytes, effort, values.iter().copied());
+                let decoded = all_indices(&mut Reader::new(&bytes, "test"), values.len(), limit as usize);
+                prop_assert_eq!(&decoded.ok(), &expected);
+            }
+        }
+    }
 }

@@ -290,6 +290,22 @@ pub(super) fn decode_block(
     Ok(())
 }
 
+/// If the next block is constant or has one byte per value, consumes it and returns its base and offsets.
+pub(super) fn read_byte_block<'a>(reader: &mut Reader<'a>, len: usize) -> Option<(i64, &'a [u8])> {
+    let mut rest = reader.clone();
+    let block = match rest.byte().ok()? {
+        CONSTANT => (rest.signed().ok()?, &[0; BLOCK][..len]),
+        PACKED => {
+            let base = rest.signed().ok()?;
+            rest.byte().ok().filter(|width| *width == 8)?;
+            (base, rest.take(len).ok()?)
+        }
+        _ => return None,
+    };
+    *reader = rest;
+    Some(block)
+}
+
 /// Skips a block of `len` values without decoding it.
 pub(super) fn skip_block(reader: &mut Reader<'_>, len: usize) -> Result<(), FormatError> {
     let mode = reader.byte()?;

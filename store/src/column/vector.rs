@@ -173,6 +173,17 @@ impl Vector {
         self.codes.contains(&0)
     }
 
+    /// Returns whether the dictionary has only numbers and non-empty strings.
+    pub fn lacks_empty_values(&self) -> bool {
+        self.dictionary.iter().all(|entries| match &**entries {
+            Entries::Ints(_) | Entries::Doubles(_) => true,
+            Entries::Texts(TextBuffer { ends, .. }) => {
+                ends.first() != Some(&0) && ends.is_sorted_by(|a, b| a < b)
+            }
+            Entries::Values(_) => false,
+        })
+    }
+
     /// Returns the value of a dictionary code; `None` for null.
     #[inline]
     pub fn decode(&self, code: u32) -> Option<Scalar<'_>> {

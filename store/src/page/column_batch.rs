@@ -244,10 +244,12 @@ impl<'a> ColumnBatch<'a> {
 
     /// Returns the index of each row's series or stream in the page's dictionary.
     pub(crate) fn references(&self) -> Result<(PageDictionary<'a>, Vec<u32>), FormatError> {
-        Ok((
-            self.page.dictionary,
-            gather::as_indices(&self.integers(REFERENCE)?, self.page.dictionary.len())?,
-        ))
+        let dictionary = self.page.dictionary;
+        if self.is_empty() {
+            return Ok((dictionary, Vec::new()));
+        }
+        let mut reader = self.page.column(REFERENCE)?.ok_or(FormatError::Invalid { what: "references" })?;
+        Ok((dictionary, gather::indices(&mut reader, self.positions(), dictionary.len())?))
     }
 
     /// Returns the stream (resource and scope) of each row.

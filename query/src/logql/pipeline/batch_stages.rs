@@ -115,9 +115,10 @@ impl<'a> Frame<'a, '_> {
     ) -> Result<Vec<bool>, ScanError> {
         let passes = match filter {
             CompiledFilter::Any => return Ok(active),
-            CompiledFilter::Matches(matcher) => {
-                self.label(&matcher.name)?.map(|value| matcher.matches(&scalar_text(value)))
-            }
+            CompiledFilter::Matches(matcher) => self.label(&matcher.name)?.map(
+                #[inline(always)]
+                |value| matcher.matches(&scalar_text(value)),
+            ),
             CompiledFilter::Ip { name, negative, range } => self
                 .label(name)?
                 .map(|value| value.is_some() && range.matches(&scalar_text(value)) != *negative),

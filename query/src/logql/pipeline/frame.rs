@@ -144,7 +144,8 @@ impl<'a, 'p> Frame<'a, 'p> {
         if columns.iter().any(|column| column.key != *key) || self.batch.repeats_attribute(key)? {
             return Ok(None);
         }
-        Ok(Some(self.batch.attribute(key)?.null_if(is_empty)))
+        let values = self.batch.attribute(key)?;
+        Ok(Some(if values.lacks_empty_values() { values } else { values.null_if(is_empty) }))
     }
 
     /// Returns `None` for the rarely used fields that have no vector.
@@ -179,6 +180,12 @@ impl<'a, 'p> Frame<'a, 'p> {
         for field in level::FIELDS {
             if !levels.has_nulls() {
                 return Ok(levels);
+            }
+            let is_absent = field != "severity_text"
+                && !self.stream_names.may_contain(field)
+                && self.batch.attribute_columns(|key| view::may_become(key, field))?.is_empty();
+            if is_absent {
+                continue;
             }
             let label = self.stored_label(field)?;
             let names = label.map_codes(|value| {

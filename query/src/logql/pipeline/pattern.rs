@@ -44,7 +44,9 @@ impl Pattern {
 
     /// Extracts captures into `labels`, stopping when the line no longer matches the pattern.
     pub(super) fn extract(&self, line: &str, labels: &mut impl LabelSink) {
-        let Some(mut rest) = line.strip_prefix(self.prefix.as_str()) else { return };
+        // Comparing with an empty `String` passes a dangling pointer to `memcmp`, which is slow with AVX-512.
+        let rest = if self.prefix.is_empty() { Some(line) } else { line.strip_prefix(self.prefix.as_str()) };
+        let Some(mut rest) = rest else { return };
         for (name, end) in &self.captures {
             let (value, after) = match end.needle().len() {
                 0 => (rest, Some("")),
