@@ -233,7 +233,7 @@ impl Aggregator<'_> {
     /// Returns the series, which stay charged until the query ends.
     fn finish(mut self) -> Result<BTreeMap<Group, BTreeMap<u32, Summary>>, QueryError> {
         let mut series = BTreeMap::new();
-        self.grid.try_for_each(|group, cells| {
+        self.grid.try_for_each(&self.groups, |group, cells| {
             let key_bytes: usize =
                 self.groups.fields(group).map(|field| field.len() + size_of::<String>()).sum();
             self.memory.add(key_bytes + btree_bytes::<u32, Summary>(cells.len()))?;

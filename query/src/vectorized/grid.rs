@@ -3,7 +3,7 @@
 use foldhash::HashMap;
 use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
 
-use super::Ids;
+use super::{Groups, Ids};
 
 /// Maximum size of the array that locates the cells of the first groups. Further groups use a hash table.
 const DENSE_SLOTS_MAX: usize = 1 << 18;
@@ -148,14 +148,17 @@ impl<'a> Grid<'a> {
         (self.keys[cell as usize].1, &self.cells[cell as usize])
     }
 
-    /// Calls `visit` with each group and its cells in time order.
+    /// Calls `visit` with each of `groups`, in the order of their keys, and its cells in time order.
     pub(crate) fn try_for_each<E>(
         &self,
+        groups: &Groups<'_>,
         mut visit: impl FnMut(u32, &[u32]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let key = |cell: &u32| self.keys[*cell as usize];
+        let (ranks, group) = (groups.ranks(), |cell: &u32| self.keys[*cell as usize].0);
         let mut cells: Vec<u32> = (0..self.len() as u32).collect();
-        cells.sort_unstable_by_key(key);
-        cells.chunk_by(|a, b| key(a).0 == key(b).0).try_for_each(|cells| visit(key(&cells[0]).0, cells))
+        cells.sort_by_cached_key(|cell| {
+            u64::from(ranks[group(cell) as usize]) << 32 | u64::from(self.get(*cell).0)
+        });
+        cells.chunk_by(|a, b| group(a) == group(b)).try_for_each(|cells| visit(group(&cells[0]), cells))
     }
 }

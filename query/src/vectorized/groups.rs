@@ -120,6 +120,23 @@ impl<'a> Groups<'a> {
         })
     }
 
+    /// Returns the position of each group in the order of the keys. Building a large result in that order, instead of
+    /// sorting it afterwards, keeps it sequential in memory.
+    pub(crate) fn ranks(&self) -> Vec<u32> {
+        let first = self.keys.first().map_or(&[][..], |key| key);
+        let shared = |key: &[u8]| key.iter().zip(first).take_while(|(a, b)| a == b).count();
+        let start = self.keys.iter().map(|key| shared(key)).min().unwrap_or_default();
+        // The terminator wraps to zero, so that a string sorts before its extensions.
+        let bytes = |id: u32| self.keys[id as usize][start..].iter().map(|byte| byte.wrapping_add(1));
+        let prefix =
+            |id| bytes(id).chain([0; 8]).take(8).fold(0, |prefix, byte| prefix << 8 | u64::from(byte));
+        let mut order: Vec<(u64, u32)> = (0..self.len() as u32).map(|id| (prefix(id), id)).collect();
+        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| bytes(a.1).cmp(bytes(b.1))));
+        let mut ranks = vec![0; order.len()];
+        order.into_iter().zip(0..).for_each(|((_, id), rank)| ranks[id as usize] = rank);
+        ranks
+    }
+
     /// Yields the fields of a group's key.
     pub(crate) fn fields(&self, id: u32) -> impl Iterator<Item = &str> {
         let fields = self.keys[id as usize].split_inclusive(|byte| *byte == TERMINATOR);

@@ -20,11 +20,13 @@ pub(super) fn merge(
     limits: &Limits,
     budget: &ScanBudget,
 ) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
-    let mut all: Vec<SeriesPartials> = replies.into_iter().flatten().collect();
+    let mut all = Vec::with_capacity(replies.iter().map(Vec::len).sum());
+    replies.into_iter().for_each(|reply| all.extend(reply));
     all.sort_by(|a, b| a.labels.cmp(&b.labels));
     let (mut merged, mut samples) = (Vec::new(), 0);
+    let mut partials = Vec::new();
     for parts in all.chunk_by_mut(|a, b| a.labels == b.labels) {
-        let mut partials = std::mem::take(&mut parts[0].steps);
+        partials.clear();
         parts.iter_mut().for_each(|part| partials.extend(std::mem::take(&mut part.steps)));
         let mut packed: Vec<_> = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.packed)).collect();
         // Sums are sorted so that their rounding does not depend on the order of the replies.

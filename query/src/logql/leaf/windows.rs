@@ -166,7 +166,7 @@ impl<'a> Windows<'a> {
         let (budget, mut packed) = (self.context.budget, std::mem::take(&mut self.packed));
         self.memory.add(packed.len() * size_of::<PackedValues>())?;
         let (mut all, mut samples, mut uncharged) = (Vec::with_capacity(groups.len()), 0, 0);
-        self.grid.try_for_each(|group, cells| {
+        self.grid.try_for_each(groups, |group, cells| {
             budget.check()?;
             let labels = groups.pairs(group).filter(|(_, value)| !value.is_empty());
             let labels: SeriesLabels = labels.collect();
@@ -185,7 +185,8 @@ impl<'a> Windows<'a> {
         })?;
         self.memory.add(uncharged)?;
         self.memory.keep();
-        all.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        // Only series that lack a label are out of order.
+        all.sort_by(|a, b| a.labels.cmp(&b.labels));
         Ok(all)
     }
 
