@@ -75,7 +75,6 @@ pub use manifest::dropped_shards::DroppedBefore;
 pub use manifest::floors::Floors;
 pub use manifest::log_gaps::{Source, TailInstall};
 pub use options::{StoreOptions, Tiering};
-pub use page::RecordClassifier;
 pub use replication::drop_shards::ShardDrop;
 pub use replication::snapshot::{HeldIds, HeldLog, IncomingSegment, SegmentOffer, Snapshot};
 pub use scan::pin::Pin;

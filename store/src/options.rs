@@ -7,7 +7,7 @@ use std::time::Duration;
 use oteld_env::Objects;
 
 use crate::column::TableFormat;
-use crate::page::RecordClassifier;
+use crate::model::RecordClassifier;
 
 /// The directory, the limits and the thresholds of a store.
 #[derive(Clone, Debug)]

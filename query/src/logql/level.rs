@@ -5,8 +5,7 @@
 
 use std::borrow::Cow;
 
-use oteld_store::RecordClassifier;
-use oteld_store::model::LogRecord;
+use oteld_store::model::{LogRecord, RecordClassifier};
 
 use super::pipeline::{json, logfmt};
 use super::view::{self, Labels};

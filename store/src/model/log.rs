@@ -29,3 +29,13 @@ impl LogRecord {
         if self.time_unix_nano != 0 { self.time_unix_nano } else { self.observed_time_unix_nano }
     }
 }
+
+/// Assigns a class to each log record that is written to a segment. The query engine supplies it, and reads the
+/// results with `ColumnBatch::record_classes`.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordClassifier {
+    /// Must change whenever `classify` changes, because segments keep the results of earlier versions.
+    pub version: u32,
+    /// Must depend only on the record. Pages in which every record has class 0 do not store the column.
+    pub classify: fn(&LogRecord) -> u8,
+}

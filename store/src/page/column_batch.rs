@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use foldhash::HashMap;
 
 use super::attribute_columns::AttributeColumns;
-use super::record_classes::{CLASSES, RecordClassifier};
+use super::record_classes::CLASSES;
 use super::{
     OpenPage, PageColumns, PageDictionary, Projection, REFERENCE, body_blocks, logs, metrics, spans,
 };
@@ -16,7 +16,7 @@ use crate::attributes::AttributeColumn;
 use crate::column::gather::{self, Positions, SparsePositions};
 use crate::column::search::{self, TextFilter};
 use crate::column::{Column, Effort, FormatError, Selection, TableFormat, Vector, retain_by_mask, values};
-use crate::model::{LogRow, RequestId, Rows, Signal, SpanRow, Stream};
+use crate::model::{LogRow, RecordClassifier, RequestId, Rows, Signal, SpanRow, Stream};
 
 /// The selection vector of a whole page, and the stream indices of a page with one stream.
 static ALL_ROWS: LazyLock<Vec<u32>> = LazyLock::new(|| (0..ZEROS.len() as u32).collect());

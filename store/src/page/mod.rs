@@ -27,7 +27,7 @@ pub(crate) use attribute_columns::split_attributes;
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
 pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED};
-pub use record_classes::RecordClassifier;
+pub(crate) use record_classes::append_record_classes;
 pub use scalar_samples::Number;
 pub(crate) use scalar_samples::{PageSamples, ScalarSamples};
 

@@ -20,8 +20,8 @@ use crate::column::compression::ColumnCompressor;
 use crate::column::{Effort, TableFormat, table};
 use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
 use crate::index::IndexBuilder;
-use crate::model::{Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
-use crate::page::{self, RecordClassifier};
+use crate::model::{RecordClassifier, Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
+use crate::page;
 
 /// A segment with fewer bytes of pages than this gets no filters or dictionaries: it is cheap to scan, and
 /// their checksums would be a significant part of its size.
@@ -256,7 +256,7 @@ impl SegmentWriter {
                     page::split_attributes(self.signal, &bytes, page.rows.len(), &mut columns)
                         .expect("a page that was just written");
                     if let Some(classifier) = self.classifier {
-                        classifier.append(&page.rows, &mut bytes, &mut columns);
+                        page::append_record_classes(classifier, &page.rows, &mut bytes, &mut columns);
                     }
                 }
                 store_columns(self.compressor.as_mut(), &bytes, columns)
