@@ -5,15 +5,20 @@ use std::collections::BTreeSet;
 
 use foldhash::HashMap;
 use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, Projection, ScanRequest, ScanScope};
+use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, ScanRequest, ScanScope};
 
 use super::filter::Filter;
 use crate::{LeafContext, QueryError, vectorized};
 
-/// A span filter is selective if it matches at most this many traces, in at most this many pages after pruning.
-const SELECTIVE_TRACES_MAX: usize = 512;
-const SELECTIVE_PAGES_MAX: usize = 512;
-/// Maximum number of segments outside the query's time range that the lookup of such a filter may prune.
+/// Maximum number of traces that a join fetches by id. For more, scanning whole traces is cheaper.
+const FETCHED_TRACES_MAX: usize = 512;
+/// Maximum number of traces from one span filter that further filters may narrow.
+const INTERSECTED_TRACES_MAX: usize = 4096;
+/// Fetching this many traces is cheaper than looking up another span filter.
+const FEW_TRACES: usize = 16;
+/// Maximum number of pages that a lookup reads if most segments are outside the query's time range.
+const LOOKUP_PAGES_MAX: usize = 512;
+/// Maximum number of segments outside the query's time range that a lookup may prune.
 const EXTRA_SEGMENTS_MAX: usize = 128;
 
 /// The position of a trace in search results: the start of its latest candidate span, and its id.
@@ -28,12 +33,9 @@ pub(super) fn newest(
 ) -> Result<BTreeSet<Rank>, QueryError> {
     let (predicate, profile) = (&filter.root.predicate(), context.budget.profile());
     let request = ScanRequest {
-        signal: Signal::Traces,
-        scope,
-        predicate,
-        projection: Projection::ALL,
         order: Order::NewestFirst,
         deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Traces, scope, predicate)
     };
     let (mut ranks, mut latest) = (BTreeSet::<Rank>::new(), HashMap::default());
     profile.describe(|| format!("filter spans | keep the {count} newest traces | fetch them by id"));
@@ -62,9 +64,10 @@ pub(super) fn newest(
     Ok(ranks)
 }
 
-/// Returns a superset of the matching traces if the query joins several span filters, and one that it requires is
-/// selective. That filter's span may be outside the query's time range, so the lookup has no time bounds.
-pub(super) fn by_selective_filter(
+/// Returns a small superset of the matching traces if the query joins several span filters, by intersecting the trace
+/// ids of the selective ones (a semi-join). A filter's span may be outside the query's time range, so the lookups
+/// have no time bounds.
+pub(super) fn by_selective_filters(
     context: &LeafContext<'_>,
     range: &ScanScope,
     filter: &Filter,
@@ -79,32 +82,33 @@ pub(super) fn by_selective_filter(
     if all_tiered > tiered || all_local > local + EXTRA_SEGMENTS_MAX {
         return Ok(None);
     }
-    for part in &parts {
+    let pages_max = if all_local <= 2 * local { usize::MAX } else { LOOKUP_PAGES_MAX };
+    let mut found: Option<BTreeSet<[u8; 16]>> = None;
+    for (part, remaining) in parts.iter().zip((0..parts.len()).rev()) {
         let predicate = &part.predicate();
-        if matches!(predicate, Predicate::True) {
+        if matches!(predicate, Predicate::True) || found.as_ref().is_some_and(|ids| ids.len() <= FEW_TRACES) {
             continue;
         }
         let request = ScanRequest {
-            signal: Signal::Traces,
-            scope,
-            predicate,
-            projection: Projection::ALL,
             order: Order::NewestFirst,
             deduplication: Deduplication::Off,
+            ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
+        let traces_max = if remaining > 0 { INTERSECTED_TRACES_MAX } else { FETCHED_TRACES_MAX };
         let (mut ids, mut pages, mut is_selective) = (BTreeSet::new(), 0, true);
         vectorized::scan(context, &request, &mut |mut batch| {
             let _timer = context.budget.profile().time(Phase::Filter);
             batch.retain(&filter.may_satisfy(part, &batch)?);
-            ids.extend(batch.trace_ids()?);
+            let matching = batch.trace_ids()?.into_iter();
+            ids.extend(matching.filter(|id| found.as_ref().is_none_or(|found| found.contains(id))));
             // Memtable batches have no time bounds, and cannot be pruned.
             pages += usize::from(batch.time_bounds().is_some());
-            is_selective = ids.len() <= SELECTIVE_TRACES_MAX && pages <= SELECTIVE_PAGES_MAX;
+            is_selective = ids.len() <= traces_max && pages <= pages_max;
             Ok(if is_selective { Flow::Continue } else { Flow::Stop })
         })?;
         if is_selective {
-            return Ok(Some(ids));
+            found = Some(ids);
         }
     }
-    Ok(None)
+    Ok(found.filter(|ids| ids.len() <= FETCHED_TRACES_MAX))
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use foldhash::HashMap;
 use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, Projection, ScanRequest};
+use oteld_store::scan::{Deduplication, Flow, Phase, Predicate, Projection, ScanRequest};
 use serde::{Deserialize, Serialize};
 
 use super::columns::trace_rows;
@@ -38,13 +38,11 @@ pub(super) fn leaf(
     context: &LeafContext<'_>,
     request: &DependenciesRequest,
 ) -> Result<DependenciesReply, QueryError> {
+    let scope = super::scope_of(context, &request.time_unix_nano);
     let scan = ScanRequest {
-        signal: Signal::Traces,
-        scope: &super::scope_of(context, &request.time_unix_nano),
-        predicate: &Predicate::True,
         projection: Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL },
-        order: Order::Any,
         deduplication: Deduplication::WholeTraces,
+        ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
     let (mut services, mut calls) = (Groups::new(context.budget), HashMap::<(u32, u32), u64>::default());
     let streams = StreamFields::default();

@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use oteld_store::model::Signal;
-use oteld_store::scan::{
-    Deduplication, Flow, MemoryReservation, Order, Phase, Projection, ScanRequest, retain_by_mask,
-};
+use oteld_store::scan::{Flow, MemoryReservation, Phase, ScanRequest, retain_by_mask};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};
@@ -142,12 +140,8 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     } else {
         let (scope, predicate) = (&super::scope_of(context, &time), &filter.root.predicate());
         let scan = ScanRequest {
-            signal: Signal::Traces,
-            scope,
-            predicate,
-            projection: Projection::ALL,
-            order: Order::Any,
-            deduplication: Deduplication::Rows,
+            candidates: Some(&|batch| filter.candidates(batch, profile)),
+            ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
         projection.scan(context, scan, &mut |mut batch| {
             reply.inspected_spans += batch.len() as u64;

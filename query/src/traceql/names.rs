@@ -7,11 +7,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
-use oteld_store::model::{AnyValue, Attributes, Signal, Span, Stream};
+use oteld_store::model::{AnyValue, Attributes, Resource, Signal, Span, SpanRow, Stream, StreamId};
 use oteld_store::scan::{
     self, ColumnBatch, Deduplication, Flow, FormatError, Listing, MemoryReservation, Order, Phase, Predicate,
-    Projection, Scalar, ScanRequest, ScanScope,
+    Scalar, ScanRequest, ScanScope,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,7 @@ use super::filter::Filter;
 use super::item::Item;
 use super::projection::SpanProjection;
 use super::stream_fields::{StreamField, StreamFields};
-use super::trace::service_name;
+use super::trace::{SERVICE_NAME, service_name};
 use super::whole_traces::TraceReader;
 use crate::text::{scalar_text, value_text};
 use crate::vectorized::{self, Distinct};
@@ -229,6 +230,9 @@ impl Names<'_> {
             batch.retain(&filter.candidates(&batch, names.context.budget.profile())?);
             Column::read(&batch, &filter.streams, field).map(|column| names.add_values(&column))
         };
+        if let Some(unlisted) = self.filtered_operations(field, query, &filter)? {
+            return self.of_batches(Predicate::all([unlisted, filter.root.predicate()]), collect);
+        }
         let unlisted = self.listed_values(field)?;
         if *query != Spanset::all() {
             // The listed values are a superset. Once the scan has found them all, only unlisted spans remain.
@@ -240,6 +244,45 @@ impl Names<'_> {
             }
         }
         self.of_batches(Predicate::all([unlisted, filter.root.predicate()]), collect)
+    }
+
+    /// If the listing depends only on service name, span name and kind, evaluates it on the dictionary of operations
+    /// and returns the predicate that finds the rest.
+    fn filtered_operations(
+        &mut self,
+        field: &Field,
+        query: &Spanset,
+        filter: &Filter,
+    ) -> Result<Option<Predicate<'static>>, QueryError> {
+        let is_listed = |field: &Field| match field {
+            Field::Attribute { scope: AttributeScope::Resource, key } => key == SERVICE_NAME,
+            field => matches!(field, Field::Name | Field::Kind),
+        };
+        let mut is_covered = is_listed(field) && query.tag_keys().is_empty();
+        query.fields(&mut |field| is_covered &= is_listed(field));
+        if !is_covered {
+            return Ok(None);
+        }
+        let (entries, unlisted) =
+            self.context.scan.span_dictionary(&self.scope, self.context.budget, &Listing::Operations)?;
+        for entry in &entries {
+            // An empty service name also stands for a missing one and for values of other types.
+            let Some((service, name, kind)) = operation(entry).filter(|(service, ..)| !service.is_empty())
+            else {
+                return Ok(None);
+            };
+            let resource = Resource {
+                attributes: [(SERVICE_NAME, service)].into_iter().collect(),
+                ..Resource::default()
+            };
+            let stream =
+                Arc::new(Stream { id: StreamId(0), resource: resource.into(), scope: Arc::default() });
+            let row = SpanRow { stream, span: Span { name: name.into(), kind, ..Span::default() } };
+            if filter.is_candidate(&row) {
+                Subject::alone(&row).items(field, &mut |item| self.add_item(item));
+            }
+        }
+        Ok(Some(unlisted))
     }
 
     /// Adds the values of a field that are known without a scan, and returns the predicate that finds the rest.
@@ -290,12 +333,9 @@ impl Names<'_> {
     ) -> Result<(), QueryError> {
         let (context, scope, predicate) = (self.context, &self.scope.clone(), &predicate);
         let request = ScanRequest {
-            signal: Signal::Traces,
-            scope,
-            predicate,
-            projection: Projection::ALL,
             order: Order::NewestFirst,
             deduplication: Deduplication::Off,
+            ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
         vectorized::scan(context, &request, &mut |batch| {
             let _timer = context.budget.profile().time(Phase::Aggregate);

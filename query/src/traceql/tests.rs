@@ -228,6 +228,28 @@ async fn dependencies_and_operations_equal_the_model() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn filtered_operations_come_from_dictionaries() {
+    let (traces, store) = dataset(&Random::from_seed(5)).await;
+    for (field, text) in [
+        (Field::Name, r#"{ resource.service.name = "x" && kind = server && name != "y" }"#),
+        (Field::Kind, r#"{ resource.service.name =~ "y|z" && name = "z" && kind != client }"#),
+        (Field::Name, r#"{ resource.service.name = "absent" }"#),
+    ] {
+        let (query, budget, mut names) = (parse(text, 99).unwrap(), ScanBudget::unlimited(), BTreeSet::new());
+        for_each_selected(&traces, &query, |subject| {
+            names.extend(
+                values(subject, &field).into_iter().map(|((kind, text), _)| Name::Value { kind, text }),
+            );
+        });
+        let request = NamesRequest { of: NamesOf::Values { field, query }, time_unix_nano: 0..u64::MAX };
+        let replies = store.on_leaves(&budget, |context| names::leaf(context, &request).unwrap());
+        assert_eq!(names::merge(replies, usize::MAX).names, names, "{text}");
+        let plan = budget.profile().plan();
+        assert!(plan.iter().all(|step| step.contains("dictionaries")), "{text}: {plan:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_trace_in_two_shards_counts_once() {
     let (random, budget) = (&Random::from_seed(4), ScanBudget::unlimited());
     let (traces, _) = dataset(random).await;

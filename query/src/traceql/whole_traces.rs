@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use oteld_store::model::{Signal, SpanRow};
-use oteld_store::scan::{
-    ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, Projection, ScanRequest,
-};
+use oteld_store::scan::{ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest};
 
 use super::columns::{per_row, trace_rows, trace_times};
 use super::filter::Filter;
@@ -71,16 +69,15 @@ impl<'a> TraceReader<'a> {
     pub(super) fn scan(&mut self, visit: TraceVisitor<'_>) -> Result<(), QueryError> {
         let (context, profile) = (self.context, self.context.budget.profile());
         let scope = &scope_of(context, &self.time);
-        if let Some(ids) = candidates::by_selective_filter(context, scope, self.filter)? {
+        if let Some(ids) = candidates::by_selective_filters(context, scope, self.filter)? {
             return self.fetch(&ids, visit);
         }
+        let (filter, predicate) = (self.filter, &self.filter.root.predicate());
         let request = ScanRequest {
-            signal: Signal::Traces,
-            scope,
-            predicate: &self.filter.root.predicate(),
-            projection: Projection::ALL,
+            candidates: Some(&|batch| filter.candidates(batch, profile)),
             order: Order::NewestFirst,
             deduplication: Deduplication::WholeTraces,
+            ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
         profile.describe(|| "filter traces | evaluate the query trace by trace".to_owned());
         self.projection.clone().scan(context, request, &mut |mut batch| {

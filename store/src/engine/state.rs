@@ -16,6 +16,7 @@ use crate::manifest::floors::Floors;
 use crate::memtable::{Memtable, PartId};
 use crate::model::Shard;
 use crate::segment::open::{OpenSegment, SegmentSet};
+use crate::segment::trace_id_cache::TraceIdCache;
 use crate::wal::WalEnd;
 
 /// Whether the store accepts writes and, if not, why.
@@ -59,6 +60,7 @@ pub(crate) struct State {
     /// Immutable memtables waiting to be flushed, oldest first.
     pub frozen: Vec<Arc<FrozenMemtable>>,
     pub segments: Arc<SegmentSet>,
+    pub trace_id_cache: Arc<TraceIdCache>,
     pub log: LogIndex,
     /// The log position of the latest committed write.
     pub position: LogPosition,

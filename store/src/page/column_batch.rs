@@ -330,12 +330,11 @@ impl<'a> ColumnBatch<'a> {
         reader.map_or(Ok(Vec::new()), |mut reader| gather::id_entries(&mut reader, self.page.rows.count()))
     }
 
-    /// Deselects the spans whose trace id fails `matches`.
-    pub(crate) fn retain_traces(&mut self, matches: impl Fn([u8; 16]) -> bool) -> Result<(), FormatError> {
+    /// Returns whether the trace id of each span satisfies `matches`.
+    pub(crate) fn test_traces(&self, matches: impl Fn([u8; 16]) -> bool) -> Result<Vec<bool>, FormatError> {
         let mut reader =
             self.page.column(spans::TRACE_ID)?.ok_or(FormatError::Invalid { what: "trace ids" })?;
-        self.retain(&gather::test_ids(&mut reader, self.positions(), matches)?);
-        Ok(())
+        gather::test_ids(&mut reader, self.positions(), matches)
     }
 
     /// Returns a function that tells whether any column of the page has been accessed.

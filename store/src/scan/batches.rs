@@ -9,7 +9,7 @@ use super::split_traces::SplitTraces;
 use super::{
     BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, Order, Phase, ScanError, ScanRequest, prune,
 };
-use crate::model::{Rows, Signal};
+use crate::model::Signal;
 use crate::segment::open::OpenSegment;
 
 /// A unit of pending work. A segment is pruned only when the scan reaches it, so a scan that terminates early
@@ -44,10 +44,7 @@ pub(super) fn scan(
     if scan.run(visit)?.is_break() {
         return Ok(());
     }
-    let Some(split) = scan.split_traces else { return Ok(()) };
-    split.assemble(sources, &request.projection, &mut |spans| {
-        ColumnBatch::of_rows(Rows::Traces(spans), &mut *visit)
-    })
+    scan.split_traces.map_or(Ok(()), |split| split.assemble(scan.rank_max, visit))
 }
 
 struct BatchScan<'a> {
@@ -103,10 +100,7 @@ impl<'a> BatchScan<'a> {
                 }
                 Task::Read(chunk) => match self.read(&chunk, visit)? {
                     Flow::Stop => return Ok(ControlFlow::Break(())),
-                    Flow::Cutoff(time) if order != Order::Any => {
-                        self.rank_max = self.rank_max.min(order.rank(time))
-                    }
-                    Flow::Cutoff(_) | Flow::Continue => {}
+                    flow => self.rank_max = self.rank_max.min(flow.rank_max(order)),
                 },
             }
         }
@@ -184,7 +178,7 @@ impl<'a> BatchScan<'a> {
         let _timer = sources.budget.profile().time(Phase::Deduplicate);
         let split = match &mut self.split_traces {
             Some(split) => split,
-            unset => unset.insert(SplitTraces::find(sources, deduplication)?),
+            unset => unset.insert(SplitTraces::find(sources, self.request)?),
         };
         split.exclude(batch)
     }

@@ -17,6 +17,7 @@ mod pin_rows;
 mod pin_source;
 pub mod reference;
 mod dedup;
+mod trace_comparison;
 mod split_traces;
 mod top_logs;
 mod series_filter;
@@ -75,7 +76,7 @@ impl Order {
 pub enum Deduplication {
     /// Delivers every stored copy and version. This is the cheapest, and suits callers that build a set.
     Off,
-    /// Delivers each log record or span of a shard once. Traces with duplicates come last, regardless of order.
+    /// Delivers each log record or span of a shard once. Reassembled traces come last, regardless of order.
     Rows,
     /// Same as `Rows`, and the spans of a trace in one shard are adjacent in one batch, sorted by (start, span id, kind).
     WholeTraces,
@@ -91,6 +92,24 @@ pub struct ScanRequest<'a> {
     pub projection: Projection<'a>,
     pub order: Order,
     pub deduplication: Deduplication,
+    /// If set, the scan need not reassemble a trace unless one of its spans passes this test and precedes the cutoff.
+    pub candidates: Option<RowTest<'a>>,
+}
+
+impl<'a> ScanRequest<'a> {
+    /// Creates a request for all fields of deduplicated rows, in any order.
+    pub fn new(signal: Signal, scope: &'a ScanScope, predicate: &'a Predicate<'a>) -> Self {
+        let (order, deduplication) = (Order::Any, Deduplication::Rows);
+        ScanRequest {
+            signal,
+            scope,
+            predicate,
+            projection: Projection::ALL,
+            order,
+            deduplication,
+            candidates: None,
+        }
+    }
 }
 
 impl fmt::Display for ScanRequest<'_> {
@@ -122,6 +141,19 @@ pub enum Flow {
     Cutoff(u64),
     Stop,
 }
+
+impl Flow {
+    /// Returns the greatest [`Order::rank`] that the visitor still needs.
+    fn rank_max(self, order: Order) -> u64 {
+        match self {
+            Flow::Cutoff(time) if order != Order::Any => order.rank(time),
+            _ => u64::MAX,
+        }
+    }
+}
+
+/// Returns one boolean per selected row of a batch.
+pub type RowTest<'a> = &'a dyn Fn(&ColumnBatch<'_>) -> Result<Vec<bool>, FormatError>;
 
 /// Receives the non-empty batches of a scan.
 pub type BatchVisitor<'a> = &'a mut dyn FnMut(ColumnBatch<'_>) -> Result<Flow, ScanError>;

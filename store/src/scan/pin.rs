@@ -24,6 +24,7 @@ use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream};
 use crate::segment::open::{OpenSegment, SegmentSet};
+use crate::segment::trace_id_cache::TraceIdCache;
 
 /// A read snapshot of a store. Cheap to create; prevents the deletion of its files until dropped.
 #[derive(Clone, Debug)]
@@ -31,6 +32,7 @@ pub struct Pin {
     pub(crate) buckets: Vec<PinnedBucket>,
     pub(crate) segments: Arc<SegmentSet>,
     pub(crate) dropped: Arc<DroppedShards>,
+    pub(super) trace_id_cache: Arc<TraceIdCache>,
     floors: Arc<Floors>,
     position: LogPosition,
     /// The index of this partition of a log scan, and the number of partitions.
@@ -47,6 +49,7 @@ impl Pin {
             buckets: frozen.chain(state.memtable.pin()).collect(),
             segments: state.segments.clone(),
             dropped: state.dropped.clone(),
+            trace_id_cache: state.trace_id_cache.clone(),
             floors: state.floors.clone(),
             position: state.position,
             log_partition: (0, 1),

@@ -22,6 +22,7 @@ use crate::memtable::MemParts;
 use crate::model::{Shard, Signal, Stream, StreamId, Window};
 use crate::page::{OpenPage, PageDictionary, PointFilter, UNSELECTED};
 use crate::segment::open::{LoadedSegment, OpenSegment};
+use crate::segment::trace_id_cache::TraceIdCache;
 use crate::segment::{Group, PageInfo, Segment, SegmentError, SegmentFile};
 
 /// Number of segments to prefetch from the object store ahead of the scan.
@@ -82,6 +83,7 @@ impl ScanChunk<'_> {
 pub(super) struct Sources<'a> {
     pub(super) scope: &'a ScanScope,
     pub(super) budget: &'a ScanBudget,
+    pub(super) trace_id_cache: &'a TraceIdCache,
     times: Times,
     rows_read: &'a AtomicU64,
     pub(super) parts: Vec<MemParts>,
@@ -142,6 +144,7 @@ impl<'a> Sources<'a> {
         Sources {
             scope,
             budget,
+            trace_id_cache: &pin.trace_id_cache,
             times,
             rows_read: &pin.rows_read,
             parts,

@@ -101,12 +101,9 @@ pub fn read_logs(
     limit: usize,
 ) -> Result<Vec<LogRow>, ScanError> {
     let request = ScanRequest {
-        signal: Signal::Logs,
-        scope,
-        predicate: &Predicate::True,
-        projection: Projection::ALL,
         order,
         deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Logs, scope, &Predicate::True)
     };
     let mut top = TopLogs::new(order, limit, budget);
     scan.scan(&request, budget, &mut |batch| top.add(batch))?;

@@ -21,6 +21,7 @@ mod row_ends;
 pub(crate) mod skip_index;
 mod interner;
 pub(crate) mod staging;
+pub(crate) mod trace_id_cache;
 mod writer;
 
 use std::collections::BTreeSet;

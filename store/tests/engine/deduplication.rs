@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Random;
+use oteld_store::Store;
 use oteld_store::batch::Batch;
 use oteld_store::canonical::{row_bytes, value_bytes};
-use oteld_store::model::{AnyValue, Attributes, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
+use oteld_store::model::{
+    AnyValue, Attributes, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window,
+};
 use oteld_store::scan::{
     Counter, Deduplication, Flow, Listing, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
     ScanRequest, ScanScope, read_logs,
@@ -16,7 +19,7 @@ use oteld_store::segment::PAGE_ROWS_MAX;
 
 use crate::dataset::{self, Bodies, Row, bits, pick};
 use crate::reads::{self, scope, sorted};
-use crate::world::{Request, START, split};
+use crate::world::{Request, START, World, split};
 
 const ORDERS: [Order; 3] = [Order::Any, Order::OldestFirst, Order::NewestFirst];
 
@@ -194,6 +197,49 @@ fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: boo
                 .eq(expected.into_iter().map(summary))
         );
     }
+}
+
+/// Appends one span of each of the traces `0..count`. Trace `n` starts at `START + n` and is in shard 0.
+async fn append_one_span_per_trace(world: &mut World, store: &Store, count: u64, span_id: u8) {
+    let stream = spans(&world.random, 1, &[]).remove(0).stream;
+    let row = |trace: u64| {
+        let trace_id = u128::from(trace + 1).to_be_bytes();
+        let span =
+            Span { trace_id, span_id: [span_id; 8], start_time_unix_nano: START + trace, ..Span::default() };
+        SpanRow { stream: stream.clone(), span }
+    };
+    let parts = [(Shard(0), Rows::Traces((0..count).map(row).collect()))].into();
+    let request =
+        Request { signal: Signal::Traces, id: RequestId(span_id.into()), tenant: Tenant::default(), parts };
+    world.append(store, &request).await;
+}
+
+#[tokio::test]
+async fn split_traces_are_assembled_only_if_they_have_a_candidate_before_the_cutoff() {
+    let mut world = dataset::world(1);
+    let (store, scope) = (world.open().await, scope());
+    append_one_span_per_trace(&mut world, &store, 3000, 1).await;
+    store.flush().await.unwrap();
+    append_one_span_per_trace(&mut world, &store, 3000, 2).await;
+    let request = ScanRequest {
+        order: Order::NewestFirst,
+        deduplication: Deduplication::WholeTraces,
+        // Only the span in the segment is a candidate.
+        candidates: Some(&|batch| {
+            let spans = batch.span_ids()?.into_iter().zip(batch.times()?);
+            Ok(spans.map(|(id, time)| id == [1; 8] && (time - START).is_multiple_of(3)).collect())
+        }),
+        ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
+    };
+    let mut traces = Vec::new();
+    store
+        .pin()
+        .scan(&request, &ScanBudget::unlimited(), &mut |batch| {
+            traces.extend(batch.times()?.iter().map(|time| time - START));
+            Ok(Flow::Cutoff(START + 2100))
+        })
+        .unwrap();
+    assert_eq!(sorted(traces), (2100..3000).step_by(3).flat_map(|trace| [trace; 2]).collect::<Vec<_>>());
 }
 
 /// Returns the entries that `row` contributes to `listing`.

@@ -26,14 +26,7 @@ pub(crate) fn request<'a>(
     scope: &'a ScanScope,
     predicate: &'a Predicate<'a>,
 ) -> ScanRequest<'a> {
-    ScanRequest {
-        signal,
-        scope,
-        predicate,
-        projection: Projection::ALL,
-        order: Order::Any,
-        deduplication: Deduplication::Rows,
-    }
+    ScanRequest::new(signal, scope, predicate)
 }
 
 pub(crate) fn spans(scan: &dyn Scan, request: &ScanRequest<'_>, budget: &ScanBudget) -> Vec<SpanRow> {
@@ -55,12 +48,9 @@ pub(crate) fn traces(
     projection: &Projection<'_>,
 ) -> Result<Vec<Vec<SpanRow>>, ScanError> {
     let request = ScanRequest {
-        signal: Signal::Traces,
-        scope,
-        predicate: &Predicate::True,
-        projection: Projection::ALL,
         order,
         deduplication: Deduplication::WholeTraces,
+        ..ScanRequest::new(Signal::Traces, scope, &Predicate::True)
     };
     let mut traces = Vec::new();
     scan.scan(&request, budget, &mut |batch| {

@@ -210,12 +210,9 @@ async fn a_cutoff_ends_an_ordered_scan_early_and_keeps_the_rows_up_to_it() {
             let (budget, mut times) = (ScanBudget::unlimited(), Vec::new());
             let predicate = &Predicate::True;
             let request = ScanRequest {
-                signal,
-                scope: &scope,
-                predicate,
-                projection: Projection::ALL,
                 order,
                 deduplication: Deduplication::Off,
+                ..ScanRequest::new(signal, &scope, predicate)
             };
             pin.scan(&request, &budget, &mut |batch| {
                 times.extend(batch.times()?);

@@ -1,4 +1,5 @@
-//! A log segment and a trace segment that are just large enough for skip indexes and split attribute columns.
+//! A log segment and a trace segment that are just large enough for skip indexes, split attribute columns and
+//! blocks of bodies.
 //!
 //! The checks prune with the stored filters, so they fail if a hash function or the filter layout changes.
 
@@ -9,12 +10,12 @@ use oteld_env::Random;
 use oteld_store::Store;
 use oteld_store::batch::{Batch, PartRows};
 use oteld_store::model::{
-    AnyValue, Attributes, LogRecord, LogRow, RequestId, Rows, Shard, Signal, Span, SpanEvent, SpanRow,
-    Stream, Tenant, Window, identity,
+    AnyValue, Attributes, LogRecord, LogRow, RecordClassifier, RequestId, Rows, Shard, Signal, Span,
+    SpanEvent, SpanRow, Stream, Tenant, Window, identity,
 };
 use oteld_store::scan::{
-    Deduplication, Flow, KeyPattern, Listing, Order, Predicate, Projection, Scan, ScanBudget, ScanRequest,
-    ScanScope, ValueTest,
+    ColumnBatch, Deduplication, Flow, FormatError, KeyPattern, Listing, Predicate, Scalar, Scan, ScanBudget,
+    ScanRequest, ScanScope, ValueTest,
 };
 
 /// The first golden directory that has these segments.
@@ -24,6 +25,9 @@ pub(crate) const FIRST_VERSION: usize = 7;
 const START: u64 = crate::START + Window::NANOS;
 const PAGE_ROWS: u64 = 128;
 const WORDS: [&str; 2] = ["Connection refused", "Zeitüberschreitung"];
+
+pub(crate) const CLASSIFIER: RecordClassifier =
+    RecordClassifier { version: 3, classify: |record| record.time_unix_nano as u8 };
 
 fn user(row: u64) -> String {
     format!("{:016x}", (row + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_pow(3))
@@ -51,7 +55,7 @@ pub(crate) async fn append(store: &Store) {
         let record = |row| LogRecord {
             time_unix_nano: START + row,
             severity_number: page as u8,
-            body: format!("{words} for {}", user(row)).into(),
+            body: format!("{words} for {:2400}", user(row)).into(),
             attributes: attributes(row),
             trace_id: trace_id(row),
             ..LogRecord::default()
@@ -88,6 +92,16 @@ pub(crate) async fn append(store: &Store) {
     }
 }
 
+fn check_derived_columns(batch: &ColumnBatch<'_>) -> Result<(), FormatError> {
+    assert!(batch.body_lengths()?.is_some());
+    let classes = batch.record_classes(CLASSIFIER)?.unwrap();
+    for (row, time) in batch.times()?.iter().enumerate() {
+        assert_eq!(classes.get(row), Some(Scalar::Int(i64::from(*time as u8))));
+    }
+    assert!(batch.record_classes(RecordClassifier { version: 4, ..CLASSIFIER })?.is_none());
+    Ok(())
+}
+
 /// Asserts that every kind of index always selects the page of a row, and usually prunes the other page.
 pub(crate) fn check(scan: &dyn Scan) {
     let scope = &ScanScope {
@@ -114,19 +128,17 @@ pub(crate) fn check(scan: &dyn Scan) {
         for (case, (signals, predicate)) in cases.iter().enumerate() {
             for &signal in *signals {
                 let request = ScanRequest {
-                    signal,
-                    scope,
-                    predicate,
-                    projection: Projection::ALL,
-                    order: Order::Any,
                     deduplication: Deduplication::Off,
+                    ..ScanRequest::new(signal, scope, predicate)
                 };
                 let mut pages = Vec::new();
                 scan.scan(&request, budget, &mut |batch| {
                     // Spans of the previous window can reach into the scope.
                     if let Some(first) = batch.times()?[0].checked_sub(START) {
                         pages.push(first / PAGE_ROWS);
-                        assert!(signal == Signal::Traces || batch.body_lengths()?.is_some());
+                        if signal == Signal::Logs {
+                            check_derived_columns(&batch)?;
+                        }
                     }
                     Ok(Flow::Continue)
                 })

@@ -62,6 +62,7 @@ fn options(dir: PathBuf) -> StoreOptions {
         wal_file_bytes: 16 << 10,
         min_free_bytes: 0,
         background: false,
+        record_classifier: Some(indexed::CLASSIFIER),
         // Treat every window as idle, so that compaction compresses its output.
         full_compaction_after: Duration::ZERO,
         ..StoreOptions::default()
@@ -87,12 +88,8 @@ fn rows_of(scan: &dyn Scan) -> String {
     let logs = read_logs(scan, &scope, &budget, Order::OldestFirst, usize::MAX).unwrap();
     rows.insert("logs", logs.iter().map(row_bytes).collect());
     let request = ScanRequest {
-        signal: Signal::Traces,
-        scope: &scope,
-        predicate: &Predicate::True,
-        projection: Projection::ALL,
-        order: Order::Any,
         deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
     let (mut ids, mut traces) = (BTreeSet::new(), Vec::new());
     scan.scan(&request, &budget, &mut |batch| {

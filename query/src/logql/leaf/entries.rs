@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_store::model::{LogRow, RequestId, Signal};
-use oteld_store::scan::{
-    Deduplication, Order, Phase, Projection, ScanBudget, ScanError, ScanRequest, TopLogs,
-};
+use oteld_store::scan::{Deduplication, Order, Phase, ScanBudget, ScanError, ScanRequest, TopLogs};
 use serde::{Deserialize, Serialize};
 
 use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline, PipelineOutput};
@@ -61,14 +59,13 @@ pub(super) fn entries(
         Direction::Forward => Order::OldestFirst,
         Direction::Backward => Order::NewestFirst,
     };
+    let scope = scope(context, request.time_unix_nano.clone());
+    let predicate = pipeline.predicate(&selector, None);
     let scan = ScanRequest {
-        signal: Signal::Logs,
-        scope: &scope(context, request.time_unix_nano.clone()),
-        predicate: &pipeline.predicate(&selector, None),
-        projection: Projection::ALL,
         order,
         // The heap deduplicates.
         deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Logs, &scope, &predicate)
     };
     let limit = request.limit.min(context.limits.entries_max);
     let mut top = TopLogs::new(order, limit, budget);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, Order, Phase, Projection, ScanRequest};
+use oteld_store::scan::{Flow, Phase, ScanRequest};
 
 use super::super::ast::{Grouping, RangeAggregation, RangeOp, Stage};
 use super::super::pipeline::{
@@ -31,14 +31,9 @@ pub(super) fn samples(
     let unwrap = range.unwrap.as_ref().map(CompiledUnwrap::new).transpose()?;
     let sampler = Sampler::new(range, &pipeline, unwrap.as_ref());
     let (mut groups, mut windows) = (Groups::new(budget), Windows::new(context, range, request));
-    let scan = ScanRequest {
-        signal: Signal::Logs,
-        scope: &scope(context, request.steps.covered(range.range_nanos, range.offset_nanos)),
-        predicate: &pipeline.predicate(&selector, unwrap.as_ref()),
-        projection: Projection::ALL,
-        order: Order::Any,
-        deduplication: Deduplication::Rows,
-    };
+    let scope = scope(context, request.steps.covered(range.range_nanos, range.offset_nanos));
+    let predicate = pipeline.predicate(&selector, unwrap.as_ref());
+    let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
     let by = sampler.by.map_or_else(|| "all labels".to_owned(), |labels| labels.join(", "));
     profile.describe(|| format!("{} | aggregate {:?} by ({by})", sampler.plan, range.op));
     vectorized::scan(context, &scan, &mut |mut batch| {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, FormatError, Order, Phase, Projection, ScanRequest};
+use oteld_store::scan::{Flow, FormatError, Phase, ScanRequest};
 use serde::{Deserialize, Serialize};
 
 use super::super::ast::Matcher;
@@ -58,14 +58,8 @@ pub(super) fn volumes(
     time_unix_nano: Range<u64>,
 ) -> Result<Vec<StreamVolume>, QueryError> {
     let selector = StreamSelector::new(selector, context.budget)?;
-    let scan = ScanRequest {
-        signal: Signal::Logs,
-        scope: &scope(context, time_unix_nano),
-        predicate: &selector.predicate(),
-        projection: Projection::ALL,
-        order: Order::Any,
-        deduplication: Deduplication::Rows,
-    };
+    let (scope, predicate) = (scope(context, time_unix_nano), selector.predicate());
+    let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
     let mut volumes = foldhash::HashMap::default();
     vectorized::scan(context, &scan, &mut |batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
