@@ -8,7 +8,7 @@ use super::ngrams::{self, NgramSet};
 use super::{FILTER_KINDS, KeySummary, PageSummary, ZoneMap, trace_id_hash, value_hasher};
 use crate::attributes::Shapes;
 use crate::column::TableFormat;
-use crate::model::{AnyValue, Attributes, LogRow, Rows, SpanRow};
+use crate::model::{AnyValue, Attributes, LogRow, Rows, SpanRow, value_text};
 
 /// Maximum number of attribute columns listed for a page. More usually means that keys are generated.
 const KEYS_MAX: usize = 256;
@@ -46,7 +46,11 @@ impl IndexBuilder {
         let available = if self.is_enabled { page_bytes * FILTERS_PERCENT / 100 } else { 0 };
         let (mut summary, has_ngrams) = match rows {
             Rows::Metrics(_) => return PageSummary::default(),
-            Rows::Logs(rows) => (self.add_logs(rows), available >= STRIPES && self.add_bodies(rows)),
+            Rows::Logs(rows) if available >= STRIPES => {
+                self.add_bodies(rows);
+                (self.add_logs(rows), true)
+            }
+            Rows::Logs(rows) => (self.add_logs(rows), false),
             Rows::Traces(rows) => (self.add_spans(group, rows), false),
         };
         summary.keys.take_if(|keys| keys.len() > KEYS_MAX);
@@ -77,20 +81,12 @@ impl IndexBuilder {
         }
     }
 
-    /// Collects the n-grams of the bodies. Returns false if a body is structured, because its text depends on
-    /// the query language.
-    fn add_bodies(&mut self, rows: &[LogRow]) -> bool {
+    /// Collects the n-grams of the bodies.
+    fn add_bodies(&mut self, rows: &[LogRow]) {
         let [words, identifiers] = self.ngrams.get_or_insert_default();
         words.clear();
         identifiers.clear();
-        for row in rows {
-            match &row.record.body {
-                AnyValue::String(text) => ngrams::add(text, words, identifiers),
-                AnyValue::Empty => {}
-                _ => return false,
-            }
-        }
-        true
+        rows.iter().for_each(|row| ngrams::add(&value_text(&row.record.body), words, identifiers));
     }
 
     fn add_spans(&mut self, group: u32, rows: &[SpanRow]) -> PageSummary {

@@ -10,6 +10,7 @@ pub mod resource;
 pub mod rows;
 pub mod sample;
 pub mod span;
+mod text;
 pub mod value;
 pub(crate) mod weight;
 
@@ -24,6 +25,7 @@ pub use metric::{
 pub use resource::{Resource, Scope, Stream};
 pub use rows::{LogRow, MetricRow, Rows, SpanRow};
 pub use span::{Span, SpanEvent, SpanLink};
+pub use text::value_text;
 pub use value::{AnyValue, Attributes};
 
 pub use oteld_ids::{Shard, Signal, Window};

@@ -29,7 +29,7 @@ pub enum Predicate<'a> {
     /// The span's duration in nanoseconds is in the range.
     Duration(RangeInclusive<f64>),
     TraceIds(BTreeSet<[u8; 16]>),
-    /// The log body contains the string, ignoring ASCII case, or is neither a string nor empty.
+    /// The [text](crate::model::value_text) of the log body contains the string, ignoring ASCII case.
     BodyContains(String),
     /// The row is not in a segment that [`Scan::span_dictionary`](super::Scan::span_dictionary) has answered for.
     Unlisted(ListedSegments),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use oteld_env::objects::ReadPart;
 use oteld_env::{Disk, Object, Objects, Random, SimObjects};
 use oteld_store::column::TableFormat;
-use oteld_store::model::{AnyValue, Signal};
+use oteld_store::model::{AnyValue, Rows, Signal, value_text};
 use oteld_store::scan::{
     Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError, ScanRequest,
     ValueTest,
@@ -94,11 +94,7 @@ fn each_predicate(row: &Row, random: &Random, visit: &dyn Fn(Predicate<'_>)) {
     match row {
         Row::Log(row) => {
             visit(Predicate::Level(row.record.severity_number..=row.record.severity_number));
-            let line = match &row.record.body {
-                AnyValue::String(line) => line,
-                AnyValue::Empty => "",
-                _ => "any text at all",
-            };
+            let line = &value_text(&row.record.body);
             for case in [str::to_owned, str::to_ascii_lowercase, str::to_ascii_uppercase].repeat(3) {
                 visit(Predicate::BodyContains(case(&substring(random, line))));
             }
@@ -319,5 +315,29 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
         let (rows, bytes) =
             fetch(&equals("session", Row::of_request(&request)[0].attributes().get_str("session").unwrap()));
         assert!(rows > 0 && bytes > total / 1000);
+    }
+}
+
+#[tokio::test]
+async fn pages_with_structured_bodies_are_pruned_by_their_text() {
+    let mut world = dataset::world(1);
+    let store = world.open().await;
+    let mut request = dataset::request(&world.random, Signal::Logs, ROWS, Bodies::Templated);
+    for (shard, rows) in &mut request.parts {
+        let Rows::Logs(rows) = rows else { unreachable!() };
+        let city = if shard.0 == 0 { "zugzwang\nquaint" } else { "elsewhere" };
+        rows[0].record.body = AnyValue::KeyValues([("city", city)].into_iter().collect());
+    }
+    world.append(&store, &request).await;
+    store.flush().await.unwrap();
+    let (pin, scope) = (store.pin(), scope());
+    for (needle, expected) in [("xylophones", 0), (r#"{"city":"zugzwang\nquaint"}"#, 1)] {
+        let (predicate, mut pages) = (Predicate::BodyContains(needle.into()), 0);
+        pin.scan(&ScanRequest::new(Signal::Logs, &scope, &predicate), &ScanBudget::unlimited(), &mut |_| {
+            pages += 1;
+            Ok(Flow::Continue)
+        })
+        .unwrap();
+        assert_eq!(pages, expected, "{needle}");
     }
 }
