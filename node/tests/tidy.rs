@@ -43,7 +43,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("wal", "model batch error"),
             ("manifest", "model segment wal error"),
             // The engine and its operations.
-            ("options", "column"),
+            ("options", "model column"),
             ("memtable", "model batch"),
             ("engine", "model column batch wal segment manifest memtable options error"),
             ("recovery", "model batch wal segment manifest memtable engine options error"),
