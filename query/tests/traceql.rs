@@ -258,6 +258,29 @@ fn the_newest_traces_within_the_limit_are_found() {
 }
 
 #[test]
+fn a_join_finds_the_newest_matches_whatever_the_selectivity_of_its_sides() {
+    // One trace in `period` has a `b` span; every other one of these, and all remaining traces, have an `a` span.
+    // The periods make the join fetch by id, restrict the scan, and abandon its lookups.
+    for period in [100, 10, 2] {
+        let mut rows = Vec::new();
+        for trace in 1..10_000_u64 {
+            let has_b = trace % period == 0;
+            let names = [Some("root"), (trace % (2 * period) != 0).then_some("a"), has_b.then_some("b")];
+            for (id, name) in (1..).zip(names).filter_map(|(id, name)| Some((id, name?))) {
+                let mut row = span(0, id, u8::from(id > 1), "shop", name, trace..trace + 1);
+                row.span.trace_id = u128::from(trace).to_be_bytes();
+                rows.push(row);
+            }
+        }
+        let reply = search(&row_set(rows), request(r#"{ name = "a" } && { name = "b" }"#));
+        let found: Vec<u64> =
+            reply.traces.iter().map(|trace| u128::from_be_bytes(trace.trace_id) as u64).collect();
+        let expected = (1..10_000).rev().filter(|trace| trace % (2 * period) == period).take(20);
+        assert_eq!(found, expected.collect::<Vec<_>>(), "period {period}");
+    }
+}
+
+#[test]
 fn traces_of_one_time_are_chosen_by_id_whatever_the_order_of_rows() {
     let row = |trace| span(trace, 1, 0, "s", "n", 5..6);
     let expected = vec![1, 2];

@@ -10,10 +10,8 @@ use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, ScanReques
 use super::filter::Filter;
 use crate::{LeafContext, QueryError, vectorized};
 
-/// Maximum number of traces that a join fetches by id. For more, scanning whole traces is cheaper.
-const FETCHED_TRACES_MAX: usize = 512;
-/// Maximum number of traces from one span filter that further filters may narrow.
-const INTERSECTED_TRACES_MAX: usize = 4096;
+/// A span filter that matches more traces than this is not selective, and its lookup is abandoned.
+const SELECTIVE_TRACES_MAX: usize = 4096;
 /// Fetching this many traces is cheaper than looking up another span filter.
 const FEW_TRACES: usize = 16;
 /// Maximum number of pages that a lookup reads if most segments are outside the query's time range.
@@ -84,7 +82,7 @@ pub(super) fn by_selective_filters(
     }
     let pages_max = if all_local <= 2 * local { usize::MAX } else { LOOKUP_PAGES_MAX };
     let mut found: Option<BTreeSet<[u8; 16]>> = None;
-    for (part, remaining) in parts.iter().zip((0..parts.len()).rev()) {
+    for part in parts {
         let predicate = &part.predicate();
         if matches!(predicate, Predicate::True) || found.as_ref().is_some_and(|ids| ids.len() <= FEW_TRACES) {
             continue;
@@ -94,7 +92,6 @@ pub(super) fn by_selective_filters(
             deduplication: Deduplication::Off,
             ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
-        let traces_max = if remaining > 0 { INTERSECTED_TRACES_MAX } else { FETCHED_TRACES_MAX };
         let (mut ids, mut pages, mut is_selective) = (BTreeSet::new(), 0, true);
         vectorized::scan(context, &request, &mut |mut batch| {
             let _timer = context.budget.profile().time(Phase::Filter);
@@ -103,12 +100,12 @@ pub(super) fn by_selective_filters(
             ids.extend(matching.filter(|id| found.as_ref().is_none_or(|found| found.contains(id))));
             // Memtable batches have no time bounds, and cannot be pruned.
             pages += usize::from(batch.time_bounds().is_some());
-            is_selective = ids.len() <= traces_max && pages <= pages_max;
+            is_selective = ids.len() <= SELECTIVE_TRACES_MAX && pages <= pages_max;
             Ok(if is_selective { Flow::Continue } else { Flow::Stop })
         })?;
         if is_selective {
             found = Some(ids);
         }
     }
-    Ok(found.filter(|ids| ids.len() <= FETCHED_TRACES_MAX))
+    Ok(found)
 }

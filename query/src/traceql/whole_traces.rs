@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
+use foldhash::HashSet;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest};
 
@@ -16,6 +17,8 @@ use crate::{LeafContext, QueryError};
 
 /// Number of incomplete traces that are fetched together. Larger batches delay early termination.
 const REFETCH_BATCH: usize = 512;
+/// Maximum number of a join's traces that are fetched by id. A scan for more can terminate early.
+const FETCHED_TRACES_MAX: usize = 128;
 /// Memory for evaluating a query on one span, in bytes: the span tree and the spansets.
 const EVALUATION_BYTES: usize = 192;
 
@@ -69,18 +72,32 @@ impl<'a> TraceReader<'a> {
     pub(super) fn scan(&mut self, visit: TraceVisitor<'_>) -> Result<(), QueryError> {
         let (context, profile) = (self.context, self.context.budget.profile());
         let scope = &scope_of(context, &self.time);
-        if let Some(ids) = candidates::by_selective_filters(context, scope, self.filter)? {
-            return self.fetch(&ids, visit);
-        }
+        let joined = match candidates::by_selective_filters(context, scope, self.filter)? {
+            Some(ids) if ids.len() <= FETCHED_TRACES_MAX => return self.fetch(&ids, visit),
+            ids => ids.map(HashSet::from_iter),
+        };
         let (filter, predicate) = (self.filter, &self.filter.root.predicate());
+        let candidates = |batch: &ColumnBatch<'_>| {
+            let mut mask = filter.candidates(batch, profile)?;
+            if let Some(ids) = &joined {
+                combine(&mut mask, &batch.test_traces(|id| ids.contains(&id))?, |a, b| a & b);
+            }
+            Ok(mask)
+        };
         let request = ScanRequest {
-            candidates: Some(&|batch| filter.candidates(batch, profile)),
+            candidates: Some(&candidates),
             order: Order::NewestFirst,
             deduplication: Deduplication::WholeTraces,
             ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
         profile.describe(|| "filter traces | evaluate the query trace by trace".to_owned());
         self.projection.clone().scan(context, request, &mut |mut batch| {
+            if let Some(ids) = &joined {
+                batch.retain_traces(|id| ids.contains(&id))?;
+            }
+            if batch.is_empty() {
+                return Ok(self.flow);
+            }
             self.prefilter(&mut batch)?;
             let _timer = profile.time(Phase::Materialize);
             profile.add(Counter::RowsMaterialized, batch.len() as u64);

@@ -331,10 +331,17 @@ impl<'a> ColumnBatch<'a> {
     }
 
     /// Returns whether the trace id of each span satisfies `matches`.
-    pub(crate) fn test_traces(&self, matches: impl Fn([u8; 16]) -> bool) -> Result<Vec<bool>, FormatError> {
+    pub fn test_traces(&self, matches: impl Fn([u8; 16]) -> bool) -> Result<Vec<bool>, FormatError> {
         let mut reader =
             self.page.column(spans::TRACE_ID)?.ok_or(FormatError::Invalid { what: "trace ids" })?;
         gather::test_ids(&mut reader, self.positions(), matches)
+    }
+
+    /// Deselects the spans whose trace id does not satisfy `matches`. Cheap if no trace of the page does.
+    pub fn retain_traces(&mut self, matches: impl Fn([u8; 16]) -> bool) -> Result<(), FormatError> {
+        let has_match = self.page_trace_ids()?.into_iter().any(&matches);
+        self.retain(&if has_match { self.test_traces(matches)? } else { vec![false; self.len()] });
+        Ok(())
     }
 
     /// Returns a function that tells whether any column of the page has been accessed.

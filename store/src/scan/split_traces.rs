@@ -142,12 +142,10 @@ fn gather(
     };
     batches::scan(sources, &request, &mut |mut batch| {
         let _timer = profile.time(Phase::Materialize);
-        let is_wanted = |id| wanted.contains(&id);
-        // Testing the dictionary alone is cheaper, and rules out most batches.
-        if !batch.page_trace_ids()?.into_iter().any(is_wanted) {
+        batch.retain_traces(|id| wanted.contains(&id))?;
+        if batch.is_empty() {
             return Ok(Flow::Continue);
         }
-        batch.retain(&batch.test_traces(is_wanted)?);
         profile.add(Counter::RowsMaterialized, batch.len() as u64);
         batch.spans(projection)?.into_iter().for_each(|row| spans.add(row));
         while spans.bytes > bytes_max && ids.len() > 1 {

@@ -100,8 +100,8 @@ fn add_duplicates_in_memory(
     let is_in_memory = |id| traces.contains(&u128::from_be_bytes(id));
     for Page { page, .. } in &shard.pages {
         sources.with_batch(&ScanChunk::Page(page.clone()), |mut batch| {
-            if batch.page_trace_ids()?.into_iter().any(is_in_memory) {
-                batch.retain(&batch.test_traces(is_in_memory)?);
+            batch.retain_traces(is_in_memory)?;
+            if !batch.is_empty() {
                 split.extend(span_keys(&batch)?.filter(|key| spans.contains(key)).map(|key| key.0));
             }
             Ok(())
