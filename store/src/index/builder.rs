@@ -17,6 +17,10 @@ const KEYS_MAX: usize = 256;
 const FILTERS_PERCENT: usize = 12;
 const DICTIONARIES_PERCENT: usize = 2;
 
+/// Dictionaries do not shrink with their segment, so up to this size in bytes they get the share of the filters.
+/// Otherwise the small segments that late data creates would have to be scanned for every listing.
+const SMALL_DICTIONARIES_BYTES: usize = 64 << 10;
+
 /// Bits per key of each filter kind: the ratio in which they divide the available space, and the most that is
 /// useful. A search tests one value, a few word n-grams or dozens of identifier n-grams.
 const BITS_WEIGHT: [f64; FILTER_KINDS] = [14.0, 8.0, 1.5];
@@ -179,7 +183,8 @@ impl IndexBuilder {
 
     /// Encodes the dictionaries of a segment whose pages take `data_bytes`.
     pub(crate) fn dictionaries(&self, data_bytes: usize) -> Vec<u8> {
-        self.dictionaries.encode(data_bytes * DICTIONARIES_PERCENT / 100)
+        let small = (data_bytes * FILTERS_PERCENT / 100).min(SMALL_DICTIONARIES_BYTES);
+        self.dictionaries.encode(small.max(data_bytes * DICTIONARIES_PERCENT / 100))
     }
 }
 

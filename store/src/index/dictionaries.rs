@@ -111,8 +111,8 @@ impl DictionariesBuilder {
         }
     }
 
-    /// Encodes the dictionaries. The largest are marked as overflowed until the rest fit in `bytes_max`.
-    /// Returns no bytes if there are too many dictionaries.
+    /// Encodes the dictionaries. The largest are marked as overflowed until the rest fit in `bytes_max`; the
+    /// operations, which every search form lists, go last. Returns no bytes if there are too many dictionaries.
     pub(super) fn encode(&self, bytes_max: usize) -> Vec<u8> {
         let mut encoded: Vec<_> = self
             .dictionaries
@@ -123,7 +123,8 @@ impl DictionariesBuilder {
         let Some(mut available) = bytes_max.checked_sub(names).filter(|_| self.bytes <= BYTES_MAX) else {
             return Vec::new();
         };
-        encoded.sort_by_key(|(_, payload)| payload.len());
+        let operations = Listing::Operations.name();
+        encoded.sort_by_key(|(name, payload)| (*name != operations, payload.len()));
         let mut out = Vec::new();
         for (name, payload) in &encoded {
             let payload = if payload.len() <= available { &payload[..] } else { &[] };

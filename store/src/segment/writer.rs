@@ -23,9 +23,11 @@ use crate::index::IndexBuilder;
 use crate::model::{RecordClassifier, Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
 use crate::page;
 
-/// A segment with fewer bytes of pages than this gets no filters or dictionaries: it is cheap to scan, and
-/// their checksums would be a significant part of its size.
-const INDEXED_BYTES_MIN: u64 = 256 << 10;
+/// A segment with fewer bytes of pages than this gets no filters: it is cheap to scan, and their checksums would be
+/// a significant part of its size.
+const FILTERED_BYTES_MIN: u64 = 256 << 10;
+/// The same for dictionaries, which have only one checksum.
+const LISTED_BYTES_MIN: u64 = 32 << 10;
 
 /// A page of spans that is within this many rows of being full ends with the current trace. Scans do extra work
 /// for traces that span pages.
@@ -282,14 +284,17 @@ impl SegmentWriter {
 
     fn write_indexes(&mut self) -> Result<IndexSections, SegmentError> {
         let data_bytes = self.output.position();
-        if data_bytes < INDEXED_BYTES_MIN {
-            self.pages.iter_mut().for_each(|page| page.summary.filters = Default::default());
-            return Ok(IndexSections::default());
-        }
         let mut checksums = Vec::new();
-        for stripe in self.index.stripes().filter(|stripe| !stripe.is_empty()) {
-            checksums.push(Section::of(&stripe).checksum);
-            self.output.write(&stripe)?;
+        if data_bytes < FILTERED_BYTES_MIN {
+            self.pages.iter_mut().for_each(|page| page.summary.filters = Default::default());
+        } else {
+            for stripe in self.index.stripes().filter(|stripe| !stripe.is_empty()) {
+                checksums.push(Section::of(&stripe).checksum);
+                self.output.write(&stripe)?;
+            }
+        }
+        if data_bytes < LISTED_BYTES_MIN {
+            return Ok(IndexSections::default());
         }
         let dictionaries = self.index.dictionaries(data_bytes as usize);
         self.output.write(&dictionaries)?;

@@ -261,6 +261,20 @@ fn entries(row: &SpanRow, listing: &Listing) -> Vec<AnyValue> {
 }
 
 #[tokio::test]
+async fn a_segment_too_small_for_filters_lists_its_operations_without_a_scan() {
+    let mut world = dataset::world(1);
+    let store = world.open().await;
+    let request = dataset::request(&world.random, Signal::Traces, 300, Bodies::Mixed);
+    world.append(&store, &request).await;
+    store.flush().await.unwrap();
+    let (pin, scope, budget) = (store.pin(), scope(), ScanBudget::unlimited());
+    assert!(pin.shard_bytes().values().sum::<u64>() < 256 << 10);
+    let (found, rest) = pin.span_dictionary(&scope, &budget, &Listing::Operations).unwrap();
+    assert!(!found.is_empty());
+    assert_eq!(reads::spans(&pin, &reads::request(Signal::Traces, &scope, &rest), &budget), []);
+}
+
+#[tokio::test]
 async fn dictionaries_and_the_remaining_scan_list_exactly_the_entries_in_scope() {
     let mut world = dataset::world(1);
     let (store, mut all) = (world.open().await, Vec::new());
