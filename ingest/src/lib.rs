@@ -15,6 +15,14 @@ pub struct Occurrence {
     pub arrived_unix_nano: u64,
 }
 
+impl Occurrence {
+    /// Returns the request id combined with the arrival time. Log records without a timestamp carry this id, so
+    /// that one record identity never has two timestamps. The low 64 bits, which select the shard, are unchanged.
+    pub fn id_with_time(self) -> RequestId {
+        RequestId(self.id.0 ^ u128::from(self.arrived_unix_nano) << 64)
+    }
+}
+
 /// The rejected items of an acknowledged request; OTLP's `partial_success`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {

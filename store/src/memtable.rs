@@ -260,10 +260,10 @@ impl Memtable {
         self.rows_read.load(Ordering::Relaxed) > rows.saturating_mul(READS_WORTH_A_FLUSH)
     }
 
-    /// Looks up the request id of `part` in this memtable. Returns the request body digests and shards
-    /// already stored under that id in the same time window.
-    pub(crate) fn bodies(&self, part: &PartId) -> Option<&AppliedBodies> {
-        self.requests.get(&(part.signal, part.window, part.request))
+    /// Returns the request body digests and shards that this memtable stores under a request id, in one signal
+    /// and time window.
+    pub(crate) fn bodies(&self, request: &(Signal, Window, RequestId)) -> Option<&AppliedBodies> {
+        self.requests.get(request)
     }
 
     /// Number of requests in this memtable, counted once per time window.

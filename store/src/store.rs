@@ -22,7 +22,7 @@ use crate::error::{AppendError, OpenError, StoreError};
 use crate::maintenance;
 use crate::manifest::FenceEntry;
 use crate::manifest::floors::Floors;
-use crate::model::{Shard, Signal, Tenant};
+use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::options::StoreOptions;
 use crate::recovery::{self, RecoveredStore};
 use crate::scan::QueryMemory;
@@ -327,6 +327,20 @@ impl Store {
         parts: &[usize],
     ) -> Result<Vec<AppendOutcome>, AppendError> {
         self.engine().append(batch, parts, Origin::Peer).await
+    }
+
+    /// Returns the digests of the durable parts of `request` whose earliest row is in one of `windows`.
+    ///
+    /// # Errors
+    /// Fails if the request ids of a segment cannot be read.
+    pub async fn request_digests(
+        &self,
+        signal: Signal,
+        windows: impl IntoIterator<Item = Window>,
+        request: RequestId,
+    ) -> Result<BTreeSet<u64>, StoreError> {
+        let requests: Vec<_> = windows.into_iter().map(|window| (signal, window, request)).collect();
+        self.engine().request_digests(&requests).await
     }
 
     /// Returns the log position of the latest committed write.

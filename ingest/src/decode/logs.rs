@@ -23,13 +23,15 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             }
             for item in items {
                 let mut record = decoder.log_record(item)?;
+                let mut request = decoder.occurrence.id;
                 if record.effective_time_unix_nano() == 0 {
                     // The collector sets the observed time (OpenTelemetry logs data model, "Field:
                     // `ObservedTimestamp`").
                     record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
+                    request = decoder.occurrence.id_with_time();
                     decoder.uses_arrival_time = true;
                 }
-                let row = LogRow { stream: stream.clone(), request: decoder.occurrence.id, ordinal, record };
+                let row = LogRow { stream: stream.clone(), request, ordinal, record };
                 decoder.push(&mut rows, row)?;
                 ordinal += 1;
             }

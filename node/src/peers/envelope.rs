@@ -7,6 +7,7 @@ use oteld_cluster::shard_map::ShardConfig;
 use oteld_ids::{ClusterId, ReplicaId, Shard};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{Envelope, Refusal, ShardEpoch};
+use oteld_store::model::RequestId;
 
 /// Builds the header of an RPC between nodes. `from` is `None` if the caller is not a storage replica, such
 /// as a front node.
@@ -70,4 +71,14 @@ pub fn replica_of(bytes: &Bytes) -> Option<ReplicaId> {
 /// Encodes a replica id as 16 big-endian bytes.
 pub fn replica_bytes(replica: ReplicaId) -> Bytes {
     Bytes::copy_from_slice(&replica.0.to_be_bytes())
+}
+
+/// Parses a request id from a message. Returns `None` unless it has 16 bytes.
+pub fn request_id_of(bytes: &Bytes) -> Option<RequestId> {
+    Some(RequestId(u128::from_be_bytes(bytes[..].try_into().ok()?)))
+}
+
+/// Encodes a request id as 16 big-endian bytes.
+pub fn request_id_bytes(request: RequestId) -> Bytes {
+    Bytes::copy_from_slice(&request.0.to_be_bytes())
 }

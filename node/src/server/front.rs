@@ -56,8 +56,7 @@ impl Front {
         receive.stages = env.stages.clone();
         receive.clock = env.clock.clone();
         let others = KnownFronts::new(config.node.name.clone(), view.clone(), peers.clone());
-        receive.retry_detector =
-            RetryDetector::new(env.tasks.clone(), env.random.clone(), Some(Box::new(others)));
+        receive.retry_detector = RetryDetector::new(env.random.clone(), Some(Box::new(others)));
         receive.times = Some(EventTimes {
             clock: env.clock.clone(),
             past_max: config.ingest.age_max,

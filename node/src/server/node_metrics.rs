@@ -22,6 +22,7 @@ use crate::server::front::Front;
 use crate::storage::service::StorageParts;
 use crate::telemetry::metrics::{Metric, MetricSource, to_text};
 use crate::telemetry::stages::StageCollector;
+use crate::write::retry_detection::Classification;
 
 /// Period over which the ingest rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(10);
@@ -217,13 +218,11 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
             metrics.push(metric.with("signal", count.signal.name()).with("protocol", count.protocol.name()));
         }
     }
-    let repeats = front.receive.retry_detector.counts();
     let help = "Log requests identical to an earlier one, by retry classification.";
-    for (classified_as, count) in
-        [("retry", repeats.retries), ("request", repeats.requests), ("unknown", repeats.unknown)]
-    {
+    for classification in Classification::ALL {
+        let count = front.receive.retry_detector.count(classification);
         let metric = Metric::counter("oteld.receive.identical_requests", "{request}", help, count);
-        metrics.push(metric.with("classified_as", classified_as));
+        metrics.push(metric.with("classified_as", classification.name()));
     }
     let admission = front.receive.admission.snapshot();
     let help = "Memory reserved by write requests in flight.";

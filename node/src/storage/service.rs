@@ -15,12 +15,12 @@ use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{
     AppendReply, AppendRequest, CaughtUpReply, CaughtUpRequest, CheckReply, CheckRequest, ClaimReply,
     ClaimRequest, DigestsReply, DigestsRequest, Envelope, FenceReply, FenceRequest, FetchReply, FetchRequest,
-    LeafReply, LeafRequest, MetadataReply, MetadataRequest, ObjectsReply, ObjectsRequest, Refusal,
-    ReplicaObjects, ShardDigest, SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply,
-    SnapshotFileRequest, SnapshotIdsReply, SnapshotIdsRequest, SnapshotReply, SnapshotRequest, StatusReply,
-    StatusRequest, TailReply, TailRequest, WriteBackReply, WriteBackRequest,
+    FindLogsReply, FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest, ObjectsReply,
+    ObjectsRequest, Refusal, ReplicaObjects, ShardDigest, SnapshotCutReply, SnapshotCutRequest,
+    SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply, SnapshotIdsRequest, SnapshotReply,
+    SnapshotRequest, StatusReply, StatusRequest, TailReply, TailRequest, WriteBackReply, WriteBackRequest,
 };
-use oteld_store::model::Shard;
+use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{Store, StoreError, TailError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::MESSAGE_BYTES_MAX;
-use crate::peers::envelope::{refuse, replica_bytes, replica_of};
+use crate::peers::envelope::{refuse, replica_bytes, replica_of, request_id_of};
 use crate::peers::own_status::OwnStatusSource;
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::append::Appender;
@@ -352,6 +352,22 @@ impl Node for NodeService {
             Status::unavailable("cannot check for a retried request: this node lacks the front role")
         })?;
         Ok(Response::new(answer(&request.into_inner())))
+    }
+
+    async fn find_logs(&self, request: Request<FindLogsRequest>) -> Result<Response<FindLogsReply>, Status> {
+        let FindLogsRequest { envelope, request, windows } = request.into_inner();
+        let read = async {
+            let StorageParts { store, fence, .. } = self.parts()?;
+            fence.admit(&envelope.unwrap_or_default()).await?;
+            let malformed = || refuse(Reason::Malformed, "a request id must have 16 bytes".into());
+            let request = request_id_of(&request).ok_or_else(malformed)?;
+            let digests = store.request_digests(Signal::Logs, windows.into_iter().map(Window), request).await;
+            digests.map_err(|error| refuse(Reason::Internal, error.to_string()))
+        };
+        Ok(Response::new(match read.await {
+            Ok(digests) => FindLogsReply { refusal: None, digests: digests.into_iter().collect() },
+            Err(refusal) => FindLogsReply { refusal: Some(refusal), digests: Vec::new() },
+        }))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {

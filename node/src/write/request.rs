@@ -1,10 +1,11 @@
 //! A decoded write request, and the trait by which receivers hand it on to routing and replication.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
 pub use oteld_ingest::Rejection;
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant};
+use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use thiserror::Error;
 
 /// A decoded export request, ready to be routed.
@@ -31,6 +32,16 @@ pub trait Ingest: Send + Sync {
     /// Returns once every row is durable on a majority of its replicas (P1). An error says nothing about what
     /// was stored: the caller sends the same request again, with the same id.
     async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError>;
+
+    /// Returns the digests under which the id of a log request is already stored. Covers every acknowledged
+    /// attempt whose parts begin in one of `windows`.
+    async fn stored_digests(
+        &self,
+        _request: &WriteRequest,
+        _windows: &BTreeSet<Window>,
+    ) -> Result<BTreeSet<u64>, WriteError> {
+        Ok(BTreeSet::new())
+    }
 
     /// Returns the tenant's retention floor in Unix nanoseconds: older rows are acknowledged but discarded.
     /// Used only to inform the client, never for routing.

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use opentelemetry_proto::tonic::collector::logs::v1::logs_service_client::LogsServiceClient;
 use socket2::SockRef;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, client};
 use crate::process::until;
 use crate::send::{Export, Front, WAYS, Way, logs, metrics, now, post, spans};
 
@@ -24,12 +26,15 @@ async fn connections(front: &Front) -> String {
 /// acknowledgement.
 async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]) {
     let before = connections(front).await;
+    // An exporter's backoff. Attempts in quicker succession look like separate requests.
+    let backoff = || tokio::time::sleep(Duration::from_millis(150));
     let address = front.otlp_http.strip_prefix("http://").unwrap();
     let head = format!(
         "POST {path} HTTP/1.1\r\nhost: {address}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\r\n",
         body.len()
     );
     let stream = until("a success", async || {
+        backoff().await;
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
         let mut status = [0; 12];
@@ -90,14 +95,129 @@ async fn a_request_sent_again_to_another_front_counts_once() {
         assert_eq!(front.jaeger_spans(7).await.unwrap(), expected);
     }
 
-    // A record without a timestamp gets its arrival time; a later retry must not duplicate it.
+    // A record without a timestamp keeps the arrival time of the first attempt.
     let before = now();
-    let timeless = br#"{"resourceLogs":[{"resource":{"attributes":[{"key":"service.name","value":{"stringValue":"timeless"}}]},
-        "scopeLogs":[{"logRecords":[{"body":{"stringValue":"beat"}}]}]}]}"#;
-    send_in_vain(one, "/v1/logs", "application/json", timeless).await;
-    send_in_vain(two, "/v1/logs", "application/json", timeless).await;
-    let lines = one.lines("timeless", before..now()).await.unwrap();
-    assert_eq!(lines, BTreeMap::from([("beat".to_owned(), 1)]));
+    let mixed = logs("mixed", [(before, "dated".to_owned()), (0, "undated".to_owned())]);
+    send_in_vain(one, "/v1/logs", "application/x-protobuf", &mixed.to_bytes()).await;
+    send_in_vain(two, "/v1/logs", "application/x-protobuf", &mixed.to_bytes()).await;
+    let lines = one.lines("mixed", before..now()).await.unwrap();
+    assert_eq!(lines, BTreeMap::from([("dated".to_owned(), 1), ("undated".to_owned(), 1)]));
+}
+
+/// Longer than the shortest client timeout that fronts assume.
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(3_300);
+
+/// Returns the front's count of identical log requests with a classification.
+async fn classified(front: &Front, label: &str) -> u64 {
+    let metrics =
+        front.http.get(format!("{}/metrics", front.query)).send().await.unwrap().text().await.unwrap();
+    let name = format!("oteld_receive_identical_requests_total{{classified_as=\"{label}\"}} ");
+    metrics.lines().find_map(|line| line.strip_prefix(&name)).expect("a sample per label").parse().unwrap()
+}
+
+/// Forwards a single connection to `address`. Holds back the server's bytes while `is_open` is false.
+async fn gated_proxy(address: &str, mut is_open: watch::Receiver<bool>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (mut from_server, mut to_server) = TcpStream::connect(address).await.unwrap().into_split();
+    tokio::spawn(async move {
+        let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+        let mut buffer = [0; 4096];
+        while let Ok(read @ 1..) = from_server.read(&mut buffer).await
+            && is_open.wait_for(|is_open| *is_open).await.is_ok()
+            && to_client.write_all(&buffer[..read]).await.is_ok()
+        {}
+    });
+    url
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grpc_retry_after_a_timeout_on_a_surviving_connection_counts_once() {
+    let cluster = Cluster::start().await;
+    let (front, time) = (cluster.front(1), now());
+    front.store(&logs("warm-up", [(time, "ready".to_owned())]), Way::Grpc).await;
+    let Export::Logs(export) = logs("timeout", (0..10).map(|n| (time + n, format!("record {n}")))) else {
+        unreachable!()
+    };
+    let expected: BTreeMap<String, usize> = (0..10).map(|n| (format!("record {n}"), 1)).collect();
+    let (gate, is_open) = watch::channel(true);
+    let proxy = gated_proxy(front.otlp_grpc.strip_prefix("http://").unwrap(), is_open).await;
+    let mut client = LogsServiceClient::connect(proxy).await.unwrap();
+    gate.send_replace(false);
+    let stored = async {
+        until("the first attempt is stored", async || {
+            let lines = front.lines("timeout", time..time + 10).await?;
+            if lines == expected { Ok(()) } else { Err(format!("{lines:?}")) }
+        })
+        .await;
+        tokio::time::sleep(CLIENT_TIMEOUT).await;
+    };
+    tokio::select! {
+        response = client.export(export.clone()) => panic!("the proxy let a response pass: {response:?}"),
+        () = stored => {}
+    }
+    gate.send_replace(true);
+    client.export(export).await.unwrap();
+    assert_eq!(front.lines("timeout", time..time + 10).await.unwrap(), expected);
+    assert_eq!(classified(front, "presumed_retry").await + classified(front, "retry").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn identical_requests_without_timestamps_on_alternating_connections_are_all_kept() {
+    let cluster = Cluster::start().await;
+    let (front, before) = (cluster.front(1), now());
+    // Each client has its own keep-alive connection.
+    let connections = [(); 2].map(|()| Front { http: client(), ..front.clone() });
+    let export = logs("heartbeat", [(0, "beat".to_owned())]);
+    for number in 0..3 {
+        tokio::time::sleep(CLIENT_TIMEOUT * number.min(1)).await;
+        connections[number as usize % 2].store(&export, Way::HttpProtobuf).await;
+    }
+    let lines = front.lines("heartbeat", before..now()).await.unwrap();
+    assert_eq!(lines, BTreeMap::from([("beat".to_owned(), 3)]));
+    assert!(classified(front, "presumed_request").await > 0, "the doubt is counted");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idempotency_key_covers_records_without_timestamps_across_fronts_and_restarts() {
+    let mut cluster = Cluster::start().await;
+    let before = now();
+    let exports = [
+        (
+            "mixed",
+            logs("keyed", (0..10).map(|n| (if n == 4 { 0 } else { before + n }, format!("record {n}")))),
+        ),
+        ("undated", logs("keyed", [(0, "record 10".to_owned())])),
+    ];
+    let send = async |front: &Front, key: &str, export: &Export| {
+        let request = front.http.post(format!("{}/v1/logs", front.otlp_http)).header("idempotency-key", key);
+        post(request.header("content-type", "application/x-protobuf").body(export.to_bytes())).await.status()
+    };
+    let expected: BTreeMap<String, usize> = (0..=10).map(|n| (format!("record {n}"), 1)).collect();
+    let send_all = async |cluster: &Cluster| {
+        for front in [cluster.front(1), cluster.front(2), cluster.front(1)] {
+            for (key, export) in &exports {
+                assert_eq!(send(front, key, export).await, 200);
+            }
+            let lines =
+                until("a complete response", async || front.lines("keyed", before..now()).await).await;
+            assert_eq!(lines, expected);
+        }
+    };
+    // The stopped replica misses the first attempts, and must not store the retries with other times.
+    cluster.storage[2].kill();
+    send_all(&cluster).await;
+    cluster.kill_fronts();
+    cluster.storage[2].start();
+    cluster.start_fronts();
+    cluster.all_ready().await;
+    send_all(&cluster).await;
+    // The comparison flushes, so the last retries are looked up in segments.
+    cluster.equal_replicas().await;
+    send_all(&cluster).await;
+    let other = logs("keyed", [(0, "another body".to_owned())]);
+    assert_eq!(send(cluster.front(2), "undated", &other).await, 409);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::logs::v1::LogRecord as ProtoLog;
 use opentelemetry_proto::tonic::metrics::v1::{self as metrics, metric::Data};
 use opentelemetry_proto::tonic::resource::v1::Resource as ProtoResource;
 use opentelemetry_proto::tonic::trace::v1::Span as ProtoSpan;
-use oteld::write::retry_detection::Occurrence;
+use oteld_ingest::Occurrence;
 use oteld_store::model::identity::{series_id, stream_id};
 use oteld_store::model::*;
 use prost::Message;
@@ -90,10 +90,12 @@ fn log_rows(request: ExportLogsServiceRequest) -> Rows {
             let stream = stream(&resource, scope(group.scope, group.schema_url));
             for record in group.log_records {
                 let mut record = log_record(record);
+                let mut request = REQUEST.id;
                 if record.effective_time_unix_nano() == 0 {
+                    request.0 ^= u128::from(REQUEST.arrived_unix_nano) << 64;
                     record.observed_time_unix_nano = REQUEST.arrived_unix_nano;
                 }
-                rows.push(LogRow { stream: stream.clone(), request: REQUEST.id, ordinal, record });
+                rows.push(LogRow { stream: stream.clone(), request, ordinal, record });
                 ordinal += 1;
             }
         }

@@ -112,14 +112,14 @@ impl State {
     /// Checks whether a request part is a duplicate. `in_no_segment` caches negative lookups while the state
     /// stays locked.
     pub(crate) fn check(&self, part: &PartId, origin: Origin, in_no_segment: &mut AbsentRequests) -> Check {
+        let key = (part.signal, part.window, part.request);
         let mut has_other_body = false;
-        for bodies in self.memtables().filter_map(|memtable| memtable.bodies(part)) {
+        for bodies in self.memtables().filter_map(|memtable| memtable.bodies(&key)) {
             if bodies.has(part.digest, part.shard) {
                 return Check::Applied;
             }
             has_other_body |= bodies.has_other(part.digest);
         }
-        let key = (part.signal, part.window, part.request);
         if !in_no_segment.contains(&key) {
             let mut is_in_none = true;
             for segment in self.segments.of(part.signal, part.window) {

@@ -31,6 +31,11 @@ impl AppliedBodies {
         self.0.iter().any(|(known, shards)| *known == digest && shards.contains(shard))
     }
 
+    /// Iterates over the digests of the applied bodies.
+    pub fn digests(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|(digest, _)| *digest)
+    }
+
     /// Returns whether a body with a different digest has been applied under this request id.
     pub fn has_other(&self, digest: u64) -> bool {
         self.0.iter().any(|(known, _)| *known != digest)

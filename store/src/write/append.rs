@@ -147,6 +147,29 @@ impl Engine {
         Ok(round)
     }
 
+    /// Returns the digests stored under request ids; see [`crate::Store::request_digests`].
+    pub(crate) async fn request_digests(&self, requests: &[RequestKey]) -> Result<BTreeSet<u64>, StoreError> {
+        loop {
+            let (mut digests, mut unread) = (BTreeSet::new(), BTreeSet::new());
+            for key @ (signal, window, request) in requests {
+                let state = self.state.lock();
+                let in_memory = state.memtables().filter_map(|memtable| memtable.bodies(key));
+                digests.extend(in_memory.flat_map(AppliedBodies::digests));
+                let segments = state.segments.of(*signal, *window).iter();
+                for segment in segments.filter(|segment| segment.may_have(*request) != Some(false)) {
+                    match state.ids.looked_up(segment.meta.id, *request) {
+                        Some(bodies) => digests.extend(bodies.digests()),
+                        None => drop(unread.insert(*key)),
+                    }
+                }
+            }
+            if unread.is_empty() {
+                return Ok(digests);
+            }
+            self.look_up(unread).await?;
+        }
+    }
+
     /// Looks up request ids in the segments whose filters match, and caches the results.
     pub(crate) async fn look_up(&self, requests: BTreeSet<RequestKey>) -> Result<(), StoreError> {
         // Block shard drops, so that ids of a dropped shard cannot end up in the cache.

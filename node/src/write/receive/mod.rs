@@ -6,6 +6,7 @@
 mod browsers;
 mod grpc;
 mod http;
+mod logs;
 mod remote_write;
 
 pub mod body;
@@ -22,20 +23,22 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_store::model::identity::{records_id_of, request_id_of, request_id_of_key};
-use oteld_store::model::{RequestId, Rows, Signal, Tenant};
+use oteld_store::model::{Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::body::Encoding;
 use self::failure::Failure;
 pub use self::grpc::grpc_routes;
 pub use self::http::http_router;
+use self::logs::LogWrite;
 pub use self::metrics::{Protocol, ReceiveCount, ReceiveMetrics};
 pub use self::remote_write::remote_write_router;
 use self::times::Clocks;
 pub use self::times::EventTimes;
 use crate::tenancy::RequestContext;
-use crate::write::request::{Ingest, IngestOutcome, WriteOutcome, WriteRequest};
-use crate::write::retry_detection::{AttemptGuard, ConnectionRequest, Occurrence, RetryDetector};
+use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
+use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
+use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, Ticket};
 use oteld_ingest::decode;
 
@@ -84,7 +87,7 @@ pub struct ReceiveState {
 impl ReceiveState {
     pub fn new(tasks: Tasks, ingest: Arc<dyn Ingest>, admission: Arc<Admission>) -> Self {
         ReceiveState {
-            retry_detector: RetryDetector::new(tasks.clone(), Random::from_os(), None),
+            retry_detector: RetryDetector::new(Random::from_os(), None),
             tasks,
             clock: Clock::real(),
             stages: Arc::default(),
@@ -109,61 +112,47 @@ impl ReceiveState {
         count.received(body.len());
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;
-        let charged = ticket.charged();
-        let export = Arc::new(export);
-        let mut prepared = self.prepare(&export, &body, ticket, None).await?;
-        prepared.ticket.release_unused();
-        count.decoded(prepared.bytes);
-        loop {
-            let PreparedWrite {
-                request, mut ingested, mut ticket, attempt, uses_arrival_time: is_dated, ..
-            } = prepared;
-            let Some(mut attempt) = attempt else {
-                self.write(request, &mut ingested).await?;
-                count.acknowledged(&ingested);
-                return Ok(ingested);
-            };
-            if !attempt.resolve(is_dated).await {
-                let written = self.write(request, &mut ingested).await?;
-                if !attempt.is_owned_by_another_front(written.was_duplicate).await {
-                    attempt.acknowledge();
-                    count.acknowledged(&ingested);
-                    return Ok(ingested);
-                }
-            }
-            ticket.rewind_to(charged);
-            prepared = self.prepare(&export, &body, ticket, Some(attempt)).await?;
-        }
+        let (export, body_charge) = (Arc::new(export), ticket.charged());
+        let (prepared, mut ticket) = self.prepare(&export, &body, ticket, None).await?;
+        ticket.release_unused();
+        count.decoded(prepared.request.bytes);
+        // Points and spans need no retry detection: storage deduplicates them by their keys.
+        let ingested = if export.signal == Signal::Logs && !prepared.request.rows.is_empty() {
+            let (ticket, prepared) = (Some(ticket), Some(prepared));
+            LogWrite { state: self, export, body, body_charge, ticket, prepared }.run().await?
+        } else {
+            self.write(prepared).await?.0
+        };
+        count.acknowledged(&ingested);
+        Ok(ingested)
     }
 
-    /// Decodes a body, on the blocking pool if it is large or compressed.
+    /// Decodes a body, on the blocking pool if it is large or compressed. Without an `occurrence`, the request gets
+    /// the id of its key or body, and the current time. The ticket must be held until the write is acknowledged.
     async fn prepare(
         &self,
         export: &Arc<Export>,
         body: &Bytes,
-        ticket: Ticket,
-        turn: Option<AttemptGuard>,
-    ) -> Result<PreparedWrite, Failure> {
+        mut ticket: Ticket,
+        occurrence: Option<Occurrence>,
+    ) -> Result<(PreparedWrite, Ticket), Failure> {
         let _decoding = self.stages.time(Stage::Decode);
         let clocks = Clocks {
             unix_nano: self.clock.now_unix_nanos(),
             agreed_unix_nano: self.ingest.agreed_unix_nano(),
         };
-        let (export, body) = (export.clone(), body.clone());
-        let (times, repeats) = (self.times.clone(), self.retry_detector.clone());
+        let (export, body, times) = (export.clone(), body.clone(), self.times.clone());
         let is_long = export.encoding != Encoding::Identity || body.len() > INLINE_BYTES_MAX;
-        let prepare = move || export.prepare(&body, ticket, times.as_ref(), clocks, &repeats, turn);
+        let prepare =
+            move || Ok((export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence)?, ticket));
         if is_long { self.tasks.blocking(prepare).await } else { prepare() }
     }
 
-    /// Writes the request, and reports rows older than the retention period as rejected in `ingested`.
-    async fn write(
-        &self,
-        request: WriteRequest,
-        ingested: &mut IngestOutcome,
-    ) -> Result<WriteOutcome, Failure> {
+    /// Writes the request, and reports rows older than the retention period as rejected.
+    async fn write(&self, prepared: PreparedWrite) -> Result<(IngestOutcome, WriteOutcome), WriteError> {
+        let PreparedWrite { request, mut ingested, .. } = prepared;
         if request.rows.is_empty() {
-            return Ok(WriteOutcome::default());
+            return Ok((ingested, WriteOutcome::default()));
         }
         let floor = self.ingest.floor(&request.tenant, request.rows.signal());
         match expired(&request.rows, floor) {
@@ -172,7 +161,7 @@ impl ReceiveState {
                 ingested.reject(items, format!("{items} rejected: older than the tenant's retention period"));
             }
         }
-        Ok(self.ingest.write(request).await?)
+        Ok((ingested, self.ingest.write(request).await?))
     }
 }
 
@@ -190,14 +179,9 @@ struct Export {
 /// A request that is ready to be written.
 struct PreparedWrite {
     request: WriteRequest,
-    /// Length of the uncompressed body.
-    bytes: usize,
     ingested: IngestOutcome,
-    /// Memory reservation for the body and its rows, held until the write is acknowledged.
-    ticket: Ticket,
-    /// Retry detection state; set only for log requests. Data points and spans do not need it: storage
-    /// deduplicates them by their unique keys.
-    attempt: Option<AttemptGuard>,
+    /// The request id and the arrival time that the body was decoded with.
+    occurrence: Occurrence,
     /// Whether any log record had no timestamp and was assigned the arrival time.
     uses_arrival_time: bool,
 }
@@ -215,38 +199,35 @@ impl Export {
     fn prepare(
         &self,
         body: &[u8],
-        mut ticket: Ticket,
+        ticket: &mut Ticket,
         times: Option<&EventTimes>,
         clocks: Clocks,
-        repeats: &RetryDetector,
-        attempt: Option<AttemptGuard>,
+        occurrence: Option<Occurrence>,
     ) -> Result<PreparedWrite, Failure> {
         let (signal, tenant) = (self.signal, &self.tenant);
-        let message = body::decompress(self.encoding, body, &mut ticket)?;
+        let message = body::decompress(self.encoding, body, ticket)?;
         let digest = xxh3_64(&message);
-        let id = match &self.idempotency_key {
-            Some(key) => request_id_of_key(tenant, signal, key),
-            None => request_id_of(tenant, signal, &message),
-        };
-        let records = |id| if self.idempotency_key.is_some() { records_id_of(id, digest) } else { id };
-        let attempt = attempt.or_else(|| {
-            let first = match oteld_env::mutant("retry-given-a-new-id") {
-                true => RequestId(id.0 ^ u128::from(clocks.unix_nano)),
-                false => id,
+        let occurrence = occurrence.unwrap_or_else(|| {
+            let mut id = match &self.idempotency_key {
+                Some(key) => request_id_of_key(tenant, signal, key),
+                None => request_id_of(tenant, signal, &message),
             };
-            let (is_named, client) = (self.idempotency_key.is_some(), self.client.as_ref());
-            let begin = || repeats.begin(records(id), first, is_named, client, clocks.unix_nano);
-            (signal == Signal::Logs).then(begin)
+            if signal == Signal::Logs && oteld_env::mutant("retry-given-a-new-id") {
+                id.0 ^= u128::from(clocks.unix_nano);
+            }
+            Occurrence { id, arrived_unix_nano: logs::arrival_time(clocks.unix_nano) }
         });
-        let of_all = Occurrence { id, arrived_unix_nano: clocks.unix_nano };
-        let Occurrence { id, arrived_unix_nano } = attempt.as_ref().map_or(of_all, AttemptGuard::occurrence);
-        let occurrence = Occurrence { id: records(id), arrived_unix_nano };
+        let id = occurrence.id;
+        let records = match self.idempotency_key {
+            Some(_) => Occurrence { id: records_id_of(id, digest), ..occurrence },
+            None => occurrence,
+        };
         let mut decoded = match self.protocol {
             Protocol::Grpc | Protocol::HttpProtobuf => {
-                decode::decode_protobuf(signal, tenant, occurrence, &message, &mut ticket)?
+                decode::decode_protobuf(signal, tenant, records, &message, ticket)?
             }
-            Protocol::HttpJson => decode::decode_json(signal, tenant, occurrence, &message, &mut ticket)?,
-            Protocol::RemoteWrite => decode::decode_remote_write(tenant, occurrence, &message, &mut ticket)?,
+            Protocol::HttpJson => decode::decode_json(signal, tenant, records, &message, ticket)?,
+            Protocol::RemoteWrite => decode::decode_remote_write(tenant, records, &message, ticket)?,
         };
         let accepted = decoded.rows.len() as u64;
         let mut ingested = IngestOutcome { accepted, rejection: decoded.rejection };
@@ -261,7 +242,7 @@ impl Export {
         let (bytes, uses_arrival_time) = (message.len(), decoded.uses_arrival_time);
         let (tenant, age) = (tenant.clone(), ticket.age());
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };
-        Ok(PreparedWrite { request, bytes, ingested, ticket, attempt, uses_arrival_time })
+        Ok(PreparedWrite { request, ingested, occurrence, uses_arrival_time })
     }
 }
 

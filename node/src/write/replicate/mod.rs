@@ -1,12 +1,13 @@
 //! Splits a request by shard and writes each shard's rows to a majority of its replicas (PROTOCOL, F1 to F3).
 
 mod batch_queue;
+mod lookup;
 mod quorum_write;
 mod replica_client;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_env::{Env, Stage, Stages};
 use oteld_ids::NodeId;
 use oteld_store::batch::PartRows;
-use oteld_store::model::{Signal, Tenant};
+use oteld_store::model::{Signal, Tenant, Window};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -35,6 +36,7 @@ pub struct Replicator {
     stages: Arc<Stages>,
     queues: BatchQueues,
     view: ClusterView,
+    peers: Peers,
     timeout: Duration,
 }
 
@@ -54,9 +56,7 @@ impl Ingest for Replicator {
         if request.rows.is_empty() {
             return Ok(written);
         }
-        // A request that arrived slowly still gets a minimum timeout, or it could never succeed.
-        let timeout = self.timeout.saturating_sub(request.age).max(self.timeout / 4);
-        let deadline = Instant::now() + timeout;
+        let deadline = self.deadline(&request);
         let signal = request.rows.signal();
         let routing = self.stages.time(Stage::Route);
         let set_writes = self.set_writes(request)?;
@@ -70,6 +70,14 @@ impl Ingest for Replicator {
             written.was_duplicate |= outcome?.was_duplicate;
         }
         Ok(written)
+    }
+
+    async fn stored_digests(
+        &self,
+        request: &WriteRequest,
+        windows: &BTreeSet<Window>,
+    ) -> Result<BTreeSet<u64>, WriteError> {
+        lookup::stored_digests(&self.view, &self.peers, request, windows, self.deadline(request)).await
     }
 
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64 {
@@ -95,13 +103,24 @@ impl Replicator {
         let replicas = ReplicaClients {
             env: env.clone(),
             view: view.clone(),
-            peers,
+            peers: peers.clone(),
             local,
             local_client: OnceLock::new(),
             remote: Mutex::default(),
             batch_bytes_max,
         };
-        Replicator { stages: env.stages.clone(), queues: BatchQueues::new(env, replicas), view, timeout }
+        Replicator {
+            stages: env.stages.clone(),
+            queues: BatchQueues::new(env, replicas),
+            view,
+            peers,
+            timeout,
+        }
+    }
+
+    fn deadline(&self, request: &WriteRequest) -> Instant {
+        // A request that arrived slowly still gets a minimum timeout, or it could never succeed.
+        Instant::now() + self.timeout.saturating_sub(request.age).max(self.timeout / 4)
     }
 
     /// Splits the request's rows by shard, then groups the shards by replica set.

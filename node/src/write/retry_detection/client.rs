@@ -1,75 +1,63 @@
-//! Infers from the state of a client's connection whether responses were delivered.
+//! Infers from the state of a client's connection whether a success response was delivered.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-/// Values for how a connection ended: closed gracefully or broken. 0 means still open.
-const CLOSED: u8 = 1;
-const BROKEN: u8 = 2;
+use oteld_proto::node::log_attempt::State;
+use tokio::time::Instant;
+
+use super::rule::CLIENT_TIMEOUT_MIN;
 
 /// Tracks a client connection's request count and how the connection ended.
 #[derive(Debug, Default)]
 pub struct ClientConnection {
     requests: AtomicU64,
-    end: AtomicU8,
+    is_broken: AtomicBool,
+    ended: OnceLock<Instant>,
 }
 
 /// Identifies a request by its connection and its sequence number on that connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionRequest {
     connection: Arc<ClientConnection>,
-    /// Sequence number on the connection. `None` for HTTP/2, where a later request does not prove that an
-    /// earlier response was read.
-    number: Option<u64>,
-}
-
-/// Whether a response reached the client, as far as the server can tell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Delivery {
-    Arrived,
-    /// The client closed the connection gracefully.
-    Closed,
-    Lost,
-    /// The connection has shown no sign of delivery or loss since the response was sent.
-    Unknown,
+    number: u64,
+    is_http2: bool,
 }
 
 impl ClientConnection {
     /// Records a new request on this connection.
     pub fn request(self: &Arc<Self>, is_http2: bool) -> ConnectionRequest {
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        ConnectionRequest { connection: self.clone(), number: (!is_http2).then_some(number) }
+        ConnectionRequest { connection: self.clone(), number, is_http2 }
     }
 
     /// Records that the connection broke, so the last response may have been lost.
     pub fn broke(&self) {
-        self.end.store(BROKEN, Ordering::Relaxed);
+        self.is_broken.store(true, Ordering::Relaxed);
     }
 
-    /// Records that the connection ended. Counts as a graceful close unless it was already marked as broken.
+    /// Records that the connection ended. Counts as a graceful close unless it is marked as broken.
     pub fn ended(&self) {
-        let _ = self.end.compare_exchange(0, CLOSED, Ordering::Relaxed, Ordering::Relaxed);
+        self.ended.get_or_init(Instant::now);
     }
 }
 
 impl ConnectionRequest {
-    /// Infers whether the response to this request reached the client.
-    pub(super) fn delivery(&self) -> Delivery {
-        let requests = self.connection.requests.load(Ordering::Relaxed);
-        let end = self.connection.end.load(Ordering::Relaxed);
-        if self.number.is_some_and(|number| requests > number) {
-            Delivery::Arrived
-        } else if end == CLOSED {
-            Delivery::Closed
-        } else if end == BROKEN {
-            Delivery::Lost
+    /// Infers whether the success response to this request, which arrived at `began`, reached the client.
+    pub(super) fn delivery(&self, began: Instant) -> State {
+        let ClientConnection { requests, is_broken, ended } = &*self.connection;
+        // An HTTP/2 client can abandon a request and keep using the connection. An HTTP/1 client cannot.
+        let is_followed = requests.load(Ordering::Relaxed) > self.number;
+        if is_followed && (!self.is_http2 || oteld_env::mutant("http2-request-confirms-delivery")) {
+            State::Delivered
+        } else if is_broken.load(Ordering::Relaxed) {
+            State::Lost
+        // A client that times out also closes its connection, so only an early close is evidence.
+        } else if ended.get().is_some_and(|ended| *ended < began + CLIENT_TIMEOUT_MIN) {
+            State::Delivered
         } else {
-            Delivery::Unknown
+            State::Unconfirmed
         }
-    }
-
-    pub(super) fn is_same_connection(&self, other: &ConnectionRequest) -> bool {
-        Arc::ptr_eq(&self.connection, &other.connection)
     }
 }
 
@@ -77,21 +65,25 @@ impl ConnectionRequest {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_next_request_or_a_graceful_close_confirms_delivery() {
+    #[tokio::test(start_paused = true)]
+    async fn the_next_http1_request_or_an_early_close_confirms_delivery() {
+        let began = Instant::now();
         let connection = Arc::new(ClientConnection::default());
         let first = connection.request(false);
-        assert_eq!(first.delivery(), Delivery::Unknown);
+        assert_eq!(first.delivery(began), State::Unconfirmed);
         let second = connection.request(false);
-        assert_eq!((first.delivery(), second.delivery()), (Delivery::Arrived, Delivery::Unknown));
+        assert_eq!((first.delivery(began), second.delivery(began)), (State::Delivered, State::Unconfirmed));
         connection.broke();
         connection.ended();
-        assert_eq!((first.delivery(), second.delivery()), (Delivery::Arrived, Delivery::Lost));
+        assert_eq!((first.delivery(began), second.delivery(began)), (State::Delivered, State::Lost));
 
         let connection = Arc::new(ClientConnection::default());
-        let calls = [true, true].map(|is_http2| connection.request(is_http2));
-        assert_eq!(calls.each_ref().map(ConnectionRequest::delivery), [Delivery::Unknown; 2]);
+        let [early, _] = [true, true].map(|is_http2| connection.request(is_http2));
+        assert_eq!(early.delivery(began), State::Unconfirmed);
+        tokio::time::advance(CLIENT_TIMEOUT_MIN).await;
+        let late = connection.request(true);
         connection.ended();
-        assert_eq!(calls.each_ref().map(ConnectionRequest::delivery), [Delivery::Closed; 2]);
+        assert_eq!(early.delivery(began), State::Unconfirmed, "the client may have timed out");
+        assert_eq!(late.delivery(Instant::now()), State::Delivered);
     }
 }

@@ -1,19 +1,119 @@
-//! RPC client that checks with the other front nodes whether a log request is a retry.
+//! Both sides of the `Claim` RPC, in which fronts exchange their attempts of a log request.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use oteld_cluster::state::NodeState;
-use oteld_proto::node::{ClaimReply, ClaimRequest};
-use tokio::time::timeout;
+use oteld_proto::node::log_attempt::State;
+use oteld_proto::node::{ClaimReply, ClaimRequest, LogAttempt, Occurrence};
+use oteld_store::model::RequestId;
+use tokio::time::{Instant, timeout};
 
+use super::Arrival;
+use super::rule::{Attempt, Classification, classify};
+use super::table::Table;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
+use crate::peers::envelope::{request_id_bytes, request_id_of};
 
 /// Timeout for a retry detection RPC to another front node. When a node dies, its clients retry on other
 /// nodes, which then query the dead one. A short timeout limits the delay of those retries.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The other fronts' attempts with one body.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) attempts: Vec<Attempt>,
+    /// The ids of failed attempts that await a retry.
+    pub(super) failed: Vec<RequestId>,
+    /// Whether any front has seen separate requests with the body.
+    pub(super) repeats: bool,
+    /// Whether any front did not respond.
+    pub(super) is_incomplete: bool,
+}
+
+impl Survey {
+    /// Queries all other fronts. `held` is the id that the request was written under, if any.
+    pub(super) async fn of(
+        others: Option<&dyn OtherFronts>,
+        arrival: &Arrival,
+        held: Option<RequestId>,
+    ) -> Self {
+        let mut survey = Survey::default();
+        let Some(others) = others else { return survey };
+        let request = ClaimRequest {
+            cluster: Bytes::new(),
+            front: others.own_name().to_owned(),
+            body: request_id_bytes(arrival.body),
+            held: held.map(request_id_bytes).unwrap_or_default(),
+            age_ms: age_ms(arrival.began),
+        };
+        let (names, sent, request) = (others.names(), Instant::now(), &request);
+        let claims = names.iter().map(|name| async move {
+            (
+                others.claim(name, request.clone()).await,
+                sent.elapsed(),
+                held.is_some() && request.front < *name,
+            )
+        });
+        for (reply, uncertainty, wins_ties) in join_all(claims).await {
+            survey.is_incomplete |= reply.is_none();
+            let ClaimReply { taken, open, mut attempts, failed, repeats } = reply.unwrap_or_default();
+            if let Some(taken) = taken.filter(|_| attempts.is_empty()) {
+                let (state, age_ms) = (State::Unconfirmed.into(), taken.first_age_ms);
+                attempts.push(LogAttempt { state, age_ms, ended_age_ms: Some(age_ms) });
+            }
+            survey.attempts.extend(attempts.iter().map(|attempt| Attempt {
+                state: attempt.state(),
+                began: before(sent, attempt.age_ms),
+                ended: attempt.ended_age_ms.map(|age_ms| before(sent, age_ms)),
+                uncertainty,
+                yields: wins_ties && attempt.state() == State::InFlight,
+            }));
+            survey
+                .failed
+                .extend(failed.iter().chain(open.as_ref().map(|open| &open.id)).filter_map(request_id_of));
+            survey.repeats |= repeats;
+        }
+        survey
+    }
+}
+
+/// Builds the response to a `Claim` RPC. The requesting front `wins_ties` if its name sorts before this front's.
+pub(super) fn reply(table: &mut Table, request: &ClaimRequest, wins_ties: bool) -> ClaimReply {
+    let Some(body) = request_id_of(&request.body) else { return ClaimReply::default() };
+    let (held, latest) = (request_id_of(&request.held), table.latest_repeat(body));
+    if let Some(held) = held {
+        table.claim(body, held, wins_ties);
+    }
+    let mut attempts = table.attempts(held.or(latest).unwrap_or(body), None);
+    attempts.iter_mut().for_each(|attempt| attempt.yields = wins_ties && attempt.state == State::InFlight);
+    let classified = classify(before(Instant::now(), request.age_ms), &attempts, latest.is_some());
+    let is_taken = held.is_some() && classified.is_some_and(Classification::is_separate);
+    let to_wire = |attempt: &Attempt| LogAttempt {
+        state: attempt.state.into(),
+        age_ms: age_ms(attempt.began),
+        ended_age_ms: attempt.ended.map(age_ms),
+    };
+    ClaimReply {
+        taken: is_taken.then(|| Occurrence { id: request.held.clone(), first_age_ms: request.age_ms }),
+        open: None,
+        attempts: attempts.iter().map(to_wire).collect(),
+        failed: table.failed(body).map(request_id_bytes).collect(),
+        repeats: latest.is_some(),
+    }
+}
+
+fn age_ms(moment: Instant) -> u64 {
+    moment.elapsed().as_millis() as u64
+}
+
+/// Returns the instant `age_ms` milliseconds before `moment`.
+fn before(moment: Instant, age_ms: u64) -> Instant {
+    moment.checked_sub(Duration::from_millis(age_ms)).unwrap_or(moment)
+}
 
 /// Sends retry detection RPCs to the other front nodes. Tests implement this without a network.
 #[async_trait]

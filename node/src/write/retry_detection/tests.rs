@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use tokio::task::{LocalSet, yield_now};
 
-use super::table::CLIENT_TIMEOUT_MIN;
+use super::rule::CLIENT_TIMEOUT_MIN;
 use super::*;
 
 const BODY: RequestId = RequestId(7);
@@ -86,7 +86,7 @@ impl Fronts {
     fn start(&self, own: usize) -> (RetryDetector, Arc<AtomicBool>) {
         let is_dead = Arc::<AtomicBool>::default();
         let others = Fronts { own, is_dead: is_dead.clone(), ..self.clone() };
-        (RetryDetector::new(Tasks::inline(), self.random.clone(), Some(Box::new(others))), is_dead)
+        (RetryDetector::new(self.random.clone(), Some(Box::new(others))), is_dead)
     }
 
     fn restart(&self, place: usize) {
@@ -105,103 +105,134 @@ fn fronts(count: usize, random: &Random) -> Vec<RetryDetector> {
     (0..count).map(|place| fronts.get(place)).collect()
 }
 
-/// Outcome of one attempt to send a request.
-enum Sent {
-    Acknowledged,
-    Lost,
+fn begin(front: &RetryDetector, has_timestamps: bool, client: Option<ConnectionRequest>) -> AttemptGuard {
+    front.begin(Arrival { body: BODY, has_timestamps, began: Instant::now(), client })
 }
 
-/// Simulates one attempt. At each step, the client disconnects or the response is lost with probability
-/// `1 / fails_one_in`. The connection may also stay open, leaving delivery unconfirmed.
+/// Handles a request without delays, and returns the id that it is acknowledged under.
+async fn acknowledged(mut attempt: AttemptGuard) -> RequestId {
+    loop {
+        let (id, _) = attempt.choose_id().await;
+        if attempt.acknowledge(true).await {
+            return id;
+        }
+    }
+}
+
+/// Outcome of one attempt to send a request.
+#[derive(PartialEq)]
+enum Sent {
+    Acknowledged,
+    Failed,
+    ResponseLost,
+}
+
+/// The failures in a simulation of identical requests.
+#[derive(Clone, Copy)]
+struct Failures {
+    /// Each step of an attempt fails with probability `1 / one_in`.
+    one_in: u64,
+    loses_responses: bool,
+}
+
+/// Simulates one attempt. The connection may stay open, leaving delivery unconfirmed.
 async fn send(
     front: &RetryDetector,
     stored: &Mutex<HashSet<RequestId>>,
     random: &Random,
-    fails_one_in: u64,
+    failures: Failures,
 ) -> Sent {
-    let fails = |_: &str| random.in_range(0..fails_one_in) == 0;
+    let fails = |_: &str| random.in_range(0..failures.one_in) == 0;
     let connection = Arc::new(ClientConnection::default());
-    let mut turn = front.begin(BODY, BODY, false, Some(&connection.request(false)), 1);
+    let mut attempt = begin(front, true, Some(connection.request(false)));
     loop {
+        let (id, _) = attempt.choose_id().await;
         some_time(random).await;
-        if turn.resolve(false).await {
-            continue;
-        }
         if fails("before it was written") {
-            return Sent::Lost;
+            return Sent::Failed;
         }
         some_time(random).await;
-        let was_there = !stored.lock().insert(turn.occurrence().id);
+        let was_duplicate = !stored.lock().insert(id);
         some_time(random).await;
         if fails("before it was acknowledged") {
-            return Sent::Lost;
+            return Sent::Failed;
         }
-        if !turn.is_owned_by_another_front(was_there).await {
+        if attempt.acknowledge(was_duplicate).await {
             break;
         }
     }
-    turn.acknowledge();
-    let is_lost = fails("on the way to the client");
-    if is_lost {
-        connection.broke()
-    } else if random.in_range(0..2) == 0 {
+    if failures.loses_responses && fails("on the way to the client") {
+        connection.broke();
+        return Sent::ResponseLost;
+    }
+    if random.in_range(0..2) == 0 {
         connection.ended()
     }
-    if is_lost { Sent::Lost } else { Sent::Acknowledged }
+    Sent::Acknowledged
 }
 
-/// Sends `requests` identical requests, retrying each until acknowledged. Returns how many were stored.
-fn stored_of(seed: u64, count: usize, requests: usize, fails_one_in: u64) -> usize {
+/// Sends `requests` identical requests, retrying each until acknowledged. Returns how many were stored, and how
+/// many success responses were lost.
+fn stored_of(seed: u64, count: usize, requests: usize, failures: Failures) -> (usize, usize) {
     let random = Random::from_seed(seed);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let stored = Rc::new(Mutex::new(HashSet::new()));
-    LocalSet::new().block_on(&runtime, async {
+    let lost = LocalSet::new().block_on(&runtime, async {
         let fronts = Rc::new(fronts(count, &random));
         let program = |_| {
             let (fronts, stored, random) = (fronts.clone(), stored.clone(), random.clone());
             async move {
                 some_time(&random).await;
+                let mut lost = 0;
                 loop {
                     let front = &fronts[random.in_range(0..fronts.len() as u64) as usize];
-                    match send(front, &stored, &random, fails_one_in).await {
-                        Sent::Acknowledged => return,
-                        // Retry after the minimum backoff, or after a delay that may exceed the assumed
-                        // client timeout.
-                        Sent::Lost => {
-                            let longest = if random.in_range(0..2) == 0 { 120 } else { 6_000 };
-                            tokio::time::sleep(Duration::from_millis(random.in_range(100..longest))).await
-                        }
+                    match send(front, &stored, &random, failures).await {
+                        Sent::Acknowledged => return lost,
+                        sent => lost += usize::from(sent == Sent::ResponseLost),
                     }
+                    // Retry after the minimum backoff, or after a delay that may exceed the assumed client timeout.
+                    let longest = if random.in_range(0..2) == 0 { 120 } else { 6_000 };
+                    tokio::time::sleep(Duration::from_millis(random.in_range(100..longest))).await
                 }
             }
         };
-        futures_util::future::join_all((0..requests).map(program)).await;
+        futures_util::future::join_all((0..requests).map(program)).await
     });
-    stored.lock().len()
+    (stored.lock().len(), lost.into_iter().sum())
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
+    /// Only a lost success response can cause a duplicate, and only if the body repeats.
     #[test]
     fn one_front_stores_identical_requests_and_deduplicates_retries(
-        seed in any::<u64>(), requests in 1_usize..6, fails_one_in in 2_u64..12
+        seed in any::<u64>(), requests in 1_usize..6, one_in in 2_u64..12, loses_responses in any::<bool>()
     ) {
-        prop_assert_eq!(stored_of(seed, 1, requests, fails_one_in), requests);
+        let (stored, lost) = stored_of(seed, 1, requests, Failures { one_in, loses_responses });
+        let duplicates_max = if requests == 1 { 0 } else { lost };
+        prop_assert!((requests..=requests + duplicates_max).contains(&stored), "{stored} stored, {lost} lost");
     }
 }
 
 /// Bounds the error rate of retry detection across several front nodes, using fixed seeds. Detection is not
-/// exact (PROTOCOL, F4 in detail): a retry may fail on a node that never saw the original, then move to a
-/// third node.
+/// exact (PROTOCOL, F4 in detail).
 #[test]
 fn several_fronts_are_seldom_wrong() {
-    for (fails_one_in, wrong_max) in [(20, 2), (4, 30)] {
+    for (one_in, wrong_max) in [(20, 2), (4, 30)] {
         for (fronts, requests) in [(2, 2), (2, 5), (3, 2), (3, 5)] {
-            let is_wrong = |seed: &u64| stored_of(*seed, fronts, requests, fails_one_in) != requests;
+            let is_wrong = |seed: &u64| {
+                let (stored, lost) = stored_of(
+                    *seed,
+                    fronts,
+                    requests,
+                    Failures { one_in, loses_responses: seed.is_multiple_of(2) },
+                );
+                !(requests..=requests + lost).contains(&stored)
+            };
             let wrong = (0..1_000).filter(is_wrong).count();
-            assert!(wrong <= wrong_max, "{wrong} of 1000: {fronts} fronts, one in {fails_one_in} fails");
+            assert!(wrong <= wrong_max, "{wrong} of 1000: {fronts} fronts, one in {one_in} fails");
         }
     }
 }
@@ -216,24 +247,16 @@ fn requests_that_fail_together_are_told_apart_at_another_front() {
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let stored = runtime.block_on(async {
             let fronts = fronts(2, &random);
-            let begin = |front: usize| fronts[front].begin(BODY, BODY, false, None, 1);
-            let mut failing = [begin(0), begin(0), begin(0)];
-            for turn in &mut failing {
-                turn.resolve(false).await;
+            let three = |front: usize| [(); 3].map(|()| begin(&fronts[front], true, None));
+            let (mut failing, mut stored) = (three(0), HashSet::new());
+            for attempt in &mut failing {
+                stored.insert(attempt.choose_id().await.0);
             }
-            let mut stored: HashSet<_> = failing.iter().map(|turn| turn.occurrence().id).collect();
             drop(failing);
             tokio::time::sleep(Duration::from_millis(101)).await;
-            let mut retries = [begin(1), begin(1), begin(1)];
-            for turn in &mut retries {
-                turn.resolve(false).await;
-            }
-            for turn in &mut retries {
-                while turn.is_owned_by_another_front(true).await {
-                    turn.resolve(false).await;
-                }
-                stored.insert(turn.occurrence().id);
-            }
+            let retried = futures_util::future::join_all(three(1).map(acknowledged)).await;
+            assert_eq!(retried.iter().collect::<HashSet<_>>().len(), 3, "seed {seed}");
+            stored.extend(retried);
             stored
         });
         assert_eq!(stored.len(), 3, "seed {seed}");
@@ -251,17 +274,15 @@ async fn handle(
         let longest = if random.in_range(0..4) == 0 { 8_000 } else { 50 };
         tokio::time::sleep(Duration::from_millis(random.in_range(0..longest))).await;
     };
-    let mut turn = front.begin(BODY, BODY, false, Some(&client), 1);
+    let mut attempt = begin(&front, true, Some(client));
     loop {
         some_time().await;
-        if turn.resolve(false).await {
-            continue;
-        }
+        let (id, _) = attempt.choose_id().await;
         some_time().await;
-        let was_there = !stored.lock().insert(turn.occurrence().id);
+        let was_duplicate = !stored.lock().insert(id);
         some_time().await;
-        if !turn.is_owned_by_another_front(was_there).await {
-            return turn.acknowledge();
+        if attempt.acknowledge(was_duplicate).await {
+            return;
         }
     }
 }
@@ -325,65 +346,68 @@ fn a_unique_request_is_stored_once_despite_front_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unconfirmed_response_is_presumed_delivered_until_the_client_timeout() {
-    let front = RetryDetector::new(Tasks::inline(), Random::from_seed(1), None);
-    let connection = Arc::new(ClientConnection::default());
-    let id_of_next = async |client: &ConnectionRequest| {
-        let mut turn = front.begin(BODY, BODY, false, Some(client), 1);
-        turn.resolve(false).await;
-        let id = turn.occurrence().id;
-        turn.acknowledge();
-        id
-    };
-    let call = connection.request(true);
-    assert_eq!(id_of_next(&call).await, BODY);
-    let other = Arc::new(ClientConnection::default()).request(true);
-    assert_ne!(id_of_next(&other).await, BODY, "no client gives up so soon");
-    tokio::time::advance(Duration::from_secs(4)).await;
-    let is_new = id_of_next(&connection.request(true)).await;
-    assert_ne!(is_new, BODY, "it comes on the same connection, which still stands");
-    let another = Arc::new(ClientConnection::default()).request(true);
-    assert_eq!(id_of_next(&another).await, BODY, "it waited in vain");
-}
-
-#[tokio::test]
-async fn a_repeated_idempotency_key_is_always_a_retry() {
-    let front = RetryDetector::new(Tasks::inline(), Random::from_seed(1), None);
-    for _ in 0..3 {
-        let mut turn = front.begin(BODY, RequestId(8), true, None, 1);
-        assert!(!turn.resolve(false).await && !turn.is_owned_by_another_front(true).await);
-        assert_eq!(turn.occurrence().id, RequestId(8));
-        turn.acknowledge();
+async fn an_unconfirmed_response_makes_a_late_request_a_retry_only_if_it_has_timestamps() {
+    for (has_timestamps, ids, classification) in
+        [(true, 1, Classification::PresumedRetry), (false, 3, Classification::PresumedRequest)]
+    {
+        let front = RetryDetector::new(Random::from_seed(1), None);
+        let (connection, mut stored) = (Arc::new(ClientConnection::default()), HashSet::new());
+        for _ in 0..3 {
+            stored.insert(acknowledged(begin(&front, has_timestamps, Some(connection.request(true)))).await);
+            tokio::time::advance(Duration::from_secs(4)).await;
+        }
+        assert_eq!((stored.len(), front.count(classification)), (ids, 2));
     }
-    assert_eq!(front.counts(), IdenticalRequestCounts { retries: 2, ..IdenticalRequestCounts::default() });
 }
 
-#[tokio::test]
-async fn records_without_a_time_keep_that_of_their_first_arrival() {
-    let random = Random::from_seed(1);
-    let fronts = fronts(2, &random);
-    let mut turn = fronts[0].begin(BODY, BODY, false, None, 100);
-    assert!(turn.resolve(true).await, "the hash of its bytes does not say when it came");
-    let first = turn.occurrence();
-    assert!(first.id != BODY && first.arrived_unix_nano == 100 && !turn.resolve(true).await);
-    // The client disconnects and retries on the other front.
-    drop(turn);
-    let mut retry = fronts[1].begin(BODY, BODY, false, None, 200);
-    assert!(retry.resolve(true).await);
-    assert_eq!(retry.occurrence(), first);
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_without_timestamps_passes_its_id_to_one_retry() {
+    let fronts = fronts(2, &Random::from_seed(1));
+    let (first, _) = begin(&fronts[0], false, None).choose_id().await;
+    assert_eq!(acknowledged(begin(&fronts[1], false, None)).await, first);
+    for front in &fronts {
+        assert_ne!(acknowledged(begin(front, false, None)).await, first);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_that_comes_while_the_first_attempt_is_in_flight_is_the_same_request() {
     let fronts = fronts(2, &Random::from_seed(1));
     // The client times out without the front noticing.
-    let client = Arc::new(ClientConnection::default()).request(false);
-    let mut first = fronts[0].begin(BODY, BODY, false, Some(&client), 1);
-    assert!(!first.resolve(false).await);
+    let mut first = begin(&fronts[0], true, None);
+    assert_eq!(first.choose_id().await.0, BODY);
     tokio::time::advance(Duration::from_secs(5)).await;
-    let mut retry = fronts[1].begin(BODY, BODY, false, None, 2);
-    assert!(!retry.resolve(false).await && !retry.is_owned_by_another_front(true).await);
-    retry.acknowledge();
-    assert!(!first.is_owned_by_another_front(true).await);
-    assert_eq!(first.occurrence().id, BODY);
+    assert_eq!(acknowledged(begin(&fronts[1], true, None)).await, BODY);
+    assert!(first.acknowledge(true).await);
+}
+
+/// A front of the previous version, which reports only that a request owns the id.
+struct PreviousVersion;
+
+#[async_trait]
+impl OtherFronts for PreviousVersion {
+    fn own_name(&self) -> &str {
+        "new"
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec!["old".to_owned()]
+    }
+
+    async fn claim(&self, _: &str, request: ClaimRequest) -> Option<ClaimReply> {
+        let taken = oteld_proto::node::Occurrence { id: request.held, first_age_ms: 10 };
+        Some(ClaimReply { taken: Some(taken), ..ClaimReply::default() })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn identical_requests_at_fronts_of_consecutive_versions_are_both_stored() {
+    let front = RetryDetector::new(Random::from_seed(1), Some(Box::new(PreviousVersion)));
+    assert_ne!(acknowledged(begin(&front, true, None)).await, BODY);
+
+    let front = RetryDetector::new(Random::from_seed(1), None);
+    assert_eq!(acknowledged(begin(&front, true, None)).await, BODY);
+    let body = crate::peers::envelope::request_id_bytes(BODY);
+    let claim = ClaimRequest { body: body.clone(), held: body, ..ClaimRequest::default() };
+    assert!(front.handle_claim(&claim).taken.is_some());
 }
