@@ -226,6 +226,11 @@ impl Memtable {
         self.row_windows.len()
     }
 
+    /// The latest event-time window that contains rows.
+    pub(crate) fn newest_window(&self) -> Option<Window> {
+        self.row_windows.iter().map(|(_, window)| *window).max()
+    }
+
     pub(crate) fn part_count(&self) -> usize {
         self.parts
     }

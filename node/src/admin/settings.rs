@@ -55,7 +55,10 @@ impl Gatherer {
         // Use the largest future timestamp offset that any front accepts.
         let future_max = gathered.own.values().map(|own| Duration::from_millis(own.future_max_ms)).max();
         let future_max = future_max.unwrap_or_default();
-        let (command, message) = shard_count_command(&gathered.state, change.shards, now, future_max)?;
+        // A front that is down, or had a larger limit earlier, may have written further ahead.
+        let stored = gathered.own.values().filter_map(|own| own.newest_window).max();
+        let (command, message) =
+            shard_count_command(&gathered.state, change.shards, now, future_max, stored)?;
         self.commit(command).await?;
         Ok(ChangeResponse { message })
     }
@@ -87,12 +90,13 @@ fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, Admi
 }
 
 /// Builds the command that changes the shard count, and a message for the operator. The change applies from
-/// the first time window that is too far in the future to contain rows yet.
+/// the first time window that is too far in the future to receive rows yet and follows the newest `stored` one.
 fn shard_count_command(
     state: &ClusterState,
     shards: u32,
     now_unix_nano: u64,
     future_max: Duration,
+    stored: Option<Window>,
 ) -> Result<(Command, String), AdminError> {
     let last = state.layouts().pop();
     let last = last.ok_or_else(|| {
@@ -131,7 +135,7 @@ fn shard_count_command(
     // Use the cluster time if the local clock is behind.
     let now = now_unix_nano.max(state.time_unix_nano);
     let written = Window::of(now.saturating_add(nanos(future_max)).saturating_add(nanos(LAYOUT_MARGIN)));
-    let from = Window(written.max(last.from).0 + 1);
+    let from = Window(written.max(last.from).max(stored.unwrap_or(written)).0 + 1);
     let expect = state.shards.len() as u32;
     let sets = place_new(state, expect..expect + shards, state.replication_factor());
     let message = format!(
@@ -230,7 +234,7 @@ mod tests {
     fn a_new_shard_count_starts_at_the_first_unwritten_window() {
         let (day, now) = (Duration::from_secs(86_400), 1000 * Window::NANOS);
         let mut state = ClusterState::default();
-        let change = |state: &ClusterState, shards| shard_count_command(state, shards, now, day);
+        let change = |state: &ClusterState, shards| shard_count_command(state, shards, now, day, None);
         assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))), "it has none yet");
         let entry = |shard| ShardEntry {
             shard: Shard(shard),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_ids::{ReplicaId, Shard};
+use oteld_ids::{ReplicaId, Shard, Window};
 use oteld_store::SegmentUsage;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,8 @@ pub struct OwnStatus {
     pub problems: Vec<String>,
     /// The node's `ingest.clock_skew_max` setting, in milliseconds.
     pub future_max_ms: u64,
+    /// The latest event-time window for which the node's store has rows.
+    pub newest_window: Option<Window>,
     /// Throughput of the node's last segment transfer from a peer.
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.

@@ -151,6 +151,7 @@ impl Inner {
             lost: self.store.as_ref().and_then(Store::lost),
             problems: self.problems(store.as_ref()),
             future_max_ms: self.config.ingest.clock_skew_max.as_millis() as u64,
+            newest_window: store.as_ref().and_then(|status| status.newest_window),
             copy_bytes_per_second: self.parts.get().and_then(|parts| parts.fetchers.copy_bytes_per_second()),
             catching_up: self.store.is_some()
                 && self.parts.get().is_none_or(|parts| parts.fetchers.is_catching_up()),

@@ -67,6 +67,12 @@ impl Node {
         std::fs::write(&self.config, format!("{text}{section}\n")).unwrap();
     }
 
+    /// Adds a key to the `ingest` section of the configuration for the node's next start.
+    pub(crate) fn configure_ingest(&self, setting: &str) {
+        let text = std::fs::read_to_string(&self.config).unwrap();
+        std::fs::write(&self.config, text.replace("ingest: { ", &format!("ingest: {{ {setting}, "))).unwrap();
+    }
+
     /// Suspends the running node with SIGSTOP.
     pub(crate) fn freeze(&self) {
         self.process.as_ref().unwrap().freeze();

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::logs::v1::logs_service_client::LogsServiceClient;
+use oteld_client::admin::LAYOUTS_PATH;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::harness::{Cluster, client};
+use crate::harness::{Cluster, Node, client};
 use crate::process::until;
 use crate::send::{Export, Front, WAYS, Way, logs, metrics, now, post, spans};
 
@@ -330,4 +331,26 @@ async fn a_record_far_from_now_costs_no_other_and_a_retry_that_a_later_clock_jud
         let lines = front.lines("clocks", ahead..ahead + 1).await.unwrap();
         assert_eq!(lines, BTreeMap::from([("ahead".to_owned(), 1)]));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_shard_count_begins_after_the_rows_of_a_stopped_front() {
+    let mut cluster = Cluster::prepare();
+    cluster.fronts[1].configure_ingest("clock_skew_max: 10d");
+    cluster.nodes_mut().for_each(Node::start);
+    cluster.all_ready().await;
+    let ahead = now() + 5 * 24 * 3600 * 1_000_000_000;
+    cluster.front(2).store(&logs("ahead", [(ahead, "record".to_owned())]), Way::HttpProtobuf).await;
+    cluster.fronts[1].kill();
+    until("the shard count changes", async || {
+        let (status, text) = cluster.change("shards/layouts", serde_json::json!({ "shards": 8 })).await;
+        if status == 200 { Ok(()) } else { Err(text) }
+    })
+    .await;
+    let from = until("the front has the new layout", async || {
+        let layouts = cluster.front(1).ask(LAYOUTS_PATH, &[]).await?;
+        layouts[1]["from_unix_nano"].as_u64().ok_or(layouts.to_string())
+    })
+    .await;
+    assert!(from > ahead, "a retry of the record would go to another shard");
 }

@@ -6,7 +6,7 @@ use oteld_ids::LogPosition;
 use serde::Serialize;
 
 use crate::engine::state::State;
-use crate::model::Signal;
+use crate::model::{Signal, Window};
 use crate::segment::cache::SegmentCache;
 
 /// A point-in-time report of a store's sizes, counters and health.
@@ -28,6 +28,8 @@ pub struct StoreStatus {
     pub memtables_frozen: u64,
     /// Stored rows per signal. A row duplicated across segments is counted in each.
     pub rows: BTreeMap<Signal, u64>,
+    /// The latest event-time window that contains rows.
+    pub newest_window: Option<Window>,
     /// Number of request ids tracked in memtables.
     pub ids: u64,
     /// Memory used by the segments' request id filters, in bytes.
@@ -72,6 +74,9 @@ impl StoreStatus {
             memtable_bytes: state.memtable_bytes(),
             memtables_frozen: state.frozen.len() as u64,
             rows,
+            newest_window: (state.segments.0.iter().map(|segment| segment.meta.info.window))
+                .chain(state.memtables().filter_map(|memtable| memtable.newest_window()))
+                .max(),
             ids: state.memtables().map(|memtable| memtable.request_count() as u64).sum(),
             id_filter_bytes: state.segments.filter_bytes() as u64,
             segment_cache_bytes: cache.bytes() as u64,
