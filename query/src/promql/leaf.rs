@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::{Metric, Resource, Scope, Series};
+use oteld_store::model::{Metric, Resource, Scope, Series, Window};
 use oteld_store::scan::{Exemplars, ScanBudget, ScanScope, SelectSeries, SeriesPoints};
 
 use super::families::{Families, Family};
@@ -31,13 +31,14 @@ pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafRepl
             let mut used = Usage::default();
             let mut warnings = BTreeSet::new();
             let mut sources = Sources::default();
-            let (mut selected, mut stepped) = (Vec::new(), Vec::new());
+            let (mut selected, mut stepped, mut ended) = (Vec::new(), Vec::new(), Vec::new());
             for selector in selectors {
-                let (series, values) = select(context, selector, &mut used, &mut sources, &mut warnings)?;
+                let (series, values) =
+                    select(context, selector, &mut used, &mut sources, &mut ended, &mut warnings)?;
                 selected.push(series);
                 stepped.extend(values);
             }
-            Ok(LeafReply::Samples { selected, warnings, sources: sources.labels, stepped })
+            Ok(LeafReply::Samples { selected, warnings, sources: sources.labels, stepped, ended })
         }
         LeafRequest::Catalog { selectors, start_ms, end_ms, what } => {
             metadata::leaf(context, selectors, (*start_ms, *end_ms), what).map(LeafReply::Catalog)
@@ -160,12 +161,23 @@ struct SeriesCollector<'a> {
     selector: &'a Selector,
     used: &'a mut Usage,
     sources: &'a mut Sources,
+    ended: &'a mut Vec<(u64, i64)>,
     series: Vec<LeafSeries>,
     /// Computes per-step values instead of returning raw samples, if evaluation was pushed down.
     stepper: Option<StepEvaluator<'a>>,
 }
 
 impl SeriesCollector<'_> {
+    /// Reports a stale marker that is the first point of its series in this scan. If the shard count changed at the
+    /// start of the marker's window, the samples that it ends are in another shard.
+    fn add_leading_marker(&mut self, found: &Series, time_unix_nano: u64) -> Result<(), QueryError> {
+        if samples::millis(Window::of(time_unix_nano).start_unix_nano()) > self.selector.windows.start_ms() {
+            grow(self.ended, 1, self.context.budget)?;
+            self.ended.push((stream_of(found), samples::millis(time_unix_nano)));
+        }
+        Ok(())
+    }
+
     /// Adds a series' samples, or its per-step values if evaluation was pushed down. `name` holds the metric
     /// name. `samples` is a scratch buffer that the caller must refill before reuse.
     fn add(
@@ -200,6 +212,7 @@ fn select(
     selector: &Selector,
     used: &mut Usage,
     sources: &mut Sources,
+    ended: &mut Vec<(u64, i64)>,
     warnings: &mut BTreeSet<String>,
 ) -> Result<(Vec<LeafSeries>, Option<StepValues>), QueryError> {
     selector.pushed_down.iter().try_for_each(|pushed| pushed.check(context.limits))?;
@@ -210,13 +223,17 @@ fn select(
     let (families, labels) = (Families::new(&matchers), LabelReader::new(&matchers));
     let choosing = RefCell::new(SeriesMatcher { families, labels, matched_distributions: false });
     let stepper = selector.pushed_down.as_ref().map(|pushed| StepEvaluator::new(pushed, context.budget));
-    let mut selected = SeriesCollector { context, selector, used, sources, series: Vec::new(), stepper };
+    let mut selected =
+        SeriesCollector { context, selector, used, sources, ended, series: Vec::new(), stepper };
     let mut result = Ok(());
     let mut samples = LeafSeries::default();
     context.scan.scalar_samples(&scope, &budget, &mut SelectScalars(&choosing), &mut |found| {
         let SeriesMatcher { families, labels, .. } = &mut *choosing.borrow_mut();
         samples::extract_scalars(&found, windows, &mut samples);
-        if !samples.times.is_empty() {
+        if samples::begins_with_marker(&found) {
+            result = selected.add_leading_marker(found.series, found.times_unix_nano[0]);
+        }
+        if result.is_ok() && !samples.times.is_empty() {
             let name = &families.of(&found.series.metric).name;
             result = selected.add(found.series, &labels.of(found.series), name, &mut samples);
         }
@@ -265,6 +282,9 @@ fn select_distributions(
             let mut scratch = budget.reservation();
             let parts = samples::extract(names, &base, &points, matchers, windows, &mut scratch);
             result = parts.and_then(|parts| {
+                if let Some(marker) = points.first().filter(|point| samples::is_stale_point(point)) {
+                    selected.add_leading_marker(&series, marker.time_unix_nano)?;
+                }
                 parts.into_iter().try_for_each(|mut part| {
                     let labels = std::mem::take(&mut part.labels);
                     let name = labels.only(&[METRIC_NAME]);

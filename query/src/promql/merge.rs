@@ -19,7 +19,7 @@ use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::leaf::check_limit;
 use super::native::NativeHistogram;
 use super::translate::TARGET_INFO;
-use super::{Histograms, LeafReply, LeafSeries, Selector, identity, is_stale, target_info};
+use super::{Histograms, LeafReply, LeafSeries, STALE, Selector, identity, is_stale, target_info};
 use crate::{Limits, QueryError, QueryErrorKind};
 
 /// Temporary memory per sample for interleaving several series by time.
@@ -76,8 +76,9 @@ pub(crate) fn merge(
     let mut warnings = BTreeSet::new();
     let mut slots: BTreeMap<Labels, u32> = BTreeMap::new();
     let mut samples = 0_usize;
+    let mut markers = Vec::new();
     for reply in replies {
-        let LeafReply::Samples { selected, warnings: more, mut sources, .. } = reply else {
+        let LeafReply::Samples { selected, warnings: more, mut sources, ended, .. } = reply else {
             return Err(QueryError::new(
                 QueryErrorKind::Internal,
                 "PromQL query failed: a storage node sent the wrong reply type",
@@ -90,6 +91,8 @@ pub(crate) fn merge(
             ));
         }
         warnings.extend(more);
+        memory.add(2 * size_of_val(&ended[..]))?;
+        markers.extend(ended);
         // Leaves running older versions do not send resource and scope labels.
         if sources.is_empty() {
             sources.push(Labels::default());
@@ -119,9 +122,32 @@ pub(crate) fn merge(
     }
     let mut sources = vec![Labels::default(); slots.len()];
     slots.into_iter().for_each(|(labels, slot)| sources[slot as usize] = labels);
+    markers.sort_unstable();
+    all.iter_mut().flatten().try_for_each(|series| insert_markers(series, &markers, memory))?;
     identity::disambiguate(selectors, &mut all, &sources, memory)?;
     let merged = selectors.iter().zip(all).map(|(selector, series)| merge_selector(selector, series, memory));
     Ok(MergedReplies { selected: merged.collect::<Result<_, _>>()?, warnings })
+}
+
+/// Inserts the stale markers of the series' stream that follow its first sample. `markers` must be sorted.
+fn insert_markers(
+    series: &mut LeafSeries,
+    markers: &[(u64, i64)],
+    memory: &mut MemoryReservation<'_>,
+) -> Result<(), QueryError> {
+    let stream = series.stream;
+    let first = markers.partition_point(|marker| marker.0 < stream);
+    for (_, time_ms) in markers[first..].iter().take_while(|marker| marker.0 == stream) {
+        let Err(index @ 1..) = series.times.binary_search(time_ms) else { continue };
+        // A full vector doubles its capacity.
+        memory.add(INTERLEAVE_SAMPLE_BYTES * (series.times.len() + 1))?;
+        series.times.insert(index, *time_ms);
+        series.values.insert(index, f64::from_bits(STALE));
+        if !series.histograms.is_empty() {
+            series.histograms.insert(index, None);
+        }
+    }
+    Ok(())
 }
 
 /// Sorts the series of one selector by labels and merges the series with equal labels.
@@ -254,7 +280,6 @@ pub(crate) fn accumulate(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::promql::STALE;
 
     fn part(delta: bool, samples: &[(i64, f64)]) -> LeafSeries {
         LeafSeries {

@@ -137,6 +137,9 @@ pub enum LeafReply {
         /// no series.
         #[serde(default)]
         stepped: Vec<StepValues>,
+        /// Stale markers that may end a series in another reply, as ([`LeafSeries::stream`], time in milliseconds).
+        #[serde(default)]
+        ended: Vec<(u64, i64)>,
     },
     Catalog(Catalog),
     Exemplars(Vec<ExemplarSeries>),
@@ -146,12 +149,13 @@ impl LeafReply {
     /// Estimates the memory size after deserialization.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            LeafReply::Samples { selected, sources, stepped, .. } => {
+            LeafReply::Samples { selected, sources, stepped, ended, .. } => {
                 let series =
                     selected.iter().flatten().map(|series| size_of_val(series) + series.heap_bytes());
                 series
                     .chain(sources.iter().map(Labels::bytes))
                     .chain(stepped.iter().map(StepValues::bytes))
+                    .chain([size_of_val(&ended[..])])
                     .sum()
             }
             LeafReply::Catalog(catalog) => catalog.bytes(),

@@ -269,7 +269,8 @@ pub(crate) enum Merge {
     Stepped(Vec<MergedStepValues>, BTreeSet<String>),
     /// All storage nodes returned raw samples.
     Samples,
-    /// The replies are unusable (label collision or mixed versions). The front node must request raw samples.
+    /// The replies are unusable: labels collide, versions are mixed, or a stale marker in one reply may end a series
+    /// in another. The front node must request raw samples.
     Insufficient,
 }
 
@@ -282,6 +283,9 @@ pub(crate) fn merge(replies: &mut [LeafReply], plan: &Plan, limits: &Limits) -> 
     let mut all_warnings = BTreeSet::new();
     for reply in replies.iter_mut() {
         match reply {
+            LeafReply::Samples { stepped, ended, .. } if !stepped.is_empty() && !ended.is_empty() => {
+                return Ok(Merge::Insufficient);
+            }
             LeafReply::Samples { stepped, warnings, .. } if stepped.len() == pushed.len() => {
                 all_warnings.extend(warnings.iter().cloned());
                 selected.iter_mut().zip(std::mem::take(stepped)).for_each(|(all, one)| all.push(one));

@@ -118,6 +118,12 @@ pub(crate) fn is_stale_point(point: &Point) -> bool {
     point.flags & FLAG_NO_RECORDED_VALUE != 0 || point.value == PointValue::None
 }
 
+/// Returns whether the first point of a gauge or sum is a stale marker.
+pub(crate) fn begins_with_marker(found: &ScalarSeries<'_>) -> bool {
+    let first = found.flags.first().zip(found.values.first());
+    first.is_some_and(|(flags, value)| flags & FLAG_NO_RECORDED_VALUE != 0 || matches!(value, Number::None))
+}
+
 /// Emits a point's value for each derived Prometheus series. Bucket counts are cumulative; a native histogram
 /// emits its count.
 pub(crate) fn parts_of(point: &Point, emit: &mut dyn FnMut(Part, f64)) {

@@ -268,6 +268,22 @@ fn resource_attributes_are_target_info() {
 }
 
 #[test]
+fn a_stale_marker_ends_a_series_whose_samples_are_on_another_leaf() {
+    // A new shard count takes effect at the start of a window, which is 6,400 s after the origin.
+    let mut world = World::default();
+    for (name, kind, value) in
+        [("g", GAUGE, PointValue::Double(1.0)), ("h", CUMULATIVE_HISTOGRAM, histogram([1, 2, 3], 1.0))]
+    {
+        world.add(name, "", kind, &[], vec![World::point(6_390.0, value)]);
+        world.add(name, "", kind, &[], vec![World::stale(6_405.0)]);
+    }
+    for (query, before) in [("g", "g{} 1"), ("count(g)", "{} 1"), ("count(h_bucket)", "{} 3")] {
+        assert_eq!(world.query(query, 6_400.0), before);
+        assert_eq!(world.query(query, 6_500.0), "", "{query}");
+    }
+}
+
+#[test]
 fn staleness_of_a_histogram_ends_its_buckets() {
     let mut world = World::default();
     let points = vec![World::point(0.0, histogram([1, 2, 3], 1.0)), World::stale(10.0)];
