@@ -64,7 +64,10 @@ pub enum AdmitError {
         "this node's memory budget of {memory_bytes_max} bytes for requests in flight is used up; try again later"
     )]
     Overloaded { memory_bytes_max: usize },
-    #[error("the request is larger than the limit of {message_bytes_max} uncompressed bytes")]
+    #[error(
+        "the request is larger than the limit of {message_bytes_max} uncompressed bytes, which \
+         `ingest.request_bytes_max` and this node's memory determine; send smaller batches"
+    )]
     TooLarge { message_bytes_max: usize },
     #[error(
         "the request needs more than {request_bytes_max} bytes of memory once decoded; send smaller batches"
@@ -323,17 +326,23 @@ impl Ticket {
 
     /// Fails when a message of `bytes` uncompressed bytes is over the limit.
     pub fn check_message(&self, bytes: usize) -> Result<(), AdmitError> {
-        let message_bytes_max = self.message_bytes_max();
-        if bytes <= message_bytes_max || oteld_env::mutant("bomb-not-limited") {
+        if bytes <= self.message_bytes_max() || oteld_env::mutant("bomb-not-limited") {
             return Ok(());
         }
-        self.admission.too_large.fetch_add(1, Ordering::Relaxed);
-        Err(AdmitError::TooLarge { message_bytes_max })
+        Err(self.too_large())
     }
 
-    /// Largest message, uncompressed, in bytes.
+    /// Counts the request as over the size limit, and returns the error.
+    pub fn too_large(&self) -> AdmitError {
+        self.admission.too_large.fetch_add(1, Ordering::Relaxed);
+        AdmitError::TooLarge { message_bytes_max: self.message_bytes_max() }
+    }
+
+    /// Largest message, uncompressed, in bytes. It is at most a quarter of the budget, because a message is also held
+    /// as rows and as a batch for each replica.
     pub fn message_bytes_max(&self) -> usize {
-        self.admission.options.message_bytes_max
+        let options = &self.admission.options;
+        options.message_bytes_max.min(options.memory_bytes_max / 4)
     }
 }
 

@@ -148,6 +148,14 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
     if !lowered.is_empty() {
         info!(bytes, lowered = lowered.join(", "), "lowered memory limits to fit the node's memory");
     }
+    if bytes < config::BUDGET_BYTES_MIN {
+        tracing::warn!(
+            bytes,
+            minimum = config::BUDGET_BYTES_MIN,
+            "the memory budget is below the supported minimum, so the node may run out of memory; raise the \
+             container's limit or `node.memory_bytes_max`"
+        );
+    }
     if let Some(Mutant { name, what, .. }) = mutant::selected() {
         error!(
             mutant = name,

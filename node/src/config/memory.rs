@@ -1,38 +1,40 @@
 //! Divides a node's memory budget among its components.
 
-use super::Config;
+use super::{Config, Role};
 
-const MIB: u64 = 1 << 20;
+/// Smallest supported memory budget of a node, in bytes: half of a 256 MiB container.
+pub const BUDGET_BYTES_MIN: u64 = 128 << 20;
 
 impl Config {
     /// Caps each memory limit at its share of the budget: `node.memory_bytes_max`, or half of `machine_bytes`.
     ///
-    /// The shares add up to 15/16 of the budget, and no limit drops below a workable minimum. Returns the budget in
-    /// bytes and the keys that were lowered.
+    /// The shares of the node's roles add up to at most 15/16 of the budget. Returns the budget in bytes and the keys
+    /// that were lowered.
     pub fn share_memory(&mut self, machine_bytes: u64) -> (u64, Vec<&'static str>) {
         let all = match self.node.memory_bytes_max {
             0 => machine_bytes / 2,
             bytes => bytes,
         };
         let mut lowered = Vec::new();
-        let mut lower = |key, limit: &mut u64, share: u64, least: u64| {
-            let most = share.max(least * MIB);
-            if *limit > most {
-                *limit = most;
+        let mut lower = |key, limit: &mut u64, share: u64| {
+            if *limit > share {
+                *limit = share;
                 lowered.push(key);
             }
         };
+        // No more than a quarter: replication makes copies of a request that are not charged to it.
+        let ingest_share = if self.has(Role::Storage) { all / 8 } else { all / 4 };
         let mut ingest = self.ingest.memory_bytes_max as u64;
-        lower("ingest.memory_bytes_max", &mut ingest, all / 8, 128);
+        lower("ingest.memory_bytes_max", &mut ingest, ingest_share);
         self.ingest.memory_bytes_max = ingest as usize;
         // Counts twice: a second memtable fills while the first is flushed.
-        lower("storage.memtable_bytes_max", &mut self.storage.memtable_bytes_max, all / 16, 16);
-        lower("storage.segment_cache_bytes_max", &mut self.storage.segment_cache_bytes_max, all / 8, 16);
-        lower("storage.query_memory_bytes_max", &mut self.storage.query_memory_bytes_max, all / 4, 64);
-        lower("query.memory_bytes_max", &mut self.query.memory_bytes_max, all / 4, 64);
+        lower("storage.memtable_bytes_max", &mut self.storage.memtable_bytes_max, all / 16);
+        lower("storage.segment_cache_bytes_max", &mut self.storage.segment_cache_bytes_max, all / 8);
+        lower("storage.query_memory_bytes_max", &mut self.storage.query_memory_bytes_max, all / 4);
+        lower("query.memory_bytes_max", &mut self.query.memory_bytes_max, all / 4);
         if !self.object_store.url.is_empty() {
             let cache = &mut self.object_store.cache_memory_bytes_max;
-            lower("object_store.cache_memory_bytes_max", cache, all / 16, 8);
+            lower("object_store.cache_memory_bytes_max", cache, all / 16);
         }
         (all, lowered)
     }
@@ -41,6 +43,8 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MIB: u64 = 1 << 20;
 
     fn total_bytes(config: &Config) -> u64 {
         config.ingest.memory_bytes_max as u64
@@ -60,6 +64,23 @@ mod tests {
         let (all, lowered) = config.share_memory(3 << 30);
         assert!(all == 3 << 29 && lowered.len() == 6, "{lowered:?}");
         assert!(total_bytes(&config) <= all / 16 * 15);
+    }
+
+    #[test]
+    fn the_shares_of_a_small_container_stay_within_its_budget() {
+        for machine_mib in [64, 256, 512, 1024] {
+            let mut config = Config::default();
+            config.object_store.url = "s3://bucket".into();
+            let mut front = config.clone();
+            let (all, _) = config.share_memory(machine_mib * MIB);
+            assert!(total_bytes(&config) <= all, "{machine_mib} MiB");
+            front.node.roles = vec![Role::Front];
+            front.share_memory(machine_mib * MIB);
+            assert_eq!(
+                (front.ingest.memory_bytes_max as u64, front.query.memory_bytes_max),
+                (all / 4, all / 4)
+            );
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use oteld_query::Limits;
 use serde::{Deserialize, Serialize};
 
 pub use load::{ConfigError, load};
+pub use memory::BUDGET_BYTES_MIN;
 pub use validate::{check_address, check_origin};
 
 /// A role of a node, which can have any combination of roles.

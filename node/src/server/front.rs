@@ -41,8 +41,15 @@ impl Front {
         local: Arc<OnceLock<StorageParts>>,
     ) -> Self {
         let timeout = config.ingest.timeout;
-        let replicator =
-            Replicator::new(env.clone(), view.clone(), peers.clone(), local, timeout, BATCH_BYTES_MAX);
+        let replicator = Replicator::new(
+            env.clone(),
+            view.clone(),
+            peers.clone(),
+            local,
+            timeout,
+            BATCH_BYTES_MAX,
+            config.ingest.memory_bytes_max,
+        );
         let admission = Admission::new(AdmitOptions {
             message_bytes_max: config.ingest.request_bytes_max,
             memory_bytes_max: config.ingest.memory_bytes_max,

@@ -70,15 +70,38 @@ async fn a_message_over_the_limit_is_resource_exhausted_without_a_retry() {
     assert_eq!(server.state.admission.snapshot().used_bytes, 0);
 }
 
+/// A retryable error would make clients resend a request that can never succeed.
 #[tokio::test]
-async fn a_zstd_frame_with_a_huge_window_is_refused() {
+async fn a_request_that_cannot_fit_in_memory_is_too_large_even_while_the_budget_is_used_up() {
+    let memory_wait_max = Duration::from_millis(100);
+    let options =
+        AdmitOptions { message_bytes_max: 64 * LIMIT, memory_bytes_max: 4 * LIMIT, memory_wait_max };
+    let server = Server::with(options).await;
+    let mut others = server.state.admission.ticket();
+    others.charge(3 * LIMIT).unwrap();
+    let response = server.post(Signal::Traces, padded(3 * LIMIT)).send().await.unwrap();
+    assert_eq!(response.status(), 413);
+    let mut request = ExportTraceServiceRequest::decode(&one_span()[..]).unwrap();
+    request.resource_spans[0].schema_url = "x".repeat(3 * LIMIT);
+    let status = TraceServiceClient::connect(server.url()).await.unwrap().export(request).await.unwrap_err();
+    assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
+    assert!(status.get_details_retry_info().is_none());
+}
+
+#[tokio::test]
+async fn a_zstd_frame_needs_no_memory_for_its_window() {
     use std::io::Write;
-    let server = Server::start().await;
+    let server = small_server().await;
     let mut encoder = zstd::Encoder::new(Vec::new(), 3).unwrap();
     encoder.window_log(27).unwrap();
-    encoder.write_all(&one_span()).unwrap();
-    let request = server.post(Signal::Traces, encoder.finish().unwrap()).header("content-encoding", "zstd");
-    let response = request.send().await.unwrap();
+    // Too large for the first two buffers.
+    encoder.write_all(&padded(LIMIT / 2)).unwrap();
+    let mut frame = encoder.finish().unwrap();
+    let post = |body| server.post(Signal::Traces, body).header("content-encoding", "zstd").send();
+    assert_eq!(post(frame.clone()).await.unwrap().status(), 200);
+    assert_eq!(server.only().bytes, padded(LIMIT / 2).len());
+    frame.pop();
+    let response = post(frame).await.unwrap();
     assert_eq!(response.status(), 400);
     let body = response.bytes().await.unwrap();
     assert!(String::from_utf8_lossy(&body).contains("not valid zstd"), "{body:?}");

@@ -41,8 +41,11 @@ impl Encoding {
     }
 }
 
-/// Log2 of the maximum zstd window size: 8 MiB, the limit set by RFC 9659.
-const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+/// Compression ratio that the first buffer for a zstd body allows for.
+const ZSTD_RATIO_USUAL: usize = 16;
+
+/// The return value of zstd for `ZSTD_error_dstSize_tooSmall`, a stable error code.
+const ZSTD_BUFFER_TOO_SMALL: usize = 70_usize.wrapping_neg();
 
 /// Minimum growth of the decompression buffer, in bytes.
 const STEP: usize = 32 << 10;
@@ -51,10 +54,12 @@ const STEP: usize = 32 << 10;
 /// waited for memory still gets the error before its own timeout.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 
-/// Receives a whole body of at most `bytes_max` bytes.
+/// Receives a whole body of at most `bytes_max` bytes. `announced` returns the message size that the start of the
+/// body declares, or 0.
 pub(super) async fn receive(
     body: &mut Body,
     bytes_max: usize,
+    announced: fn(&[u8]) -> usize,
     ticket: &mut Ticket,
     body_timeout: Duration,
 ) -> Result<Bytes, Failure> {
@@ -74,6 +79,9 @@ pub(super) async fn receive(
             )
         })?;
         let Ok(data) = frame.into_data() else { continue };
+        if whole.len() == 0 {
+            ticket.check_message(announced(&data))?;
+        }
         if whole.len() + data.len() > bytes_max {
             ticket.check_message(whole.len() + data.len())?;
         }
@@ -142,11 +150,7 @@ pub(super) fn decompress<'a>(
         Encoding::Deflate => {
             read_all(flate2::bufread::ZlibDecoder::new(body), body.len(), ticket, "deflate")?
         }
-        Encoding::Zstd => {
-            let mut decoder = zstd::Decoder::with_buffer(body).map_err(|error| broken("zstd", &error))?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(|error| broken("zstd", &error))?;
-            read_all(decoder, body.len(), ticket, "zstd")?
-        }
+        Encoding::Zstd => decompress_zstd(body, ticket)?,
         Encoding::Snappy => {
             let invalid =
                 |error: snap::Error| Failure::invalid(format!("the body is not valid snappy: {error}"));
@@ -159,7 +163,29 @@ pub(super) fn decompress<'a>(
     Ok(Cow::Owned(message))
 }
 
-fn broken(name: &str, error: &std::io::Error) -> Failure {
+/// Decompresses in one pass, and starts again with a larger buffer if the message does not fit. A streaming decoder
+/// would allocate a window of the sender's choice, outside the memory budget.
+fn decompress_zstd(body: &[u8], ticket: &mut Ticket) -> Result<Vec<u8>, Failure> {
+    let (charged, bytes_max) = (ticket.charged(), ticket.message_bytes_max());
+    let mut capacity = body.len().saturating_mul(ZSTD_RATIO_USUAL).max(STEP).min(bytes_max);
+    loop {
+        ticket.charge(capacity)?;
+        let mut message = Vec::with_capacity(capacity);
+        match zstd::zstd_safe::decompress(&mut message, body) {
+            Ok(length) => {
+                message.shrink_to_fit();
+                ticket.rewind_to(charged + length);
+                return Ok(message);
+            }
+            Err(ZSTD_BUFFER_TOO_SMALL) if capacity == bytes_max => return Err(ticket.too_large().into()),
+            Err(ZSTD_BUFFER_TOO_SMALL) => ticket.rewind_to(charged),
+            Err(code) => return Err(broken("zstd", zstd::zstd_safe::get_error_name(code))),
+        }
+        capacity = capacity.saturating_mul(4).min(bytes_max);
+    }
+}
+
+fn broken(name: &str, error: impl std::fmt::Display) -> Failure {
     Failure::invalid(format!("the body is not valid {name}: {error}"))
 }
 
@@ -187,7 +213,7 @@ fn read_all(
             Ok(0) => break,
             Ok(read) => filled += read,
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(broken(name, &error)),
+            Err(error) => return Err(broken(name, error)),
         }
     }
     ticket.check_message(filled)?;

@@ -92,7 +92,7 @@ async fn export(
     let encoding = encoding_of(&head.headers)?;
     let mut ticket = state.admission.ticket();
     let bytes_max = ticket.message_bytes_max().saturating_add(HEADER_BYTES);
-    let framed = receive(body, bytes_max, &mut ticket, state.options.body_timeout).await?;
+    let framed = receive(body, bytes_max, announced, &mut ticket, state.options.body_timeout).await?;
     let (compressed, message) = unframe(framed)?;
     let encoding = match (compressed, encoding) {
         (false, _) => Encoding::Identity,
@@ -119,14 +119,19 @@ fn accepted_encodings() -> HeaderValue {
     HeaderValue::from_static("gzip,zstd,deflate,identity")
 }
 
+/// Returns the length in the gRPC message header at the start of `framed`, or 0 if the header is incomplete.
+fn announced(framed: &[u8]) -> usize {
+    framed.first_chunk::<HEADER_BYTES>().map_or(0, |[_, length @ ..]| u32::from_be_bytes(*length) as usize)
+}
+
 /// Strips the gRPC framing from a unary request. Returns the compressed flag and the message.
 fn unframe(mut framed: Bytes) -> Result<(bool, Bytes), Failure> {
     let malformed = |message: &str| Failure::receive(Code::Internal, StatusCode::BAD_REQUEST, message);
-    let Some(&[flag, a, b, c, d]) = framed.first_chunk::<HEADER_BYTES>() else {
+    let Some(&[flag, ..]) = framed.first_chunk::<HEADER_BYTES>() else {
         return Err(malformed("the request has no complete gRPC message"));
     };
+    let length = announced(&framed);
     let message = framed.split_off(HEADER_BYTES);
-    let length = u32::from_be_bytes([a, b, c, d]) as usize;
     if message.len() < length {
         return Err(malformed("the gRPC message is shorter than its header says"));
     }

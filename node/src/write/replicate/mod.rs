@@ -91,7 +91,7 @@ impl Ingest for Replicator {
 
 impl Replicator {
     /// Creates a replicator. `local` is this node's own storage, set once it has joined the cluster.
-    /// `batch_bytes_max` is the largest encoded batch that nodes accept.
+    /// `batch_bytes_max` is the largest encoded batch that nodes accept, and `ingest_bytes` the memory for requests.
     pub fn new(
         env: Env,
         view: ClusterView,
@@ -99,6 +99,7 @@ impl Replicator {
         local: Arc<OnceLock<StorageParts>>,
         timeout: Duration,
         batch_bytes_max: usize,
+        ingest_bytes: usize,
     ) -> Self {
         let replicas = ReplicaClients {
             env: env.clone(),
@@ -108,6 +109,7 @@ impl Replicator {
             local_client: OnceLock::new(),
             remote: Mutex::default(),
             batch_bytes_max,
+            credit_bytes: replica_client::credit_bytes(ingest_bytes),
         };
         Replicator {
             stages: env.stages.clone(),
@@ -167,6 +169,7 @@ struct ReplicaClients {
     local_client: OnceLock<ReplicaClient>,
     remote: Mutex<BTreeMap<NodeId, (String, ReplicaClient)>>,
     batch_bytes_max: usize,
+    credit_bytes: usize,
 }
 
 impl ReplicaClients {
@@ -175,8 +178,9 @@ impl ReplicaClients {
         if let Some(local) = self.local.get()
             && local.fence.me() == member.replica
         {
-            let client =
-                self.local_client.get_or_init(|| ReplicaClient::local(&self.env, local.appender.clone()));
+            let client = self
+                .local_client
+                .get_or_init(|| ReplicaClient::local(&self.env, local.appender.clone(), self.credit_bytes));
             return Some(client.clone());
         }
         let address = self.view.address(member.node)?;
@@ -184,7 +188,8 @@ impl ReplicaClients {
         match remote.get(&member.node) {
             Some((known, client)) if *known == address => Some(client.clone()),
             _ => {
-                let client = ReplicaClient::connect(&self.env, self.peers.clone(), address.clone());
+                let client =
+                    ReplicaClient::connect(&self.env, self.peers.clone(), address.clone(), self.credit_bytes);
                 remote.insert(member.node, (address, client.clone()));
                 Some(client)
             }

@@ -22,8 +22,15 @@ use crate::storage::append::Appender;
 /// Maximum appends queued for one storage node. Further senders wait until their deadline.
 const QUEUE_LENGTH_MAX: usize = 256;
 
-/// Flow control limit: maximum unacknowledged batch bytes per storage node. Further senders wait.
-const CREDIT_BYTES: usize = 64 << 20;
+/// Range of the flow control limit: the unacknowledged batch bytes per storage node. Further senders wait.
+const CREDIT_BYTES_MIN: usize = 1 << 20;
+const CREDIT_BYTES_MAX: usize = 64 << 20;
+
+/// Returns the flow control limit for a front with `ingest_bytes` of memory for requests. The batches that a slow
+/// replica has not acknowledged outlive their requests, so they are not charged to that memory.
+pub(super) fn credit_bytes(ingest_bytes: usize) -> usize {
+    (ingest_bytes / 8).clamp(CREDIT_BYTES_MIN, CREDIT_BYTES_MAX)
+}
 
 /// Backoff before reconnecting after a connection failure.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
@@ -36,6 +43,7 @@ const KNOWN_DEFINITIONS_MAX: usize = 256 << 10;
 pub(super) struct ReplicaClient {
     transport: Transport,
     credits: Arc<Semaphore>,
+    credit_bytes: usize,
     known: Arc<Mutex<KnownDefinitions>>,
 }
 
@@ -90,21 +98,26 @@ struct QueuedAppend {
 
 impl ReplicaClient {
     /// Creates a client for the store in this process.
-    pub(super) fn local(env: &Env, appender: Appender) -> ReplicaClient {
-        ReplicaClient::over(Transport::Local(env.clone(), appender))
+    pub(super) fn local(env: &Env, appender: Appender, credit_bytes: usize) -> ReplicaClient {
+        ReplicaClient::over(Transport::Local(env.clone(), appender), credit_bytes)
     }
 
     /// Creates a client for the node at `address`. The stream opens on the first append and reopens after a
     /// failure.
-    pub(super) fn connect(env: &Env, peers: Peers, address: String) -> ReplicaClient {
+    pub(super) fn connect(env: &Env, peers: Peers, address: String, credit_bytes: usize) -> ReplicaClient {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH_MAX);
-        let client = ReplicaClient::over(Transport::Remote(sender));
+        let client = ReplicaClient::over(Transport::Remote(sender), credit_bytes);
         env.tasks.spawn(run(peers, address, client.known.clone(), receiver));
         client
     }
 
-    fn over(transport: Transport) -> ReplicaClient {
-        ReplicaClient { transport, credits: Arc::new(Semaphore::new(CREDIT_BYTES)), known: Arc::default() }
+    fn over(transport: Transport, credit_bytes: usize) -> ReplicaClient {
+        ReplicaClient {
+            transport,
+            credits: Arc::new(Semaphore::new(credit_bytes)),
+            credit_bytes,
+            known: Arc::default(),
+        }
     }
 
     /// Sends a batch, omitting the series, resource and scope definitions that the storage node already has.
@@ -121,7 +134,7 @@ impl ReplicaClient {
 
     async fn send(&self, envelope: Envelope, batch: Batch) -> Result<AppendReply, ReplicaError> {
         let gone = || ReplicaError::Broken("the connection to the storage node is closed".to_owned());
-        let bytes = batch.bytes().len().clamp(1, CREDIT_BYTES) as u32;
+        let bytes = batch.bytes().len().clamp(1, self.credit_bytes) as u32;
         let credit = self.credits.clone().acquire_many_owned(bytes).await.map_err(|_| gone())?;
         match &self.transport {
             // Spawn a task, so that the append is not cancelled midway when the front reaches a quorum

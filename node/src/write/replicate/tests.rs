@@ -18,7 +18,7 @@ fn replicator(batch_bytes_max: usize) -> Replicator {
         watch::channel(Arc::new(ClusterState { shards: vec![shard], ..ClusterState::default() }));
     let env = Env::real();
     let (view, peers) = (ClusterView::follow(&env, state), Peers::new(env.clone()));
-    Replicator::new(env, view, peers, Arc::default(), Duration::from_millis(100), batch_bytes_max)
+    Replicator::new(env, view, peers, Arc::default(), Duration::from_millis(100), batch_bytes_max, 1 << 20)
 }
 
 #[tokio::test]
