@@ -54,6 +54,7 @@ pub(crate) fn died(died: &Died, scene: &CheckContext, found: &mut Violations) {
         | FaultKind::Clock
         | FaultKind::Store
         | FaultKind::Meta
+        | FaultKind::Responses
         | FaultKind::Drain => None,
     };
     let explained = scene.faults.touching(died.at_us, died.at_us, AFTERMATH_US).any(|(_, fault)| {

@@ -55,6 +55,12 @@ impl RequestError {
     }
 }
 
+/// Fails after `wait`, like a request whose response never arrives. The caller keeps the connection open meanwhile.
+pub(super) async fn time_out(wait: Duration) -> RequestError {
+    tokio::time::sleep(wait).await;
+    RequestError::Lost("the response was lost".to_owned())
+}
+
 impl Pool {
     pub fn new(env: Env) -> Self {
         Pool { env, idle: Rc::default() }
@@ -71,6 +77,18 @@ impl Pool {
         body: Bytes,
         wait: Duration,
     ) -> Result<HttpResponse, RequestError> {
+        self.lossy_exchange(address, request, body, wait, &|| false).await
+    }
+
+    /// Like [`Pool::exchange`], but times out instead of returning a response for which `is_lost` returns true.
+    pub(super) async fn lossy_exchange(
+        &self,
+        address: &str,
+        request: http::request::Builder,
+        body: Bytes,
+        wait: Duration,
+        is_lost: &dyn Fn() -> bool,
+    ) -> Result<HttpResponse, RequestError> {
         let mut sender = self.connection(address).await?;
         let request = request.header("host", address).body(Full::new(body));
         let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
@@ -82,6 +100,9 @@ impl Pool {
         };
         let answered = timeout(wait, exchange).await.map_err(|_| "request timed out".to_owned());
         let (head, body) = answered.and_then(|answered| answered).map_err(RequestError::Lost)?;
+        if is_lost() {
+            return Err(time_out(wait).await);
+        }
         let after = head.headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         let retry_after = after.and_then(|value| value.parse().ok()).map(Duration::from_secs);
         let mut idle = self.idle.borrow_mut();

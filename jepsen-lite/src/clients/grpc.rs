@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use oteld_env::Env;
 use tokio::time::timeout;
 
-use super::exchange::{CONNECT_TIMEOUT, HttpResponse, RequestError};
+use super::exchange::{CONNECT_TIMEOUT, HttpResponse, RequestError, time_out};
 use crate::workload::item::Signal;
 
 /// Size of the gRPC message prefix: compression flag and length.
@@ -47,7 +47,7 @@ impl GrpcClient {
     /// equivalent.
     ///
     /// # Errors
-    /// Fails if the connection fails or no response arrives within `wait`.
+    /// Fails if the connection fails, no response arrives within `wait`, or `is_lost` returns true for it.
     pub(super) async fn export(
         &self,
         address: &str,
@@ -55,6 +55,7 @@ impl GrpcClient {
         metadata: &[(&str, String)],
         message: Bytes,
         wait: Duration,
+        is_lost: &dyn Fn() -> bool,
     ) -> Result<HttpResponse, RequestError> {
         let mut sender = self.connection(address).await?;
         let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
@@ -78,11 +79,12 @@ impl GrpcClient {
             Ok::<_, String>(answer(&trailers, body.to_bytes()))
         };
         let called = timeout(wait, call).await.map_err(|_| "request timed out".to_owned());
-        called.and_then(|called| called).map_err(|why| {
+        let response = called.and_then(|called| called).map_err(|why| {
             // In-flight calls keep this connection; later calls open a new one.
             self.connections.borrow_mut().remove(address);
             RequestError::Lost(why)
-        })
+        })?;
+        if is_lost() { Err(time_out(wait).await) } else { Ok(response) }
     }
 
     async fn connection(&self, address: &str) -> Result<Sender, RequestError> {

@@ -3,6 +3,7 @@
 
 pub mod exchange;
 mod grpc;
+mod lost_responses;
 mod write;
 mod read;
 mod probe;
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 
 use self::exchange::Pool;
 use self::grpc::GrpcClient;
+pub use self::lost_responses::LostResponses;
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 use crate::workload::item::{Run, Signal, TENANT_WRITERS};
@@ -135,6 +137,7 @@ pub struct Driver {
     pub recorder: Recorder,
     pub phase: watch::Receiver<Phase>,
     pub inspect: Option<Inspect>,
+    pub lost_responses: LostResponses,
 }
 
 /// State that all clients of a run share.
@@ -153,6 +156,7 @@ struct Shared {
     /// A random sample of the requests acknowledged during the run.
     acknowledged: RefCell<Vec<Block>>,
     inspect: Option<Inspect>,
+    lost_responses: LostResponses,
 }
 
 /// Waits until all front nodes report ready.
@@ -186,7 +190,7 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
 /// Runs the workload until fault injection ends, then writes new items, performs the end-of-run reads and
 /// compares replicas. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
-    let Driver { timeline, recorder, phase, inspect } = driver;
+    let Driver { timeline, recorder, phase, inspect, lost_responses } = driver;
     let (pool, calls) = (Pool::new(env.clone()), GrpcClient::new(env.clone()));
     let (ends, acknowledged) = (RefCell::default(), RefCell::default());
     let shared = Rc::new(Shared {
@@ -202,6 +206,7 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
         ends,
         acknowledged,
         inspect,
+        lost_responses,
     });
     if shared.plan.later_shards > 0 {
         mover::change_shard_count(&shared).await;

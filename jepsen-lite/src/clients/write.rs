@@ -2,6 +2,7 @@
 //! delayed, some are resent after acknowledgement, and retries go to other front nodes. Some gauge points are
 //! rewritten with smaller values.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -201,7 +202,7 @@ fn begun(block: &Block, invoked_us: u64) -> Write {
 }
 
 /// Sends `block` until it is acknowledged, permanently rejected, or `deadline` passes. Each retry sends
-/// identical bytes to the next front node.
+/// identical bytes, usually to the next front node.
 async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
     let mut front = shared.env.random.in_range(0..shared.targets.fronts.len() as u64) as usize;
     let mut write = begun(block, shared.timeline.now_us());
@@ -218,7 +219,9 @@ async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
                 (write.outcome, write.why) = (Outcome::Rejected, Some(why));
                 break;
             }
-            Attempt::Again { why, after, ambiguous } => {
+            Attempt::Again { why, after, ambiguous, is_discarded } => {
+                // A gRPC client whose connection survives retries on that connection.
+                front += usize::from(!is_discarded || shared.one_in(2));
                 write.ambiguous += u32::from(ambiguous);
                 write.why = Some(why);
                 let jitter = Duration::from_millis(shared.env.random.in_range(0..backoff.as_millis() as u64));
@@ -230,7 +233,6 @@ async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
         }
         tokio::time::sleep(pause).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
-        front += 1;
     }
     write.completed_us = shared.timeline.now_us();
     write
@@ -239,7 +241,7 @@ async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
 enum Attempt {
     Acknowledged,
     Refused(String),
-    Again { why: String, after: Option<Duration>, ambiguous: bool },
+    Again { why: String, after: Option<Duration>, ambiguous: bool, is_discarded: bool },
 }
 
 async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> Attempt {
@@ -248,20 +250,26 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
     let (sent, idempotency_key) = (Bytes::from(body.bytes), block.idempotency_key());
     let mut headers = vec![(TENANT_HEADER, tenant.clone())];
     headers.extend(idempotency_key.clone().map(|key| (IDEMPOTENCY_KEY_HEADER, key)));
+    let is_discarded = Cell::new(false);
+    let is_lost = || {
+        is_discarded.set(shared.lost_responses.discards(&front.name));
+        is_discarded.get()
+    };
     let answered = if body.content_type == GRPC {
-        shared.calls.export(&front.otlp_grpc, block.signal, &headers, sent.clone(), wait).await
+        shared.calls.export(&front.otlp_grpc, block.signal, &headers, sent.clone(), wait, &is_lost).await
     } else {
         let mut request = Request::post(otlp_path(block.signal)).header("content-type", body.content_type);
         for (name, value) in &headers {
             request = request.header(*name, value);
         }
-        shared.pool.exchange(&front.otlp_http, request, sent.clone(), wait).await
+        shared.pool.lossy_exchange(&front.otlp_http, request, sent.clone(), wait, &is_lost).await
     };
     let answer = match answered {
         Ok(answer) => answer,
         Err(no_answer) => {
             let ambiguous = matches!(no_answer, RequestError::Lost(_));
-            return Attempt::Again { why: no_answer.reason().to_owned(), after: None, ambiguous };
+            let (why, is_discarded) = (no_answer.reason().to_owned(), is_discarded.get());
+            return Attempt::Again { why, after: None, ambiguous, is_discarded };
         }
     };
     let text = || String::from_utf8_lossy(&answer.body).chars().take(300).collect::<String>();
@@ -280,6 +288,7 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
             why: format!("{status}: {}", text()),
             after: answer.retry_after,
             ambiguous: status != 429,
+            is_discarded: false,
         },
         status => Attempt::Refused(format!("{status}: {}", text())),
     }

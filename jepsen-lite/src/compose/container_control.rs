@@ -228,6 +228,8 @@ impl NodeControl for ContainerControl {
         match &fault {
             Fault::Kill { nodes } | Fault::Meta { nodes, pauses: false } => self.kill(active, nodes).await,
             Fault::Pause { .. } | Fault::Meta { pauses: true, .. } => self.pause(&fault.nodes()).await,
+            // The clients apply this fault.
+            Fault::Responses { .. } => Ok(()),
             fault => match isolated(fault) {
                 Some(node) => self.disconnect(&node).await,
                 None => Err("the compose driver does not support this fault, use --driver local".into()),

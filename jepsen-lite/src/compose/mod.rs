@@ -50,9 +50,12 @@ pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -
         FaultKind::Clock => cannot("skew clocks (containers share the host clock)"),
         FaultKind::Wipe => cannot("wipe a store without wiping its whole volume"),
         FaultKind::Drain => cannot("drain nodes"),
-        FaultKind::Kill | FaultKind::Pause | FaultKind::Partition | FaultKind::Store | FaultKind::Meta => {
-            schedule::possible(kind, topology, replication_factor)
-        }
+        FaultKind::Kill
+        | FaultKind::Pause
+        | FaultKind::Partition
+        | FaultKind::Store
+        | FaultKind::Meta
+        | FaultKind::Responses => schedule::possible(kind, topology, replication_factor),
     }
 }
 
@@ -80,7 +83,7 @@ mod tests {
         let topology = Topology::new(3, 0, 2);
         let can = |kind: &FaultKind| possible(*kind, &topology, 3).is_ok();
         let all: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(can).collect();
-        assert_eq!(all, [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition]);
+        assert_eq!(all, [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::Responses]);
         for kind in [FaultKind::Power, FaultKind::Link, FaultKind::Disk, FaultKind::Clock, FaultKind::Wipe] {
             let why = possible(kind, &topology, 3).unwrap_err();
             assert!(

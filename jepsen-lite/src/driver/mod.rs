@@ -16,6 +16,7 @@ pub use self::run::{Progress, RunResult, Settings, Stage, Work};
 
 use self::nemesis::NodeControl;
 use self::sample::ClusterView;
+use crate::clients::LostResponses;
 use crate::history::event::{Died, Event};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
@@ -70,6 +71,7 @@ pub(crate) struct RunContext {
     pub(crate) recorder: Recorder,
     pub(crate) seen: Rc<RefCell<ClusterView>>,
     pub(crate) seed: u64,
+    pub(crate) lost_responses: LostResponses,
 }
 
 impl RunContext {

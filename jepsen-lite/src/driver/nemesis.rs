@@ -120,6 +120,9 @@ impl<C: NodeControl> Nemesis<C> {
             since: Instant::now(),
             mark: C::Mark::default(),
         };
+        if let Fault::Responses { node } = fault {
+            self.scene.lost_responses.begin(id, node);
+        }
         match self.control.inject(&mut active).await {
             Ok(()) => active.count(evidence::LEADER_HIT, u64::from(hits_leader)),
             Err(error) => self.note(format!("#{id} {fault}: {error}")),
@@ -156,6 +159,9 @@ impl<C: NodeControl> Nemesis<C> {
     }
 
     async fn undo(&mut self, active: &mut ActiveFault<C::Mark>) -> Result<(), String> {
+        if let Fault::Responses { .. } = active.timed.fault {
+            active.count(evidence::RESPONSES_LOST, self.scene.lost_responses.end(active.timed.id));
+        }
         let undone = self.control.undo(active, &mut self.active).await;
         let fault = &active.timed.fault;
         if fault.stops_nodes() || matches!(fault, Fault::Disk { .. }) {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use super::nemesis::{Nemesis, NodeControl};
 use super::sample::{self, ClusterView};
 use super::{Addresses, Cluster, RunContext};
+use crate::clients::LostResponses;
 use crate::history::event::{End, Event, Moment, Start};
 use crate::history::file::HistoryWriter;
 use crate::history::recorder::{Live, Recorder};
@@ -44,6 +45,7 @@ pub struct Work {
     pub fronts: Vec<String>,
     /// Becomes true when faults are over.
     pub healing: watch::Receiver<bool>,
+    pub lost_responses: LostResponses,
 }
 
 /// The stage that a run is at.
@@ -97,12 +99,21 @@ pub(crate) async fn run<C: Cluster>(
     let recorder = Recorder::new(&settings.start, Some(file), false);
     let (heal, healing) = watch::channel(false);
     let fronts = settings.start.nodes.get("front").cloned().unwrap_or_default();
-    let work = Work { timeline, recorder: recorder.clone(), nodes: cluster.addresses(), fronts, healing };
+    let lost_responses = LostResponses::default();
+    let work = Work {
+        timeline,
+        recorder: recorder.clone(),
+        nodes: cluster.addresses(),
+        fronts,
+        healing,
+        lost_responses: lost_responses.clone(),
+    };
     let cluster = Rc::new(RefCell::new(cluster));
     let seen = Rc::<RefCell<ClusterView>>::default();
     let sampler = sample::run(cluster.clone(), timeline, recorder.clone(), seen.clone());
     let sampler = tokio::task::spawn_local(sampler);
-    let scene = RunContext { timeline, recorder: recorder.clone(), seen, seed: settings.start.seed };
+    let scene =
+        RunContext { timeline, recorder: recorder.clone(), seen, seed: settings.start.seed, lost_responses };
     let mut conductor = Conductor {
         nemesis: Nemesis::new(C::control(cluster, scene.clone()), scene),
         begun: Instant::now(),

@@ -17,6 +17,8 @@ pub const HELD_BACK: &str = "held_back";
 pub const DELAYED: &str = "delayed";
 /// Counts connections that a network fault reset.
 pub const RESET: &str = "reset";
+/// Counts responses to writes that were discarded while their connection stayed open.
+pub const RESPONSES_LOST: &str = "responses_lost";
 /// Counts disk operations that an injected fault failed or slowed down.
 pub const DISK_STRUCK: &str = "disk_struck";
 /// Counts bits flipped in WAL and segment files.
@@ -79,5 +81,6 @@ pub fn evidence_of(kind: FaultKind) -> &'static [&'static str] {
         FaultKind::Store => &[STORE_STRUCK],
         FaultKind::Meta => &[LEADERLESS],
         FaultKind::Drain => &[SHARDS_LEFT],
+        FaultKind::Responses => &[RESPONSES_LOST],
     }
 }

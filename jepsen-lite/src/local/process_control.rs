@@ -291,6 +291,8 @@ impl NodeControl for ProcessControl {
             Fault::Clock { node, .. } | Fault::CrashAt { node, .. } => {
                 self.unsettled.insert(node.clone());
             }
+            // The clients apply this fault.
+            Fault::Responses { .. } => {}
             Fault::Store { .. } => {
                 return Err("the local driver does not support object store faults".to_owned());
             }

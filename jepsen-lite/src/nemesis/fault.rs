@@ -32,10 +32,12 @@ pub enum FaultKind {
     Meta,
     /// A storage node is drained and later reactivated.
     Drain,
+    /// A front's responses to writes do not reach the clients, while the connections stay open.
+    Responses,
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 11] = [
+    pub const ALL: [FaultKind; 12] = [
         FaultKind::Kill,
         FaultKind::Power,
         FaultKind::Pause,
@@ -47,6 +49,7 @@ impl FaultKind {
         FaultKind::Store,
         FaultKind::Meta,
         FaultKind::Drain,
+        FaultKind::Responses,
     ];
 
     pub fn name(self) -> &'static str {
@@ -62,6 +65,7 @@ impl FaultKind {
             FaultKind::Store => "store",
             FaultKind::Meta => "meta",
             FaultKind::Drain => "drain",
+            FaultKind::Responses => "responses",
         }
     }
 }
@@ -142,6 +146,10 @@ pub enum Fault {
     /// fail without effect.
     Store {
         fails_one_in: u64,
+    },
+    /// Discards the responses of the front `node` to writes; see [`crate::clients::LostResponses`].
+    Responses {
+        node: String,
     },
 }
 
@@ -229,6 +237,7 @@ impl Fault {
             Fault::Meta { .. } => FaultKind::Meta,
             Fault::Drain { .. } => FaultKind::Drain,
             Fault::Store { .. } => FaultKind::Store,
+            Fault::Responses { .. } => FaultKind::Responses,
         }
     }
 
@@ -241,6 +250,7 @@ impl Fault {
             | Fault::Disk { node, .. }
             | Fault::Clock { node, .. }
             | Fault::Wipe { node }
+            | Fault::Responses { node }
             | Fault::Drain { node } => vec![node.clone()],
             Fault::Store { .. } => Vec::new(),
             Fault::Partition { cut: links, .. } | Fault::Link { links, .. } => {
@@ -264,6 +274,7 @@ impl Fault {
             | Fault::Link { .. }
             | Fault::Clock { .. }
             | Fault::Drain { .. }
+            | Fault::Responses { .. }
             | Fault::Store { .. } => false,
         }
     }
@@ -290,6 +301,7 @@ impl fmt::Display for Fault {
             }
             Fault::Wipe { node } => write!(f, "wipe the store of {node}"),
             Fault::Drain { node } => write!(f, "drain {node}"),
+            Fault::Responses { node } => write!(f, "responses of {node} are lost"),
             Fault::Store { fails_one_in: 1 } => f.write_str("the object store is unavailable"),
             Fault::Store { fails_one_in } => {
                 write!(f, "one call of the object store in {fails_one_in} fails")

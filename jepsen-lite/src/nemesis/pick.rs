@@ -38,6 +38,7 @@ impl Chooser<'_> {
             FaultKind::Wipe if self.may_wipe => Some(Fault::Wipe { node: self.storage_node()? }),
             FaultKind::Meta => self.meta(),
             FaultKind::Drain => Some(Fault::Drain { node: self.storage_node()? }),
+            FaultKind::Responses => Some(Fault::Responses { node: self.free(&self.topology.fronts).pop()? }),
             FaultKind::Wipe | FaultKind::Store => None,
         }
     }

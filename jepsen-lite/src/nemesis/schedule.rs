@@ -260,7 +260,7 @@ mod tests {
     use super::*;
     use crate::nemesis::fault::Shape;
 
-    const POSSIBLE: [FaultKind; 10] = [
+    const POSSIBLE: [FaultKind; 11] = [
         FaultKind::Kill,
         FaultKind::Power,
         FaultKind::Pause,
@@ -271,6 +271,7 @@ mod tests {
         FaultKind::Wipe,
         FaultKind::Meta,
         FaultKind::Drain,
+        FaultKind::Responses,
     ];
 
     fn of(seed: u64, to_ms: u64) -> Vec<ScheduledFault> {

@@ -227,6 +227,7 @@ fn add_clients(
     let (recorder, shared, plan) = (recorder.clone(), shared.clone(), shape.plan.clone());
     let inside = StoreInspector::new(world.machines.clone(), recorder.clone());
     let drained = world.drained.subscribe();
+    let lost_responses = world.lost_responses.clone();
     world.sim.client("clients", async move {
         let no_disk = SimDisk::new(Random::from_seed(seed), 0);
         let env = env_of(seed, "clients", 0, no_disk, Clock::simulated(), WorkQueue::default());
@@ -244,6 +245,7 @@ fn add_clients(
                     recorder,
                     phase: phases,
                     inspect: Some(inspect),
+                    lost_responses,
                 };
                 let ran = clients::run(env, run, plan, targets, driver).await;
                 looking.abort();

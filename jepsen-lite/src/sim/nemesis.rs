@@ -19,7 +19,7 @@ use crate::nemesis::fault::{DiskHow, DiskOp, Fault, FaultKind, LinkHow};
 use crate::nemesis::schedule::ScheduledFault;
 
 /// The fault kinds that the simulator supports.
-pub const KINDS: [FaultKind; 9] = [
+pub const KINDS: [FaultKind; 10] = [
     FaultKind::Kill,
     FaultKind::Power,
     FaultKind::Partition,
@@ -29,6 +29,7 @@ pub const KINDS: [FaultKind; 9] = [
     FaultKind::Wipe,
     FaultKind::Meta,
     FaultKind::Drain,
+    FaultKind::Responses,
 ];
 
 /// Upper bound on the random number of disk modifications between arming a power loss and triggering it.
@@ -78,14 +79,15 @@ impl Nemesis {
             }
             _ => None,
         };
-        let evidence = self.inject(world, fault);
+        let evidence = self.inject(world, timed);
         self.in_force.insert(timed.id, ActiveFault { evidence, powerless_soon, before, counted_before });
         FaultBegan::of(timed, world.sim.elapsed().as_micros() as u64)
     }
 
-    fn inject(&self, world: &mut World, fault: &Fault) -> Evidence {
+    fn inject(&self, world: &mut World, timed: &ScheduledFault) -> Evidence {
         let mut evidence = Evidence::new();
-        match fault {
+        match &timed.fault {
+            Fault::Responses { node } => world.lost_responses.begin(timed.id, node),
             Fault::Kill { nodes } => self.end(world, nodes, &mut evidence, lose_nothing),
             // See `notice_power_loss`.
             Fault::Power { .. } => {}
@@ -221,6 +223,9 @@ impl Nemesis {
                     LinkHow::Reset | LinkHow::Refuse => links.iter().for_each(|link| world.mend(link)),
                     _ => links.iter().for_each(|link| world.release(link)),
                 }
+            }
+            Fault::Responses { .. } => {
+                add(&mut evidence, evidence::RESPONSES_LOST, world.lost_responses.end(timed.id))
             }
             Fault::Clock { node, .. } => world.machines[node].clock.set_offset_nanos(0),
             Fault::Disk { node, how } => {

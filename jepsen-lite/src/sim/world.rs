@@ -22,7 +22,7 @@ use oteld_env::{Clock, Env, ObjectStores, Random, SimObjects, Tasks, WorkQueue};
 use oteld_ids::Window;
 use tokio::sync::watch;
 
-use crate::clients::{Front, NodeAddress, Plan, Targets};
+use crate::clients::{Front, LostResponses, NodeAddress, Plan, Targets};
 use crate::history::event::{Sample, ShardSample};
 use crate::nemesis::fault::Link;
 use crate::nemesis::topology::Topology;
@@ -169,6 +169,7 @@ pub(super) struct World {
     pub(super) objects: SimObjects,
     /// Names of the nodes that should be drained.
     pub(super) drained: watch::Sender<BTreeSet<String>>,
+    pub(super) lost_responses: LostResponses,
     /// Number of active partitions on each link.
     cuts: BTreeMap<Link, u32>,
     holds: BTreeMap<Link, u32>,
@@ -192,8 +193,8 @@ impl World {
         for name in shape.topology.all() {
             machines.insert(name.clone(), add_machine(&mut sim, seed, shape, &name, &objects));
         }
-        let (drained, cuts, holds, counted) = Default::default();
-        World { sim, machines, objects, drained, cuts, holds, counted }
+        let (drained, lost_responses, cuts, holds, counted) = Default::default();
+        World { sim, machines, objects, drained, lost_responses, cuts, holds, counted }
     }
 
     /// Returns the listen addresses of the simulated nodes, for the workload clients.

@@ -36,7 +36,13 @@ pub(super) async fn work_with(work: Work, members: &[String], run: Run, plan: Pl
         }
         phases.closed().await;
     });
-    let driver = Driver { timeline: work.timeline, recorder: work.recorder, phase, inspect: None };
+    let driver = Driver {
+        timeline: work.timeline,
+        recorder: work.recorder,
+        phase,
+        inspect: None,
+        lost_responses: work.lost_responses,
+    };
     clients::run(env, run, plan, targets, driver).await
 }
 

@@ -199,6 +199,19 @@ pub(super) const RULES: &[Scenario] = &[
         proof: &[evidence::KILLED],
     },
     Scenario {
+        name: "responses-are-lost-and-connections-survive",
+        known_from: "PROTOCOL, F4",
+        what: "clients miss the responses of a front, time out and retry, also on the same gRPC connection",
+        shape: three,
+        faults: |script| {
+            for round in 0..5_usize {
+                let node = script.front(round % 2);
+                script.add(1_500 + 5_500 * round as u64, 2_500, Fault::Responses { node });
+            }
+        },
+        proof: &[evidence::RESPONSES_LOST],
+    },
+    Scenario {
         name: "seen-before-others-hold-it",
         known_from: "PROTOCOL, failure 11",
         what: "clients read rows that only one replica has synced; that replica is killed and the others lose power",
