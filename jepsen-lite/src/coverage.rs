@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::checker::CheckStats;
 use crate::history::event::{End, Event, FaultEnded, Outcome, Sample, Start};
 use crate::history::evidence::{
-    LEADER_HIT, REPLAYED_ROWS, SHARDS_COMPARED, SHARDS_NOT_COMPARED, evidence_of,
+    LEADER_HIT, REPLAYED_ROWS, ROWS_RESTORED, SHARDS_COMPARED, SHARDS_NOT_COMPARED, evidence_of,
 };
 use crate::nemesis::fault::FaultKind;
 use crate::workload::item::Signal;
@@ -208,6 +208,9 @@ impl Tally {
             ),
         };
         lines.push(line("replicas compared", true, self.happened(SHARDS_COMPARED), &how));
+        let how = "rows that a restore of the final backup reproduced under another shard count";
+        let restored = self.happened(ROWS_RESTORED);
+        lines.extend((restored > 0).then(|| line("backup restored", false, restored, how)));
         let how = "operations on the metadata";
         lines.push(line("metadata", true, self.meta_operations, how));
         let shards = self.epochs.iter().map(|(shard, _)| shard).collect::<BTreeSet<_>>().len();

@@ -54,6 +54,8 @@ pub const AMBIGUOUS: &str = "ambiguous_retries";
 pub const PARTIAL_READS: &str = "partial_reads";
 /// Counts shards verified to have identical rows on all replicas at the end of the run.
 pub const SHARDS_COMPARED: &str = "shards_compared";
+/// Counts the rows of a final backup whose restored copy equals the cluster.
+pub const ROWS_RESTORED: &str = "rows_restored";
 /// Shards whose replicas could not be compared in time.
 pub const SHARDS_NOT_COMPARED: &str = "shards_not_compared";
 /// Name under which a simulation result reports the number of shards verified to have identical replicas.

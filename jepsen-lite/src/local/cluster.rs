@@ -75,8 +75,8 @@ impl Cluster {
         }
         let node_addresses = addresses.iter().map(|(name, four)| (name.clone(), four[0])).collect();
         let mesh = Mesh::start(ip, node_addresses).map_err(failed)?;
-        // Unix socket paths must be short.
-        let sockets = std::env::temp_dir().join(format!("jepsen-lite-{}", std::process::id()));
+        // Unix socket paths must be short. A run has a second cluster for its restore.
+        let sockets = std::env::temp_dir().join(format!("jepsen-lite-{}-{}", std::process::id(), names[0]));
         std::fs::create_dir_all(&sockets).map_err(failed)?;
         let members: Vec<String> =
             options.topology.meta.iter().map(|name| format!("{name}={}", addresses[name][0])).collect();

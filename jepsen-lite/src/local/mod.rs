@@ -10,12 +10,14 @@ pub mod cluster;
 mod control;
 mod flip;
 mod process_control;
+pub mod restore;
 
 use self::cluster::Cluster;
 use crate::driver::{self, Progress, RunResult, Settings, Work};
+use crate::history::evidence;
 
-/// Runs a test on local processes. `clients` runs the workload and returns its liveness failures. Must run on
-/// a `LocalSet`, on a thread that outlives the processes.
+/// Runs a test on local processes. `clients` runs the workload and returns its liveness failures. If there
+/// are none, a backup is restored and compared. Must run on a `LocalSet`, on a thread that outlives the processes.
 ///
 /// # Errors
 /// Fails if the cluster does not start or the history cannot be written.
@@ -25,5 +27,17 @@ pub async fn run(
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     show: impl FnMut(&Progress),
 ) -> Result<RunResult, String> {
-    driver::run(Cluster::prepare(options)?, settings, clients, show).await
+    let (cluster, options) = (Cluster::prepare(options)?, options.clone());
+    let clients_and_restore = async move |work: Work| {
+        let (front, recorder) = (work.nodes[&work.fronts[0]].query.clone(), work.recorder.clone());
+        let mut failures = clients(work).await;
+        if failures.is_empty() {
+            match restore::check(&options, &front).await {
+                Ok(rows) => recorder.add(evidence::ROWS_RESTORED, rows),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        failures
+    };
+    driver::run(cluster, settings, clients_and_restore, show).await
 }

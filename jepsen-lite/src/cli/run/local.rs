@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use jepsen_lite::local::cluster;
+use jepsen_lite::local::restore::otelctl_beside;
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::partition::Cuts;
 use jepsen_lite::nemesis::schedule::possible;
@@ -23,6 +24,14 @@ pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
     let topology = Topology::new(nodes, meta, fronts);
     let kinds = kinds(&options.faults, &topology, options.rf, possible)?;
     let oteld = oteld(local.oteld.as_deref())?;
+    let otelctl = otelctl_beside(&oteld);
+    otelctl.canonicalize().map_err(|error| {
+        format!(
+            "cannot find {}, which a run needs for its final backup: {error}. Build it with `cargo build --release \
+             -p oteld-client`",
+            otelctl.display()
+        )
+    })?;
     let given = local.oteld.as_ref().map(|path| format!(" --oteld {}", path.display()));
     let command = format!(
         "jepsen-lite run --driver local --nodes {nodes} --meta {meta} --fronts {fronts} --shards {shards}{}",
