@@ -74,7 +74,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
 async fn step(inner: &Inner, member: &Member, watch: &mut LeaderState) -> Result<bool, WriteError> {
     let timeout = inner.options.timing.propose;
     let state = member.watch().borrow().clone();
-    let changed = change_members(member, &state, timeout).await?;
+    let changed = change_members(member, timeout).await?;
     let command = next_command(inner, member, &state)
         .or_else(|| watch.retention.next(inner, &state))
         .or_else(|| next_liveness_change(inner, &state, watch));
@@ -149,15 +149,15 @@ fn next_liveness_change(inner: &Inner, state: &ClusterState, watch: &mut LeaderS
 }
 
 /// Makes the next Raft membership change, if one is needed, and returns whether it did.
-async fn change_members(
-    member: &Member,
-    state: &ClusterState,
-    timeout: Duration,
-) -> Result<bool, WriteError> {
-    let removed = removed_names(state);
+async fn change_members(member: &Member, timeout: Duration) -> Result<bool, WriteError> {
     let (voters, nodes, caught_up) = {
         let metrics = member.metrics();
         let metrics = metrics.borrow();
+        // Metadata that is older than the membership can list a member's name as removed, although a new node
+        // has reused the name since.
+        if metrics.last_applied < *metrics.membership_config.log_id() {
+            return Ok(false);
+        }
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<MetaId> = membership.voter_ids().collect();
         let nodes: BTreeMap<MetaId, MetaNode> =
@@ -171,6 +171,8 @@ async fn change_members(
             .collect();
         (voters, nodes, caught_up)
     };
+    let state = member.watch().borrow().clone();
+    let removed = removed_names(&state);
     if let Some(next) = next_voters(&voters, &nodes, &caught_up, &removed) {
         tracing::info!(?voters, ?next, "changing the voters of the meta group");
         return member.change_voters(next, timeout).await.map(|()| true);

@@ -50,8 +50,8 @@ impl Inner {
         }
         addresses.extend(self.options.members.iter().map(|founder| founder.address.clone()));
         let state = self.state.borrow().clone();
-        let meta = state.nodes.values().filter(|node| node.roles.meta);
-        addresses.extend(meta.map(|node| node.address.clone()));
+        let meta = state.current_nodes().filter(|(_, node)| node.roles.meta);
+        addresses.extend(meta.map(|(_, node)| node.address.clone()));
         let mut distinct: Vec<String> = Vec::new();
         for address in addresses {
             if !distinct.contains(&address) {

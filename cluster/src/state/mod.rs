@@ -142,10 +142,15 @@ impl ClusterState {
         rmp_serde::from_slice(bytes)
     }
 
+    /// Returns the nodes that were not removed. Their names are unique, whereas [`ClusterState::nodes`] also
+    /// has the records of removed nodes, whose names and addresses may have been reused.
+    pub fn current_nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> {
+        self.nodes.iter().filter(|(_, node)| node.state != NodeState::Removed).map(|(id, node)| (*id, node))
+    }
+
     /// Looks up a node by name, ignoring removed nodes.
     pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &Node)> {
-        let mut nodes = self.nodes.iter();
-        nodes.find(|(_, node)| node.name == name && node.state != NodeState::Removed).map(|(id, n)| (*id, n))
+        self.current_nodes().find(|(_, node)| node.name == name)
     }
 
     /// Looks up the node whose current store has the id `replica`.

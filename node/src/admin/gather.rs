@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oteld_client::admin::{MetaMember, MetaRole, MetaStatus};
 use oteld_cluster::handle::{MetaHandle, Status};
-use oteld_cluster::state::{ClusterState, Node, NodeState};
+use oteld_cluster::state::{ClusterState, Node};
 use oteld_env::Env;
 use oteld_ids::NodeId;
 use tokio::sync::watch;
@@ -49,17 +49,16 @@ impl Gatherer {
     /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.
     pub async fn gather(&self) -> ClusterReport {
         let state = self.meta.state();
-        let expected = state.nodes.iter().filter(|(_, node)| node.state != NodeState::Removed);
-        let answers = join_all(expected.map(|(id, node)| self.fetch_status(*id, node)));
+        let answers = join_all(state.current_nodes().map(|(id, node)| self.fetch_status(id, node)));
         let meta = async { timeout(STATUS_TIMEOUT, self.meta.status()).await.ok().flatten() };
         let (answers, meta) = tokio::join!(answers, meta);
         let own: BTreeMap<NodeId, OwnStatus> = answers.into_iter().flatten().collect();
         let heartbeats = meta.iter().flat_map(|status| status.heartbeats.iter().cloned()).collect();
         let retention_waits = meta.as_ref().and_then(|status| status.retention_waits.clone());
         let mut meta = meta_status(&state, meta.as_ref());
-        let is_gone = |name: &str| {
-            let node = state.nodes.iter().find(|(_, node)| node.name == name);
-            node.is_some_and(|(id, _)| !own.contains_key(id))
+        let is_gone = |name: &str| match state.node_by_name(name) {
+            Some((id, _)) => !own.contains_key(&id),
+            None => state.cluster.is_some(),
         };
         // Raft keeps reporting the last known role of an unreachable member, so override it.
         for member in meta.members.iter_mut().filter(|member| is_gone(&member.node)) {
@@ -84,7 +83,7 @@ impl Gatherer {
 fn meta_status(state: &ClusterState, status: Option<&Status>) -> MetaStatus {
     let Some(status) = status else {
         // No member responded; list the expected members from the metadata.
-        let members = state.nodes.values().filter(|node| node.roles.meta).map(|node| MetaMember {
+        let members = state.current_nodes().filter(|(_, node)| node.roles.meta).map(|(_, node)| MetaMember {
             node: node.name.clone(),
             address: node.address.clone(),
             last_log_index: None,

@@ -273,7 +273,7 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
         };
         fatal.push(format!("no cluster yet: the meta group has not formed, or is unreachable{unreachable}"));
     } else if state.shards.is_empty() {
-        let storage = state.nodes.values().filter(|node| node.roles.storage).count();
+        let storage = state.placeable().len();
         fatal.push(format!(
             "no shard is placed yet: {storage} of {} expected storage nodes have joined",
             state.settings.expected_storage_nodes

@@ -206,7 +206,7 @@ fn placement_blocker(state: &ClusterState, is_alone: bool) -> Option<String> {
 /// Returns true if the metadata lists this node with its current address and store.
 fn is_registered(state: &ClusterState, my: &MyNode) -> bool {
     let same = |node: &state::Node| node.address == my.address && node.replica == my.replica;
-    state.nodes.values().any(|node| node.name == my.name && same(node))
+    state.node_by_name(&my.name).is_some_and(|(_, node)| same(node))
 }
 
 /// Returns true if `configured` sets a retention that differs from the cluster's. The default, `forever`, counts as unset.

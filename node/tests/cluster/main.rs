@@ -9,6 +9,7 @@ mod dev;
 mod explain;
 mod faults;
 mod limits;
+mod membership;
 mod moves;
 mod power;
 mod recovery;

@@ -1,0 +1,38 @@
+//! Tests the status and readiness of nodes that join, leave and return.
+
+use oteld_client::admin::Verdict;
+use serde_json::json;
+
+use crate::harness::Cluster;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_node_can_reuse_the_name_of_a_removed_meta_member() {
+    let mut cluster = Cluster::start().await;
+    cluster.join("c");
+    cluster.status_until("the new node has joined", |status| status.nodes.len() == 6).await;
+    cluster.drain_and_remove("storage-3").await;
+    cluster.storage[2].kill();
+    cluster.storage[2].wipe();
+    cluster.storage[2].start();
+    cluster.storage_ready(2).await;
+    cluster
+        .status_until("the cluster is healthy with the new member", |status| {
+            status.verdict == Verdict::Healthy && status.meta.members.len() == 3 && status.nodes.len() == 6
+        })
+        .await;
+}
+
+impl Cluster {
+    async fn drain_and_remove(&self, name: &str) {
+        let path = format!("nodes/{name}");
+        let (code, said) = self.change(&path, json!({ "change": "drain" })).await;
+        assert_eq!(code, 200, "{said}");
+        self.status_until("the node is drained", |status| {
+            status.nodes.iter().any(|node| node.name == name && node.shards == 0)
+        })
+        .await;
+        let (code, said) = self.change(&path, json!({ "change": "remove" })).await;
+        // The response is lost if the removed node was the meta leader.
+        assert!(code == 200 || code == 503, "{code} {said}");
+    }
+}
