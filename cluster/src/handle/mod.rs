@@ -39,7 +39,7 @@ use crate::state::ClusterState;
 use directory::Directory;
 use leader_rpc::LeaderRpcError;
 use patch::PatchCache;
-use reset::MemberReset;
+use reset::{MemberReset, PreparedRecovery};
 
 pub use crate::membership::Founder;
 pub use directory::DirectoryError;
@@ -103,6 +103,8 @@ struct Inner {
     stopped: watch::Sender<Option<String>>,
     /// A requested reset of the local member's Raft state; cleared once it is carried out.
     pending_reset: watch::Sender<Option<MemberReset>>,
+    /// Locked while this node forces a new Raft group.
+    prepared_recovery: tokio::sync::Mutex<Option<PreparedRecovery>>,
     /// Address at which the leader was last found.
     leader: Mutex<Option<String>>,
     /// Latest heartbeat from each node, by node name. Only meaningful on the leader.
@@ -189,6 +191,7 @@ impl MetaHandle {
             directory: Mutex::new(None),
             stopped: watch::Sender::new(None),
             pending_reset: watch::Sender::new(None),
+            prepared_recovery: tokio::sync::Mutex::default(),
             leader: Mutex::new(None),
             heartbeats: Mutex::new(BTreeMap::new()),
             retention_waits: Mutex::new(None),
@@ -285,10 +288,18 @@ impl MetaHandle {
     /// Raft group from `state` (see [`ClusterState::recovered`]). Surviving members join it once they
     /// discover it.
     ///
+    /// The recovery is first announced to `survivors`, the addresses of all reachable nodes. Of two concurrent
+    /// recoveries that can reach each other's node, only one succeeds.
+    ///
     /// # Errors
     /// A message for the operator if recovery is refused or times out.
-    pub async fn recover_at(&self, address: &str, state: &ClusterState) -> Result<(), String> {
-        reset::recover_at(&self.inner, address, state).await
+    pub async fn recover_at(
+        &self,
+        address: &str,
+        state: &ClusterState,
+        survivors: &[String],
+    ) -> Result<(), String> {
+        reset::recover_at(&self.inner, address, state, survivors).await
     }
 
     /// Fetches the meta group's status from the leader, or else from any member. `None` if no member

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_proto::meta::{HeartbeatRequest, ReadRequest, RecoverRequest, read_reply};
-use tokio::time::timeout;
+use oteld_proto::meta::{HeartbeatRequest, PrepareRecoveryRequest, ReadRequest, RecoverRequest, read_reply};
+use tokio::time::{Instant, timeout};
+use tonic::Code;
 
 use super::Inner;
 use crate::raft::MESSAGE_BYTES_MAX;
@@ -21,6 +22,26 @@ const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Timeout for announcing the leader to one node.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time for which an announced recovery blocks lower generations. It is limited so that a failed recovery from a
+/// node with a fast clock does not block later attempts.
+const PREPARED_TTL: Duration = Duration::from_secs(60);
+
+const HAS_LEADER: &str = "the meta group has a leader: there is nothing to recover from";
+const CONCURRENT_RECOVERY: &str = "another recovery is in progress: check `otelctl cluster status`, and retry in a minute if there is no leader";
+
+/// The latest recovery that was announced to this node (PROTOCOL, G5).
+#[derive(Clone, Copy)]
+pub(super) struct PreparedRecovery {
+    generation: u64,
+    at: Instant,
+}
+
+impl PreparedRecovery {
+    fn blocks(self, generation: u64) -> bool {
+        self.generation > generation && self.at.elapsed() < PREPARED_TTL
+    }
+}
 
 /// How a meta member restarts after discarding its Raft state.
 #[derive(Clone, Debug)]
@@ -49,6 +70,20 @@ impl Inner {
         order.expect("the handle owns the sender")
     }
 
+    /// Records that a recovery is about to start, on any node. Waits for a recovery that runs on this node.
+    ///
+    /// # Errors
+    /// A message for the operator if this or a higher generation was announced, or the group has a leader.
+    pub(super) async fn prepare_recovery(&self, generation: u64) -> Result<(), String> {
+        let mut prepared = self.prepared_recovery.lock().await;
+        if prepared.is_some_and(|other| other.blocks(generation.saturating_sub(1))) {
+            return Err(CONCURRENT_RECOVERY.to_owned());
+        }
+        *prepared = Some(PreparedRecovery { generation, at: Instant::now() });
+        drop(prepared);
+        if self.has_confirmed_leader().await { Err(HAS_LEADER.to_owned()) } else { Ok(()) }
+    }
+
     /// Forces a new Raft group with this node as its only member and `state` as its metadata.
     ///
     /// # Errors
@@ -63,8 +98,13 @@ impl Inner {
         if let Some(why) = &*self.stopped.borrow() {
             return Err(format!("the meta member of {name} has stopped: {why}"));
         }
+        // Hold the lock until this node leads, so that a concurrent recovery finds the new leader.
+        let prepared = self.prepared_recovery.lock().await;
+        if prepared.is_some_and(|other| other.blocks(state.generation())) {
+            return Err(CONCURRENT_RECOVERY.to_owned());
+        }
         if self.has_confirmed_leader().await {
-            return Err("the meta group has a leader: there is nothing to recover from".to_owned());
+            return Err(HAS_LEADER.to_owned());
         }
         let changed_at = state.changed_at;
         tracing::warn!(
@@ -148,7 +188,15 @@ pub(super) async fn announce_leader(inner: &Inner, time_unix_nano: u64) {
 
 /// Tells the node at `address` to force a new Raft group from `state`; see
 /// [`MetaHandle::recover_at`](super::MetaHandle::recover_at).
-pub(super) async fn recover_at(inner: &Inner, address: &str, state: &ClusterState) -> Result<(), String> {
+pub(super) async fn recover_at(
+    inner: &Inner,
+    address: &str,
+    state: &ClusterState,
+    survivors: &[String],
+) -> Result<(), String> {
+    let nodes: BTreeSet<&str> = survivors.iter().map(String::as_str).chain([address]).collect();
+    let prepared = join_all(nodes.into_iter().map(|node| prepare_at(inner, node, state.generation()))).await;
+    prepared.into_iter().collect::<Result<(), String>>()?;
     let client = inner.channels.client(address).map_err(|error| error.to_string())?;
     let mut client = client.max_encoding_message_size(MESSAGE_BYTES_MAX);
     let request = RecoverRequest { state: state.encode().into(), cluster: inner.cluster_bytes() };
@@ -156,5 +204,18 @@ pub(super) async fn recover_at(inner: &Inner, address: &str, state: &ClusterStat
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err(format!("the recovery request to {address} timed out")),
+    }
+}
+
+async fn prepare_at(inner: &Inner, address: &str, generation: u64) -> Result<(), String> {
+    let failed = |cause: &str| format!("cannot announce the recovery to {address}: {cause}");
+    let mut client = inner.channels.client(address).map_err(|error| failed(&error.to_string()))?;
+    let request = PrepareRecoveryRequest { generation, cluster: inner.cluster_bytes() };
+    match timeout(LEADERSHIP_TIMEOUT * 2, client.prepare_recovery(request)).await {
+        Ok(Ok(_)) => Ok(()),
+        // The node runs an older version. The higher generation still supersedes the lower one (PROTOCOL, G4).
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
+        Ok(Err(status)) => Err(failed(status.message())),
+        Err(_) => Err(failed("the request timed out")),
     }
 }

@@ -11,10 +11,10 @@ use futures_util::Stream;
 use oteld_ids::Incarnation;
 use oteld_proto::meta::meta_server::Meta;
 use oteld_proto::meta::{
-    HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, NotLeader, ProbeReply, ProbeRequest,
-    ProposeReply, ProposeRequest, RaftReply, RaftRequest, ReadReply, ReadRequest, RecoverReply,
-    RecoverRequest, StatusReply, StatusRequest, WatchReply, WatchRequest, join_reply, propose_reply,
-    read_reply,
+    HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, NotLeader, PrepareRecoveryReply,
+    PrepareRecoveryRequest, ProbeReply, ProbeRequest, ProposeReply, ProposeRequest, RaftReply, RaftRequest,
+    ReadReply, ReadRequest, RecoverReply, RecoverRequest, StatusReply, StatusRequest, WatchReply,
+    WatchRequest, join_reply, propose_reply, read_reply,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -213,6 +213,16 @@ impl Meta for MetaService {
             *self.inner.leader.lock() = Some(leader_address);
         }
         Ok(Response::new(HeartbeatReply { not_leader: Some(self.not_leader()) }))
+    }
+
+    async fn prepare_recovery(
+        &self,
+        request: Request<PrepareRecoveryRequest>,
+    ) -> Result<Response<PrepareRecoveryReply>, Status> {
+        let PrepareRecoveryRequest { generation, cluster } = request.into_inner();
+        self.check_cluster(&cluster)?;
+        self.inner.prepare_recovery(generation).await.map_err(Status::failed_precondition)?;
+        Ok(Response::new(PrepareRecoveryReply {}))
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {

@@ -1,34 +1,49 @@
 //! Builds the initial metadata of a new meta group after a permanent loss of quorum. It merges the newest
-//! surviving copies, then advances all counters past any value that the lost members could have issued.
+//! surviving copies, then restarts all counters at values derived from the recovery's generation
+//! (PROTOCOL, G2).
 
-use oteld_ids::{Incarnation, MetaId, MoveId, Shard};
+use oteld_ids::{Epoch, Incarnation, MetaId, MoveId, NodeId, Shard};
 
 use super::{ClusterState, MetaMember, Move, MoveStep, ShardEntry};
 use crate::shard_map::Member;
 
-/// Number of Raft log indexes skipped in disaster recovery. The gap ensures that the recovered metadata is
-/// newer than that of any lost member that later returns.
+/// Distance between the first Raft log indexes of two consecutive generations.
 pub const INDEXES_AHEAD: u64 = 1 << 20;
 
-/// Amount added to shard epochs and to the node and member id counters in disaster recovery. The gap avoids
-/// reusing values that the lost Raft members may have issued.
+/// Distance between the first epochs, node ids and member ids of two consecutive generations.
 const AHEAD: u64 = 1 << 10;
 
+/// Number of generations per second. The id of the coordinating node selects one of them.
+const GENERATIONS_PER_SECOND: u64 = 1 << 10;
+
+/// Clock readings beyond the year 2242 are capped, so that log indexes cannot overflow.
+const UNIX_SECONDS_MAX: u64 = 1 << 33;
+
 impl ClusterState {
+    /// Returns the generation of the recovery from which this state descends; 0 if there was none.
+    pub fn generation(&self) -> u64 {
+        self.changed_at / INDEXES_AHEAD
+    }
+
     /// Rebuilds the cluster metadata from the nodes' cached `copies` after the Raft quorum is lost. Returns
     /// `None` if no copy is initialized.
     ///
-    /// Replicas also exchange shard configurations directly, so the newest one is chosen per shard. If
-    /// recovery runs twice on the same copies, the result with the later `unix_seconds` is newer.
+    /// Replicas also exchange shard configurations directly, so the newest one is chosen per shard.
+    /// Recoveries from the same copies are ordered by `unix_seconds`, then by the `coordinator` that runs them.
     ///
     /// In-progress shard moves restart from the beginning. The lost Raft group may have finished such a move,
     /// in which case an old replica may already have deleted the shard.
-    pub fn recovered(copies: &[ClusterState], unix_seconds: u64) -> Option<ClusterState> {
+    pub fn recovered(
+        copies: &[ClusterState],
+        unix_seconds: u64,
+        coordinator: NodeId,
+    ) -> Option<ClusterState> {
         let newest =
             copies.iter().filter(|copy| copy.cluster.is_some()).max_by_key(|copy| copy.changed_at)?;
         let mut state = newest.clone();
         let copies: Vec<&ClusterState> =
             copies.iter().filter(|copy| copy.cluster == newest.cluster).collect();
+        let generation = next_generation(&copies, unix_seconds, coordinator);
         let layouts = state.later_layouts.clone();
         for shard in &mut state.shards {
             let known = copies.iter().filter_map(|copy| copy.shard(shard.shard));
@@ -38,11 +53,12 @@ impl ClusterState {
             // Undo a shard count change that stores know of but the recovered metadata does not.
             shard.entry.until =
                 shard.entry.until.filter(|until| layouts.iter().any(|next| next.from == *until));
-            restart_move(shard);
+            restart_move(shard, Epoch(generation * AHEAD));
         }
-        state.next_node.0 = unix_seconds.max(state.next_node.0 + AHEAD);
-        state.next_meta.0 = unix_seconds.max(state.next_meta.0 + AHEAD);
-        state.changed_at = (unix_seconds * INDEXES_AHEAD).max(state.changed_at + INDEXES_AHEAD);
+        // Node ids continue their sequence of remainders, which break ties between later recoveries.
+        state.next_node.0 = generation * AHEAD + state.next_node.0 % GENERATIONS_PER_SECOND;
+        state.next_meta.0 = generation * AHEAD;
+        state.changed_at = generation * INDEXES_AHEAD;
         Some(state)
     }
 
@@ -65,9 +81,22 @@ impl ClusterState {
     }
 }
 
-/// Advances the shard's epoch for recovery and resets any in-progress move to its first step.
-fn restart_move(shard: &mut ShardEntry) {
-    shard.entry.epoch.0 += AHEAD;
+/// Returns the generation of a new recovery. It is far above every counter in `copies`, because the lost members
+/// may have issued higher values. The time orders it after earlier recoveries that `copies` do not reflect.
+fn next_generation(copies: &[&ClusterState], unix_seconds: u64, coordinator: NodeId) -> u64 {
+    let reached = |copy: &&ClusterState| {
+        let epochs = copy.shards.iter().map(|shard| shard.entry.epoch.0);
+        let counter = epochs.fold(copy.next_node.0.max(copy.next_meta.0), u64::max);
+        copy.generation().max(counter / AHEAD)
+    };
+    let reached_second = copies.iter().map(reached).max().unwrap_or(0) / GENERATIONS_PER_SECOND;
+    let second = unix_seconds.min(UNIX_SECONDS_MAX).max(reached_second + 2);
+    second * GENERATIONS_PER_SECOND + coordinator.0 % GENERATIONS_PER_SECOND
+}
+
+/// Advances the shard to `epoch` and resets any in-progress move to its first step.
+fn restart_move(shard: &mut ShardEntry, epoch: Epoch) {
+    shard.entry.epoch = epoch;
     let id = shard.moving.take().map(|moving| moving.id);
     let Some(new) = &mut shard.entry.new else {
         shard.last_move = id.or(shard.last_move);
@@ -84,7 +113,7 @@ fn restart_move(shard: &mut ShardEntry) {
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::{ClusterId, Epoch, NodeId, ReplicaId, Window};
+    use oteld_ids::{ClusterId, ReplicaId, Window};
 
     use super::*;
     use crate::shard_map::ShardConfig;
@@ -117,26 +146,36 @@ mod tests {
     fn the_newest_of_each_part_counts_and_moves_begin_again() {
         // One store knows that the move finished, but the newest copy does not.
         let copies = [copy(70, 4, &[1, 2, 3], Some(&[2, 3, 4])), copy(60, 5, &[2, 3, 4], None)];
-        let state = ClusterState::recovered(&copies, 1_800_000_000).unwrap();
+        let state = ClusterState::recovered(&copies, 1_800_000_000, NodeId(1)).unwrap();
         let ShardEntry { entry, moving, last_move, .. } = &state.shards[0];
         assert_eq!((&entry.old, &entry.new, moving), (&members(&[2, 3, 4]), &None, &None));
         assert_eq!((*last_move, entry.until), (Some(MoveId(5)), None), "no layout begins there");
         assert!(entry.epoch > Epoch(5 + 1000) && state.changed_at >= 1_800_000_000 << 20);
 
-        let state = ClusterState::recovered(&copies[..1], 1_800_000_000).unwrap();
+        let state = ClusterState::recovered(&copies[..1], 1_800_000_000, NodeId(1)).unwrap();
         let ShardEntry { entry, moving, .. } = &state.shards[0];
         assert_eq!(moving, &Some(Move { id: MoveId(5), step: MoveStep::Joint }));
         let since: Vec<Epoch> = entry.new.iter().flatten().map(|member| member.since_epoch).collect();
         assert_eq!(since, [Epoch(1), Epoch(1), entry.epoch], "the newcomer has nothing that counts");
-        assert_eq!(ClusterState::recovered(&[ClusterState::default()], 1_800_000_000), None);
+        assert_eq!(ClusterState::recovered(&[ClusterState::default()], 1_800_000_000, NodeId(1)), None);
     }
 
     #[test]
-    fn a_later_recovery_is_ahead_of_an_earlier_one_from_the_same_copies() {
-        let copies = [copy(70, 4, &[1, 2, 3], None)];
-        let [first, second] =
-            [1_800_000_000, 1_800_000_001].map(|seconds| ClusterState::recovered(&copies, seconds).unwrap());
-        assert!(second.changed_at >= first.changed_at + INDEXES_AHEAD && second.next_meta != first.next_meta);
+    fn recoveries_are_totally_ordered_in_every_counter() {
+        let recover = |copy: &ClusterState, seconds, coordinator| {
+            ClusterState::recovered(std::slice::from_ref(copy), seconds, NodeId(coordinator)).unwrap()
+        };
+        let (now, lost) = (1_800_000_000, copy(70, 4, &[1, 2, 3], None));
+        let next_second = recover(&lost, now + 1, 1);
+        let slow_clock = recover(&next_second, 0, 1);
+        let fast_clock = recover(&slow_clock, u64::MAX, 1);
+        let ordered = [recover(&lost, now, 1), recover(&lost, now, 2), next_second, slow_clock, fast_clock];
+        for (earlier, later) in ordered.iter().zip(&ordered[1..]) {
+            assert!(later.changed_at >= earlier.changed_at + INDEXES_AHEAD);
+            assert!(later.shards[0].entry.epoch.0 >= earlier.shards[0].entry.epoch.0 + AHEAD);
+            assert!(later.next_node.0 >= earlier.next_node.0 + AHEAD);
+            assert!(later.next_meta.0 >= earlier.next_meta.0 + AHEAD);
+        }
     }
 
     #[test]

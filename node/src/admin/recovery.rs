@@ -46,7 +46,9 @@ impl Gatherer {
         let copies = self.copies().await;
         let known: Vec<ClusterState> = copies.values().map(|copy| copy.state.clone()).collect();
         let unix_seconds = self.env.clock.now_unix_nanos() / 1_000_000_000;
-        let mut started = ClusterState::recovered(&known, unix_seconds).ok_or_else(|| {
+        let coordinator =
+            self.meta.state().node_by_name(&self.own_name).map(|(id, _)| id).unwrap_or_default();
+        let mut started = ClusterState::recovered(&known, unix_seconds, coordinator).ok_or_else(|| {
             AdminError::NoResponse("cannot recover: no node returned its cluster metadata".to_owned())
         })?;
         let (name, address) = recovery_node(&started, requested.node.as_deref(), &copies)?;
@@ -89,7 +91,9 @@ impl Gatherer {
         for id in &lost {
             started.nodes.get_mut(id).expect("it was found by its name").state = NodeState::Down;
         }
-        self.meta.recover_at(&address, &started).await.map_err(AdminError::Conflict)?;
+        let survivors = started.current_nodes().filter(|(id, _)| copies.contains_key(id));
+        let survivors: Vec<String> = survivors.map(|(_, node)| node.address.clone()).collect();
+        self.meta.recover_at(&address, &started, &survivors).await.map_err(AdminError::Conflict)?;
         Ok(ChangeResponse {
             message: format!(
                 "{name} leads a new meta group as its only member ({silent}). Returning members and new meta nodes \
@@ -170,8 +174,7 @@ fn recovery_node(
         Some(address) if address.contains(':') => return Ok((address.to_owned(), address.to_owned())),
         Some(name) => Some(find(state, name)?.1),
         None => state
-            .nodes
-            .iter()
+            .current_nodes()
             .find(|(id, node)| node.roles.meta && copies.contains_key(id))
             .map(|(_, node)| node),
     };

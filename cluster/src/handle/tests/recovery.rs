@@ -1,6 +1,14 @@
 //! Tests forcing a new meta group after a permanent loss of quorum.
 
+use std::sync::atomic::AtomicU64;
+
 use super::*;
+
+/// Returns a time in Unix seconds that advances with every call.
+fn next_second() -> u64 {
+    static SECONDS: AtomicU64 = AtomicU64::new(1_800_000_000);
+    SECONDS.fetch_add(1, Ordering::Relaxed)
+}
 
 fn take(processes: &mut Vec<Process>, name: &str) -> Process {
     let at = processes.iter().position(|process| process.name == name).expect("runs here");
@@ -10,9 +18,9 @@ fn take(processes: &mut Vec<Process>, name: &str) -> Process {
 /// Forces a new meta group on the node `place`, from the metadata copies of the nodes in `knowing`.
 fn recover(knowing: &[&Process], place: &TestNode) -> Result<ClusterState, String> {
     let copies: Vec<ClusterState> = knowing.iter().map(|process| (*process.handle.state()).clone()).collect();
-    let state = ClusterState::recovered(&copies, 1_800_000_000).expect("a node knows the cluster");
+    let state = ClusterState::recovered(&copies, next_second(), NodeId(1)).expect("a node knows the cluster");
     let asks = knowing.last().expect("there is one");
-    asks.run(asks.handle.recover_at(&place.address, &state)).map(|()| state)
+    asks.run(asks.handle.recover_at(&place.address, &state, &[])).map(|()| state)
 }
 
 fn is_whole(status: &Status) -> bool {
@@ -75,4 +83,44 @@ fn a_new_member_recovers_from_a_cached_copy_if_all_members_are_lost() {
     front.wait(|state| setting(state, "x") == Some("2"));
     let refused = recover(&[&d], &places[3]).expect_err("a front is not a meta member");
     assert!(refused.contains("does not have the `meta` role"), "{refused}");
+}
+
+/// Loses three of five members, then recovers on both survivors in the same second. Waits until they form one
+/// group, and returns the number of recoveries that succeeded.
+fn recover_concurrently(is_announced: bool) -> usize {
+    let places: Vec<TestNode> = ["a", "b", "c", "d", "e"].map(|name| place(name, true)).into();
+    let mut survivors = start_all(&places);
+    survivors.iter().for_each(|process| drop(process.wait(|state| state.nodes.len() == 5)));
+    survivors.truncate(2);
+    let copies: Vec<ClusterState> =
+        survivors.iter().map(|process| (*process.handle.state()).clone()).collect();
+    let announced = places[..2].iter().filter(|_| is_announced);
+    let announced: Vec<String> = announced.map(|place| place.address.clone()).collect();
+    let unix_seconds = next_second();
+    let recover = |at: usize| {
+        let state = ClusterState::recovered(&copies, unix_seconds, NodeId(at as u64)).expect("has copies");
+        survivors[at].run(survivors[at].handle.recover_at(&places[at].address, &state, &announced))
+    };
+    let outcomes = std::thread::scope(|scope| {
+        [0, 1].map(|at| scope.spawn(move || recover(at))).map(|thread| thread.join().expect("does not panic"))
+    });
+    for process in &survivors {
+        process.wait_status(|status| {
+            status.leader.is_some()
+                && status.members.iter().filter(|member| member.role != "learner").count() == 2
+        });
+    }
+    assert_eq!(survivors[0].set("x", "1").expect("is applied"), Applied::Done);
+    survivors[1].wait(|state| setting(state, "x") == Some("1"));
+    outcomes.iter().flatten().count()
+}
+
+#[test]
+fn only_one_of_two_concurrent_recoveries_succeeds() {
+    assert_eq!(recover_concurrently(true), 1);
+}
+
+#[test]
+fn two_recoveries_that_missed_each_other_end_in_one_group() {
+    assert!(recover_concurrently(false) >= 1);
 }
