@@ -46,17 +46,19 @@ trap stop_all EXIT
 
 # Node settings shared by the process and container modes; node 9 is the front.
 name() { if [ "$1" = 9 ]; then echo front; else echo "storage-$1"; fi; }
-roles() { case $1 in 9) echo front ;; [123]) echo storage,meta ;; *) echo storage ;; esac }
+roles() { case $1 in 9) echo front ;; [1235]) echo storage,meta ;; *) echo storage ;; esac }
+# Node 5 joins the meta group, which would otherwise be left with two members when node 1 is removed.
+members_of() { if [ "$1" = 5 ]; then echo "$members,storage-5=$fifth"; else echo "$members"; fi; }
 if [ -z "$image" ]; then
   declare -A pids
-  members=storage-1=127.0.0.1:27171,storage-2=127.0.0.1:27172,storage-3=127.0.0.1:27173
+  members=storage-1=127.0.0.1:27171,storage-2=127.0.0.1:27172,storage-3=127.0.0.1:27173 fifth=127.0.0.1:27175
   front=http://127.0.0.1:28189 otlp=http://127.0.0.1:24418
   start() { # number
     local number=$1 name listen=(--set listen.otlp_grpc= --set listen.otlp_http=)
     name=$(name "$number")
     [ "$number" != 9 ] || listen=(--set listen.otlp_grpc=127.0.0.1:24417 --set listen.otlp_http=127.0.0.1:24418)
     "$binaries/oteld" run --set "node.name=$name" --set "node.roles=$(roles "$number")" --set "node.data_dir=$work/$name" \
-      --set "meta.members=$members" --set "listen.node=127.0.0.1:2717$number" \
+      --set "meta.members=$(members_of "$number")" --set "listen.node=127.0.0.1:2717$number" \
       --set "listen.query=127.0.0.1:2818$number" "${listen[@]}" >>"$work/$name.log" 2>&1 &
     pids[$number]=$!
   }
@@ -65,14 +67,14 @@ if [ -z "$image" ]; then
   stop_nodes() { [ ${#pids[@]} -eq 0 ] || kill "${pids[@]}" 2>/dev/null || true; }
 else
   project=oteld-grow
-  members=storage-1=storage-1:7070,storage-2=storage-2:7070,storage-3=storage-3:7070
+  members=storage-1=storage-1:7070,storage-2=storage-2:7070,storage-3=storage-3:7070 fifth=storage-5:7070
   start() { # number; a stopped container restarts with its data
     local name
     name=$(name "$1")
     docker start "$project-$name" >/dev/null 2>&1 ||
       docker run -d --name "$project-$name" --hostname "$name" --network-alias "$name" --network $project \
         -p 127.0.0.1::8081 -p 127.0.0.1::4318 "$image" run --set "node.name=$name" --set "node.roles=$(roles "$1")" \
-        --set node.data_dir=/var/lib/oteld --set "advertise=$name:7070" --set "meta.members=$members" \
+        --set node.data_dir=/var/lib/oteld --set "advertise=$name:7070" --set "meta.members=$(members_of "$1")" \
         --set listen.node=0.0.0.0:7070 --set listen.query=0.0.0.0:8081 --set listen.otlp_http=0.0.0.0:4318 >/dev/null
     [ "$1" != 9 ] || front=http://$(docker port $project-front 8081) otlp=http://$(docker port $project-front 4318)
   }

@@ -60,6 +60,9 @@ pub struct ClusterStatus {
     /// Reasons why the verdict is not `healthy`: one sentence each, the worst first. Empty when healthy.
     #[serde(default)]
     pub reasons: Vec<String>,
+    /// Conditions that do not reduce redundancy or affect the verdict, such as a drained node.
+    #[serde(default)]
+    pub notes: Vec<String>,
     pub meta: MetaStatus,
     /// All nodes, sorted by name.
     pub nodes: Vec<NodeStatus>,
@@ -86,7 +89,7 @@ pub struct RetentionStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// All replicas are available, and the meta group has a leader and all of its members.
+    /// All replicas are available, and the meta group has a leader and all of its members. Shards may be moving.
     Healthy,
     /// Every shard can be read and written, but something needs attention, such as a missing replica.
     Degraded,
@@ -181,7 +184,7 @@ pub enum NodeState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardTotals {
     pub total: u32,
-    /// Shards with a replica that is missing, unreachable or still catching up.
+    /// Shards with a replica that is missing, unreachable or still catching up. The target of a move does not count.
     pub under_replicated: u32,
     /// Number of shards that are being moved between nodes.
     pub moving: u32,

@@ -43,6 +43,7 @@ fn status(verdict: Verdict) -> ClusterStatus {
         cluster_id: Some("feedfacefeedfacefeedfacefeedface".into()),
         verdict,
         reasons: if healthy { vec![] } else { vec!["storage-3 does not answer".into()] },
+        notes: vec!["storage-5 is drained".into()],
         meta: MetaStatus {
             seen_by: Some("storage-1".into()),
             term: 7,

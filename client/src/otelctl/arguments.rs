@@ -138,7 +138,7 @@ pub(crate) enum ClusterCommand {
     /// Show the health of the cluster, its meta group, nodes and shards.
     #[command(after_help = "\
 Exit status:
-  0  healthy
+  0  healthy: every shard has all its replicas; shards may be moving
   1  degraded: all data can be read and written, but a replica, node or meta member is missing
   2  unavailable: some data cannot be read or written, or the endpoint did not respond
 

@@ -24,6 +24,9 @@ pub(crate) fn cluster(status: &ClusterStatus) -> String {
     for reason in &status.reasons {
         let _ = writeln!(out, "  - {reason}");
     }
+    for note in &status.notes {
+        let _ = writeln!(out, "  note: {note}");
+    }
     let meta = &status.meta;
     let _ = match (&meta.leader, &meta.seen_by) {
         (Some(leader), _) => writeln!(out, "\nMeta: term {}, leader {leader}", meta.term),

@@ -220,7 +220,8 @@ async fn follow(
         };
         if moved.elapsed() >= STALL_TIMEOUT {
             moved = Instant::now();
-            let reasons = client.cluster_status().await.map(|status| status.reasons).unwrap_or_default();
+            let status = client.cluster_status().await;
+            let reasons = status.map(|status| [status.reasons, status.notes].concat()).unwrap_or_default();
             let say = || eprintln!("no progress for {} s; {}", STALL_TIMEOUT.as_secs(), reasons.join("; "));
             bar.suspend(say);
         }

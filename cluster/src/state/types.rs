@@ -49,6 +49,13 @@ pub struct Roles {
     pub meta: bool,
 }
 
+impl Roles {
+    /// Returns whether the node is only a front, so that the cluster loses nothing when it stops.
+    pub fn is_stateless(self) -> bool {
+        !self.storage && !self.meta
+    }
+}
+
 /// The state of a node, from its registration to its removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -2,6 +2,7 @@
 
 pub mod http;
 pub mod gather;
+mod membership;
 mod orphans;
 pub mod recovery;
 mod settings;

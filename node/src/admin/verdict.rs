@@ -4,14 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_client::admin::{
-    ClusterStatus, MetaRole, MetaStatus, MoveStep, NodeState, NodeStatus, ReplicaState, ReplicaStatus,
-    RetentionStatus, Role, ShardLayout, ShardStatus, ShardTotals, StorageStatus, Verdict,
+    ClusterStatus, MetaStatus, MoveStep, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RetentionStatus,
+    Role, ShardLayout, ShardStatus, ShardTotals, StorageStatus, Verdict,
 };
 use oteld_cluster::plan::without_majority;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_ids::{NodeId, ReplicaId, Shard, Signal};
 
+use super::membership;
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
 
@@ -59,7 +60,7 @@ impl ClusterReport {
     }
 
     /// Returns a node's current store id, preferring the node's own report to the possibly stale metadata.
-    fn store_of(&self, id: NodeId) -> Option<ReplicaId> {
+    pub(super) fn store_of(&self, id: NodeId) -> Option<ReplicaId> {
         let told = self.own.get(&id).and_then(|own| own.replica);
         told.or_else(|| self.state.nodes.get(&id)?.replica)
     }
@@ -78,6 +79,7 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
         verdict,
         reasons,
+        notes: membership::notes(gathered),
         meta: gathered.meta.clone(),
         nodes: node_statuses(gathered),
         shards: ShardTotals { total: shards_total, under_replicated, moving },
@@ -153,14 +155,16 @@ pub fn node_statuses(gathered: &ClusterReport) -> Vec<NodeStatus> {
 
 /// The status of all shards, in order.
 pub fn shard_statuses(gathered: &ClusterReport) -> Vec<ShardStatus> {
-    let replicas = |members: &[Member]| members.iter().map(|member| replica(gathered, *member)).collect();
+    let replicas = |shard: &ShardEntry, members: &[Member]| {
+        members.iter().map(|member| replica(gathered, shard, *member)).collect()
+    };
     let shards = gathered.state.shards.iter();
     shards
         .map(|shard| ShardStatus {
             shard: shard.shard.0,
             epoch: shard.entry.epoch.0,
-            replicas: replicas(&shard.entry.old),
-            new: shard.entry.new.as_deref().map(replicas),
+            replicas: replicas(shard, &shard.entry.old),
+            new: shard.entry.new.as_deref().map(|new| replicas(shard, new)),
             step: shard.moving.as_ref().map(|moving| match moving.step {
                 state::MoveStep::Joint => MoveStep::Fencing,
                 state::MoveStep::Fenced { .. } => MoveStep::Copying,
@@ -205,61 +209,25 @@ fn node_status(gathered: &ClusterReport, id: NodeId, node: &state::Node) -> Node
     }
 }
 
-fn replica(gathered: &ClusterReport, member: Member) -> ReplicaStatus {
+fn replica(gathered: &ClusterReport, shard: &ShardEntry, member: Member) -> ReplicaStatus {
+    let is_joining = !shard.entry.old.iter().any(|old| old.replica == member.replica);
     let node = gathered.state.nodes.get(&member.node);
     let state = match (node, gathered.own.get(&member.node)) {
         // The node restarted with a new store, so this replica no longer exists.
         (Some(_), _) if gathered.store_of(member.node) != Some(member.replica) => ReplicaState::Unreachable,
         (_, None) => ReplicaState::Unreachable,
         (_, Some(own)) if own.read_only.is_some() => ReplicaState::ReadOnly,
-        (_, Some(own)) if own.catching_up => ReplicaState::CatchingUp,
+        (_, Some(own)) if is_joining || own.is_lagging(shard.shard) => ReplicaState::CatchingUp,
         (_, Some(_)) => ReplicaState::Active,
     };
     ReplicaStatus { node: node.map_or_else(|| member.node.to_string(), |node| node.name.clone()), state }
 }
 
-/// Returns true if the shard meets the replication factor and all of its replicas are active.
+/// Returns true if the shard meets the replication factor and all of its replicas are active. The targets of a
+/// move add to those replicas, so their state does not matter.
 fn is_fully_replicated(shard: &ShardStatus, replicas_wanted: usize) -> bool {
-    let mut all = shard.replicas.iter().chain(shard.new.iter().flatten());
+    let mut all = shard.replicas.iter();
     shard.replicas.len() >= replicas_wanted && all.all(|replica| replica.state == ReplicaState::Active)
-}
-
-/// Returns a message for each membership problem of the metadata Raft group.
-fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
-    let members = &gathered.meta.members;
-    let voting = members.iter().filter(|member| member.role != MetaRole::Learner);
-    let voters = voting.clone().count();
-    let away: Vec<&str> = members
-        .iter()
-        .filter(|member| member.role == MetaRole::Unreachable)
-        .map(|member| &*member.node)
-        .collect();
-    let mut problems = Vec::new();
-    if !away.is_empty() && 2 * away.len() >= voters {
-        problems.push(format!(
-            "the meta group has no majority: topology changes are blocked until enough of {} are restarted. If they are \
-             permanently lost, see `otelctl cluster recover`",
-            away.join(", ")
-        ));
-    }
-    // A member with a wiped disk responds but cannot vote, and its new store cannot be registered without a majority.
-    let has_new_store = |name: &&str| {
-        gathered.state.node_by_name(name).is_some_and(|(id, node)| gathered.store_of(id) != node.replica)
-    };
-    let wiped: Vec<&str> = voting.map(|member| &*member.node).filter(has_new_store).collect();
-    if !wiped.is_empty() && 2 * (away.len() + wiped.len()) >= voters {
-        problems.push(format!(
-            "{} restarted with an empty store: if the Raft log was lost too, the meta group has no majority; see \
-             `otelctl cluster recover`",
-            wiped.join(", ")
-        ));
-    }
-    problems.extend(away.iter().map(|node| format!("meta member {node} is unreachable")));
-    let answers =
-        gathered.state.nodes.iter().filter(|(id, node)| node.roles.meta && gathered.own.contains_key(id));
-    let outside = answers.filter(|(_, node)| !members.iter().any(|member| member.node == node.name));
-    problems.extend(outside.map(|(_, node)| format!("{} has not joined the meta group yet", node.name)));
-    problems
 }
 
 /// Returns the cluster's overall health and the reasons for it, most severe first.
@@ -301,7 +269,8 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
         bad.extend(own.problems.iter().map(|problem| format!("{}: {problem}", own.name)));
     }
     for (id, node) in &state.nodes {
-        let expected = !matches!(node.state, state::NodeState::Removed | state::NodeState::Down);
+        let expected = !matches!(node.state, state::NodeState::Removed | state::NodeState::Down)
+            && !membership::is_dispensable(state, *id, node);
         match gathered.own.get(id) {
             None if expected => bad.push(format!("{} at {} is unreachable", node.name, node.address)),
             Some(OwnStatus { lost: Some(reason), .. }) => {
@@ -321,7 +290,8 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
         bad.push(format!("the meta group has no leader: topology changes are blocked{goes_on}"));
     }
     bad.extend(gathered.retention_waits.clone());
-    bad.extend(meta_problems(gathered));
+    bad.extend(membership::meta_problems(gathered));
+    bad.extend(membership::object_store_mismatch(gathered));
     if under_replicated > 0 {
         bad.push(format!("{under_replicated} of {} shards are under-replicated", state.shards.len()));
     }
@@ -343,14 +313,14 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use oteld_cluster::state::{Node, Roles, Settings, ShardEntry};
     use oteld_ids::{ClusterId, Epoch, Shard};
 
     use super::*;
 
     /// Builds a cluster of `nodes` reachable storage nodes, with two shards on the first `placed` nodes.
-    fn cluster(nodes: u64, placed: u64, replication_factor: u32) -> ClusterReport {
+    pub(in crate::admin) fn cluster(nodes: u64, placed: u64, replication_factor: u32) -> ClusterReport {
         let mut gathered = ClusterReport::default();
         let expected_storage_nodes = replication_factor;
         let settings = Settings {
@@ -463,20 +433,37 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_majority_of_meta_members_points_to_recovery() {
-        let mut gathered = cluster(3, 3, 3);
-        let member = |id: u64| oteld_client::admin::MetaMember {
-            node: format!("n{id}"),
-            address: format!("n{id}:7070"),
-            last_log_index: None,
-            role: MetaRole::Follower,
-        };
-        gathered.meta.members = (1..=3).map(member).collect();
-        let wiped = |store| OwnStatus { replica: Some(ReplicaId(store)), ..OwnStatus::default() };
-        gathered.own.insert(NodeId(3), wiped(33));
-        assert!(meta_problems(&gathered).is_empty());
-        gathered.own.insert(NodeId(2), wiped(22));
-        let problems = meta_problems(&gathered).concat();
-        assert!(problems.starts_with("n2, n3 ") && problems.contains("cluster recover"), "{problems}");
+    fn a_planned_move_is_healthy_while_the_old_replicas_are_intact() {
+        let mut gathered = cluster(4, 3, 3);
+        gathered.state.nodes.get_mut(&NodeId(3)).unwrap().state = state::NodeState::Draining;
+        let entry = &mut gathered.state.shards[0].entry;
+        let target = Member { node: NodeId(4), replica: ReplicaId(4), since_epoch: Epoch(2) };
+        entry.new = Some(vec![entry.old[0], entry.old[1], target]);
+        let status = cluster_status(&gathered);
+        assert_eq!(
+            (status.verdict, status.shards.under_replicated, status.shards.moving),
+            (Verdict::Healthy, 0, 1)
+        );
+        let new = shard_statuses(&gathered).remove(0).new.unwrap();
+        let states: Vec<ReplicaState> = new.iter().map(|replica| replica.state).collect();
+        assert_eq!(states, [ReplicaState::Active, ReplicaState::Active, ReplicaState::CatchingUp]);
+        gathered.own.remove(&NodeId(3));
+        assert_eq!(cluster_status(&gathered).shards.under_replicated, 2);
+    }
+
+    #[test]
+    fn only_the_shards_that_lag_are_under_replicated() {
+        // A node of an older version does not name the shards.
+        for (lagging_shards, under_replicated) in [([Shard(1)].into(), 1), (BTreeSet::new(), 2)] {
+            let mut gathered = cluster(3, 3, 3);
+            gathered
+                .own
+                .insert(NodeId(2), OwnStatus { catching_up: true, lagging_shards, ..OwnStatus::default() });
+            let status = cluster_status(&gathered);
+            assert_eq!(
+                (status.verdict, status.shards.under_replicated),
+                (Verdict::Degraded, under_replicated)
+            );
+        }
     }
 }

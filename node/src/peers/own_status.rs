@@ -1,6 +1,6 @@
 //! A node's self-reported status, for the admin API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_ids::{ReplicaId, Shard, Window};
@@ -40,6 +40,17 @@ pub struct OwnStatus {
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.
     pub catching_up: bool,
+    /// The shards to which `catching_up` applies. Empty if the node is starting or runs an older version.
+    pub lagging_shards: BTreeSet<Shard>,
+    /// The node's `object_store.url`; `None` without the storage role, or if the node runs an older version.
+    pub object_store_url: Option<String>,
+}
+
+impl OwnStatus {
+    /// Returns whether the store may lack acknowledged rows of `shard`.
+    pub fn is_lagging(&self, shard: Shard) -> bool {
+        self.catching_up && (self.lagging_shards.is_empty() || self.lagging_shards.contains(&shard))
+    }
 }
 
 /// Reads a node's own status. Cheap to clone.

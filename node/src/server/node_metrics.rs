@@ -138,6 +138,7 @@ impl Inner {
     fn own_status(&self) -> OwnStatus {
         let store = self.store.as_ref().map(Store::status);
         let SegmentStats { shard_bytes, shared_bytes, stored } = self.segment_stats();
+        let lagging = self.parts.get().map(|parts| parts.fetchers.lagging_shards());
         OwnStatus {
             name: self.config.node.name.clone(),
             replica: self.store.as_ref().map(|store| store.replica()),
@@ -153,8 +154,9 @@ impl Inner {
             future_max_ms: self.config.ingest.clock_skew_max.as_millis() as u64,
             newest_window: store.as_ref().and_then(|status| status.newest_window),
             copy_bytes_per_second: self.parts.get().and_then(|parts| parts.fetchers.copy_bytes_per_second()),
-            catching_up: self.store.is_some()
-                && self.parts.get().is_none_or(|parts| parts.fetchers.is_catching_up()),
+            catching_up: self.store.is_some() && lagging.as_ref().is_none_or(|shards| !shards.is_empty()),
+            lagging_shards: lagging.unwrap_or_default(),
+            object_store_url: self.store.is_some().then(|| self.config.object_store.url.clone()),
         }
     }
 

@@ -22,6 +22,24 @@ async fn a_new_node_can_reuse_the_name_of_a_removed_meta_member() {
         .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_drain_leaves_every_shard_fully_replicated() {
+    let mut cluster = Cluster::start().await;
+    cluster.verdict(Verdict::Healthy).await;
+    let (code, said) = cluster.change("rebalance", json!({ "change": "pause" })).await;
+    assert_eq!(code, 200, "{said}");
+    cluster.join("c");
+    cluster.status_until("the new node has joined", |status| status.nodes.len() == 6).await;
+    cluster.storage[3].freeze();
+    let (code, said) = cluster.change("nodes/storage-3", json!({ "change": "drain" })).await;
+    assert_eq!(code, 200, "{said}");
+    cluster
+        .status_until("only the target of the moves is missing", |status| {
+            (status.shards.moving, status.shards.under_replicated, status.reasons.len()) == (64, 0, 1)
+        })
+        .await;
+}
+
 impl Cluster {
     async fn drain_and_remove(&self, name: &str) {
         let path = format!("nodes/{name}");

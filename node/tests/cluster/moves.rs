@@ -90,7 +90,8 @@ async fn a_node_joins_and_another_one_leaves_under_load() {
     assert_eq!(status, 200, "{said}");
     cluster.storage[0].kill();
     load.acknowledges(60, "without the node that left").await;
-    let status = cluster.verdict(Verdict::Healthy).await;
+    let lacks_only_a_meta_member = |status: &ClusterStatus| matches!(&status.reasons[..], [reason] if reason.contains("the meta group has two members"));
+    let status = cluster.status_until("only a meta member is missing", lacks_only_a_meta_member).await;
     assert_eq!(shards_of(&status, "storage-1"), None);
     load.finish(cluster.front(2)).await;
 }

@@ -88,6 +88,9 @@ pub struct Fetcher<'a> {
     /// Shards whose configuration the peer lacks. Later requests include the configuration, not just the
     /// epoch.
     pub carried: BTreeSet<Shard>,
+    /// Whether the peer may hold a request until it has new entries. False while this store is lagging, so that
+    /// it learns at once when it has caught up.
+    pub is_long_poll: bool,
 }
 
 impl Fetcher<'_> {
@@ -179,7 +182,7 @@ impl Fetcher<'_> {
                 envelope: Some(self.envelope()?),
                 after: Some(to_wire(after)),
                 entries_max: bound("tail entries", ENTRIES_MAX as usize) as u32,
-                wait_ms_max: LONG_POLL_TIMEOUT.as_millis() as u32,
+                wait_ms_max: if self.is_long_poll { LONG_POLL_TIMEOUT.as_millis() as u32 } else { 0 },
             };
             let reply = self.client.tail(request).await?.into_inner();
             match reply.refusal {

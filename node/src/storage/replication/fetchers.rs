@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use oteld_cluster::shard_map::{ShardConfig, majority};
 use oteld_env::{Backoff, Env};
 use oteld_ids::{LogPrefix, NodeId, ReplicaId};
 use oteld_proto::node::Refusal;
@@ -41,7 +42,8 @@ struct FetchGroup {
     shards: Memberships,
     stop: CancellationToken,
     state: Arc<Mutex<GroupState>>,
-    /// Whether the group is lagging: true initially, and if the last round failed or left entries to fetch.
+    /// Whether the group is lagging: true for shards that were not tailed yet, and if the last round failed or
+    /// left entries to fetch.
     behind: Arc<AtomicBool>,
 }
 
@@ -116,29 +118,29 @@ impl Fetchers {
         own.len() == shards.len() && own.iter().all(|own| cursor(own).covers(prefix))
     }
 
-    /// True while this store may lack rows that a majority of a shard's replicas has.
-    pub fn is_catching_up(&self) -> bool {
+    /// Returns the shards for which this store may lack acknowledged rows. Shards that are still moving to this
+    /// store are excluded: it does not count as their replica until the move finishes.
+    pub fn lagging_shards(&self) -> BTreeSet<Shard> {
         let peers = self.peers.read();
-        let level = |replica: ReplicaId, shard: Shard| {
+        let is_in_sync = |replica: ReplicaId, shard: Shard| {
             let groups = peers.get(&replica).map_or(&[][..], |peer| &peer.groups);
             let mut groups = groups.iter().filter(|group| group.shards.contains_key(&shard));
             groups.next().is_some_and(|group| !group.behind.load(Ordering::Relaxed))
         };
         let me = self.fence.me();
-        let entries = self.fence.shard_configs();
-        let mut own = entries.iter().filter(|(_, entry)| entry.has(me));
-        own.any(|(shard, entry)| {
-            let replicas = entry.members().into_iter().map(|member| member.replica);
-            let known = replicas.filter(|replica| *replica == me || level(*replica, *shard)).collect();
-            !entry.quorum().is_reached(&known)
-        })
+        // Even during a move, every acknowledged row is on a majority of the old set.
+        let is_lagging = |(shard, entry): &(Shard, ShardConfig)| {
+            entry.old.iter().any(|member| member.replica == me)
+                && !majority(&entry.old, |replica| replica == me || is_in_sync(replica, *shard))
+        };
+        self.fence.shard_configs().into_iter().filter(is_lagging).map(|(shard, _)| shard).collect()
     }
 
     fn set_behind(&self, group: &FetchGroup, behind: bool) {
         if group.behind.swap(behind, Ordering::Relaxed) == behind {
             return;
         }
-        let is_catching_up = self.is_catching_up();
+        let is_catching_up = !self.lagging_shards().is_empty();
         if self.logged_behind.swap(is_catching_up, Ordering::Relaxed) != is_catching_up {
             match is_catching_up {
                 true => info!("this replica may be missing acknowledged writes: catching up with its peers"),
@@ -216,6 +218,9 @@ impl Fetchers {
             let running: Vec<_> =
                 peer.groups.iter().map(|group| (&group.shards, *group.state.lock())).collect();
             let GroupPlan { keep, start } = arrange(&shards, &running);
+            // Regrouping shards that are in sync does not make them lag.
+            let in_sync = peer.groups.iter().filter(|group| !group.behind.load(Ordering::Relaxed));
+            let in_sync: Memberships = in_sync.flat_map(|group| group.shards.clone()).collect();
             let mut keep = keep.into_iter();
             peer.groups.retain(|group| {
                 let stays = keep.next().unwrap_or(false);
@@ -225,7 +230,8 @@ impl Fetchers {
                 stays
             });
             for shards in start {
-                let group = self.start_group(replica, peer.node, shards);
+                let is_behind = shards.iter().any(|(shard, since)| in_sync.get(shard) != Some(since));
+                let group = self.start_group(replica, peer.node, shards, is_behind);
                 peer.groups.push(group);
             }
         }
@@ -233,10 +239,20 @@ impl Fetchers {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    fn start_group(self: &Arc<Self>, replica: ReplicaId, node: NodeId, shards: Memberships) -> FetchGroup {
+    fn start_group(
+        self: &Arc<Self>,
+        replica: ReplicaId,
+        node: NodeId,
+        shards: Memberships,
+        is_behind: bool,
+    ) -> FetchGroup {
         let stop = CancellationToken::new();
-        let group =
-            FetchGroup { shards, stop: stop.clone(), state: Arc::default(), behind: Arc::new(true.into()) };
+        let group = FetchGroup {
+            shards,
+            stop: stop.clone(),
+            state: Arc::default(),
+            behind: Arc::new(is_behind.into()),
+        };
         let (fetchers, task_group) = (self.clone(), group.clone());
         self.env.tasks.spawn(async move {
             stop.run_until_cancelled(fetchers.run_group(replica, node, task_group)).await;
@@ -292,6 +308,7 @@ impl Fetchers {
             changes: &self.changes,
             view: &self.view,
             carried: BTreeSet::new(),
+            is_long_poll: !group.behind.load(Ordering::Relaxed),
         };
         let _one_at_a_time = loop {
             match fetcher.step().await {
