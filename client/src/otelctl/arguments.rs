@@ -197,11 +197,12 @@ Example:
     /// Remove a drained or permanently lost node from the cluster.
     ///
     /// A running node must be drained first. The shards of an unreachable node are first re-replicated from
-    /// their other replicas. A new node with an empty data directory may reuse the name.
+    /// their other replicas. The node cannot rejoin with its data directory, but a node with an empty one
+    /// may reuse the name.
     #[command(after_help = "Example:\n  otelctl node remove storage-3")]
     Remove {
         name: String,
-        /// Declare the node dead even if shards lose their quorum. Data may be lost; see
+        /// Declare the node dead even if shards lose their quorum. This deletes nothing; see
         /// `shards accept-loss`.
         #[arg(long)]
         lost: bool,

@@ -14,11 +14,10 @@ use oteld_proto::meta::{JoinRequest, MetaMember, ProbeReply, ProbeRequest, join_
 use thiserror::Error;
 
 use super::directory::{Directory, DirectoryError, snapshot_path, vote_path};
-use super::follow::{REJECTED_BACKOFF, registration};
 use super::leader_rpc::Reply;
+use super::registration::{REJECTED_BACKOFF, Registration};
 use super::reset::MemberReset;
-use super::{Inner, ProposeError, open_directory};
-use crate::command::Applied;
+use super::{Inner, open_directory};
 use crate::membership::{Founder, MetaNode, Probe, Step, first_step};
 use crate::raft::{Member, MemberOptions, StartError, is_disk_full};
 
@@ -151,13 +150,8 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
                         tracing::debug!(%reason, "waiting to join the meta group");
                         // The group rejects names that belong only to removed nodes, so register as a new
                         // node first.
-                        match inner.propose(registration(inner)).await {
-                            Ok(Applied::Node(id)) => inner.registered_as(id),
-                            Err(ProposeError::Rejected(rejected)) => {
-                                tracing::error!(%rejected, "the cluster rejected this node's registration");
-                                tokio::time::sleep(REJECTED_BACKOFF).await;
-                            }
-                            answer => tracing::debug!(?answer, "waiting to be registered"),
+                        if let Registration::Rejected(_) | Registration::Removed = inner.register().await {
+                            tokio::time::sleep(REJECTED_BACKOFF).await;
                         }
                     }
                 },
@@ -233,6 +227,10 @@ pub(super) fn parse_incarnation(bytes: &Bytes) -> Option<Incarnation> {
 }
 
 async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String> {
+    // The leader admits by name, so a removed node could displace a new node that reuses its name.
+    if inner.is_removed() {
+        return Err("this node was removed from the cluster".to_owned());
+    }
     let request = JoinRequest {
         name: inner.my.name.clone(),
         address: inner.my.address.clone(),
@@ -269,6 +267,10 @@ async fn maintain_membership(inner: &Inner, incarnation: Incarnation) -> Infalli
         let moved = members.get(&member.id).is_some_and(|(node, _)| node.address != inner.my.address);
         if !moved && leaderless < leaderless_max {
             continue;
+        }
+        if !moved && !inner.is_removed() {
+            // A removed member receives no further log entries, so only a read reveals its removal.
+            let _ = inner.read().await;
         }
         match join(inner, incarnation).await {
             Ok(id) if id == member.id => {}

@@ -1,5 +1,5 @@
 //! Maintains the node's local copy of the cluster metadata and persists it, so that the node can start while
-//! the meta group is unavailable. Also registers the node and sends its heartbeats.
+//! the meta group is unavailable. Also sends the node's heartbeats.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -7,21 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Disk;
-use oteld_ids::NodeId;
 use oteld_proto::meta::{HeartbeatRequest, WatchRequest};
 use tokio::sync::watch;
 use tonic::Status;
 
+use super::Inner;
 use super::leader_rpc::Reply;
 use super::patch::apply_patch;
 use super::reset;
-use super::{Inner, ProposeError};
 use crate::checked_file;
-use crate::command::{Applied, Command};
-use crate::state::{ClusterState, FEATURE_LEVEL, Node, NodeState};
+use crate::state::ClusterState;
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-pub(super) const REJECTED_BACKOFF: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -147,79 +144,14 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Registers this node once the cluster is initialized, and again whenever its record is out of date.
-pub(super) async fn register(inner: Arc<Inner>) {
-    let mut states = inner.state.subscribe();
-    loop {
-        let state = states.borrow_and_update().clone();
-        let known = state.node_by_name(&inner.my.name);
-        let registered = *inner.node_id.borrow();
-        let last = registered.and_then(|id| state.nodes.get(&id));
-        if last.is_some_and(|node| node.state == NodeState::Removed) {
-            tracing::warn!("this node was removed from the cluster; a restart registers it as a new node");
-            return;
-        }
-        if known.is_some_and(|(_, node)| is_me(&inner, node)) {
-            known.into_iter().for_each(|(id, _)| inner.registered_as(id));
-        } else if state.cluster.is_some() {
-            match inner.propose(registration(&inner)).await {
-                Ok(Applied::Node(_)) | Ok(Applied::Unchanged) => {}
-                Ok(other) => tracing::error!(?other, "node registration did not return a node id"),
-                Err(ProposeError::Rejected(rejected)) => {
-                    tracing::error!(%rejected, "the cluster rejected this node's registration");
-                    tokio::time::sleep(REJECTED_BACKOFF).await;
-                    continue;
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "node registration failed; retrying");
-                    tokio::time::sleep(RETRY_BACKOFF).await;
-                    continue;
-                }
-            }
-        }
-        if states.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-fn is_me(inner: &Inner, node: &Node) -> bool {
-    let my = &inner.my;
-    node.state != NodeState::Removed
-        && (&node.address, &node.zone, node.roles) == (&my.address, &my.zone, my.roles)
-        && (node.replica, node.feature_level) == (my.replica, FEATURE_LEVEL)
-}
-
-/// Builds the command that registers this node or updates its record.
-pub(super) fn registration(inner: &Inner) -> Command {
-    let my = inner.my.clone();
-    Command::RegisterNode {
-        name: my.name,
-        address: my.address,
-        roles: my.roles,
-        zone: my.zone,
-        replica: my.replica,
-        feature_level: FEATURE_LEVEL,
-    }
-}
-
-impl Inner {
-    /// Records this node's id, unless a higher id is already recorded. Raft log replay can yield an outdated,
-    /// lower id that belonged to a removed node with the same name.
-    pub(super) fn registered_as(&self, id: NodeId) {
-        self.node_id.send_if_modified(|known| {
-            let is_later = *known < Some(id);
-            if is_later {
-                *known = Some(id);
-            }
-            is_later
-        });
-    }
-}
-
 /// Sends periodic heartbeats to the meta leader.
 pub(super) async fn heartbeat(inner: Arc<Inner>) {
     loop {
+        // The heartbeats of a removed node would be attributed to a new node that reuses its name.
+        if inner.is_removed() {
+            tokio::time::sleep(HEARTBEAT).await;
+            continue;
+        }
         let name = inner.my.name.clone();
         let time_unix_nano = inner.env.clock.now_unix_nanos();
         if inner.member().is_some_and(|member| member.is_leader()) {

@@ -9,6 +9,7 @@ use oteld_ids::{ClusterId, Incarnation, MetaId, NodeId};
 use tokio::time::{Instant, timeout};
 
 use super::Inner;
+use super::expire::FrontExpiry;
 use super::retain::RetentionWatch;
 use crate::command::{Applied, Command, Rejected};
 use crate::dead_nodes;
@@ -30,6 +31,7 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 struct LeaderState {
     since: Instant,
     retention: RetentionWatch,
+    fronts: FrontExpiry,
     /// The storage node that will be declared dead if it stays unreachable, and when it was first suspected.
     suspect: Option<(NodeId, Instant)>,
     /// Nodes declared dead, with the time at which this leader first saw them in that state.
@@ -38,8 +40,8 @@ struct LeaderState {
 
 impl Default for LeaderState {
     fn default() -> Self {
-        let (retention, suspect, dead_since) = Default::default();
-        LeaderState { since: Instant::now(), retention, suspect, dead_since }
+        let (retention, fronts, suspect, dead_since) = Default::default();
+        LeaderState { since: Instant::now(), retention, fronts, suspect, dead_since }
     }
 }
 
@@ -77,7 +79,8 @@ async fn step(inner: &Inner, member: &Member, watch: &mut LeaderState) -> Result
     let changed = change_members(member, timeout).await?;
     let command = next_command(inner, member, &state)
         .or_else(|| watch.retention.next(inner, &state))
-        .or_else(|| next_liveness_change(inner, &state, watch));
+        .or_else(|| next_liveness_change(inner, &state, watch))
+        .or_else(|| watch.fronts.next(inner, &state));
     let Some(command) = command else { return Ok(changed) };
     match member.write(command, timeout).await?.answer {
         // A new leader may act before it has applied the whole log, and so repeat an earlier command.
@@ -183,10 +186,14 @@ async fn change_members(member: &Member, timeout: Duration) -> Result<bool, Writ
     Ok(false)
 }
 
-/// Returns the names of removed nodes, except names that a current node has taken over.
+/// Returns the names that may not be in the meta group: those of removed nodes, unless a meta node has reused the
+/// name, and those of nodes without the meta role.
 fn removed_names(state: &ClusterState) -> BTreeSet<&str> {
-    let names = state.nodes.values().map(|node| node.name.as_str());
-    names.filter(|name| state.node_by_name(name).is_none()).collect()
+    let mut names: BTreeSet<&str> = state.nodes.values().map(|node| node.name.as_str()).collect();
+    for (_, node) in state.current_nodes().filter(|(_, node)| node.roles.meta) {
+        names.remove(node.name.as_str());
+    }
+    names
 }
 
 /// Adds a joining member to the Raft group as a learner, or updates its address if it is already a member.
@@ -202,7 +209,7 @@ pub(super) async fn admit(
         return Err(WriteError::NotLeader);
     }
     if removed_names(&member.watch().borrow()).contains(name.as_str()) {
-        return Err(WriteError::Unknown(format!("node {name} was removed from the cluster")));
+        return Err(WriteError::Unknown(format!("node {name} is not registered with the meta role")));
     }
     let known = member.members().into_iter().find(|(_, (node, _))| node.incarnation == incarnation);
     if let Some((id, (node, _))) = known {

@@ -6,10 +6,12 @@ mod leader_rpc;
 mod bootstrap;
 pub mod client;
 mod directory;
+mod expire;
 mod follow;
 mod lead;
 mod options;
 mod patch;
+mod registration;
 mod retain;
 mod service;
 mod status;
@@ -45,6 +47,7 @@ pub use crate::membership::Founder;
 pub use directory::DirectoryError;
 pub use options::{MetaLog, MetaOptions, MyNode, Timing};
 pub use patch::patch;
+pub use registration::Registration;
 pub use service::MetaService;
 pub use status::{MemberStatus, Status};
 
@@ -88,8 +91,9 @@ struct Inner {
     channels: Channels,
     /// Local copy of the cluster metadata, published to watchers.
     state: watch::Sender<Arc<ClusterState>>,
-    /// This node's id; `None` until the cluster metadata has an up-to-date record of the node.
+    /// The id under which this node last registered; `None` before its first registration.
     node_id: watch::Sender<Option<NodeId>>,
+    registration: watch::Sender<Registration>,
     /// Random id of the local Raft data directory; `None` without the meta role or before the directory is
     /// opened.
     incarnation: Mutex<Option<Incarnation>>,
@@ -175,16 +179,17 @@ impl MetaHandle {
         let load = move || {
             disk.create_dir_all(&path)?;
             disk.remove_interrupted(&path)?;
-            std::io::Result::Ok(follow::load(&*disk, &path))
+            std::io::Result::Ok((follow::load(&*disk, &path), registration::load_node_id(&*disk, &path)))
         };
-        let saved = env.tasks.blocking(load).await?;
+        let (saved, node_id) = env.tasks.blocking(load).await?;
         let inner = Arc::new(Inner {
             channels: Channels::new(env.net, &options.members),
             my,
             options,
             dir: dir.to_owned(),
             state: watch::Sender::new(Arc::new(saved.unwrap_or_default())),
-            node_id: watch::Sender::new(None),
+            node_id: watch::Sender::new(node_id),
+            registration: watch::Sender::new(Registration::Pending),
             incarnation: Mutex::new(None),
             used: AtomicBool::new(false),
             member: watch::Sender::new(None),
@@ -204,7 +209,7 @@ impl MetaHandle {
         let mut tasks = vec![
             spawner.spawn(follow::save(inner.clone())),
             spawner.spawn(follow::follow(inner.clone())),
-            spawner.spawn(follow::register(inner.clone())),
+            spawner.spawn(registration::run(inner.clone())),
             spawner.spawn(follow::heartbeat(inner.clone())),
         ];
         if let Some(opened) = opened {
@@ -232,27 +237,7 @@ impl MetaHandle {
 
     /// Performs a linearizable read of the cluster metadata.
     pub async fn read(&self) -> Result<Arc<ClusterState>, ReadStateError> {
-        let inner = &self.inner;
-        let timeout = inner.options.timing.propose;
-        if let Some(member) = inner.member() {
-            match member.read(timeout).await {
-                Ok(applied) => return Ok(applied.state),
-                Err(ReadError::NotLeader) => {}
-                Err(ReadError::Unavailable(why)) => {
-                    tracing::debug!(why, "the local metadata read failed; trying other members")
-                }
-            }
-        }
-        let ask = inner.call_leader(timeout, true, |mut client| async move {
-            leader_rpc::read(client.read(ReadRequest {}).await?.into_inner())
-        });
-        let AppliedState { state, .. } = ask.await.map_err(|error| ReadStateError(error.to_string()))?;
-        let known = inner.state.borrow().cluster;
-        if known.is_some() && known != state.cluster {
-            return Err(ReadStateError("the metadata Raft members belong to another cluster".to_owned()));
-        }
-        inner.publish(state.clone());
-        Ok(state)
+        self.inner.read().await
     }
 
     /// Subscribes to the local copy of the cluster metadata. The copy never reverts to an older version, and
@@ -266,7 +251,12 @@ impl MetaHandle {
         self.inner.state.borrow().clone()
     }
 
-    /// Waits until the cluster metadata has an up-to-date record of this node, then returns the node's id.
+    /// Subscribes to the state of this node's registration.
+    pub fn registration(&self) -> watch::Receiver<Registration> {
+        self.inner.registration.subscribe()
+    }
+
+    /// Waits until this node has registered for the first time, then returns its id.
     pub async fn node_id(&self) -> NodeId {
         let mut ids = self.inner.node_id.subscribe();
         let id = ids.wait_for(Option::is_some).await.ok().and_then(|id| *id);
@@ -318,6 +308,12 @@ impl MetaHandle {
     /// otherwise delay it. Subscribers reconnect to another Raft member.
     pub fn leave(&self) {
         self.inner.is_leaving.send_replace(true);
+    }
+
+    /// Removes this node from the cluster if it is a stateless front. Call it after [`MetaHandle::leave`], when
+    /// the node has finished its requests.
+    pub async fn deregister(&self) {
+        self.inner.deregister().await;
     }
 
     /// Stops the background tasks and the local member, and unlocks the directory.
@@ -381,6 +377,29 @@ impl Inner {
         if self.state.borrow().node_by_name(&name).is_some() {
             self.heartbeats.lock().insert(name, Heartbeat { at: Instant::now(), time_unix_nano });
         }
+    }
+
+    async fn read(&self) -> Result<Arc<ClusterState>, ReadStateError> {
+        let timeout = self.options.timing.propose;
+        if let Some(member) = self.member() {
+            match member.read(timeout).await {
+                Ok(applied) => return Ok(applied.state),
+                Err(ReadError::NotLeader) => {}
+                Err(ReadError::Unavailable(why)) => {
+                    tracing::debug!(why, "the local metadata read failed; trying other members")
+                }
+            }
+        }
+        let ask = self.call_leader(timeout, true, |mut client| async move {
+            leader_rpc::read(client.read(ReadRequest {}).await?.into_inner())
+        });
+        let AppliedState { state, .. } = ask.await.map_err(|error| ReadStateError(error.to_string()))?;
+        let known = self.state.borrow().cluster;
+        if known.is_some() && known != state.cluster {
+            return Err(ReadStateError("the metadata Raft members belong to another cluster".to_owned()));
+        }
+        self.publish(state.clone());
+        Ok(state)
     }
 
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {

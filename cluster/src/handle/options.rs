@@ -34,6 +34,8 @@ pub struct MetaOptions {
     /// Time without a heartbeat after which a storage node's replicas are replaced. Zero disables
     /// replacement.
     pub replace_after: Duration,
+    /// Time without a heartbeat after which a stateless front is removed.
+    pub front_expiry: Duration,
     /// Number of Raft log entries between snapshots.
     pub snapshot_entries: u64,
     /// Number of Raft log entries retained after a snapshot, so that slightly lagging members can catch up.
@@ -50,6 +52,7 @@ impl MetaOptions {
             timing,
             log,
             replace_after,
+            front_expiry: Duration::from_secs(60),
             snapshot_entries: 1000,
             kept_entries: 200,
         }

@@ -19,10 +19,11 @@ use tonic::transport::server::TcpIncoming;
 
 use super::client::{MetaClient, MetaResponse};
 use super::*;
-use crate::state::{NodeState, Roles, Settings};
+use crate::state::{Roles, Settings};
 
 mod recovery;
 mod duplicate_name;
+mod membership;
 mod watch;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -313,40 +314,6 @@ fn a_member_that_lost_its_disk_comes_back_under_a_new_id() {
     let after = leader.wait_status(voter);
     let new = after.members.iter().find(|member| member.name == lost).expect("is a member").id;
     assert!(new > MetaId(3), "id {new} was given before");
-}
-
-#[test]
-fn a_newcomer_becomes_a_voter_and_leaves_the_group_with_its_node() {
-    let mut places = places();
-    let processes = start_all(&places);
-    places.push(place("d", true));
-    places[3].roles.storage = false;
-    let newcomer = Process::start(&places[3], &options(&places[..3]));
-    let newcomer_id = newcomer.run(newcomer.handle.node_id());
-    let voter =
-        |status: &Status| status.members.iter().any(|member| member.name == "d" && member.role == "follower");
-    processes[0].wait_status(voter);
-    let remove = |node: NodeId| {
-        let (expect, to) = (NodeState::Active, NodeState::Removed);
-        let remove = Command::SetNodeState { node, expect, to };
-        processes[0].run(processes[0].handle.propose(remove)).expect("is applied")
-    };
-    assert_eq!(remove(newcomer_id), Applied::Done);
-    processes[0].wait_status(|status| status.members.iter().all(|member| member.name != "d"));
-    drop(newcomer);
-    let back = Process::start(&places[3], &options(&places[..3]));
-    let id = back.run(back.handle.node_id());
-    assert!(id > newcomer_id, "a removed id is not used again");
-    processes[0].wait_status(voter);
-
-    assert_eq!(remove(id), Applied::Done);
-    processes[0].wait_status(|status| status.members.iter().all(|member| member.name != "d"));
-    drop(back);
-    places[3].dir = tempfile::tempdir().expect("an empty directory");
-    let new = Process::start(&places[3], &options(&places[..3]));
-    let new_id = new.run(new.handle.node_id());
-    assert!(new_id > id, "{new_id} after {id}: another machine under the name of one that was removed");
-    processes[0].wait_status(voter);
 }
 
 #[test]

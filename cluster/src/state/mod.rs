@@ -38,8 +38,9 @@ pub use types::{
 /// - 6: multiple shard layouts, and batches of commands in one Raft log entry;
 /// - 7: objects shared between replicas;
 /// - 8: compressed columns in segments;
-/// - 9: skip indexes and separate attribute columns in segments.
-pub const FEATURE_LEVEL: u32 = 9;
+/// - 9: skip indexes and separate attribute columns in segments;
+/// - 10: the record of a removed stateless front is deleted.
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -98,7 +98,7 @@ pub(super) fn notes(gathered: &ClusterReport) -> Vec<String> {
         let is_empty = || state.shards_of(id).next().is_none();
         match node.state {
             _ if node.roles.is_stateless() && !gathered.own.contains_key(&id) => {
-                notes.push(format!("front {name} at {address} is unreachable"));
+                notes.push(format!("front {name} at {address} is unreachable; it is removed after a minute without heartbeats"));
             }
             NodeState::Draining if is_empty() => notes.push(format!(
                 "{name} is drained: run `otelctl node remove {name}`, or `otelctl node activate {name}` to use it again"

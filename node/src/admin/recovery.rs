@@ -44,7 +44,9 @@ impl Gatherer {
             ));
         }
         let copies = self.copies().await;
-        let known: Vec<ClusterState> = copies.values().map(|copy| copy.state.clone()).collect();
+        // This node has a copy even if it is a front that could not register.
+        let own = (*self.meta.state()).clone();
+        let known: Vec<ClusterState> = copies.values().map(|copy| copy.state.clone()).chain([own]).collect();
         let unix_seconds = self.env.clock.now_unix_nanos() / 1_000_000_000;
         let coordinator =
             self.meta.state().node_by_name(&self.own_name).map(|(id, _)| id).unwrap_or_default();

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use oteld_client::admin::{
-    ChangeResponse, LostShard, NodeChange, PlannedMove, RebalanceChange, RebalanceState, RebalanceStatus,
+    ChangeResponse, LostShard, MetaRole, NodeChange, PlannedMove, RebalanceChange, RebalanceState,
+    RebalanceStatus,
 };
 use oteld_cluster::balance::Weights;
 use oteld_cluster::command::{Command, Rejected};
@@ -233,11 +234,24 @@ fn node_change(
         NodeChange::Lost => {
             (NodeState::Down, format!("declared {name} dead; check `otelctl cluster status` for lost shards"))
         }
+        NodeChange::Remove if answers && node.roles.is_stateless() => {
+            return refuse("it is a running front; stop it, and it deregisters itself".to_owned());
+        }
         NodeChange::Remove if shards == 0 => {
-            let left = gathered.meta.members.iter().filter(|member| member.node != name).count();
-            let of_meta = match node.roles.meta {
-                true => format!("; the meta group has {left} members left, and needs a majority of them"),
-                false => String::new(),
+            let voters = gathered.meta.members.iter().filter(|member| member.role != MetaRole::Learner);
+            let others: Vec<_> = voters.filter(|member| member.node != name).collect();
+            let reachable = others.iter().filter(|member| member.role != MetaRole::Unreachable).count();
+            let of_meta = match (node.roles.meta, others.len()) {
+                (true, left) if 2 * reachable <= left => {
+                    return refuse(format!(
+                        "the meta group would have no majority ({reachable} of {left} other members are reachable); \
+                         restart or add a member first"
+                    ));
+                }
+                (true, left) => {
+                    format!("; the meta group has {left} members left, and needs a majority of them")
+                }
+                (false, _) => String::new(),
             };
             (NodeState::Removed, format!("{name} is removed and can be shut down{of_meta}"))
         }
@@ -359,4 +373,31 @@ fn copy_seconds(gathered: &ClusterReport, moves: &[PlannedMove]) -> Option<u64> 
         bytes / own.and_then(|own| own.copy_bytes_per_second).unwrap_or(usual).max(1)
     };
     bytes.into_iter().map(seconds).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_client::admin::MetaMember;
+
+    use super::*;
+    use crate::admin::verdict::tests::cluster;
+
+    #[test]
+    fn a_meta_member_is_removed_only_if_the_rest_have_a_majority() {
+        use MetaRole::{Follower, Unreachable};
+        for (others, is_accepted) in
+            [(&[Follower, Follower][..], true), (&[Follower, Unreachable], false), (&[], false)]
+        {
+            let mut gathered = cluster(4, 3, 3);
+            gathered.state.nodes.get_mut(&NodeId(4)).unwrap().roles.meta = true;
+            let member = |(id, role): (u64, &MetaRole)| MetaMember {
+                node: format!("n{id}"),
+                address: String::new(),
+                last_log_index: None,
+                role: *role,
+            };
+            gathered.meta.members = (1..).zip(others).chain([(4, &Follower)]).map(member).collect();
+            assert_eq!(node_change(&gathered, "n4", NodeChange::Remove).is_ok(), is_accepted, "{others:?}");
+        }
+    }
 }

@@ -252,6 +252,7 @@ impl Node {
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, served).await.is_err() {
             warn!("shutting down with connections still open after {} s", SHUTDOWN_TIMEOUT.as_secs());
         }
+        self.meta.deregister().await;
         self.meta.close().await;
         if let Some(store) = self.store {
             store.close().await;

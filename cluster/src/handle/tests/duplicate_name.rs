@@ -1,6 +1,7 @@
 //! Tests the detection of duplicate node names.
 
 use super::*;
+use crate::handle::registration;
 
 #[test]
 fn a_duplicate_node_name_is_rejected_until_the_first_node_stops() {
@@ -19,7 +20,7 @@ fn a_duplicate_node_name_is_rejected_until_the_first_node_stops() {
         let refused = Process::start(&second, &options);
         let why = processes[0].run(async {
             let inner = &refused.handle.inner;
-            inner.propose(follow::registration(inner)).await.expect_err("is refused").to_string()
+            inner.propose(registration::command(inner)).await.expect_err("is refused").to_string()
         });
         assert!(why.contains(&format!("runs at {}", first.address)), "{why}");
         assert!(at(first.address.clone())(&processes[0].handle.state()));
