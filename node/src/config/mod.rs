@@ -375,7 +375,11 @@ impl MetaConfig {
 }
 
 impl Config {
+    /// Returns whether the node runs `role`. The meta role applies only to the nodes in `meta.members`, so that one
+    /// configuration template serves any number of nodes.
     pub fn has(&self, role: Role) -> bool {
-        self.node.roles.contains(&role)
+        let is_own = |member: &String| member.split_once('=').is_some_and(|(name, _)| name == self.node.name);
+        let is_listed = || self.meta.members.is_empty() || self.meta.members.iter().any(is_own);
+        self.node.roles.contains(&role) && (role != Role::Meta || is_listed())
     }
 }

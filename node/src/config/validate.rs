@@ -37,12 +37,9 @@ impl Config {
         if self.listen.node.is_empty() {
             return invalid("listen.node", "every node needs an address for other nodes".into());
         }
-        let mut names = Vec::new();
         for member in &self.meta.members {
             match member.split_once('=') {
-                Some((name, address)) if !name.is_empty() && check_address(address).is_ok() => {
-                    names.push(name);
-                }
+                Some((name, address)) if !name.is_empty() && check_address(address).is_ok() => {}
                 _ => return invalid("meta.members", format!("`{member}` is not of the form name=host:port")),
             }
         }
@@ -71,10 +68,13 @@ impl Config {
                 "a node without the meta role needs the list of meta members".into(),
             );
         }
-        if self.has(Role::Meta) && !names.is_empty() && !names.contains(&self.node.name.as_str()) {
+        if !self.node.roles.iter().any(|role| self.has(*role)) {
             return invalid(
                 "meta.members",
-                format!("this node has the meta role, but its name `{}` is not in the list", self.node.name),
+                format!(
+                    "this node has only the meta role, but its name `{}` is not in the list",
+                    self.node.name
+                ),
             );
         }
         Ok(())
@@ -174,5 +174,18 @@ mod tests {
         ] {
             assert!(check_origin(origin).is_err(), "{origin}");
         }
+    }
+
+    #[test]
+    fn the_meta_role_applies_only_to_listed_nodes() {
+        let mut config = Config::default();
+        config.meta.members = vec!["oteld-0=oteld-0:7070".into()];
+        for (name, is_member) in [("oteld-0", true), ("oteld-3", false)] {
+            config.node.name = name.into();
+            config.check().unwrap();
+            assert_eq!((config.has(Role::Meta), config.has(Role::Storage)), (is_member, true));
+        }
+        config.node.roles = vec![Role::Meta];
+        assert!(config.check().is_err(), "the node would have no role");
     }
 }

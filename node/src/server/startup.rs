@@ -44,6 +44,8 @@ impl Startup {
             let client = MoveClient { view: self.view.clone(), connections: self.peers.clone() };
             let driver = Driver { env: self.env.clone(), meta: self.meta.clone(), client };
             self.env.tasks.spawn(stop.clone().run_until_cancelled_owned(driver.run()));
+        } else if self.config.node.roles.contains(&Role::Meta) {
+            info!("running without the meta role: this node is not listed in `meta.members`");
         }
         stop.run_until_cancelled(self.join()).await;
     }
