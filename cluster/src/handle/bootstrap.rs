@@ -196,7 +196,7 @@ impl Inner {
     /// Requests the identity of the node at `address`. Returns `None` on error or timeout.
     pub(super) async fn probe(&self, address: &str) -> Option<ProbeReply> {
         let mut client = self.channels.client(address).ok()?;
-        let reply = tokio::time::timeout(PROBE_TIMEOUT, client.probe(ProbeRequest {})).await;
+        let reply = tokio::time::timeout(PROBE_TIMEOUT, client.probe(ProbeRequest::default())).await;
         Some(reply.ok()?.ok()?.into_inner())
     }
 }

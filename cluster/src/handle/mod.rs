@@ -4,6 +4,7 @@
 mod reset;
 mod leader_rpc;
 mod bootstrap;
+mod call_back;
 pub mod client;
 mod directory;
 mod expire;
@@ -261,6 +262,12 @@ impl MetaHandle {
         let mut ids = self.inner.node_id.subscribe();
         let id = ids.wait_for(Option::is_some).await.ok().and_then(|id| *id);
         id.expect("the handle owns the sender")
+    }
+
+    /// Returns the names of the nodes that respond to this node but cannot reach it, for example because they
+    /// have cached its previous IP address.
+    pub async fn peers_without_route(&self) -> Vec<String> {
+        self.inner.peers_without_route().await
     }
 
     /// Returns whether this node believes that it is the meta leader.

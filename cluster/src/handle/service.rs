@@ -87,7 +87,8 @@ impl Meta for MetaService {
         }
     }
 
-    async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {
+        let called_back = self.inner.call_back(&request.into_inner().call_back).await;
         // Empty if this node is not a meta member.
         let incarnation = self.inner.incarnation.lock().map(incarnation_bytes).unwrap_or_default();
         let members = self.inner.member().map(|member| member.members()).unwrap_or_default();
@@ -95,7 +96,7 @@ impl Meta for MetaService {
             members.into_iter().map(|(id, (node, voter))| member_message(id, node, voter)).collect();
         let (name, process) = (self.inner.my.name.clone(), self.inner.process);
         let used = self.inner.used.load(Ordering::Acquire) || self.inner.state.borrow().cluster.is_some();
-        Ok(Response::new(ProbeReply { name, incarnation, members, used, process }))
+        Ok(Response::new(ProbeReply { name, incarnation, members, used, process, called_back }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

@@ -431,7 +431,7 @@ fn a_member_that_was_given_an_id_says_so_before_it_runs() {
     for (places, used) in [(fresh, false), (given, true)] {
         let process = Process::start(&places[1], &options(&places));
         let service = MetaService { inner: process.handle.inner.clone() };
-        let probe = process.run(service.probe(tonic::Request::new(ProbeRequest {})));
+        let probe = process.run(service.probe(tonic::Request::new(ProbeRequest::default())));
         let probe = probe.expect("answers").into_inner();
         assert!(probe.members.is_empty());
         assert_eq!(probe.used, used);

@@ -6,6 +6,7 @@ pub mod health;
 mod node_metrics;
 mod front;
 mod not_found;
+mod readiness;
 mod routes;
 mod startup;
 

@@ -1,9 +1,10 @@
 //! Joins the cluster after the listeners are bound, and tracks the node's readiness.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use oteld_cluster::handle::{MetaHandle, MyNode};
-use oteld_cluster::state::{self, ClusterState, Settings};
+use oteld_cluster::handle::{MetaHandle, MyNode, Registration};
+use oteld_cluster::state::{ClusterState, Settings};
 use oteld_env::Env;
 use oteld_ids::{ClusterId, Signal};
 use oteld_store::Store;
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::health::Readiness;
+use super::readiness::{registration_blocker, replica_blocker, voter_blocker};
 use super::{my_node, retention_text};
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, RetentionConfig, Role};
@@ -21,6 +23,9 @@ use crate::peers::connections::Peers;
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::storage::join;
 use crate::storage::service::StorageParts;
+
+/// Interval between checks of whether a starting node has caught up and is reachable.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Background task that joins the cluster once the listeners are bound, and then keeps the node's readiness
 /// up to date.
@@ -51,7 +56,7 @@ impl Startup {
     }
 
     async fn join(self) {
-        let mut changes = self.view.changes();
+        let changes = self.view.changes();
         let Some(cluster) = self.wait_for_cluster().await else { return };
         if let Some(store) = &self.store {
             let dir = &self.config.node.data_dir;
@@ -80,9 +85,7 @@ impl Startup {
             return;
         }
         let my = my_node(&self.config, self.store.as_ref());
-        // If the address changed, peers cannot reach this node until the metadata is updated.
-        self.set_readiness(Err(format!("waiting for the cluster to register this node at {}", my.address)));
-        if changes.wait_for(|state| is_registered(state, &my)).await.is_err() {
+        if self.wait_for_registration(&my).await.is_none() {
             return;
         }
         if self.store.as_ref().is_none_or(|store| store.lost().is_none()) {
@@ -100,7 +103,7 @@ impl Startup {
             biased;
             // Not logged here: the store has done so.
             reason = lost => self.set_readiness(Err(reason)),
-            () = self.follow_reachability() => {}
+            () = self.follow_readiness(&my) => {}
         }
     }
 
@@ -121,37 +124,102 @@ impl Startup {
         }
     }
 
-    /// Keeps the readiness status up to date after joining. A node is not ready if its metadata Raft member
-    /// stopped. A front node also needs a reachable quorum for at least one shard, so that load balancers
-    /// avoid nodes that cannot write.
-    async fn follow_reachability(&self) {
-        let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
-        let mut said = None;
+    /// Waits until the cluster accepts this node. Returns `None` if the node stops first.
+    async fn wait_for_registration(&self, my: &MyNode) -> Option<()> {
+        let (mut changes, mut registration) = (self.view.changes(), self.meta.registration());
         loop {
-            let can_serve = match (&*stopped.borrow_and_update(), self.config.has(Role::Front)) {
-                (Some(why), _) => Err(format!("this node's metadata Raft member stopped: {why}")),
-                (None, true) => {
-                    failure_detector::can_serve(&self.view.state(), &unreachable.borrow_and_update())
+            let (now, state) =
+                (registration.borrow_and_update().clone(), changes.borrow_and_update().clone());
+            let Some(reason) = registration_blocker(&now, &state, my) else { return Some(()) };
+            if now == Registration::Removed && self.ready.borrow().as_ref().err() != Some(&reason) {
+                warn!(reason, "this node is not ready");
+            }
+            self.set_readiness(Err(reason));
+            tokio::select! {
+                biased;
+                changed = changes.changed() => changed.ok()?,
+                changed = registration.changed() => changed.ok()?,
+            }
+        }
+    }
+
+    /// Keeps the readiness status up to date after joining.
+    async fn follow_readiness(&self, my: &MyNode) {
+        let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
+        let (mut changes, mut registration) = (self.view.changes(), self.meta.registration());
+        let (mut has_started, mut logged) = (my.roles.is_stateless(), None);
+        loop {
+            let can_serve = self.can_serve(my);
+            if can_serve.is_ok() && !has_started {
+                match self.startup_blocker(my).await {
+                    Some(reason) => {
+                        self.set_readiness(Err(reason));
+                        tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
+                    }
+                    None => has_started = true,
                 }
-                (None, false) => Ok(()),
-            };
-            if said.as_ref() != Some(&can_serve) {
+                continue;
+            }
+            if logged.as_ref() != Some(&can_serve) {
                 match &can_serve {
                     Ok(()) => info!(node = self.config.node.name, "ready"),
                     Err(reason) => warn!(reason, "this node is not ready"),
                 }
-                said = Some(can_serve.clone());
-                self.set_readiness(can_serve);
+                logged = Some(can_serve.clone());
             }
+            self.set_readiness(can_serve);
             let changed = tokio::select! {
                 biased;
                 changed = unreachable.changed() => changed,
                 changed = stopped.changed() => changed,
+                changed = registration.changed() => changed,
+                changed = changes.changed() => changed,
             };
             if changed.is_err() {
                 return;
             }
         }
+    }
+
+    /// Checks the conditions that apply for as long as the node runs. A front needs a reachable quorum for at
+    /// least one shard, so that load balancers avoid fronts that cannot write.
+    fn can_serve(&self, my: &MyNode) -> Readiness {
+        let (state, registration) = (self.view.state(), self.meta.registration().borrow().clone());
+        if let Some(reason) = registration_blocker(&registration, &state, my) {
+            return Err(reason);
+        }
+        if let Some(why) = &*self.meta.stopped().borrow() {
+            return Err(format!("this node's metadata Raft member stopped: {why}"));
+        }
+        if my.roles.front { failure_detector::can_serve(&state, &self.unreachable.borrow()) } else { Ok(()) }
+    }
+
+    /// Returns the reason why the next node must not be restarted yet, if any.
+    async fn startup_blocker(&self, my: &MyNode) -> Option<String> {
+        // A read-only store cannot catch up, but must serve queries and the requests that free its disk.
+        if let Some(parts) = self.parts.get().filter(|parts| parts.store.status().read_only.is_none()) {
+            let (known, lagging) = (parts.fence.shard_configs(), parts.fetchers.lagging_shards());
+            let is_lagging = |shard| lagging.contains(&shard) || !known.contains_key(&shard);
+            let blocker = replica_blocker(&self.view.state(), my, is_lagging, &self.unreachable.borrow());
+            if blocker.is_some() {
+                return blocker;
+            }
+        }
+        let has_leader = *self.meta.registration().borrow() == Registration::Confirmed;
+        if my.roles.meta
+            && has_leader
+            && let Some(reason) = voter_blocker(self.meta.own_status().as_ref())
+        {
+            return Some(reason);
+        }
+        let peers = self.meta.peers_without_route().await;
+        (!peers.is_empty()).then(|| {
+            format!(
+                "{} cannot reach this node at {}: check `advertise`, DNS and firewalls",
+                peers.join(", "),
+                my.address
+            )
+        })
     }
 
     /// Warns if `retention` in the configuration differs from the cluster's current retention. The configured
@@ -203,12 +271,6 @@ fn placement_blocker(state: &ClusterState, is_alone: bool) -> Option<String> {
             "waiting to place the shards: {joined} of {expected} expected storage nodes have joined{advice}"
         )
     })
-}
-
-/// Returns true if the metadata lists this node with its current address and store.
-fn is_registered(state: &ClusterState, my: &MyNode) -> bool {
-    let same = |node: &state::Node| node.address == my.address && node.replica == my.replica;
-    state.node_by_name(&my.name).is_some_and(|(_, node)| same(node))
 }
 
 /// Returns true if `configured` sets a retention that differs from the cluster's. The default, `forever`, counts as unset.

@@ -126,6 +126,18 @@ impl Node {
         self.log.clone()
     }
 
+    /// Waits until the node's `/readyz` returns 503 with a reason that contains `text`.
+    pub(crate) async fn unready(&self, text: &str) {
+        let (http, url) = (client(), format!("{}/readyz", self.address.query));
+        until(&format!("{} says why it is not ready", self.name), async || {
+            let answer = http.get(&url).send().await.map_err(|error| error.to_string())?;
+            let status = answer.status().as_u16();
+            let said = answer.text().await.map_err(|error| error.to_string())?;
+            if status == 503 && said.contains(text) { Ok(()) } else { Err(said) }
+        })
+        .await;
+    }
+
     /// Waits until the node's `/readyz` returns 200.
     pub(crate) async fn ready(&mut self, http: &reqwest::Client) {
         let url = format!("{}/readyz", self.address.query);
@@ -232,14 +244,7 @@ impl Cluster {
 
     /// Waits until `/readyz` of front `number` (1-based) returns 503 with a reason that contains `text`.
     pub(crate) async fn front_says(&self, number: usize, text: &str) {
-        let url = format!("{}/readyz", self.front(number).query);
-        until("the front says why it is not ready", async || {
-            let answer = self.http.get(&url).send().await.map_err(|error| error.to_string())?;
-            let status = answer.status().as_u16();
-            let said = answer.text().await.map_err(|error| error.to_string())?;
-            if status == 503 && said.contains(text) { Ok(()) } else { Err(said) }
-        })
-        .await;
+        self.fronts[number - 1].unready(text).await;
     }
 
     pub(crate) async fn all_ready(&mut self) {

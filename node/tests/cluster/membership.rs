@@ -3,7 +3,8 @@
 use oteld_client::admin::Verdict;
 use serde_json::json;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, client};
+use crate::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_can_reuse_the_name_of_a_removed_meta_member() {
@@ -11,6 +12,10 @@ async fn a_new_node_can_reuse_the_name_of_a_removed_meta_member() {
     cluster.join("c");
     cluster.status_until("the new node has joined", |status| status.nodes.len() == 6).await;
     cluster.drain_and_remove("storage-3").await;
+    cluster.storage[2].unready("removed from the cluster").await;
+    cluster.storage[2].kill();
+    cluster.storage[2].start();
+    cluster.storage[2].unready("removed from the cluster").await;
     cluster.storage[2].kill();
     cluster.storage[2].wipe();
     cluster.storage[2].start();
@@ -38,6 +43,43 @@ async fn a_stalled_drain_leaves_every_shard_fully_replicated() {
             (status.shards.moving, status.shards.under_replicated, status.reasons.len()) == (64, 0, 1)
         })
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_storage_node_is_not_ready_while_it_is_empty_lagging_or_unreachable() {
+    let mut cluster = Cluster::start().await;
+    cluster.verdict(Verdict::Healthy).await;
+    // With the second node stopped, the shards of the wiped store have no majority to copy from.
+    cluster.storage[2].kill();
+    cluster.storage[2].wipe_store();
+    cluster.storage[1].kill();
+    cluster.storage[2].start();
+    cluster.storage[2].unready("64 shards of this node's previous store").await;
+    cluster.storage[0].kill();
+    cluster.storage[0].start();
+    cluster.storage[0].unready("64 shards are catching up").await;
+    cluster.storage[1].start();
+    cluster.all_ready().await;
+
+    let [closed_port] = free_ports();
+    cluster.join("d");
+    cluster.storage[3].kill();
+    cluster.storage[3].configure(&format!("advertise: 127.0.0.1:{closed_port}"));
+    cluster.storage[3].start();
+    cluster.storage[3].unready("cannot reach this node").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_front_deregisters_when_it_stops_and_registers_when_it_returns() {
+    let mut cluster = Cluster::start().await;
+    cluster.fronts[1].stop().await;
+    // An expiry would be logged by the leader.
+    cluster.status_until("the front is gone", |status| status.nodes.len() == 4).await;
+    assert!(!cluster.storage.iter().any(|node| node.output().contains("removing a front")));
+    cluster.verdict(Verdict::Healthy).await;
+    cluster.fronts[1].start();
+    cluster.fronts[1].ready(&client()).await;
+    cluster.status_until("the front is back", |status| status.nodes.len() == 5).await;
 }
 
 impl Cluster {

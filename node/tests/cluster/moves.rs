@@ -16,8 +16,8 @@ async fn a_wiped_storage_node_is_healed_under_load_without_an_operator() {
     cluster.storage[2].kill();
     cluster.storage[2].wipe();
     cluster.storage[2].start();
-    cluster.storage_ready(2).await;
     load.acknowledges(30, "while the shards move").await;
+    cluster.storage_ready(2).await;
     let status = cluster.verdict(Verdict::Healthy).await;
     assert_eq!((status.shards.moving, status.shards.under_replicated), (0, 0));
     assert_ne!(replica(status), before, "the wiped store came back under its identity");
