@@ -328,6 +328,9 @@ pub struct ChangeShardCount {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeReplicas {
     pub replicas: u32,
+    /// Confirms that the change may delete replicas. Required to lower the replication factor.
+    #[serde(default)]
+    pub may_delete: bool,
 }
 
 /// Request to change a signal's retention, for one tenant or as the cluster default.

@@ -191,8 +191,8 @@ impl Client {
         self.post(&format!("{}/{shard}/move", admin::SHARDS_PATH), &body).await
     }
 
-    pub async fn change_replicas(&self, replicas: u32) -> Result<ChangeResponse, ClientError> {
-        self.post(admin::REPLICAS_PATH, &ChangeReplicas { replicas }).await
+    pub async fn change_replicas(&self, change: ChangeReplicas) -> Result<ChangeResponse, ClientError> {
+        self.post(admin::REPLICAS_PATH, &change).await
     }
 
     pub async fn layouts(&self) -> Result<Vec<ShardLayout>, ClientError> {

@@ -254,7 +254,7 @@ Examples:
     Rebalance(RebalanceArguments),
     /// Change the replication factor (the number of replicas per shard).
     #[command(after_help = "\
-Lowering the replication factor deletes the surplus replicas without asking for confirmation.
+Lowering the replication factor deletes the surplus replicas and requires --yes.
 Writes and queries continue. The operation keeps running if you interrupt this command; run the command
 again to follow its progress.
 
@@ -263,6 +263,9 @@ Example:
     Replicas {
         /// Replicas per shard, 1 to 7. Requires at least that many storage nodes.
         replicas: u32,
+        /// Confirm a lower replication factor, which deletes replicas.
+        #[arg(long)]
+        yes: bool,
         /// Start the change without waiting for it to finish.
         #[arg(long)]
         no_wait: bool,

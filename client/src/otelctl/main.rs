@@ -11,7 +11,7 @@ mod topology;
 use std::process::ExitCode;
 
 use clap::Parser;
-use oteld_client::admin::{ChangeRetention, OrphanedObjects, RecoverMeta, Verdict};
+use oteld_client::admin::{ChangeReplicas, ChangeRetention, OrphanedObjects, RecoverMeta, Verdict};
 use oteld_client::client::{Client, ClientError, Language, QueryTime};
 use serde::Serialize;
 
@@ -76,8 +76,9 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         Command::Shards { command: ShardsCommand::Move { shard, from, to, no_wait } } => {
             return topology::move_shard(&client, *shard, (from, to), *no_wait).await;
         }
-        Command::Shards { command: ShardsCommand::Replicas { replicas, no_wait } } => {
-            return topology::replicas(&client, *replicas, *no_wait).await;
+        Command::Shards { command: ShardsCommand::Replicas { replicas, yes, no_wait } } => {
+            let change = ChangeReplicas { replicas: *replicas, may_delete: *yes };
+            return topology::replicas(&client, change, *no_wait).await;
         }
         Command::Shards { command: ShardsCommand::Count { shards } } => {
             if let Some(shards) = shards {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use oteld_client::admin::{
-    NodeChange, NodeState, RebalanceChange, RebalanceState, RebalanceStatus, ShardStatus,
+    ChangeReplicas, NodeChange, NodeState, RebalanceChange, RebalanceState, RebalanceStatus, ShardStatus,
 };
 use oteld_client::client::{Client, ClientError};
 use tokio::time::Instant;
@@ -139,8 +139,13 @@ pub(crate) async fn move_shard(
     Ok(ExitCode::from(EXIT_REFUSED))
 }
 
-pub(crate) async fn replicas(client: &Client, wanted: u32, no_wait: bool) -> Result<ExitCode, ClientError> {
-    println!("{}", client.change_replicas(wanted).await?.message);
+pub(crate) async fn replicas(
+    client: &Client,
+    change: ChangeReplicas,
+    no_wait: bool,
+) -> Result<ExitCode, ClientError> {
+    let wanted = change.replicas;
+    println!("{}", client.change_replicas(change).await?.message);
     let left = async || {
         let shards = client.shards().await?;
         let is_done = |shard: &&ShardStatus| shard.replicas.len() == wanted as usize && shard.new.is_none();

@@ -31,7 +31,7 @@ const TENANT_RETENTION_LEVEL: u32 = 5;
 
 impl Gatherer {
     pub(super) async fn change_replicas(&self, change: ChangeReplicas) -> Result<ChangeResponse, AdminError> {
-        let command = replicas_command(&self.meta.state(), change.replicas)?;
+        let command = replicas_command(&self.meta.state(), change)?;
         self.commit(command).await?;
         let message = match change.replicas {
             1 => "replication factor set to 1: losing a disk will lose its data".to_owned(),
@@ -73,7 +73,8 @@ impl Gatherer {
     }
 }
 
-fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, AdminError> {
+fn replicas_command(state: &ClusterState, change: ChangeReplicas) -> Result<Command, AdminError> {
+    let ChangeReplicas { replicas, may_delete } = change;
     if !(1..=REPLICAS_MAX).contains(&replicas) {
         return Err(AdminError::Invalid(format!(
             "the replication factor must be 1 to {REPLICAS_MAX}, not {replicas}"
@@ -83,6 +84,12 @@ fn replicas_command(state: &ClusterState, replicas: u32) -> Result<Command, Admi
     if nodes < replicas as usize {
         return Err(AdminError::Conflict(format!(
             "replication factor {replicas} requires {replicas} storage nodes, but only {nodes} can hold shards; add nodes first"
+        )));
+    }
+    let current = state.replication_factor();
+    if replicas < current && !may_delete {
+        return Err(AdminError::Conflict(format!(
+            "lowering the replication factor from {current} to {replicas} deletes replicas; pass --yes to confirm"
         )));
     }
     let expect = state.options.get(REPLICATION_FACTOR).cloned();
@@ -210,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replication_factor_is_limited_by_the_node_count() {
+    fn the_replication_factor_is_limited_by_the_node_count_and_lowered_only_with_confirmation() {
         let mut state = ClusterState::default();
         for id in 1..=3_u64 {
             let node = Node {
@@ -224,10 +231,13 @@ mod tests {
             };
             state.nodes.insert(NodeId(id), node);
         }
-        assert!(replicas_command(&state, 1).is_ok() && replicas_command(&state, 3).is_ok());
-        assert!(matches!(replicas_command(&state, 4), Err(AdminError::Conflict(_))));
-        assert!(matches!(replicas_command(&state, 0), Err(AdminError::Invalid(_))));
-        assert!(matches!(replicas_command(&state, 8), Err(AdminError::Invalid(_))));
+        state.settings.replication_factor = 2;
+        let change = |replicas, may_delete| replicas_command(&state, ChangeReplicas { replicas, may_delete });
+        assert!(change(1, true).is_ok() && change(2, false).is_ok() && change(3, false).is_ok());
+        assert!(matches!(change(1, false), Err(AdminError::Conflict(why)) if why.contains("--yes")));
+        assert!(matches!(change(4, true), Err(AdminError::Conflict(_))));
+        assert!(matches!(change(0, true), Err(AdminError::Invalid(_))));
+        assert!(matches!(change(8, true), Err(AdminError::Invalid(_))));
     }
 
     #[test]

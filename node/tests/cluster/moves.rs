@@ -120,7 +120,8 @@ async fn the_number_of_replicas_changes_under_load() {
     let (status, said) = cluster.change("shards/replicas", json!({ "replicas": 4 })).await;
     assert!(status == 409 && said.contains("add nodes first"), "{status} {said}");
     for replicas in [1, 3, 2, 3] {
-        let (status, said) = cluster.change("shards/replicas", json!({ "replicas": replicas })).await;
+        let (status, said) =
+            cluster.change("shards/replicas", json!({ "replicas": replicas, "may_delete": true })).await;
         assert_eq!(status, 200, "{said}");
         let has_as_many = |status: &ClusterStatus| {
             let held: u32 = status.nodes.iter().map(|node| node.shards).sum();
