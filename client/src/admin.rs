@@ -22,6 +22,7 @@
 //! | `POST /api/v1/admin/shards/replicas` | [`ChangeReplicas`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/shards/layouts` | [`ChangeShardCount`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/retention` | [`ChangeRetention`] | [`ChangeResponse`] |
+//! | `POST /api/v1/admin/retention/time` | [`ConfirmTime`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/rebalance` | [`ChangeRebalance`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/losses` | [`AcceptLoss`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/cluster/recovery` | [`RecoverMeta`] | [`ChangeResponse`] |
@@ -48,6 +49,7 @@ pub const LAYOUTS_PATH: &str = "/api/v1/admin/shards/layouts";
 pub const STORAGE_PATH: &str = "/api/v1/admin/storage";
 pub const ORPHANS_PATH: &str = "/api/v1/admin/storage/orphans";
 pub const RETENTION_PATH: &str = "/api/v1/admin/retention";
+pub const CONFIRM_TIME_PATH: &str = "/api/v1/admin/retention/time";
 pub const LOSSES_PATH: &str = "/api/v1/admin/losses";
 pub const RECOVERY_PATH: &str = "/api/v1/admin/cluster/recovery";
 
@@ -344,6 +346,16 @@ pub struct ChangeRetention {
     #[serde(default)]
     pub tenant: Option<String>,
     /// Confirms that the change may delete existing data. Required to shorten retention.
+    #[serde(default)]
+    pub may_delete: bool,
+}
+
+/// Request to resume retention after a long downtime, by confirming the current time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfirmTime {
+    /// The current time according to the operator. The nodes' clocks must agree with it.
+    pub unix_nano: u64,
+    /// Confirms that data which has expired by this time may be deleted.
     #[serde(default)]
     pub may_delete: bool,
 }

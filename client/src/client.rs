@@ -35,9 +35,9 @@ use thiserror::Error;
 
 use crate::admin::{
     self, AcceptLoss, ChangeNode, ChangeRebalance, ChangeReplicas, ChangeResponse, ChangeRetention,
-    ChangeShardCount, ClusterStatus, LostShard, MoveShard, NodeChange, NodeStatus, OrphanedObjects,
-    RebalanceChange, RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison, ShardLayout,
-    ShardStatus, StorageStatus,
+    ChangeShardCount, ClusterStatus, ConfirmTime, LostShard, MoveShard, NodeChange, NodeStatus,
+    OrphanedObjects, RebalanceChange, RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison,
+    ShardLayout, ShardStatus, StorageStatus,
 };
 use crate::profile::{EXPLAIN_HEADER, QueryProfile};
 
@@ -229,6 +229,10 @@ impl Client {
 
     pub async fn change_retention(&self, change: &ChangeRetention) -> Result<ChangeResponse, ClientError> {
         self.post(admin::RETENTION_PATH, change).await
+    }
+
+    pub async fn confirm_time(&self, time: ConfirmTime) -> Result<ChangeResponse, ClientError> {
+        self.post(admin::CONFIRM_TIME_PATH, &time).await
     }
 
     pub async fn losses(&self) -> Result<Vec<LostShard>, ClientError> {

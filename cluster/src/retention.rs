@@ -17,6 +17,9 @@ pub const LEAP_MAX: Duration = Duration::from_secs(6 * 3600);
 /// clocks.
 pub const LEAP_WAIT: Duration = Duration::from_secs(24 * 3600);
 
+/// Name of the cluster setting that holds the time last confirmed by an operator, in Unix nanoseconds.
+pub const CONFIRMED_TIME: &str = "retention.confirmed_time";
+
 /// A malformed or too short retention period.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error(
@@ -77,8 +80,17 @@ pub enum Verdict {
 }
 
 /// Decides whether retention may advance from `last_unix_nano` (0 if unset) to `now_unix_nano`, or must wait
-/// because the clock jump is suspiciously large. `doubted` is how long it has already waited.
-pub fn check_time_jump(last_unix_nano: u64, now_unix_nano: u64, doubted: Duration) -> Verdict {
+/// because the clock jump is suspiciously large. `doubted` is how long it has already waited. A jump to a time near
+/// `confirmed_unix_nano` need not wait.
+pub fn check_time_jump(
+    last_unix_nano: u64,
+    now_unix_nano: u64,
+    doubted: Duration,
+    confirmed_unix_nano: Option<u64>,
+) -> Verdict {
+    if confirmed_unix_nano.is_some_and(|time| time.abs_diff(now_unix_nano) <= LEAP_MAX.as_nanos() as u64) {
+        return Verdict::Accept;
+    }
     let leap = now_unix_nano.saturating_sub(last_unix_nano);
     let leapt = last_unix_nano > 0 && leap > LEAP_MAX.as_nanos() as u64;
     if leapt && doubted < LEAP_WAIT { Verdict::Defer } else { Verdict::Accept }
@@ -139,7 +151,13 @@ mod tests {
             (last, last + 7 * hour, day, Verdict::Accept),
             (0, last, Duration::ZERO, Verdict::Accept),
         ] {
-            assert_eq!(check_time_jump(last, now, doubted), expected, "{last} {now} {doubted:?}");
+            assert_eq!(check_time_jump(last, now, doubted, None), expected, "{last} {now} {doubted:?}");
+        }
+        let now = last + 100 * hour;
+        for (confirmed, expected) in
+            [(now - hour, Verdict::Accept), (last, Verdict::Defer), (2 * now, Verdict::Defer)]
+        {
+            assert_eq!(check_time_jump(last, now, Duration::ZERO, Some(confirmed)), expected, "{confirmed}");
         }
     }
 

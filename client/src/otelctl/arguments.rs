@@ -234,6 +234,18 @@ Examples:
         #[arg(long)]
         yes: bool,
     },
+    /// Resume retention after a long downtime by confirming this machine's time. Expired data is deleted.
+    #[command(after_help = "\
+If the nodes' clocks jump ahead by more than 6 hours, as after a long downtime, retention pauses for
+24 hours in case the clocks are wrong. This command ends the pause if they agree with this machine's clock.
+
+Example:
+  otelctl retention confirm-time --yes")]
+    ConfirmTime {
+        /// Confirm the time, which permanently deletes the data that has expired by then.
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Subcommand)]

@@ -11,7 +11,9 @@ mod topology;
 use std::process::ExitCode;
 
 use clap::Parser;
-use oteld_client::admin::{ChangeReplicas, ChangeRetention, OrphanedObjects, RecoverMeta, Verdict};
+use oteld_client::admin::{
+    ChangeReplicas, ChangeRetention, ConfirmTime, OrphanedObjects, RecoverMeta, Verdict,
+};
 use oteld_client::client::{Client, ClientError, Language, QueryTime};
 use serde::Serialize;
 
@@ -128,6 +130,10 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
                 may_delete: *yes,
             };
             println!("{}", client.change_retention(&change).await?.message);
+        }
+        Command::Retention { command: RetentionCommand::ConfirmTime { yes } } => {
+            let time = ConfirmTime { unix_nano: arguments::now_unix_nano(), may_delete: *yes };
+            println!("{}", client.confirm_time(time).await?.message);
         }
         Command::Shards { command: ShardsCommand::List } => {
             let shards = client.shards().await?;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Inner;
 use crate::command::Command;
-use crate::retention::{LEAP_WAIT, Verdict, agreed_time, check_time_jump};
+use crate::retention::{CONFIRMED_TIME, LEAP_WAIT, Verdict, agreed_time, check_time_jump};
 use crate::state::{ClusterState, NodeState};
 
 /// Clock readings from heartbeats older than this are ignored.
@@ -26,8 +26,9 @@ impl RetentionWatch {
         let agreed = clocks(inner, state);
         let now = Instant::now();
         let doubted = self.doubted_since.map_or(Duration::ZERO, |since| now.duration_since(since));
-        let verdict =
-            agreed.map_or(Verdict::Accept, |time| check_time_jump(state.time_unix_nano, time, doubted));
+        let confirmed = state.options.get(CONFIRMED_TIME).and_then(|text| text.parse().ok());
+        let verdict = agreed
+            .map_or(Verdict::Accept, |time| check_time_jump(state.time_unix_nano, time, doubted, confirmed));
         match (verdict, self.doubted_since) {
             (Verdict::Accept, _) => {
                 self.doubted_since = None;
@@ -39,7 +40,8 @@ impl RetentionWatch {
                 let ahead = agreed.unwrap_or(0).saturating_sub(state.time_unix_nano) / 3_600_000_000_000;
                 let why = format!(
                     "retention is paused for {} h: the nodes' clocks are {ahead} h ahead of the last recorded \
-                     cluster time; correct the clocks if they are wrong",
+                     cluster time. If the cluster was down that long, run `otelctl retention confirm-time`; otherwise \
+                     correct the clocks",
                     LEAP_WAIT.as_secs() / 3600
                 );
                 tracing::warn!("{why}");

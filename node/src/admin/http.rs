@@ -10,11 +10,11 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use oteld_client::admin::backup::{BackupSources, SNAPSHOTS_PATH, SOURCES_PATH, StoreSnapshot, TakeSnapshot};
 use oteld_client::admin::{
-    AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, ChangeNode, ChangeRebalance, ChangeReplicas,
-    ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, ErrorBody, LAYOUTS_PATH, LOSSES_PATH,
-    LostShard, MoveShard, NODES_PATH, NodeStatus, ORPHANS_PATH, OrphanedObjects, REBALANCE_PATH,
-    RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH, RebalanceStatus, RecoverMeta, RetentionStatus, SHARDS_PATH,
-    STORAGE_PATH, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
+    AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, CONFIRM_TIME_PATH, ChangeNode, ChangeRebalance,
+    ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, ConfirmTime, ErrorBody,
+    LAYOUTS_PATH, LOSSES_PATH, LostShard, MoveShard, NODES_PATH, NodeStatus, ORPHANS_PATH, OrphanedObjects,
+    REBALANCE_PATH, RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH, RebalanceStatus, RecoverMeta,
+    RetentionStatus, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
 };
 use oteld_ids::Shard;
 use serde::Deserialize;
@@ -40,6 +40,7 @@ pub fn router(gatherer: Gatherer) -> Router {
         .route(LAYOUTS_PATH, get(layouts).post(change_shard_count))
         .route(REPLICAS_PATH, post(change_replicas))
         .route(RETENTION_PATH, get(retention).post(change_retention))
+        .route(CONFIRM_TIME_PATH, post(confirm_time))
         .route(REBALANCE_PATH, get(rebalance).post(change_rebalance))
         .route(RECOVERY_PATH, post(recover_meta))
         .route(LOSSES_PATH, get(losses).post(accept_loss))
@@ -130,6 +131,13 @@ async fn change_retention(
     Json(change): Json<ChangeRetention>,
 ) -> ApiResult<ChangeResponse> {
     respond(gatherer.change_retention(change).await)
+}
+
+async fn confirm_time(
+    State(gatherer): State<Gatherer>,
+    Json(time): Json<ConfirmTime>,
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.confirm_time(time).await)
 }
 
 async fn rebalance(State(gatherer): State<Gatherer>) -> Json<RebalanceStatus> {

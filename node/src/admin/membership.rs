@@ -114,6 +114,7 @@ pub(super) fn notes(gathered: &ClusterReport) -> Vec<String> {
             "the meta group has one member: add two nodes to `meta.members` to tolerate its loss".to_owned(),
         );
     }
+    notes.extend(gathered.retention_waits.clone());
     notes
 }
 

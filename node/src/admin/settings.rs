@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use oteld_client::admin::{ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount};
+use oteld_client::admin::{ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ConfirmTime};
 use oteld_cluster::command::Command;
 use oteld_cluster::plan::place_new;
-use oteld_cluster::retention::{parse_retention, retention_text};
+use oteld_cluster::retention::{CONFIRMED_TIME, LEAP_MAX, parse_retention, retention_text};
 use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retention_setting};
 use oteld_ids::{Signal, Window};
 
@@ -28,6 +28,9 @@ const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3 * 86_400);
 
 /// Minimum cluster feature level that supports per-tenant retention.
 const TENANT_RETENTION_LEVEL: u32 = 5;
+
+/// Time allowed for the meta leader to advance the cluster time after an operator has confirmed it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Gatherer {
     pub(super) async fn change_replicas(&self, change: ChangeReplicas) -> Result<ChangeResponse, AdminError> {
@@ -67,10 +70,51 @@ impl Gatherer {
         &self,
         change: ChangeRetention,
     ) -> Result<ChangeResponse, AdminError> {
-        let (command, message) = retention_command(&self.meta.state(), &change)?;
+        let (command, mut message) = retention_command(&self.meta.state(), &change)?;
         self.commit(command).await?;
+        if let Some(paused) = self.meta.status().await.and_then(|status| status.retention_waits) {
+            message = format!("{message}, but {paused}");
+        }
         Ok(ChangeResponse { message })
     }
+
+    /// Lets retention accept a clock jump to the operator's time, and waits until it has.
+    pub(super) async fn confirm_time(&self, time: ConfirmTime) -> Result<ChangeResponse, AdminError> {
+        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let lag =
+            |state: &ClusterState| Duration::from_nanos(time.unix_nano.saturating_sub(state.time_unix_nano));
+        if state.time_unix_nano == 0 || lag(&state) <= LEAP_MAX {
+            return match self.meta.status().await.and_then(|status| status.retention_waits) {
+                Some(_) => Err(clocks_disagree()),
+                None => {
+                    Ok(ChangeResponse { message: "retention is not paused; nothing was changed".to_owned() })
+                }
+            };
+        }
+        let hours = lag(&state).as_secs() / 3600;
+        if !time.may_delete {
+            return Err(AdminError::Conflict(format!(
+                "advancing the cluster time by {hours} h permanently deletes the data that has expired by then; check \
+                 this machine's clock and pass --yes to confirm"
+            )));
+        }
+        let (expect, to) = (state.options.get(CONFIRMED_TIME).cloned(), Some(time.unix_nano.to_string()));
+        self.commit(Command::SetSetting { name: CONFIRMED_TIME.to_owned(), expect, to }).await?;
+        let mut states = self.meta.watch();
+        let resumed = tokio::time::timeout(CONFIRM_TIMEOUT, states.wait_for(|state| lag(state) <= LEAP_MAX));
+        resumed.await.map(drop).map_err(|_| clocks_disagree())?;
+        Ok(ChangeResponse {
+            message: format!("the cluster time advanced by {hours} h; retention has resumed"),
+        })
+    }
+}
+
+fn clocks_disagree() -> AdminError {
+    AdminError::Conflict(
+        "cannot confirm the time: the meta leader and a majority of storage nodes do not report this machine's time; \
+         check the clocks and `otelctl cluster status`"
+            .to_owned(),
+    )
 }
 
 fn replicas_command(state: &ClusterState, change: ChangeReplicas) -> Result<Command, AdminError> {

@@ -289,7 +289,6 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
         let goes_on = if fatal.is_empty() { "; ingest and queries continue" } else { "" };
         bad.push(format!("the meta group has no leader: topology changes are blocked{goes_on}"));
     }
-    bad.extend(gathered.retention_waits.clone());
     bad.extend(membership::meta_problems(gathered));
     bad.extend(membership::object_store_mismatch(gathered));
     if under_replicated > 0 {

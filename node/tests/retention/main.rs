@@ -8,6 +8,7 @@ mod world;
 
 use std::collections::BTreeSet;
 
+use oteld_client::admin::{ConfirmTime, Verdict};
 use world::{Cluster, HOUR_NANOS, now};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,4 +44,23 @@ async fn old_windows_go_on_all_replicas_and_stay_gone() {
     for rows in cluster.stop_and_read().await {
         assert!(rows.len() == 1 && rows[0].contains("young"), "{rows:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_long_downtime_the_cluster_is_healthy_and_an_operator_resumes_retention() {
+    let cluster = Cluster::start("4h").await;
+    let started = now();
+    cluster.floors_reach(1).await;
+    cluster.clocks.iter().for_each(|clock| clock.set_offset_nanos(20 * HOUR_NANOS as i64));
+    world::until("retention pauses in a healthy cluster", async || {
+        let status = cluster.status().await;
+        (status.verdict == Verdict::Healthy && status.notes.concat().contains("confirm-time")).then_some(())
+    })
+    .await;
+    let confirm = |unix_nano, may_delete| cluster.confirm_time(ConfirmTime { unix_nano, may_delete });
+    assert_eq!(confirm(started, true).await, 409, "the operator's clock disagrees");
+    assert_eq!(confirm(started + 20 * HOUR_NANOS, false).await, 409, "it deletes data");
+    assert!(cluster.floors().iter().all(|floor| *floor < started), "{:?}", cluster.floors());
+    assert_eq!(confirm(started + 20 * HOUR_NANOS, true).await, 200);
+    cluster.floors_reach(started).await;
 }

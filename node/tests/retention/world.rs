@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfig, Role};
 use oteld::server::Node;
+use oteld_client::admin::{CLUSTER_STATUS_PATH, CONFIRM_TIME_PATH, ClusterStatus, ConfirmTime};
 use oteld_env::{Clock, Env};
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
@@ -122,6 +123,21 @@ impl Cluster {
         let answer = self.client.post(format!("http://{address}/v1/logs")).json(&request).send().await;
         let answer: serde_json::Value = answer.unwrap().error_for_status().unwrap().json().await.unwrap();
         answer["partialSuccess"]["errorMessage"].as_str().map(str::to_owned)
+    }
+
+    /// Returns the cluster status according to the front.
+    pub(crate) async fn status(&self) -> ClusterStatus {
+        let address = self.front.as_ref().unwrap().addresses().query.unwrap();
+        let answer = self.client.get(format!("http://{address}{CLUSTER_STATUS_PATH}")).send().await;
+        answer.unwrap().json().await.unwrap()
+    }
+
+    /// Confirms the time through the front, and returns the HTTP status.
+    pub(crate) async fn confirm_time(&self, time: ConfirmTime) -> u16 {
+        let address = self.front.as_ref().unwrap().addresses().query.unwrap();
+        let answer =
+            self.client.post(format!("http://{address}{CONFIRM_TIME_PATH}")).json(&time).send().await;
+        answer.unwrap().status().as_u16()
     }
 
     /// Returns all stored log lines, retrying the query until its result is not partial.
