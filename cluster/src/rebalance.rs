@@ -11,7 +11,7 @@ use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
 use crate::balance::{Swap, Weights, swaps};
 use crate::command::Command;
-use crate::plan::PlannedMove;
+use crate::plan::{PlannedMove, next_moves};
 use crate::state::ClusterState;
 
 /// Name of the cluster setting that stores the [`Rebalance`] state.
@@ -110,16 +110,24 @@ fn moves_in_progress(state: &ClusterState) -> usize {
 
 /// Returns the command that starts or finishes rebalancing, if either is due.
 pub fn next_rebalance(state: &ClusterState, weights: &Weights) -> Option<Command> {
+    // Shards that await a replacement cannot be swapped yet, so the swaps alone do not show the imbalance.
+    let replacements = || next_moves(state, usize::MAX, weights);
     match Rebalance::of(state) {
         Rebalance::Idle => {
             let nodes = state.placeable().into_iter().map(|(candidate, _)| candidate.node);
             let empty: BTreeSet<NodeId> =
                 nodes.filter(|node| state.shards_of(*node).next().is_none()).collect();
-            let is_due = !empty.is_empty() && swaps(state, weights).any(|swap| empty.contains(&swap.to));
+            let fills_empty =
+                |planned: &PlannedMove| planned.new.iter().any(|(node, _)| empty.contains(node));
+            let is_due = !empty.is_empty()
+                && (swaps(state, weights).any(|swap| empty.contains(&swap.to))
+                    || replacements().iter().any(fills_empty));
             is_due.then(|| Rebalance::Running.set(state))
         }
         Rebalance::Running => {
-            let is_done = moves_in_progress(state) == 0 && swaps(state, weights).next().is_none();
+            let is_done = moves_in_progress(state) == 0
+                && swaps(state, weights).next().is_none()
+                && replacements().is_empty();
             is_done.then(|| Rebalance::Idle.set(state))
         }
         Rebalance::Paused | Rebalance::Cancelled => None,
@@ -144,7 +152,7 @@ mod tests {
 
     use super::*;
     use crate::placement::{Candidate, Loads};
-    use crate::plan::{next_moves, place_new};
+    use crate::plan::place_new;
     use crate::state::{FEATURE_LEVEL, NodeState, REPLICATION_FACTOR, Roles, Settings};
 
     const SHARDS: u32 = 32;
@@ -251,6 +259,16 @@ mod tests {
         let got = world.sets().iter().filter(|set| set.contains(&NodeId(5))).count();
         assert_eq!((got, copied), (16, 16), "its zone has two nodes now, and nothing else moves");
         assert_eq!(Rebalance::of(&world.state), Rebalance::Idle);
+    }
+
+    #[test]
+    fn a_node_that_joins_during_a_replacement_gets_its_share() {
+        let mut world = World::new(&[0, 0, 0], 3);
+        world.state.nodes.get_mut(&NodeId(3)).expect("it is there").replica = Some(ReplicaId(33));
+        world.join(0);
+        world.settle();
+        let held: Vec<usize> = (1..=4).map(|node| world.state.shards_of(NodeId(node)).count()).collect();
+        assert_eq!((held, Rebalance::of(&world.state)), (vec![24; 4], Rebalance::Idle));
     }
 
     #[test]
