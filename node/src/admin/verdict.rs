@@ -50,7 +50,7 @@ impl ClusterReport {
     }
 
     /// Returns the shards that lack a quorum of reachable, writable replicas.
-    pub(super) fn without_quorum(&self) -> Vec<Shard> {
+    pub fn without_quorum(&self) -> Vec<Shard> {
         let serving: BTreeSet<ReplicaId> = (self.state.nodes.keys())
             .filter(|id| self.own.get(id).is_some_and(|own| own.read_only.is_none()))
             .filter_map(|id| self.store_of(*id))

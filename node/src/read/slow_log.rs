@@ -1,4 +1,4 @@
-//! Logs and counts the queries that take longer than `query.slow_threshold`.
+//! Logs and counts the queries that take longer than `query.slow_threshold`, and counts partial responses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,17 +22,23 @@ const STATUS_CANCELLED: u16 = 499;
 pub struct SlowLog {
     threshold: Duration,
     counts: [AtomicU64; APIS.len()],
+    partial_counts: [AtomicU64; APIS.len()],
 }
 
 impl SlowLog {
     /// Creates a log for queries slower than `threshold`. Zero disables the log.
     pub fn new(threshold: Duration) -> Self {
-        SlowLog { threshold, counts: Default::default() }
+        SlowLog { threshold, counts: Default::default(), partial_counts: Default::default() }
     }
 
     /// Returns the name of each API and its number of slow queries.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         APIS.into_iter().zip(self.counts.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the name of each API and its number of partial responses.
+    pub fn partial_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        APIS.into_iter().zip(self.partial_counts.iter().map(|count| count.load(Ordering::Relaxed)))
     }
 
     pub(super) fn start<'a>(&'a self, request: &Request, recorder: &'a Recorder) -> Entry<'a> {
@@ -53,12 +59,15 @@ pub(super) struct Entry<'a> {
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
+        let prefix = self.uri.path().split('/').nth(1);
+        let api = APIS.iter().position(|api| Some(*api) == prefix).unwrap_or(0);
+        if self.status < 300 && !self.recorder.lock().profile.warnings.is_empty() {
+            self.log.partial_counts[api].fetch_add(1, Ordering::Relaxed);
+        }
         let elapsed = self.started.elapsed();
         if self.log.threshold.is_zero() || elapsed <= self.log.threshold {
             return;
         }
-        let prefix = self.uri.path().split('/').nth(1);
-        let api = APIS.iter().position(|api| Some(*api) == prefix).unwrap_or(0);
         self.log.counts[api].fetch_add(1, Ordering::Relaxed);
 
         let Recording { profile, form: mut pairs } = std::mem::take(&mut *self.recorder.lock());

@@ -3,6 +3,7 @@
 pub mod connections;
 pub mod listener;
 pub mod health;
+mod cluster_metrics;
 mod node_metrics;
 mod front;
 mod not_found;
@@ -140,10 +141,14 @@ impl Node {
             metrics.own_status(),
             unreachable.clone(),
         );
-        if let Err(error) = node.listen(&env, service, front.as_deref(), gatherer).await {
+        if let Err(error) = node.listen(&env, service, front.as_deref(), gatherer.clone()).await {
             // Listeners that already started would keep the store open and locked.
             node.stop().await;
             return Err(error);
+        }
+        if config.has(Role::Meta) {
+            let refresh = metrics.cluster().refresh(gatherer, config.node.name.clone());
+            env.tasks.spawn(stop.clone().run_until_cancelled_owned(refresh));
         }
         let asking = stop.clone();
         env.tasks.spawn(async move {

@@ -15,8 +15,9 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::config::{Config, Role};
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
+use crate::server::cluster_metrics::ClusterMetrics;
 use crate::server::connections::Connections;
 use crate::server::front::Front;
 use crate::storage::service::StorageParts;
@@ -37,6 +38,7 @@ struct Inner {
     store: Option<Store>,
     parts: Arc<OnceLock<StorageParts>>,
     front: Option<Arc<Front>>,
+    cluster: ClusterMetrics,
     /// The sockets that the node listens on.
     sockets: Mutex<Vec<Arc<Connections>>>,
     /// Recent samples of the accepted-items counter, for the ingest rate.
@@ -65,8 +67,23 @@ impl NodeMetrics {
         front: Option<Arc<Front>>,
     ) -> Self {
         let (env, config) = (env.clone(), config.clone());
-        let (sockets, accepted, segment_stats) = Default::default();
-        NodeMetrics(Arc::new(Inner { env, config, store, parts, front, sockets, accepted, segment_stats }))
+        let (cluster, sockets, accepted, segment_stats) = Default::default();
+        NodeMetrics(Arc::new(Inner {
+            env,
+            config,
+            store,
+            parts,
+            front,
+            cluster,
+            sockets,
+            accepted,
+            segment_stats,
+        }))
+    }
+
+    /// Returns the cluster metrics, which a meta node must keep refreshed.
+    pub(super) fn cluster(&self) -> ClusterMetrics {
+        self.0.cluster.clone()
     }
 
     /// Registers a listener for the connection metrics.
@@ -110,6 +127,9 @@ impl Inner {
             object_store_metrics(store, &mut metrics);
             // Always present: the exporter registers only the metrics that exist at startup.
             catch_up_metrics(self.parts.get(), &mut metrics);
+        }
+        if self.config.has(Role::Meta) {
+            self.cluster.append_to(&mut metrics);
         }
         self.sockets.lock().iter().for_each(|socket| socket_metrics(socket, &mut metrics));
         metrics
@@ -238,6 +258,10 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
     let help = "Queries that took longer than `query.slow_threshold`.";
     for (api, count) in front.slow_log.counts() {
         metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));
+    }
+    let help = "Query responses that may lack rows because shards were unavailable.";
+    for (api, count) in front.slow_log.partial_counts() {
+        metrics.push(Metric::counter("oteld.query.partial", "{query}", help, count).with("api", api));
     }
 }
 

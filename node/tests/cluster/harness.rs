@@ -126,6 +126,18 @@ impl Node {
         self.log.clone()
     }
 
+    /// Waits until the node's `/metrics` has all of `lines`.
+    pub(crate) async fn exports(&self, lines: &[&str]) {
+        let (http, url) = (client(), format!("{}/metrics", self.address.query));
+        until(&format!("{} exports its metrics", self.name), async || {
+            let answer = http.get(&url).send().await.map_err(|error| error.to_string())?;
+            let text = answer.text().await.map_err(|error| error.to_string())?;
+            let missing = lines.iter().find(|line| !text.lines().any(|found| found == **line));
+            missing.map_or(Ok(()), |line| Err(format!("no line `{line}`")))
+        })
+        .await;
+    }
+
     /// Waits until the node's `/readyz` returns 503 with a reason that contains `text`.
     pub(crate) async fn unready(&self, text: &str) {
         let (http, url) = (client(), format!("{}/readyz", self.address.query));

@@ -30,6 +30,9 @@ async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
     assert_eq!((status.shards.total, status.shards.under_replicated), (64, 0));
     assert_eq!((status.nodes.len(), status.meta.members.len()), (5, 3));
     expect("HEALTHY", 0);
+    cluster.storage[2]
+        .exports(&["oteld_cluster_state{state=\"healthy\"} 1", "oteld_meta_has_leader 1"])
+        .await;
 
     cluster.storage[0].kill();
     let status = cluster.verdict(Verdict::Degraded).await;
@@ -45,6 +48,17 @@ async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
     assert!(status.meta.leader.is_none_or(|leader| leader == "storage-3"), "a leader that answers");
     assert_eq!(status.reasons[0], "64 of 64 shards have no majority of replicas");
     expect("UNAVAILABLE", 2);
+    let unavailable = [
+        "oteld_cluster_state{state=\"unavailable\"} 1",
+        "oteld_cluster_shards_under_replicated 64",
+        "oteld_cluster_shards_without_quorum 64",
+        "oteld_meta_has_leader 0",
+    ];
+    cluster.storage[2].exports(&unavailable).await;
+    cluster.fronts[0].exports(&["oteld_query_partial_total{api=\"loki\"} 0"]).await;
+    // Only the counter matters here; other tests check the warning.
+    let _ = cluster.front(1).ask("/loki/api/v1/labels", &[]).await;
+    cluster.fronts[0].exports(&["oteld_query_partial_total{api=\"loki\"} 1"]).await;
 
     // The surviving node logs each event exactly once.
     let log = cluster.storage[2].log();

@@ -1,0 +1,118 @@
+//! Metrics of the whole cluster. Each meta node exports them, so that they outlive the meta leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_client::admin::{MetaRole, NodeState, ShardTotals, Verdict};
+use parking_lot::Mutex;
+
+use crate::admin::gather::Gatherer;
+use crate::admin::verdict::{ClusterReport, cluster_status};
+use crate::telemetry::metrics::Metric;
+
+/// Interval between refreshes. A refresh contacts every node, so scrapes use the latest result.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The latest cluster status of a meta node, as metrics. Clones share their state.
+#[derive(Clone, Default)]
+pub(super) struct ClusterMetrics(Arc<Mutex<Summary>>);
+
+#[derive(Clone, Copy, Default)]
+struct Summary {
+    /// `None` until the first refresh.
+    verdict: Option<Verdict>,
+    shards: ShardTotals,
+    without_quorum: u64,
+    unreachable_nodes: u64,
+    is_retention_paused: bool,
+    has_leader: bool,
+    is_leader: bool,
+    term: u64,
+}
+
+impl Summary {
+    fn of(report: &ClusterReport, own_name: &str) -> Summary {
+        let (status, meta) = (cluster_status(report), &report.meta);
+        // A leader that lost its majority still considers itself the leader.
+        let voters = meta.members.iter().filter(|member| member.role != MetaRole::Learner);
+        let has_majority =
+            2 * voters.clone().filter(|member| member.role != MetaRole::Unreachable).count() > voters.count();
+        let leader = meta.leader.as_deref().filter(|_| has_majority);
+        Summary {
+            verdict: Some(status.verdict),
+            shards: status.shards,
+            without_quorum: report.without_quorum().len() as u64,
+            unreachable_nodes: status.nodes.iter().filter(|node| node.state == NodeState::Unreachable).count()
+                as u64,
+            is_retention_paused: report.retention_waits.is_some(),
+            has_leader: leader.is_some(),
+            is_leader: leader == Some(own_name),
+            term: meta.term,
+        }
+    }
+}
+
+impl ClusterMetrics {
+    /// Refreshes the metrics until cancelled.
+    pub(super) async fn refresh(self, gatherer: Gatherer, own_name: String) {
+        loop {
+            let summary = Summary::of(&gatherer.gather().await, &own_name);
+            *self.0.lock() = summary;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn append_to(&self, metrics: &mut Vec<Metric>) {
+        let summary = *self.0.lock();
+        for state in [Verdict::Healthy, Verdict::Degraded, Verdict::Unavailable] {
+            let help = "1 for the state that `otelctl cluster status` reports on this node.";
+            let metric =
+                Metric::gauge("oteld.cluster.state", "", help, (summary.verdict == Some(state)).into());
+            metrics.push(metric.with("state", state.to_string()));
+        }
+        let ShardTotals { total, under_replicated, moving } = summary.shards;
+        for (name, unit, help, value) in [
+            ("oteld.cluster.shards", "{shard}", "Shards of all layouts.", total.into()),
+            (
+                "oteld.cluster.shards_under_replicated",
+                "{shard}",
+                "Shards with a missing, unreachable, read-only or lagging replica.",
+                under_replicated.into(),
+            ),
+            (
+                "oteld.cluster.shards_without_quorum",
+                "{shard}",
+                "Shards without a majority of reachable, writable replicas.",
+                summary.without_quorum,
+            ),
+            ("oteld.cluster.shards_moving", "{shard}", "Shards with a move in progress.", moving.into()),
+            (
+                "oteld.cluster.nodes_unreachable",
+                "{node}",
+                "Nodes that do not respond.",
+                summary.unreachable_nodes,
+            ),
+            (
+                "oteld.cluster.retention_paused",
+                "",
+                "1 when retention is paused after a clock jump or a long downtime.",
+                summary.is_retention_paused.into(),
+            ),
+            (
+                "oteld.meta.has_leader",
+                "",
+                "1 when the meta group has a leader and a majority.",
+                summary.has_leader.into(),
+            ),
+            ("oteld.meta.is_leader", "", "1 when this node is the meta leader.", summary.is_leader.into()),
+            (
+                "oteld.meta.term",
+                "{term}",
+                "Raft term of the meta group; rises with each election.",
+                summary.term,
+            ),
+        ] {
+            metrics.push(Metric::gauge(name, unit, help, value));
+        }
+    }
+}
