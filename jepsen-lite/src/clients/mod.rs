@@ -11,6 +11,7 @@ mod aged;
 pub mod meta;
 mod mover;
 mod agree;
+mod health;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -187,8 +188,8 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
     }
 }
 
-/// Runs the workload until fault injection ends, then writes new items, performs the end-of-run reads and
-/// compares replicas. Returns the liveness failures. Must run on a `LocalSet`.
+/// Runs the workload until fault injection ends, then writes new items, performs the end-of-run reads,
+/// compares replicas and checks the cluster status. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
     let Driver { timeline, recorder, phase, inspect, lost_responses } = driver;
     let (pool, calls) = (Pool::new(env.clone()), GrpcClient::new(env.clone()));
@@ -252,6 +253,9 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
     let session = shared.plan.readers;
     failures.extend(read::final_reads(&shared, session, deadline).await);
     failures.extend(agree::compare(&shared).await);
+    if failures.is_empty() {
+        failures.extend(health::until_healthy(&shared).await);
+    }
     failures
 }
 
