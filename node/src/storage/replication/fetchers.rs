@@ -42,8 +42,8 @@ struct FetchGroup {
     shards: Memberships,
     stop: CancellationToken,
     state: Arc<Mutex<GroupState>>,
-    /// Whether the group is lagging: true for shards that were not tailed yet, and if the last round failed or
-    /// left entries to fetch.
+    /// Whether the group is lagging: true for shards that were not tailed yet, and if the last two rounds
+    /// failed or the last one left entries to fetch.
     behind: Arc<AtomicBool>,
 }
 
@@ -247,12 +247,8 @@ impl Fetchers {
         is_behind: bool,
     ) -> FetchGroup {
         let stop = CancellationToken::new();
-        let group = FetchGroup {
-            shards,
-            stop: stop.clone(),
-            state: Arc::default(),
-            behind: Arc::new(is_behind.into()),
-        };
+        let state = Arc::new(Mutex::new(if is_behind { GroupState::New } else { GroupState::CaughtUp }));
+        let group = FetchGroup { shards, stop: stop.clone(), state, behind: Arc::new(is_behind.into()) };
         let (fetchers, task_group) = (self.clone(), group.clone());
         self.env.tasks.spawn(async move {
             stop.run_until_cancelled(fetchers.run_group(replica, node, task_group)).await;
@@ -262,7 +258,7 @@ impl Fetchers {
 
     async fn run_group(&self, replica: ReplicaId, node: NodeId, group: FetchGroup) {
         let mut backoff = RETRY_BACKOFF;
-        let mut said_lost = false;
+        let (mut said_lost, mut has_failed) = (false, false);
         // A replica that lost data no longer serves requests, so it need not replicate.
         while self.store.lost().is_none() {
             match self.step(replica, node, &group).await {
@@ -273,9 +269,13 @@ impl Fetchers {
                         Progress::More => GroupState::Behind,
                     };
                     backoff.reset();
+                    has_failed = false;
                 }
                 Err(error) => {
-                    self.set_behind(&group, true);
+                    // A single round can fail merely because a move changed the epoch of one of its shards.
+                    if std::mem::replace(&mut has_failed, true) {
+                        self.set_behind(&group, true);
+                    }
                     if let FetchError::Refused(refusal) = &error {
                         self.learn_from(refusal).await;
                     }
