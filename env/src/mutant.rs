@@ -44,7 +44,7 @@ pub const ALL: &[Mutant] = &[
         "the request id includes the arrival time, so a retry counts as a new request"),
     planted("equal-requests-taken-for-retries", "P3", "F4",
         "an identical log request is always treated as a retry, even if the first one was acknowledged"),
-    planted("http2-request-confirms-delivery", "P3", "F4",
+    planted("multiplexed-request-confirms-delivery", "P3", "F4",
         "a later request on an HTTP/2 connection counts as proof that earlier responses arrived"),
     planted("spans-half-dropped", "P1", "F3",
         "the second half of a request's spans is silently dropped"),

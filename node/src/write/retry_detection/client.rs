@@ -48,7 +48,7 @@ impl ConnectionRequest {
         let ClientConnection { requests, is_broken, ended } = &*self.connection;
         // An HTTP/2 client can abandon a request and keep using the connection. An HTTP/1 client cannot.
         let is_followed = requests.load(Ordering::Relaxed) > self.number;
-        if is_followed && (!self.is_http2 || oteld_env::mutant("http2-request-confirms-delivery")) {
+        if is_followed && (!self.is_http2 || oteld_env::mutant("multiplexed-request-confirms-delivery")) {
             State::Delivered
         } else if is_broken.load(Ordering::Relaxed) {
             State::Lost
