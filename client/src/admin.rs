@@ -27,7 +27,7 @@
 //! | `POST /api/v1/admin/losses` | [`AcceptLoss`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/cluster/recovery` | [`RecoverMeta`] | [`ChangeResponse`] |
 //!
-//! For the backup endpoints, see [`backup`].
+//! For the backup endpoints, see [`backup`]; for tiered objects, see [`objects`].
 //!
 //! A comparison takes parameters: `shards=0,7` selects shards; `before_unix_nano` excludes rows with later event
 //! times (default: one minute ago).
@@ -36,6 +36,7 @@
 //! an [`ErrorBody`]. Fields are only ever added; readers ignore unknown fields.
 
 pub mod backup;
+pub mod objects;
 
 use serde::{Deserialize, Serialize};
 

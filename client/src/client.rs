@@ -64,6 +64,17 @@ pub enum ClientError {
     Unexpected { url: String, cause: String },
 }
 
+impl ClientError {
+    /// Describes the error without the request's URL.
+    pub fn cause(&self) -> String {
+        match self {
+            ClientError::Endpoint { .. } => self.to_string(),
+            ClientError::NoResponse { cause, .. } | ClientError::Unexpected { cause, .. } => cause.clone(),
+            ClientError::Refused { message, .. } => message.clone(),
+        }
+    }
+}
+
 /// A buffered HTTP response with any status.
 struct RawResponse {
     url: Url,

@@ -397,9 +397,10 @@ async fn finished_operations_report_their_numbers() {
 }
 
 #[tokio::test]
-async fn backup_help_warns_about_concurrent_backups() {
-    let help = text(&otelctl("", &["backup", "--help"]).await.stdout);
-    assert!(help.contains("Warning: backups take no lock"), "{help}");
+async fn a_backup_of_one_tenant_is_rejected() {
+    let output = otelctl("http://127.0.0.1:9", &["--tenant", "shop", "backup", "unused"]).await;
+    assert_eq!(output.status.code(), Some(2));
+    assert!(text(&output.stderr).contains("always covers all tenants"));
 }
 
 #[tokio::test]

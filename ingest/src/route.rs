@@ -44,6 +44,40 @@ pub fn route(tenant: &Tenant, request: RequestId, splits: &Splits, rows: Rows) -
     }
 }
 
+/// Groups restored rows of one window by shard. They come from `shard` of a cluster with the sharding rule `source`.
+///
+/// The result does not depend on the request that restores them, so a row meets its original and its copies from
+/// other restores.
+pub fn route_restored(
+    tenant: &Tenant,
+    source: Option<Split>,
+    shard: Shard,
+    splits: &Splits,
+    rows: Rows,
+) -> BTreeMap<Shard, Rows> {
+    if rows.is_empty() {
+        return BTreeMap::new();
+    }
+    let target = splits.at(rows.event_time_unix_nano(0));
+    let same = source.filter(|source| (source.version, source.shards) == (target.version, target.shards));
+    let index = same.and_then(|source| shard.0.checked_sub(source.first.0));
+    match (index.filter(|index| *index < target.shards), rows) {
+        (Some(index), rows) => BTreeMap::from([(Shard(target.first.0 + index), rows)]),
+        (None, Rows::Logs(rows)) => {
+            // Version 1 routes a request by its idempotency key, which only the source's shard reveals.
+            let source = source.filter(|source| (source.version, target.version) == (1, 1));
+            let groups = group(rows, |row| {
+                let routed_by =
+                    source.and_then(|source| source.request_for_shard(row.stream.id, row.request, shard));
+                target.shard_of_log(row.stream.id, routed_by.unwrap_or(row.request))
+            });
+            groups.into_iter().map(|(shard, rows)| (shard, Rows::Logs(rows))).collect()
+        }
+        // The shards of points and spans do not depend on the request id.
+        (None, rows) => route(tenant, RequestId(0), splits, rows),
+    }
+}
+
 fn group<R>(rows: Vec<R>, mut shard_of: impl FnMut(&R) -> Shard) -> BTreeMap<Shard, Vec<R>> {
     let mut groups: BTreeMap<Shard, Vec<R>> = BTreeMap::new();
     for row in rows {

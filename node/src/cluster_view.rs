@@ -90,6 +90,11 @@ impl ClusterView {
         self.feature_level() >= 7
     }
 
+    /// Whether every node can follow a shared object to a copy without expired tenants.
+    pub fn purges_objects(&self) -> bool {
+        self.feature_level() >= 10
+    }
+
     /// The rules that map rows to shards; `None` until shards have been assigned to nodes.
     pub fn splits(&self) -> Option<Splits> {
         splits(&self.state.borrow())

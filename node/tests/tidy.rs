@@ -56,6 +56,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
                 "store",
                 "model column batch segment manifest engine recovery write maintenance scan options error",
             ),
+            ("objects", "segment tiering store error"),
             (
                 "replication",
                 "model column batch wal segment manifest memtable engine compaction tiering store options error",

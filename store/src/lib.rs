@@ -60,6 +60,7 @@ mod write;
 mod compaction;
 mod tiering;
 mod maintenance;
+pub mod objects;
 pub mod replication;
 pub mod scan;
 
@@ -78,6 +79,8 @@ pub use options::{StoreOptions, Tiering};
 pub use replication::drop_shards::ShardDrop;
 pub use replication::snapshot::{HeldIds, HeldLog, IncomingSegment, SegmentOffer, Snapshot};
 pub use scan::pin::Pin;
+pub use segment::ObjectFault;
 pub use store::Store;
 pub use tiering::orphans::ReplicaObjects;
+pub use tiering::repair::ObjectReference;
 pub use write::append::AppendOutcome;

@@ -1,4 +1,4 @@
-//! A store's background tasks: flush, compaction and tiering. Each runs separately, so a long compaction
+//! A store's background tasks: flush, compaction, tiering and scrubbing. Each runs separately, so a long compaction
 //! cannot delay a flush.
 
 use std::panic::AssertUnwindSafe;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::tiering::TieringState;
+use crate::tiering::scrub::Scrubber;
 
 /// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);
@@ -112,6 +113,26 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
             || engine.check_writable().is_err()
         {
             return;
+        }
+    }
+}
+
+/// Runs the scrubber, and persists the object faults found by any means, until `stop` is set or the store has failed
+/// or closed.
+pub(crate) async fn run_scrubber(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+    let mut scrubber = Scrubber::default();
+    while engine.check_writable().is_ok() {
+        if let Err(error) = engine.persist_object_faults().await {
+            tracing::debug!(%error, "cannot persist the list of faulty objects");
+        }
+        let step = async {
+            scrubber.step(&engine).await;
+            tokio::time::sleep_until(scrubber.next_step().min(Instant::now() + TICK)).await;
+        };
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = step => {}
         }
     }
 }

@@ -56,12 +56,17 @@ pub struct StoreOptions {
     pub full_compaction_after: Duration,
     /// Object store tiering for cold data; `None` keeps all segments on local disk.
     pub tiering: Option<Tiering>,
+    /// Rate at which the scrubber reads tiered objects to verify their checksums; 0 disables it.
+    pub scrub_bytes_per_second: u64,
+    /// Minimum time between two verifications of an intact object by the scrubber.
+    pub scrub_interval: Duration,
     /// Format of new segments, until [`crate::Store::set_table_format`] sets another.
     pub table_format: TableFormat,
     /// Classifies the log records in new segments; `None` stores no classes.
     pub record_classifier: Option<RecordClassifier>,
     /// Whether every replica's version supports sharing tiered segments in the object store. If false,
-    /// tiering is off until [`crate::Store::allow_sharing`] is called.
+    /// tiering is off until [`crate::Store::allow_sharing`] is called, and purging until
+    /// [`crate::Store::allow_purging`] is.
     pub may_share: bool,
     /// Memory limit in bytes for the data held by all running queries together.
     pub query_memory_bytes_max: u64,
@@ -110,6 +115,8 @@ impl Default for StoreOptions {
             compact_bytes_max: 512 << 20,
             full_compaction_after: Duration::from_secs(3600),
             tiering: None,
+            scrub_bytes_per_second: 1 << 20,
+            scrub_interval: Duration::from_hours(7 * 24),
             table_format: TableFormat::default(),
             record_classifier: None,
             may_share: true,

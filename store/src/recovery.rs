@@ -25,8 +25,9 @@ use crate::manifest::{BootRecord, FileSummary, Manifest};
 use crate::memtable::Memtable;
 use crate::options::StoreOptions;
 use crate::segment::location::objects_folder;
-use crate::segment::open::{OpenSegment, SegmentContext, SegmentSet};
+use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::open::{file_number, is_received, local_path};
+use crate::segment::set::SegmentSet;
 use crate::segment::{SegmentError, SegmentFile, SegmentSummary, is_missing_or_truncated};
 use crate::wal::definitions::DefinitionLocation;
 use crate::wal::file::Group;
@@ -65,6 +66,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     }
     let objects = options.tiering.as_ref().map(|tiering| tiering.objects.clone());
     let home = SegmentContext::new(disk.clone(), options.segment_cache_bytes_max, objects);
+    home.faults.0.lock().clone_from(&current.object_faults);
     let (segments, first_free) = open_segments(&home, options, &current)?;
     let mut rebuild = Rebuild::new(env, options, &current);
     let facts = WalFacts {

@@ -1,10 +1,10 @@
-//! The public API of a node's store. The replication methods are in [`crate::replication`].
+//! The public API of a node's store. Further methods are in [`crate::replication`] and [`crate::objects`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use oteld_env::{Env, ObjectReads};
+use oteld_env::Env;
 use oteld_ids::{Boot, LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -102,6 +102,9 @@ impl Store {
             object_verification: Mutex::default(),
             is_disk_low: AtomicBool::new(false),
             may_share: AtomicBool::new(options.may_share),
+            may_purge: AtomicBool::new(options.may_share),
+            expired_tenants: Mutex::default(),
+            verified_copies: Mutex::default(),
             tiering_files: Mutex::default(),
             home,
             table_format: Mutex::new(options.table_format),
@@ -120,6 +123,7 @@ impl Store {
                 tasks.push(env.tasks.spawn(maintenance::run_flushes(engine.clone(), stopped.clone())));
                 tasks.push(env.tasks.spawn(maintenance::run_compactions(engine.clone(), stopped.clone())));
                 if engine.home.objects.is_some() {
+                    tasks.push(env.tasks.spawn(maintenance::run_scrubber(engine.clone(), stopped.clone())));
                     tasks.push(env.tasks.spawn(maintenance::run_tiering(engine.clone(), stopped)));
                 }
             }
@@ -421,6 +425,12 @@ impl Store {
         self.engine().may_share.store(true, Ordering::Relaxed);
     }
 
+    /// Enables replacing shared objects by copies without expired tenants. Call once all replicas run a version that
+    /// supports it.
+    pub fn allow_purging(&self) {
+        self.engine().may_purge.store(true, Ordering::Relaxed);
+    }
+
     /// Sizes, counts and health of the store.
     pub fn status(&self) -> StoreStatus {
         StoreStatus::of(&self.engine().state.lock(), &self.engine().home.cache)
@@ -435,11 +445,6 @@ impl Store {
     /// Discards the replication cursors of all peers that are not in `replicas`.
     pub fn retain_cursors(&self, replicas: &BTreeSet<ReplicaId>) {
         self.engine().state.lock().cursors.retain(|replica, _| replicas.contains(replica));
-    }
-
-    /// Returns statistics on reads from the object store.
-    pub fn object_reads(&self) -> ObjectReads {
-        self.engine().home.objects.as_ref().map(|objects| objects.reads()).unwrap_or_default()
     }
 
     /// Flushes all memtables to segments.

@@ -4,11 +4,13 @@
 //! |---|---|---|
 //! | `GET /api/v1/admin/backup/sources` | | [`BackupSources`] |
 //! | `POST /api/v1/admin/backup/snapshots` | [`TakeSnapshot`] | [`StoreSnapshot`] |
+//! | `POST /api/v1/admin/backup/snapshots/{node}/{id}` | [`ExportSegments`] | [`ExportedSegments`] |
 //! | `GET /api/v1/admin/backup/snapshots/{node}/{id}/{segment}` | | segment file |
-//! | `POST /api/v1/admin/restore` | segment file, as [`SEGMENT_TYPE`] | lines of [`RestoreProgress`] |
+//! | `POST /api/v1/admin/backup/completed` | [`CompletedBackup`] | `null` |
+//! | `POST /api/v1/admin/restore/segments` | segment file, as [`SEGMENT_TYPE`] | lines of [`RestoreProgress`] |
 //!
-//! Only fronts serve restores. The parameters are `shards` (such as `0,7`) and the segment's layout in the source
-//! cluster: `split_version`, `first_shard` and `shard_count`. A snapshot expires three minutes after its last use.
+//! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
+//! in the query string and respond with 422 if the file is corrupt.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +18,8 @@ use super::{RetentionStatus, ShardLayout};
 
 pub const SOURCES_PATH: &str = "/api/v1/admin/backup/sources";
 pub const SNAPSHOTS_PATH: &str = "/api/v1/admin/backup/snapshots";
-pub const RESTORE_PATH: &str = "/api/v1/admin/restore";
+pub const COMPLETED_PATH: &str = "/api/v1/admin/backup/completed";
+pub const RESTORE_PATH: &str = "/api/v1/admin/restore/segments";
 
 /// Content type of a segment file; see `docs/format/segment.md`.
 pub const SEGMENT_TYPE: &str = "application/vnd.oteld.segment";
@@ -39,10 +42,39 @@ pub struct BackupSources {
     pub layouts: Vec<ShardLayout>,
     /// Retention by signal.
     pub retention: Vec<RetentionStatus>,
+    /// All retention floors. Empty in backups from older versions, for which `retention` has them.
+    #[serde(default)]
+    pub floors: Vec<RetentionFloor>,
     pub stores: Vec<BackupStore>,
+    /// The number of shard losses that an operator has accepted. Backups with a lower number may have the lost rows.
+    #[serde(default)]
+    pub accepted_losses: u64,
+    /// The shards that have no reachable replica.
+    #[serde(default)]
+    pub unreachable_shards: Vec<u32>,
+}
+
+/// The event time before which a tenant's rows have expired; the default for all tenants if `tenant` is absent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionFloor {
+    pub signal: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    pub floor_unix_nano: u64,
 }
 
 impl BackupSources {
+    /// Returns the retention floor of a tenant, or the default floor, in Unix nanoseconds.
+    pub fn floor(&self, signal: &str, tenant: Option<&str>) -> u64 {
+        let find = |tenant| {
+            let mut floors = self.floors.iter();
+            floors
+                .find(|of| of.signal == signal && of.tenant.as_deref() == tenant)
+                .map(|of| of.floor_unix_nano)
+        };
+        find(tenant).or_else(|| find(None)).unwrap_or(0)
+    }
+
     /// Returns the shard layout that covers the given event time.
     pub fn layout_at(&self, time_unix_nano: u64) -> ShardLayout {
         let mut layouts = self.layouts.iter().rev();
@@ -53,8 +85,7 @@ impl BackupSources {
 
 /// A store and the shards to back up from it.
 ///
-/// Ties between stores are broken by the request's comma-separated `prefer` parameter. Passing the stores of
-/// the previous backup keeps the backup incremental.
+/// The nodes in the request's comma-separated `avoid` parameter are selected only if no other replica is reachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStore {
     pub node: String,
@@ -68,6 +99,32 @@ pub struct BackupStore {
 pub struct TakeSnapshot {
     pub node: String,
     pub shards: Vec<u32>,
+    /// Skip the read barrier. The snapshot then needs no quorum, but may lack acknowledged rows.
+    #[serde(default)]
+    pub eventual: bool,
+}
+
+/// Request for files that hold the unexpired rows of `shards` in some segments of a snapshot, each row once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportSegments {
+    pub segments: Vec<u64>,
+    pub shards: Vec<u32>,
+}
+
+/// The result of an export: original segments, and temporary ones that last until the snapshot's next export.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedSegments {
+    pub segments: Vec<SegmentFile>,
+    /// Set if the export failed. The response status is sent before that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// Reports a complete backup, whose time the nodes then export as a metric.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompletedBackup {
+    /// [`BackupSources::unix_nano`] at the start of the backup.
+    pub unix_nano: u64,
 }
 
 /// A point-in-time list of a store's segments.
@@ -94,15 +151,57 @@ pub struct SegmentFile {
     pub max_time_unix_nano: u64,
     /// Shards to restore from this file; rows of other shards are ignored.
     pub shards: Vec<u32>,
+    /// The tenants with rows in the file. Empty in backups from older versions.
+    #[serde(default)]
+    pub tenants: Vec<String>,
+    /// The shared object that holds the segment in the source cluster, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
+    /// In a snapshot, a digest of the request ids of `shards`, as 16 hexadecimal digits. The wrapping sum over all
+    /// shards of a window identifies its rows, whichever replicas and segments hold them. Absent from older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_digest: Option<String>,
+}
+
+/// Selects the rows to restore from an uploaded segment file. An absent filter selects everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreParameters {
+    /// Identifies this run of the restore. Uploading a file again within a run is idempotent; another run writes the
+    /// rows again, which repairs lost ones.
+    pub run: String,
+    /// The expected [`SegmentFile::checksum`].
+    pub checksum: Option<String>,
+    /// Shards of the source cluster, such as `0,7`.
+    pub shards: Option<String>,
+    /// The source cluster's shard layout for the file's window, if known.
+    pub split_version: Option<u32>,
+    pub first_shard: Option<u32>,
+    pub shard_count: Option<u32>,
+    pub tenant: Option<String>,
+    pub signal: Option<String>,
+    /// The event times to restore; the end is exclusive.
+    #[serde(default)]
+    pub start_unix_nano: u64,
+    pub end_unix_nano: Option<u64>,
+    /// The source cluster's default retention floor. Earlier rows are skipped.
+    #[serde(default)]
+    pub floor_unix_nano: u64,
+    /// The source cluster's floors of single tenants, such as `shop:1700000000000000000,ads:0`.
+    #[serde(default)]
+    pub tenant_floors: String,
 }
 
 /// Progress of restoring one segment file, streamed as JSON lines. The last line sets `done` or `error`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreProgress {
+    /// The signal of the file.
+    pub signal: String,
     /// Number of rows acknowledged by a write quorum.
     pub rows: u64,
     /// Number of rows skipped because they are outside the cluster's retention.
     pub expired: u64,
+    /// Number of rows in corrupt pages.
+    pub unreadable: u64,
     pub done: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -1,4 +1,4 @@
-//! Backup and restore requests, which stream segment files.
+//! Backup, restore and object repair requests, which transfer whole files and can take long.
 
 use std::time::Duration;
 
@@ -6,9 +6,14 @@ use bytes::Bytes;
 use reqwest::{Body, Response, StatusCode, Url, header};
 
 use super::{Client, ClientError, message_of, root_cause};
+use crate::admin::ChangeResponse;
 use crate::admin::backup::{
-    BackupSources, RESTORE_PATH, RestoreProgress, SEGMENT_TYPE, SNAPSHOTS_PATH, SOURCES_PATH, SegmentFile,
+    BackupSources, COMPLETED_PATH, CompletedBackup, ExportSegments, ExportedSegments, RESTORE_PATH,
+    RestoreParameters, RestoreProgress, SEGMENT_TYPE, SNAPSHOTS_PATH, SOURCES_PATH, SegmentFile,
     StoreSnapshot, TakeSnapshot,
+};
+use crate::admin::objects::{
+    FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
 
 impl Client {
@@ -20,13 +25,46 @@ impl Client {
         })
     }
 
-    /// Returns the stores to back up from. Ties are broken in favour of the store ids in `prefer`.
-    pub async fn backup_sources(&self, prefer: &[String]) -> Result<BackupSources, ClientError> {
-        self.get(SOURCES_PATH, &[("prefer", prefer.join(","))]).await
+    /// Lists the cluster's objects and their last known state.
+    pub async fn object_inventory(&self) -> Result<ObjectInventory, ClientError> {
+        self.get(OBJECTS_PATH, &[]).await
     }
 
-    pub async fn take_snapshot(&self, node: &str, shards: &[u32]) -> Result<StoreSnapshot, ClientError> {
-        self.post(SNAPSHOTS_PATH, &TakeSnapshot { node: node.to_owned(), shards: shards.to_vec() }).await
+    /// Makes a node download an object and verify its checksum.
+    pub async fn verify_object(&self, request: &VerifyObject) -> Result<VerifiedObject, ClientError> {
+        self.post(VERIFY_PATH, request).await
+    }
+
+    /// Permanently gives up the rows of lost objects.
+    pub async fn forget_objects(&self, request: &ForgetObjects) -> Result<ChangeResponse, ClientError> {
+        self.post(FORGET_PATH, request).await
+    }
+
+    /// Returns the stores to back up from, if possible without the nodes named in `avoid`.
+    pub async fn backup_sources(&self, avoid: &[String]) -> Result<BackupSources, ClientError> {
+        self.get(SOURCES_PATH, &[("avoid", avoid.join(","))]).await
+    }
+
+    pub async fn take_snapshot(&self, request: &TakeSnapshot) -> Result<StoreSnapshot, ClientError> {
+        self.post(SNAPSHOTS_PATH, request).await
+    }
+
+    /// Asks for files without duplicate or expired rows. Invalidates the snapshot's previous export.
+    pub async fn export_segments(
+        &self,
+        node: &str,
+        snapshot: &StoreSnapshot,
+        request: &ExportSegments,
+    ) -> Result<Vec<SegmentFile>, ClientError> {
+        let path = format!("{SNAPSHOTS_PATH}/{node}/{}", snapshot.id);
+        let ExportedSegments { segments, error } = self.post(&path, request).await?;
+        let failed = |message| ClientError::Refused { url: self.url(&path).into(), status: 500, message };
+        error.map_or(Ok(segments), |message| Err(failed(message)))
+    }
+
+    /// Records that the backup which started at `unix_nano` is complete.
+    pub async fn record_backup(&self, unix_nano: u64) -> Result<(), ClientError> {
+        self.post(COMPLETED_PATH, &CompletedBackup { unix_nano }).await
     }
 
     /// Starts downloading a segment file of a snapshot. The caller must check the length against
@@ -41,25 +79,15 @@ impl Client {
         Incoming::of(self.http.get(url.clone()).send().await, url).await
     }
 
-    /// Uploads a segment file and restores its rows into the cluster. Calls `tell` with each progress update.
+    /// Uploads a segment file and restores its selected rows into the cluster.
     pub async fn restore(
         &self,
-        from: &BackupSources,
-        segment: &SegmentFile,
+        parameters: &RestoreParameters,
         file: impl Into<Body>,
-        mut tell: impl FnMut(&RestoreProgress),
     ) -> Result<RestoreProgress, ClientError> {
-        let mut url = self.url(RESTORE_PATH);
-        // A segment covers one window and layouts start at window boundaries, so exactly one layout applies.
-        let layout = from.layout_at(segment.min_time_unix_nano);
-        let shards: Vec<String> = segment.shards.iter().map(ToString::to_string).collect();
-        url.query_pairs_mut()
-            .append_pair("shards", &shards.join(","))
-            .append_pair("split_version", &from.split_version.to_string())
-            .append_pair("first_shard", &layout.first_shard.to_string())
-            .append_pair("shard_count", &layout.shards.to_string());
-        let request = self.http.post(url.clone()).header(header::CONTENT_TYPE, SEGMENT_TYPE);
-        let request = request.header(header::CONTENT_LENGTH, segment.bytes).body(file);
+        let url = self.url(RESTORE_PATH);
+        let request = self.http.post(url.clone()).query(parameters);
+        let request = request.header(header::CONTENT_TYPE, SEGMENT_TYPE).body(file);
         let mut answer = Incoming::of(request.send().await, url).await?;
         let mut line = Vec::new();
         while let Some(chunk) = answer.chunk().await? {
@@ -77,7 +105,6 @@ impl Client {
                 if so_far.done {
                     return Ok(so_far);
                 }
-                tell(&so_far);
             }
         }
         Err(answer.unexpected("the response ended before the restore finished"))

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand};
 use crate::time;
 
 /// Inspect, administer and query an oteld cluster.
@@ -28,7 +29,7 @@ pub(crate) struct Arguments {
     /// Select the output format.
     #[arg(short, long, global = true, value_enum, default_value = "table")]
     pub(crate) output: Output,
-    /// Act on this tenant (sent as X-Scope-OrgID). Ignored by backup and restore.
+    /// Act on this tenant (sent as X-Scope-OrgID).
     #[arg(long, global = true)]
     pub(crate) tenant: Option<String>,
     /// Wait this long for a response, such as 90s or 5m; a bare number is in seconds.
@@ -61,13 +62,14 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ShardsCommand,
     },
-    /// Show storage usage by signal, tenant and age, summed over all replicas.
+    /// Show storage usage, or verify, forget and import tiered objects.
     #[command(after_help = "\
-Data from the last few minutes may not be flushed yet and is then not counted.
+Without a command, shows usage by signal, tenant and age, summed over all replicas. Data from the last few
+minutes may not be flushed yet and is then not counted.
 
 Examples:
   otelctl storage
-  otelctl storage orphans")]
+  otelctl storage verify --quick")]
     Storage {
         #[command(subcommand)]
         command: Option<StorageCommand>,
@@ -78,34 +80,8 @@ Examples:
         command: RetentionCommand,
     },
     /// Back up all data incrementally to a directory or bucket.
-    #[command(after_help = "\
-The backup contains all data acknowledged before it started, for all tenants (--tenant is ignored),
-including tiered data. Writes and queries continue.
-
-Warning: backups take no lock. Never run two backups of a cluster to the same target at once: with
---keep, one can delete the files of the other, even if both report success.
-
-Credentials come from the environment, or else from the machine's cloud role:
-  s3://BUCKET/PREFIX     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL (if not AWS)
-  gs://BUCKET/PREFIX     GOOGLE_APPLICATION_CREDENTIALS
-  az://CONTAINER/PREFIX  AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY
-
-Exit status: 0 success, 1 --list or --verify found unreadable or corrupt files, 2 any other failure.
-
-Examples:
-  otelctl backup /mnt/backups/oteld --keep 14
-  otelctl backup s3://backups/oteld
-  otelctl backup s3://backups/oteld --list")]
     Backup(BackupArguments),
     /// Restore a backup into a cluster of any size, keeping its existing data.
-    #[command(after_help = "\
-Restores all tenants (--tenant is ignored), newest data first. Rows are deduplicated, so an interrupted
-restore can safely be run again. The endpoint must be a node with the front role.
-
-Exit status: 0 success, 2 failure.
-
-Example:
-  otelctl --endpoint http://front-1:8081 restore s3://backups/oteld")]
     Restore(RestoreArguments),
     /// Query metrics, logs or traces.
     Query {
@@ -114,22 +90,6 @@ Example:
         /// Run the query and print its plan, pages pruned and read, and time per stage instead of its result.
         #[arg(long, global = true)]
         explain: bool,
-    },
-}
-
-#[derive(Subcommand)]
-pub(crate) enum StorageCommand {
-    /// List or delete objects that removed or lost replicas left in the object store.
-    #[command(after_help = "\
-Each replica deletes its own objects, so a lost disk or a removed node leaves objects behind.
-Deleting them requires --yes and a healthy cluster.
-
-Example:
-  otelctl storage orphans --yes")]
-    Orphans {
-        /// Permanently delete the orphaned objects.
-        #[arg(long)]
-        yes: bool,
     },
 }
 
@@ -355,31 +315,6 @@ pub(crate) struct RebalanceArguments {
     pub(crate) no_wait: bool,
 }
 
-#[derive(Args)]
-pub(crate) struct BackupArguments {
-    /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
-    pub(crate) target: String,
-    /// Keep this cluster's N newest backups; delete older ones and unreferenced files. Do not run during
-    /// another backup.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["list", "verify"])]
-    pub(crate) keep: Option<u32>,
-    /// List existing backups instead of creating one.
-    #[arg(long, conflicts_with = "verify")]
-    pub(crate) list: bool,
-    /// Verify the checksums of all existing backups instead of creating one.
-    #[arg(long)]
-    pub(crate) verify: bool,
-}
-
-#[derive(Args)]
-pub(crate) struct RestoreArguments {
-    /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
-    pub(crate) source: String,
-    /// Restore this backup, as named by `otelctl backup --list` (default: the newest, from any cluster).
-    #[arg(long, value_name = "NAME")]
-    pub(crate) backup: Option<String>,
-}
-
 #[derive(Subcommand)]
 pub(crate) enum QueryCommand {
     /// Query metrics with PromQL.
@@ -424,7 +359,7 @@ pub(crate) struct QueryArguments {
     pub(crate) limit: Option<u32>,
 }
 
-fn parse_time(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
     time::parse(text, now_unix_nano())
 }
 

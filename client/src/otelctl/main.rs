@@ -3,8 +3,10 @@
 mod arguments;
 mod backup;
 mod explain;
+mod objects;
 mod query_table;
 mod status_table;
+mod storage_arguments;
 mod time;
 mod topology;
 
@@ -18,9 +20,9 @@ use oteld_client::client::{Client, ClientError, Language, QueryTime};
 use serde::Serialize;
 
 use arguments::{
-    Arguments, ClusterCommand, Command, Output, QueryArguments, QueryCommand, RetentionCommand,
-    ShardsCommand, StorageCommand,
+    Arguments, ClusterCommand, Command, Output, QueryArguments, QueryCommand, RetentionCommand, ShardsCommand,
 };
+use storage_arguments::StorageCommand;
 
 /// Default time range of log queries: one hour.
 const LINES_RANGE_NANOS: u64 = 3_600_000_000_000;
@@ -110,6 +112,15 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
                 }
             }
             print(output, &left, || status_table::orphans(&left));
+        }
+        Command::Storage { command: Some(StorageCommand::Verify { quick, selection }) } => {
+            return objects::verify(arguments, *quick, selection).await;
+        }
+        Command::Storage { command: Some(StorageCommand::Forget { names, yes, force }) } => {
+            return objects::forget(arguments, names, *yes, *force).await;
+        }
+        Command::Storage { command: Some(StorageCommand::Import(import)) } => {
+            return Ok(backup::import(arguments, import).await);
         }
         Command::Storage { command: None } => {
             let mut storage = client.storage().await?;

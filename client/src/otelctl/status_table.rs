@@ -176,7 +176,7 @@ pub(crate) fn orphans(orphans: &[OrphanedObjects]) -> String {
 }
 
 /// Formats a retention period in the syntax that `retention set` accepts.
-fn format_retention(seconds: u64) -> String {
+pub(crate) fn format_retention(seconds: u64) -> String {
     match seconds / 3600 {
         0 => "forever".to_owned(),
         hours if hours % 24 == 0 => format!("{}d", hours / 24),

@@ -6,6 +6,9 @@ use chrono::{DateTime, NaiveDate, NaiveTime, SecondsFormat};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
+/// The length of a window, the unit of event time in which the cluster stores rows.
+pub(crate) const WINDOW_NANOS: u64 = 7200 * NANOS_PER_SECOND;
+
 /// Unix nanoseconds of `now`, an age (`15m`, `1h30m`), unix seconds (`1700000000`, `1700000000.5`), RFC 3339 or a day.
 pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
     if text == "now" {
@@ -49,6 +52,13 @@ fn parse_moment(text: &str) -> Option<u64> {
 pub(crate) fn format(unix_nano: u64) -> String {
     let moment = DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX));
     moment.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// Formats the time range of a window, with times that `--start` and `--end` accept.
+pub(crate) fn format_window(start_unix_nano: u64) -> String {
+    let [start, end] =
+        [0, WINDOW_NANOS].map(|offset| format(start_unix_nano.saturating_add(offset)).replace(".000", ""));
+    format!("from {start} to {end}")
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use std::future::{Future, ready};
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
 use object_store::buffered::BufWriter;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Runtime;
@@ -52,6 +53,7 @@ pub(super) struct Bucket {
     /// Circuit breaker state after an object store failure: how long reads fail immediately, and with which
     /// error.
     outage: Arc<Mutex<Outage>>,
+    errors: Arc<AtomicU64>,
 }
 
 type Outage = Option<(Instant, String)>;
@@ -88,17 +90,26 @@ impl Bucket {
         let mark = MountMarker::put(named, &cache.dir).map_err(|error| cannot(&error))?;
         let store = connect(named).map_err(|error| cannot(&error))?;
         let reader = open_cache.map(|open| wait(open(cache.clone()))).transpose()?.map(CachedReader::new);
-        Ok(Bucket { store, url: url.to_owned(), mark, reader, outage: Arc::default() })
+        Ok(Bucket {
+            store,
+            url: url.to_owned(),
+            mark,
+            reader,
+            outage: Arc::default(),
+            errors: Arc::default(),
+        })
     }
 
-    fn failed(&self, doing: &'static str, name: &str) -> impl Fn(object_store::Error) -> io::Error + use<> {
-        let what = format!("cannot {doing} {name} in {}", self.url);
+    /// Returns a function that counts a failed request and converts its error.
+    fn failed(&self, doing: &'static str, name: &str) -> impl Fn(Error) -> io::Error + use<> {
+        let (what, errors) = (format!("cannot {doing} {name} in {}", self.url), self.errors.clone());
         move |error| {
             let kind = match error {
-                object_store::Error::NotFound { .. } => io::ErrorKind::NotFound,
-                object_store::Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,
+                Error::NotFound { .. } => io::ErrorKind::NotFound,
+                Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,
                 _ => io::ErrorKind::Other,
             };
+            errors.fetch_add(u64::from(kind != io::ErrorKind::NotFound), Ordering::Relaxed);
             io::Error::new(kind, format!("{what}: {}", root_cause(&error)))
         }
     }
@@ -126,14 +137,28 @@ impl Bucket {
     /// Downloads a byte range and records whether the object store is reachable.
     fn get(&self, name: &str, part: Range<u64>) -> impl Future<Output = io::Result<Bytes>> + use<> {
         let (store, path, outage) = (self.store.clone(), Path::from(name), self.outage.clone());
-        let mark = self.mark.clone();
-        let (failed, silent) =
-            (self.failed("read", name), format!("cannot read {name} in {}: the request timed out", self.url));
+        let (mark, errors) = (self.mark.clone(), self.errors.clone());
+        let (failed, what) = (self.failed("read", name), format!("cannot read {name} in {}", self.url));
         async move {
-            let found = match timeout(READ_TIMEOUT, store.get_range(&path, part)).await {
-                Ok(found) => found.map_err(failed),
-                Err(_) => Err(io::Error::other(silent)),
+            let read = async {
+                let error = match store.get_range(&path, part.clone()).await {
+                    Ok(bytes) => return Ok(bytes),
+                    Err(error @ Error::Generic { .. }) => error,
+                    Err(error) => return Err(failed(error)),
+                };
+                // Stores report a range beyond the end of a truncated object like any other failure.
+                match store.head(&path).await {
+                    Ok(found) if found.size < part.end => {
+                        let text = format!("{what}: it is truncated to {} bytes", found.size);
+                        Err(io::Error::new(io::ErrorKind::UnexpectedEof, text))
+                    }
+                    _ => Err(failed(error)),
+                }
             };
+            let found = timeout(READ_TIMEOUT, read).await.unwrap_or_else(|_| {
+                errors.fetch_add(1, Ordering::Relaxed);
+                Err(io::Error::other(format!("{what}: the request timed out")))
+            });
             let found = match (found, mark) {
                 (Err(error), Some(mark)) if error.kind() == io::ErrorKind::NotFound => {
                     Err(mark.explain(error).await)
@@ -141,24 +166,44 @@ impl Bucket {
                 (found, _) => found,
             };
             // An error that concerns a single object is not an outage.
-            let is_object_error =
-                |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied);
-            let why = found.as_ref().err().filter(|error| !is_object_error(error.kind()));
+            let why = found.as_ref().err().filter(|error| error.kind() == io::ErrorKind::Other);
             *outage.lock() = why.map(|error| (Instant::now() + FAIL_FAST_FOR, error.to_string()));
             found
         }
     }
 
-    fn write(&self, writer: &mut BufWriter, object: &Object, read: &mut ReadPart<'_>) -> io::Result<u64> {
-        let (mut at, mut hash) = (0, Xxh3::new());
-        while at < object.bytes {
-            let mut part = vec![0; (object.bytes - at).min(PART_BYTES as u64) as usize];
-            read(at, &mut part)?;
-            hash.update(&part);
-            at += part.len() as u64;
-            wait(writer.put(Bytes::from(part))).map_err(self.failed("write", &object.name))?;
+    /// Uploads an object unless its name is taken. Returns the hash of the source.
+    fn create(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<u64> {
+        let (path, failed) = (Path::from(object.name.as_str()), self.failed("write", &object.name));
+        // Multipart uploads cannot be conditional, and some S3-compatible servers ignore the condition.
+        match wait(self.store.head(&path)) {
+            Ok(_) => return read_parts(object, read, |_| Ok(())),
+            Err(Error::NotFound { .. }) => {}
+            Err(error) => return Err(failed(error)),
         }
-        Ok(hash.digest())
+        if object.bytes <= PART_BYTES as u64 {
+            return read_parts(object, read, |whole| {
+                match wait(self.store.put_opts(&path, whole.clone().into(), PutMode::Create.into())) {
+                    // The first attempt of a retried request may have created the object.
+                    Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
+                    Err(error) if is_unsupported(&error) => {
+                        wait(self.store.put(&path, whole.into())).map(drop).map_err(&failed)
+                    }
+                    Err(error) => Err(failed(error)),
+                }
+            });
+        }
+        let mut writer =
+            BufWriter::with_capacity(self.store.clone(), path, PART_BYTES).with_max_concurrency(2);
+        let hash = read_parts(object, read, |part| wait(writer.put(part)).map_err(&failed));
+        if hash.is_ok() {
+            wait(writer.shutdown())
+                .map_err(|error| failed(Error::Generic { store: "", source: error.into() }))?;
+        } else if let Err(error) = wait(writer.abort()) {
+            // The parts of an incomplete upload take space but do not appear in listings.
+            tracing::warn!(%error, name = object.name, "cannot abort a failed upload; its parts may remain in the bucket");
+        }
+        hash
     }
 
     /// Downloads an object and returns its size and hash. Uses range requests, so that a large object does
@@ -175,26 +220,36 @@ impl Bucket {
     }
 }
 
+/// Passes the content of `object` to `write` in at least one part, and returns its hash.
+fn read_parts(
+    object: &Object,
+    read: &mut ReadPart<'_>,
+    mut write: impl FnMut(Bytes) -> io::Result<()>,
+) -> io::Result<u64> {
+    let mut hash = Xxh3::new();
+    for offset in (0..object.bytes.max(1)).step_by(PART_BYTES) {
+        let mut part = vec![0; (object.bytes - offset).min(PART_BYTES as u64) as usize];
+        read(offset, &mut part)?;
+        hash.update(&part);
+        write(part.into())?;
+    }
+    Ok(hash.digest())
+}
+
+/// Returns whether the object store rejected a conditional write as such.
+fn is_unsupported(error: &Error) -> bool {
+    matches!(error, Error::NotImplemented { .. } | Error::NotSupported { .. })
+        || root_cause(error).contains("NotImplemented")
+}
+
 impl Objects for Bucket {
+    fn url(&self) -> &str {
+        &self.url
+    }
+
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()> {
         self.check_mounted()?;
-        let path = Path::from(object.name.as_str());
-        let writer = BufWriter::with_capacity(self.store.clone(), path, PART_BYTES);
-        let mut writer = writer.with_max_concurrency(2);
-        let written = match self.write(&mut writer, object, read) {
-            Ok(written) => written,
-            Err(error) => {
-                // The parts of an incomplete upload take space but do not appear in listings.
-                if let Err(error) = wait(writer.abort()) {
-                    tracing::warn!(%error, name = object.name, "cannot abort a failed upload; its parts may remain in the bucket");
-                }
-                return Err(error);
-            }
-        };
-        let name = &object.name;
-        wait(writer.shutdown()).map_err(|error| {
-            io::Error::other(format!("cannot write {name} in {}: {}", self.url, root_cause(&error)))
-        })?;
+        let (name, written) = (&object.name, self.create(object, read)?);
         let found = wait(self.sum(object)).map_err(self.failed("read back", name))?;
         if found != (object.bytes, written) {
             let what = format!(
@@ -207,16 +262,24 @@ impl Objects for Bucket {
     }
 
     fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()> {
-        let fetch = |range| self.fetch(&object.name, range);
         match &self.reader {
-            Some(reader) => wait(reader.read(object, offset, into, readahead, &fetch)),
-            None if into.is_empty() => Ok(()),
-            None => {
-                let bytes = wait(fetch(offset..offset + into.len() as u64))?;
-                into.copy_from_slice(bytes.get(..into.len()).ok_or_else(|| truncated(object))?);
-                Ok(())
+            Some(reader) => {
+                wait(reader.read(object, offset, into, readahead, &|range| self.fetch(&object.name, range)))
             }
+            None => self.read_uncached(object, offset, into),
         }
+    }
+
+    fn read_uncached(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        if !into.is_empty() {
+            let bytes = wait(self.fetch(&object.name, offset..offset + into.len() as u64))?;
+            into.copy_from_slice(bytes.get(..into.len()).ok_or_else(|| truncated(object))?);
+        }
+        Ok(())
+    }
+
+    fn errors(&self) -> u64 {
+        self.errors.load(Ordering::Relaxed)
     }
 
     fn prefetch(&self, object: &Object, range: Range<u64>) {
@@ -299,6 +362,47 @@ mod tests {
         assert!(bucket.list("a").is_err());
         assert!(Bucket::open(&url, &cache, None).unwrap().list("a").is_err(), "after a restart too");
         assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
+    }
+
+    fn directory_store(dir: &tempfile::TempDir) -> Bucket {
+        let (url, dir) = (format!("file://{}/bucket", dir.path().display()), dir.path().join("cache"));
+        let cache = BlockCacheOptions { dir, memory_bytes_max: 0, disk_bytes_max: 0, min_free_bytes: 0 };
+        Bucket::open(&url, &cache, None).unwrap()
+    }
+
+    fn put_filled(bucket: &Bucket, object: &Object, byte: u8) -> io::Result<()> {
+        bucket.put(object, &mut |_, into: &mut [u8]| {
+            into.fill(byte);
+            Ok(())
+        })
+    }
+
+    #[test]
+    fn an_upload_never_replaces_an_object() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = directory_store(&dir);
+        for bytes in [100, PART_BYTES as u64 + 1] {
+            let object = Object { name: format!("a/{bytes}.seg"), bytes };
+            put_filled(&bucket, &object, 1).unwrap();
+            put_filled(&bucket, &object, 1).expect("a repeated upload succeeds");
+            assert!(put_filled(&bucket, &object, 2).is_err());
+            let mut first = [0];
+            bucket.read_uncached(&object, 0, &mut first).unwrap();
+            assert_eq!(first, [1]);
+        }
+    }
+
+    #[test]
+    fn a_truncated_object_is_not_an_outage() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = directory_store(&dir);
+        let [intact, empty] = ["intact", "empty"].map(|name| Object { name: name.to_owned(), bytes: 100 });
+        put_filled(&bucket, &intact, 1).unwrap();
+        std::fs::write(dir.path().join("bucket/empty"), "").unwrap();
+        let error = bucket.read_uncached(&empty, 50, &mut [0; 8]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "{error}");
+        bucket.read_uncached(&intact, 50, &mut [0; 8]).unwrap();
+        assert_eq!(bucket.errors(), 0);
     }
 
     #[test]

@@ -33,10 +33,14 @@ pub type ReadPart<'a> = dyn FnMut(u64, &mut [u8]) -> io::Result<()> + 'a;
 
 /// An object store.
 pub trait Objects: Send + Sync + Debug {
-    /// Uploads an object and verifies it by reading it back.
+    /// Returns the URL that the store was opened with.
+    fn url(&self) -> &str;
+
+    /// Creates an object and verifies it by reading it back. Never replaces an existing object.
     ///
     /// # Errors
-    /// Fails if `read` or the object store does. The object may still exist, partially or completely.
+    /// Fails if `read` or the object store does, or if the name is taken by different content. The object may still
+    /// exist, partially or completely.
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()>;
 
     /// Fills `into` from `offset`. `readahead` is the number of following bytes that are likely to be read next.
@@ -44,6 +48,16 @@ pub trait Objects: Send + Sync + Debug {
     /// # Errors
     /// `NotFound` if the object is missing, `UnexpectedEof` if it is too short, or the object store's error.
     fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()>;
+
+    /// Same as [`Objects::read_exact_at`], but neither reads from the cache nor fills it.
+    fn read_uncached(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(object, offset, into, 0)
+    }
+
+    /// Returns the number of failed requests since the store was opened, excluding requests for missing objects.
+    fn errors(&self) -> u64 {
+        0
+    }
 
     /// Hints that a byte range will be read soon, so that it can be downloaded in the background.
     fn prefetch(&self, _object: &Object, _range: Range<u64>) {}

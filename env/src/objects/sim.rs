@@ -90,6 +90,10 @@ impl SimObjects {
 }
 
 impl Objects for SimObjects {
+    fn url(&self) -> &str {
+        "simulated"
+    }
+
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()> {
         let mut bytes = vec![0; object.bytes as usize];
         read(0, &mut bytes)?;

@@ -8,12 +8,18 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use oteld_client::admin::backup::{BackupSources, BackupStore, SegmentFile, StoreSnapshot, TakeSnapshot};
+use oteld_client::admin::backup::{
+    BackupSources, BackupStore, ExportSegments, ExportedSegments, RetentionFloor, SegmentFile, StoreSnapshot,
+    TakeSnapshot,
+};
+use oteld_cluster::command::Command;
 use oteld_cluster::shard_map::Member;
-use oteld_cluster::state::{ClusterState, Node};
+use oteld_cluster::state::ClusterState;
 use oteld_ids::{ReplicaId, Shard, Signal};
 use oteld_proto::node::node_client::NodeClient;
-use oteld_proto::node::{Envelope, Refusal, SnapshotFileRequest, SnapshotRequest, SnapshotSegment};
+use oteld_proto::node::{
+    Envelope, Refusal, SnapshotCutRequest, SnapshotFileRequest, SnapshotRequest, SnapshotSegment,
+};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -29,11 +35,16 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Minimum cluster feature level that supports backup snapshots.
 const SINCE_LEVEL: u32 = 5;
 
+/// The cluster setting that holds the start of the last complete backup, in Unix seconds.
+const LAST_BACKUP_SETTING: &str = "backup.last";
+
+/// Returns the start of the cluster's last complete backup in Unix seconds; 0 if there was none.
+pub fn last_backup_unix_seconds(state: &ClusterState) -> u64 {
+    state.options.get(LAST_BACKUP_SETTING).and_then(|seconds| seconds.parse().ok()).unwrap_or(0)
+}
+
 impl Gatherer {
-    pub(super) async fn backup_sources(
-        &self,
-        prefer: &BTreeSet<String>,
-    ) -> Result<BackupSources, AdminError> {
+    pub(super) async fn backup_sources(&self, avoid: &BTreeSet<&str>) -> Result<BackupSources, AdminError> {
         let gathered = self.gather().await;
         let state = &gathered.state;
         let cluster = state.cluster.filter(|_| !state.shards.is_empty());
@@ -45,7 +56,7 @@ impl Gatherer {
                 "cannot back up: some nodes run a version without backup support; upgrade them first".into(),
             ));
         }
-        let stores = sources(&gathered, prefer)?;
+        let (stores, unreachable) = sources(&gathered, avoid);
         let store = |(member, shards): (Member, Vec<Shard>)| BackupStore {
             node: name_of(state, member.node),
             replica: member.replica.to_string(),
@@ -59,15 +70,30 @@ impl Gatherer {
             shard_count: if state.later_layouts.is_empty() { state.shards.len() as u32 } else { 0 },
             layouts: layouts(state),
             retention: retention(state),
+            floors: floors(state),
+            accepted_losses: state.losses.len() as u64,
             stores: stores.into_iter().map(store).collect(),
+            unreachable_shards: unreachable.into_iter().map(|shard| shard.0).collect(),
         })
+    }
+
+    /// Records the start time of a complete backup in the cluster metadata, for monitoring.
+    pub(super) async fn record_backup(&self, unix_nano: u64) -> Result<(), AdminError> {
+        let (state, seconds) = (self.meta.state(), unix_nano / 1_000_000_000);
+        let (name, expect) =
+            (LAST_BACKUP_SETTING.to_owned(), state.options.get(LAST_BACKUP_SETTING).cloned());
+        self.commit(Command::SetSetting { name, expect, to: Some(seconds.to_string()) }).await
     }
 
     pub(super) async fn take_snapshot(&self, requested: TakeSnapshot) -> Result<StoreSnapshot, AdminError> {
         let shards: BTreeSet<Shard> = requested.shards.into_iter().map(Shard).collect();
         let backup = Bytes::copy_from_slice(&self.env.random.next_u128().to_be_bytes());
         let (mut client, replica, envelope) = self.store(&requested.node, &shards)?;
-        let request = SnapshotRequest { envelope: Some(envelope), backup: backup.clone() };
+        let request = SnapshotRequest {
+            envelope: Some(envelope),
+            backup: backup.clone(),
+            eventual: requested.eventual,
+        };
         let taken = async {
             let mut replies = client.snapshot(request).await?.into_inner();
             let (mut id, mut segments) = (String::new(), Vec::new());
@@ -90,12 +116,42 @@ impl Gatherer {
         Ok(StoreSnapshot { id, replica: replica.to_string(), segments })
     }
 
+    /// Asks a node to remove duplicate and expired rows from segments of its snapshot. The body is an
+    /// [`ExportedSegments`], preceded by whitespace that keeps the connection alive.
+    pub(super) async fn export_segments(
+        &self,
+        node: &str,
+        id: &str,
+        ExportSegments { segments, shards }: ExportSegments,
+    ) -> Result<Body, AdminError> {
+        let (backup, snapshot) = parse_snapshot_id(id)?;
+        let (mut client, _, envelope) = self.store(node, &BTreeSet::new())?;
+        let selected: BTreeSet<Shard> = shards.iter().copied().map(Shard).collect();
+        let request =
+            SnapshotCutRequest { envelope: Some(envelope), snapshot, segments, exact: false, backup, shards };
+        let replies = client.snapshot_cut(request).await;
+        let replies =
+            replies.map_err(|status| AdminError::NoResponse(format!("{node}: {}", status.message())))?;
+        let mut exported = ExportedSegments::default();
+        let chunks = replies.into_inner().map(Some).chain(stream::iter([None])).map(move |reply| {
+            match reply {
+                Some(Ok(reply)) => {
+                    exported
+                        .segments
+                        .extend(reply.segments.iter().filter_map(|segment| file_of(segment, &selected)));
+                    exported.error = exported.error.take().or(reply.refusal.map(|refusal| refusal.message));
+                }
+                Some(Err(status)) => exported.error = Some(status.message().to_owned()),
+                None => return serde_json::to_vec(&exported),
+            }
+            Ok(b" ".to_vec())
+        });
+        Ok(Body::from_stream(chunks))
+    }
+
     /// Streams a segment file from a node's snapshot. A failure in mid-stream aborts the body.
     pub(super) async fn segment_file(&self, node: &str, id: &str, segment: u64) -> Result<Body, AdminError> {
-        let unknown = || AdminError::NotFound("unknown snapshot id; take a new snapshot".to_owned());
-        let (backup, snapshot) = id.split_once('-').ok_or_else(unknown)?;
-        let bytes = |text: &str| hex::decode(text).map(Bytes::from).map_err(|_| unknown());
-        let (backup, snapshot) = (bytes(backup)?, bytes(snapshot)?);
+        let (backup, snapshot) = parse_snapshot_id(id)?;
         let (mut client, _, envelope) = self.store(node, &BTreeSet::new())?;
         let request = SnapshotFileRequest { envelope: Some(envelope), snapshot, segment, backup, end: false };
         let unavailable = |status: &Status| AdminError::NoResponse(format!("{node}: {}", status.message()));
@@ -112,32 +168,51 @@ impl Gatherer {
         }
     }
 
-    /// Returns an RPC client, the replica id and a request envelope for the store on node `name`. The
-    /// envelope covers `shards`, or one of the store's shards if `shards` is empty.
+    /// Returns an RPC client, the replica id and a request envelope for `shards` of the store on node `name`.
+    /// Requests without shards are independent of shard moves.
     fn store(
         &self,
         name: &str,
         shards: &BTreeSet<Shard>,
     ) -> Result<(NodeClient<Channel>, ReplicaId, Envelope), AdminError> {
         let state = self.meta.state();
-        let node = state.nodes.values().find(|node| node.name == name);
-        let store = node.and_then(|node| Some((node, node.replica?)));
-        let (node, replica): (&Node, _) =
+        let store = state.node_by_name(name).and_then(|(_, node)| Some((node, node.replica?)));
+        let (node, replica) =
             store.ok_or_else(|| AdminError::NotFound(format!("storage node {name} not found")))?;
-        let held = state.shards.iter().filter(|shard| shard.entry.has(replica));
-        let about: Vec<_> = match shards.is_empty() {
-            true => held.take(1).collect(),
-            false => held.filter(|shard| shards.contains(&shard.shard)).collect(),
-        };
-        if about.is_empty() || about.len() < shards.len() {
-            return Err(AdminError::Conflict(format!(
-                "{name} no longer holds all requested shards; retry when shard moves have finished"
-            )));
+        let held =
+            state.shards.iter().filter(|shard| shard.entry.has(replica) && shards.contains(&shard.shard));
+        let about: Vec<_> = held.map(|shard| epoch_with_config(shard.shard, &shard.entry)).collect();
+        if about.len() < shards.len() {
+            return Err(AdminError::Conflict(format!("{name} no longer holds all requested shards")));
         }
-        let about = about.into_iter().map(|shard| epoch_with_config(shard.shard, &shard.entry)).collect();
         let envelope = envelope(state.cluster.unwrap_or_default(), None, replica, about);
         Ok((self.peers.replication_client(&node.address), replica, envelope))
     }
+}
+
+/// Splits the id of a [`StoreSnapshot`] into the ids of its lease holder and of the store's snapshot.
+fn parse_snapshot_id(id: &str) -> Result<(Bytes, Bytes), AdminError> {
+    let bytes = |text: &str| hex::decode(text).map(Bytes::from).ok();
+    let parsed = id.split_once('-').and_then(|(backup, snapshot)| bytes(backup).zip(bytes(snapshot)));
+    parsed.ok_or_else(|| AdminError::NotFound("unknown snapshot id; take a new snapshot".to_owned()))
+}
+
+/// Returns the default retention floors, and those of the tenants that have their own.
+fn floors(state: &ClusterState) -> Vec<RetentionFloor> {
+    let mut floors = Vec::new();
+    for signal in Signal::ALL {
+        let floor = |tenant, floor_unix_nano| RetentionFloor {
+            signal: signal.name().to_owned(),
+            tenant,
+            floor_unix_nano,
+        };
+        floors.push(floor(None, state.floors.get(&signal).copied().unwrap_or(0)));
+        let tenants = state.tenants.keys();
+        floors.extend(
+            tenants.filter_map(|tenant| Some(floor(Some(tenant.clone()), state.own_floor(tenant, signal)?))),
+        );
+    }
+    floors
 }
 
 /// Builds the backup metadata of a segment; `None` if the segment has no rows of `shards`.
@@ -154,29 +229,31 @@ fn file_of(segment: &SnapshotSegment, shards: &BTreeSet<Shard>) -> Option<Segmen
         min_time_unix_nano: segment.min_time_unix_nano,
         max_time_unix_nano: segment.max_time_unix_nano,
         shards: taken,
+        tenants: segment.tenants.clone(),
+        object: Some(segment.object.clone()).filter(|name| !name.is_empty()),
+        id_digest: segment.id_digest.map(|digest| format!("{digest:016x}")),
     })
 }
 
-/// Selects reachable stores that cover all shards, by greedy set cover. `prefer` breaks ties.
-fn sources(
-    gathered: &ClusterReport,
-    prefer: &BTreeSet<String>,
-) -> Result<Vec<(Member, Vec<Shard>)>, AdminError> {
+/// Selects reachable stores that cover as many shards as possible, by greedy set cover, and returns the other shards.
+/// The nodes in `avoid` serve only shards that have no other reachable replica.
+fn sources(gathered: &ClusterReport, avoid: &BTreeSet<&str>) -> (Vec<(Member, Vec<Shard>)>, Vec<Shard>) {
     let state: &ClusterState = &gathered.state;
     let answers = |member: &Member| {
         let own = gathered.own.get(&member.node);
         own.is_some_and(|own| own.replica == Some(member.replica) && own.lost.is_none())
     };
-    let mut left: BTreeMap<Shard, Vec<Member>> = BTreeMap::new();
+    let is_preferred = |member: &Member| !avoid.contains(name_of(state, member.node).as_str());
+    let (mut left, mut unreachable) = (BTreeMap::<Shard, Vec<Member>>::new(), Vec::new());
     for shard in &state.shards {
-        let members: Vec<Member> = shard.entry.old.iter().copied().filter(answers).collect();
-        if members.is_empty() {
-            return Err(AdminError::NoResponse(format!(
-                "cannot back up shard {}: no replica is reachable",
-                shard.shard
-            )));
+        let mut members: Vec<Member> = shard.entry.old.iter().copied().filter(answers).collect();
+        if members.iter().any(is_preferred) {
+            members.retain(is_preferred);
         }
-        left.insert(shard.shard, members);
+        match members.is_empty() {
+            true => unreachable.push(shard.shard),
+            false => drop(left.insert(shard.shard, members)),
+        }
     }
     let mut stores = Vec::new();
     while !left.is_empty() {
@@ -184,14 +261,12 @@ fn sources(
         for member in left.values().flatten() {
             counts.entry(member.replica).or_insert((0, *member)).0 += 1;
         }
-        let best = counts.into_values().max_by_key(|(count, member)| {
-            (*count, prefer.contains(&member.replica.to_string()), Reverse(member.replica))
-        });
+        let best = counts.into_values().max_by_key(|(count, member)| (*count, Reverse(member.replica)));
         let (_, best) = best.expect("every shard that is left has a member");
         let has = |members: &Vec<Member>| members.iter().any(|member| member.replica == best.replica);
         let shards: Vec<Shard> = left.iter().filter(|(_, members)| has(members)).map(|(s, _)| *s).collect();
         shards.iter().for_each(|shard| drop(left.remove(shard)));
         stores.push((best, shards));
     }
-    Ok(stores)
+    (stores, unreachable)
 }

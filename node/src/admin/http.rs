@@ -8,7 +8,13 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use oteld_client::admin::backup::{BackupSources, SNAPSHOTS_PATH, SOURCES_PATH, StoreSnapshot, TakeSnapshot};
+use oteld_client::admin::backup::{
+    BackupSources, COMPLETED_PATH, CompletedBackup, ExportSegments, SNAPSHOTS_PATH, SOURCES_PATH,
+    StoreSnapshot, TakeSnapshot,
+};
+use oteld_client::admin::objects::{
+    FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
+};
 use oteld_client::admin::{
     AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, CONFIRM_TIME_PATH, ChangeNode, ChangeRebalance,
     ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, ConfirmTime, ErrorBody,
@@ -37,6 +43,9 @@ pub fn router(gatherer: Gatherer) -> Router {
         .route(&format!("{SHARDS_PATH}/{{shard}}/move"), post(move_shard))
         .route(STORAGE_PATH, get(storage))
         .route(ORPHANS_PATH, get(orphans).post(remove_orphans))
+        .route(OBJECTS_PATH, get(object_inventory))
+        .route(VERIFY_PATH, post(verify_object))
+        .route(FORGET_PATH, post(forget_objects))
         .route(LAYOUTS_PATH, get(layouts).post(change_shard_count))
         .route(REPLICAS_PATH, post(change_replicas))
         .route(RETENTION_PATH, get(retention).post(change_retention))
@@ -47,6 +56,8 @@ pub fn router(gatherer: Gatherer) -> Router {
         .route(SOURCES_PATH, get(backup_sources))
         .route(SNAPSHOTS_PATH, post(take_snapshot))
         .route(&format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}/{{segment}}"), get(segment_file))
+        .route(&format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}"), post(export_segments))
+        .route(COMPLETED_PATH, post(record_backup))
         .with_state(gatherer)
 }
 
@@ -102,6 +113,24 @@ async fn orphans(State(gatherer): State<Gatherer>) -> ApiResult<Vec<OrphanedObje
 
 async fn remove_orphans(State(gatherer): State<Gatherer>) -> ApiResult<Vec<OrphanedObjects>> {
     respond(gatherer.remove_orphans().await)
+}
+
+async fn object_inventory(State(gatherer): State<Gatherer>) -> ApiResult<ObjectInventory> {
+    respond(gatherer.object_inventory().await)
+}
+
+async fn verify_object(
+    State(gatherer): State<Gatherer>,
+    Json(request): Json<VerifyObject>,
+) -> ApiResult<VerifiedObject> {
+    respond(gatherer.verify_object(request).await)
+}
+
+async fn forget_objects(
+    State(gatherer): State<Gatherer>,
+    Json(request): Json<ForgetObjects>,
+) -> ApiResult<ChangeResponse> {
+    respond(gatherer.forget_objects(request).await)
 }
 
 async fn layouts(State(gatherer): State<Gatherer>) -> Json<Vec<ShardLayout>> {
@@ -172,14 +201,14 @@ async fn recover_meta(
 #[derive(Deserialize)]
 struct SourcesParams {
     #[serde(default)]
-    prefer: String,
+    avoid: String,
 }
 
 async fn backup_sources(
     State(gatherer): State<Gatherer>,
-    Query(SourcesParams { prefer }): Query<SourcesParams>,
+    Query(SourcesParams { avoid }): Query<SourcesParams>,
 ) -> ApiResult<BackupSources> {
-    respond(gatherer.backup_sources(&prefer.split(',').map(str::to_owned).collect()).await)
+    respond(gatherer.backup_sources(&avoid.split(',').collect()).await)
 }
 
 async fn take_snapshot(
@@ -187,6 +216,22 @@ async fn take_snapshot(
     Json(requested): Json<TakeSnapshot>,
 ) -> ApiResult<StoreSnapshot> {
     respond(gatherer.take_snapshot(requested).await)
+}
+
+async fn export_segments(
+    State(gatherer): State<Gatherer>,
+    Path((node, id)): Path<(String, String)>,
+    Json(request): Json<ExportSegments>,
+) -> Result<Body, (StatusCode, Json<ErrorBody>)> {
+    let Json(exported) = respond(gatherer.export_segments(&node, &id, request).await)?;
+    Ok(exported)
+}
+
+async fn record_backup(
+    State(gatherer): State<Gatherer>,
+    Json(backup): Json<CompletedBackup>,
+) -> ApiResult<()> {
+    respond(gatherer.record_backup(backup.unix_nano).await)
 }
 
 async fn segment_file(

@@ -2,6 +2,7 @@
 
 pub mod http;
 pub mod gather;
+mod objects;
 mod membership;
 mod orphans;
 pub mod recovery;

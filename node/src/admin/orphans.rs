@@ -106,7 +106,7 @@ impl Gatherer {
     }
 }
 
-fn storage_nodes(state: &ClusterState) -> impl Iterator<Item = (&NodeId, &Node)> {
+pub(super) fn storage_nodes(state: &ClusterState) -> impl Iterator<Item = (&NodeId, &Node)> {
     let is_storage = |node: &Node| node.state != NodeState::Removed && node.replica.is_some();
     state.nodes.iter().filter(move |(_, node)| is_storage(node))
 }

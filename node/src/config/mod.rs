@@ -178,6 +178,12 @@ pub struct ObjectStoreConfig {
     /// Capacity of the block cache's memory tier.
     #[serde(with = "units::size")]
     pub cache_memory_bytes_max: u64,
+    /// Rate at which each storage node rereads tiered objects to verify their checksums. `0` disables scrubbing.
+    #[serde(with = "units::size")]
+    pub scrub_bytes_per_second: u64,
+    /// Minimum time before the scrubber verifies an intact object again.
+    #[serde(with = "units::duration")]
+    pub scrub_interval: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -354,6 +360,8 @@ impl Default for ObjectStoreConfig {
             upload_takeover_after: Duration::from_hours(1),
             cache_bytes_max: 4 << 30,
             cache_memory_bytes_max: 256 << 20,
+            scrub_bytes_per_second: 1 << 20,
+            scrub_interval: Duration::from_hours(7 * 24),
         }
     }
 }

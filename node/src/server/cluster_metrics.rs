@@ -6,6 +6,7 @@ use std::time::Duration;
 use oteld_client::admin::{MetaRole, NodeState, ShardTotals, Verdict};
 use parking_lot::Mutex;
 
+use crate::admin::backup::last_backup_unix_seconds;
 use crate::admin::gather::Gatherer;
 use crate::admin::verdict::{ClusterReport, cluster_status};
 use crate::telemetry::metrics::Metric;
@@ -28,6 +29,7 @@ struct Summary {
     has_leader: bool,
     is_leader: bool,
     term: u64,
+    last_backup_unix_seconds: u64,
 }
 
 impl Summary {
@@ -48,6 +50,7 @@ impl Summary {
             has_leader: leader.is_some(),
             is_leader: leader == Some(own_name),
             term: meta.term,
+            last_backup_unix_seconds: last_backup_unix_seconds(&report.state),
         }
     }
 }
@@ -110,6 +113,12 @@ impl ClusterMetrics {
                 "{term}",
                 "Raft term of the meta group; rises with each election.",
                 summary.term,
+            ),
+            (
+                "oteld.backup.last_success_timestamp",
+                "s",
+                "Unix time at which the last complete backup started; 0 if there was none.",
+                summary.last_backup_unix_seconds,
             ),
         ] {
             metrics.push(Metric::gauge(name, unit, help, value));

@@ -58,7 +58,12 @@ impl Front {
         });
         let ingest = Arc::new(replicator);
         let dir = config.node.data_dir.join("restore");
-        let restore = Restore { env: env.clone(), ingest: ingest.clone(), dir };
+        let restore = Restore {
+            env: env.clone(),
+            ingest: ingest.clone(),
+            dir,
+            min_free_bytes: config.storage.min_free_bytes,
+        };
         let mut receive = ReceiveState::new(env.tasks.clone(), ingest, admission);
         receive.stages = env.stages.clone();
         receive.clock = env.clock.clone();

@@ -28,6 +28,10 @@ use crate::write::retry_detection::Classification;
 /// Period over which the ingest rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(10);
 
+/// Maximum number of faulty objects that the status names, and that get a metric series of their own.
+const FAULTS_IN_STATUS_MAX: usize = 2;
+const FAULT_SERIES_MAX: usize = 20;
+
 /// Reads the metrics and the status of a node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct NodeMetrics(Arc<Inner>);
@@ -193,6 +197,16 @@ impl Inner {
             }
             problems
                 .extend(store.maintenance_error.as_ref().map(|error| format!("maintenance fails: {error}")));
+        }
+        let faulty = self.store.as_ref().map(Store::faulty_objects).unwrap_or_default();
+        if !faulty.is_empty() {
+            let named = faulty.iter().take(FAULTS_IN_STATUS_MAX);
+            let mut named: Vec<String> =
+                named.filter_map(|of| Some(format!("object {} is {}", of.object.name, of.fault?))).collect();
+            if faulty.len() > named.len() {
+                named.push(format!("{} more objects are unreadable", faulty.len() - named.len()));
+            }
+            problems.push(format!("{}; run `otelctl storage verify --quick`", named.join(", ")));
         }
         let sockets = self.sockets.lock();
         let full = sockets.iter().filter(|socket| socket.is_full());
@@ -386,6 +400,17 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
 }
 
 fn object_store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
+    let help = "Failed object store requests, excluding requests for missing objects.";
+    metrics.push(Metric::counter("oteld.object_store.errors", "{request}", help, store.object_errors()));
+    let faulty = store.faulty_objects();
+    let help = "Referenced objects that are known to be missing or corrupt.";
+    metrics.push(Metric::gauge("oteld.object_store.faulty_objects", "{object}", help, faulty.len() as u64));
+    for reference in faulty.into_iter().take(FAULT_SERIES_MAX) {
+        let help = "1 for each of the first missing or corrupt objects.";
+        let fault = reference.fault.map(|fault| fault.to_string()).unwrap_or_default();
+        let metric = Metric::gauge("oteld.object_store.fault", "", help, 1);
+        metrics.push(metric.with("object", reference.object.name).with("fault", fault));
+    }
     let reads = store.object_reads();
     let help = "Bytes downloaded from the object store on cache misses and by prefetch.";
     metrics.push(Metric::counter("oteld.object_store.fetched", "By", help, reads.fetched_bytes));

@@ -67,6 +67,8 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             segment_cache_bytes_max: usize::try_from(config.segment_cache_bytes_max).unwrap_or(usize::MAX),
             full_compaction_after: config.full_compaction_after,
             tiering: tiering.clone(),
+            scrub_bytes_per_second: objects.scrub_bytes_per_second,
+            scrub_interval: objects.scrub_interval,
             // Use the oldest format until the metadata shows that all peers support a newer one.
             table_format: TableFormat::Positional,
             record_classifier: Some(oteld_query::logql::LEVEL_CLASSIFIER),
@@ -193,6 +195,9 @@ async fn follow_metadata(store: Store, view: ClusterView) {
         store.set_table_format(view.table_format());
         if view.shares_objects() {
             store.allow_sharing();
+        }
+        if view.purges_objects() {
+            store.allow_purging();
         }
         let replicas = view.state().replicas();
         if replicas.contains(&store.replica()) {

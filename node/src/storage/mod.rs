@@ -11,5 +11,6 @@ pub mod leaf;
 mod leaf_progress;
 pub mod read_barrier;
 mod move_handlers;
+mod object_handlers;
 mod drop_shards;
 pub mod replication;

@@ -15,13 +15,14 @@ use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{
     AppendReply, AppendRequest, CaughtUpReply, CaughtUpRequest, CheckReply, CheckRequest, ClaimReply,
     ClaimRequest, DigestsReply, DigestsRequest, Envelope, FenceReply, FenceRequest, FetchReply, FetchRequest,
-    FindLogsReply, FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest, ObjectsReply,
-    ObjectsRequest, Refusal, ReplicaObjects, ShardDigest, SnapshotCutReply, SnapshotCutRequest,
-    SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply, SnapshotIdsRequest, SnapshotReply,
-    SnapshotRequest, StatusReply, StatusRequest, TailReply, TailRequest, WriteBackReply, WriteBackRequest,
+    FindLogsReply, FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest,
+    ObjectRepairReply, ObjectRepairRequest, ObjectsReply, ObjectsRequest, Refusal, ShardDigest,
+    SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply,
+    SnapshotIdsRequest, SnapshotReply, SnapshotRequest, StatusReply, StatusRequest, TailReply, TailRequest,
+    WriteBackReply, WriteBackRequest,
 };
 use oteld_store::model::{Shard, Signal, Window};
-use oteld_store::{Store, StoreError, TailError};
+use oteld_store::{Store, TailError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -39,16 +40,14 @@ use crate::storage::fence::Fence;
 use crate::storage::leaf::{Leaf, LeafResult};
 use crate::storage::leaf_progress::LeafProgress;
 use crate::storage::move_handlers::{handle_caught_up, handle_fence};
+use crate::storage::object_handlers::{handle_orphans, handle_repair};
 use crate::storage::read_barrier::ReadBarrier;
 use crate::storage::replication::fetcher::page_to_wire;
 use crate::storage::replication::fetchers::Fetchers;
-use crate::storage::replication::snapshots::Snapshots;
+use crate::storage::replication::snapshots::{ExportPurpose, Snapshots};
 
 /// Maximum in-flight appends per stream. At the limit, the server stops reading the stream.
 const APPENDS_IN_FLIGHT_MAX: usize = 256;
-
-/// Maximum number of orphaned objects deleted per call.
-const REMOVED_MAX: usize = 1000;
 
 /// Maximum bytes of a query result per message.
 const REPLY_CHUNK_BYTES: usize = 1 << 20;
@@ -281,15 +280,25 @@ impl Node for NodeService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let taken = async {
-            let SnapshotRequest { envelope, backup } = request.into_inner();
+            let SnapshotRequest { envelope, backup, eventual } = request.into_inner();
             let (holder, shards) = self.admitted_holder(envelope, &backup).await?;
             let StorageParts { fence, snapshots, barrier, store, .. } = self.parts()?;
-            if !backup.is_empty() {
+            let (is_backup, memberships) = (!backup.is_empty(), fence.memberships(fence.me(), &shards));
+            if is_backup && !eventual {
                 let all: Vec<Shard> = shards.iter().copied().collect();
                 barrier.complete(&all, Instant::now() + READ_BARRIER_TIMEOUT).await?;
+            }
+            if is_backup {
                 store.flush().await.map_err(|error| refuse(Reason::Internal, error.to_string()))?;
             }
-            snapshots.take(holder, &fence.memberships(fence.me(), &shards)).await
+            let replies = snapshots.take(holder, &memberships, is_backup).await?;
+            // A shard that moved away after the barrier may have been dropped before the snapshot was pinned.
+            if is_backup
+                && (memberships.len() < shards.len() || fence.memberships(fence.me(), &shards) != memberships)
+            {
+                return Err(refuse(Reason::NotMember, "a shard moved while its snapshot was taken".into()));
+            }
+            Ok(replies)
         };
         let refused = |refusal| vec![SnapshotReply { refusal: Some(refusal), ..SnapshotReply::default() }];
         let replies = taken.await.unwrap_or_else(refused);
@@ -315,10 +324,14 @@ impl Node for NodeService {
         &self,
         request: Request<SnapshotCutRequest>,
     ) -> Result<Response<Self::SnapshotCutStream>, Status> {
-        let SnapshotCutRequest { envelope, snapshot, segments, exact } = request.into_inner();
+        let SnapshotCutRequest { envelope, snapshot, segments, exact, backup, shards } = request.into_inner();
         let opened = async {
-            let (sender, shards) = self.admitted_replica(envelope).await?;
-            self.parts()?.snapshots.export(&snapshot, sender, segments.into_iter().collect(), shards, exact)
+            let (holder, admitted) = self.admitted_holder(envelope, &backup).await?;
+            let (shards, purpose) = match backup.is_empty() {
+                true => (admitted, ExportPurpose::Peer { is_exact: exact }),
+                false => (shards.into_iter().map(Shard).collect(), ExportPurpose::Backup),
+            };
+            self.parts()?.snapshots.export(&snapshot, holder, segments.into_iter().collect(), shards, purpose)
         };
         match opened.await {
             Ok(pieces) => Ok(Response::new(Box::pin(pieces))),
@@ -464,41 +477,24 @@ impl Node for NodeService {
     }
 
     async fn objects(&self, request: Request<ObjectsRequest>) -> Result<Response<ObjectsReply>, Status> {
-        let ObjectsRequest { envelope, remove } = request.into_inner();
-        let read = async {
+        let handled = async {
             let StorageParts { store, fence, .. } = self.parts()?;
-            fence.admit(&envelope.unwrap_or_default()).await?;
-            let failed = |error: StoreError| refuse(Reason::Internal, error.to_string());
-            if remove.is_empty() {
-                return store.objects_by_replica().await.map_err(failed);
-            }
-            let known = self.view.newest().replicas();
-            let (mut removed, mut left) = (Vec::new(), REMOVED_MAX);
-            for replica in remove.iter().filter_map(replica_of) {
-                if known.contains(&replica) {
-                    return Err(refuse(
-                        Reason::Conflict,
-                        format!("cannot delete the objects of replica {replica}: it is still in the cluster"),
-                    ));
-                }
-                let some = store.remove_objects_of(replica, left).await.map_err(failed)?;
-                left -= some.objects as usize;
-                removed.push(some);
-            }
-            Ok(removed)
+            handle_orphans(store, fence, &self.view, request.into_inner()).await
         };
-        let reply = match read.await {
-            Ok(replicas) => {
-                let replicas = replicas.into_iter().map(|of| ReplicaObjects {
-                    replica: replica_bytes(of.replica),
-                    objects: of.objects,
-                    bytes: of.bytes,
-                });
-                ObjectsReply { refusal: None, replicas: replicas.collect() }
-            }
-            Err(refusal) => ObjectsReply { refusal: Some(refusal), replicas: Vec::new() },
+        let refused = |refusal| ObjectsReply { refusal: Some(refusal), replicas: Vec::new() };
+        Ok(Response::new(handled.await.unwrap_or_else(refused)))
+    }
+
+    async fn object_repair(
+        &self,
+        request: Request<ObjectRepairRequest>,
+    ) -> Result<Response<ObjectRepairReply>, Status> {
+        let handled = async {
+            let StorageParts { store, fence, .. } = self.parts()?;
+            handle_repair(&self.env, store, fence, request.into_inner()).await
         };
-        Ok(Response::new(reply))
+        let refused = |refusal| ObjectRepairReply { refusal: Some(refusal), result: Bytes::new() };
+        Ok(Response::new(handled.await.unwrap_or_else(refused)))
     }
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 pub use oteld_ingest::Rejection;
+use oteld_store::model::identity::SPLIT_VERSION;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use thiserror::Error;
 
@@ -20,10 +21,17 @@ pub struct WriteRequest {
     /// Time since the request started to arrive. Deducted from the write timeout, so that the response is
     /// sent before the client times out.
     pub age: Duration,
-    /// For rows restored from a backup, their original shard layout and shard. If the layout is unchanged,
-    /// they return to that shard and are deduplicated against its rows.
-    pub restored: Option<(Split, Shard)>,
+    /// Set for rows that were stored before, and now come from a backup or an imported object.
+    pub restored: Option<Restored>,
     pub rows: Rows,
+}
+
+/// The origin of restored rows. They must reach the shard that may already hold them, to be deduplicated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// The sharding rule of the source cluster, if known.
+    pub split: Option<Split>,
+    pub shard: Shard,
 }
 
 /// A sink for write requests. In production it routes and replicates them; tests keep them in memory.
@@ -46,6 +54,11 @@ pub trait Ingest: Send + Sync {
     /// Returns the tenant's retention floor in Unix nanoseconds: older rows are acknowledged but discarded.
     /// Used only to inform the client, never for routing.
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64;
+
+    /// Returns the cluster's version of the sharding algorithm.
+    fn split_version(&self) -> u32 {
+        SPLIT_VERSION
+    }
 
     /// The latest time that the cluster's nodes agreed on, in Unix nanoseconds; up to a few hours old, or 0
     /// if unknown.

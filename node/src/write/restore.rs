@@ -1,8 +1,9 @@
-//! Restores a backed-up segment by sending its rows through the normal write path. A restore therefore works
-//! for any cluster size, merges with existing data and is idempotent.
+//! Restores a segment from a backup or an object store by sending its rows through the normal write path. A restore
+//! therefore works for any cluster size and merges with existing data; rows are deduplicated by their keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +17,16 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, StatusCode, header};
 use oteld_client::admin::ErrorBody;
-use oteld_client::admin::backup::{RESTORE_PATH, RestoreProgress, SEGMENT_TYPE};
+use oteld_client::admin::backup::{RESTORE_PATH, RestoreParameters, RestoreProgress, SEGMENT_TYPE};
 use oteld_env::Env;
-use oteld_store::model::{RequestId, Rows, Shard, Split};
+use oteld_store::model::{RequestId, Rows, Shard, Split, Tenant};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
-use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_128;
 
-use crate::write::request::{Ingest, WriteError, WriteRequest};
+use crate::write::request::{Ingest, Restored, WriteError, WriteRequest};
 
 /// Maximum number of pages restored concurrently.
 const PAGES_MAX: usize = 8;
@@ -35,6 +35,9 @@ const PAGES_MAX: usize = 8;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
+/// The free disk space is checked each time an upload has grown by this many bytes.
+const SPACE_CHECK_BYTES: u64 = 8 << 20;
+
 /// State of the restore endpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct Restore {
@@ -42,6 +45,8 @@ pub struct Restore {
     pub ingest: Arc<dyn Ingest>,
     /// Temporary directory for uploaded segments. Files left by an earlier run can be deleted.
     pub dir: PathBuf,
+    /// Free disk space that an upload must leave, in bytes.
+    pub min_free_bytes: u64,
 }
 
 /// Builds the HTTP route that accepts segment uploads.
@@ -49,21 +54,65 @@ pub fn router(restore: Restore) -> Router {
     Router::new().route(RESTORE_PATH, post(receive)).with_state(restore)
 }
 
-/// Query parameters: the shards to restore, and the shard layout at the time of the backup.
-#[derive(Deserialize)]
-struct Parameters {
-    shards: String,
-    split_version: u32,
-    #[serde(default)]
-    first_shard: u32,
-    shard_count: u32,
+type Refusal = (StatusCode, String);
+
+/// The validated [`RestoreParameters`].
+struct Selection {
+    parameters: RestoreParameters,
+    shards: Option<BTreeSet<Shard>>,
+    tenant_floors: BTreeMap<Tenant, u64>,
 }
 
-type Refusal = (StatusCode, String);
+impl Selection {
+    fn parse(parameters: RestoreParameters) -> Result<Self, Refusal> {
+        let invalid = |what: &str| (StatusCode::BAD_REQUEST, format!("cannot restore: {what}"));
+        let shards = parameters
+            .shards
+            .as_ref()
+            .map(|list| list.split(',').map(|shard| shard.parse().map(Shard)).collect());
+        let shards = shards.transpose().map_err(|_| invalid("`shards` must be a list of numbers"))?;
+        let floor = |pair: &str| {
+            let (tenant, floor) = pair.split_once(':')?;
+            Some((Tenant::new(tenant), floor.parse().ok()?))
+        };
+        let tenant_floors = parameters.tenant_floors.split_terminator(',').map(floor).collect::<Option<_>>();
+        let tenant_floors =
+            tenant_floors.ok_or_else(|| invalid("`tenant_floors` must be a list of TENANT:TIME"))?;
+        Ok(Selection { parameters, shards, tenant_floors })
+    }
+
+    /// Returns the selected event times of a tenant, without those that had expired in the source cluster.
+    fn times(&self, tenant: &Tenant) -> Range<u64> {
+        let RestoreParameters { start_unix_nano, end_unix_nano, floor_unix_nano, .. } = self.parameters;
+        let floor = self.tenant_floors.get(tenant).copied().unwrap_or(floor_unix_nano);
+        start_unix_nano.max(floor)..end_unix_nano.unwrap_or(u64::MAX)
+    }
+
+    /// Returns the indices of the pages that may have selected rows.
+    fn pages(&self, segment: &Segment) -> Vec<usize> {
+        let RestoreParameters { tenant, signal, .. } = &self.parameters;
+        let is_selected = |page: &usize| {
+            let PageInfo { group, time_unix_nano, .. } = &segment.pages()[*page];
+            let group = &segment.groups()[*group];
+            let times = self.times(&group.tenant);
+            self.shards.as_ref().is_none_or(|shards| shards.contains(&group.shard))
+                && tenant.as_ref().is_none_or(|tenant| **tenant == *group.tenant.0)
+                && signal.as_ref().is_none_or(|signal| signal == segment.info().signal.name())
+                && *time_unix_nano.start() < times.end
+                && *time_unix_nano.end() >= times.start
+        };
+        (0..segment.pages().len()).filter(is_selected).collect()
+    }
+
+    fn split(&self) -> Option<Split> {
+        let RestoreParameters { split_version, first_shard, shard_count, .. } = self.parameters;
+        Some(Split { version: split_version?, first: Shard(first_shard?), shards: shard_count? })
+    }
+}
 
 async fn receive(
     State(restore): State<Restore>,
-    Query(Parameters { shards, split_version, first_shard, shard_count }): Query<Parameters>,
+    Query(parameters): Query<RestoreParameters>,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
@@ -75,19 +124,31 @@ async fn receive(
                 format!("the Content-Type of a restore request has to be {SEGMENT_TYPE}"),
             ));
         }
-        let shards: Result<BTreeSet<Shard>, _> =
-            shards.split(',').map(|shard| shard.parse().map(Shard)).collect();
-        let shards =
-            shards.map_err(|_| (StatusCode::BAD_REQUEST, "`shards` must be a list of numbers".to_owned()))?;
-        let split = Split { version: split_version, first: Shard(first_shard), shards: shard_count };
+        let selection = Selection::parse(parameters)?;
         let file = restore.spool(body).await?;
+        let checksum = format!("{:016x}", file.segment.info().checksum);
+        if selection.parameters.checksum.as_ref().is_some_and(|expected| *expected != checksum) {
+            return Err(corrupt("it is not the segment that the backup lists"));
+        }
         let (lines, outbound) = mpsc::channel(1);
-        restore.env.tasks.spawn(restore.clone().run(file, split, shards, lines));
+        restore.env.tasks.spawn(restore.clone().run(file, selection, lines));
         Ok(Body::from_stream(ReceiverStream::new(outbound).map(Ok::<Bytes, io::Error>)))
     };
     match answer.await {
         Ok(lines) => ([(header::CONTENT_TYPE, "application/x-ndjson")], lines).into_response(),
         Err((status, error)) => (status, Json(ErrorBody { error })).into_response(),
+    }
+}
+
+fn corrupt(reason: impl std::fmt::Display) -> Refusal {
+    (StatusCode::UNPROCESSABLE_ENTITY, format!("the file is corrupt: {reason}"))
+}
+
+fn retain_times(rows: &mut Rows, times: &Range<u64>) {
+    match rows {
+        Rows::Metrics(rows) => rows.retain(|row| times.contains(&row.point.time_unix_nano)),
+        Rows::Logs(rows) => rows.retain(|row| times.contains(&row.record.effective_time_unix_nano())),
+        Rows::Traces(rows) => rows.retain(|row| times.contains(&row.span.start_time_unix_nano)),
     }
 }
 
@@ -118,23 +179,21 @@ impl Restore {
         }
     }
 
-    /// Writes the body to a temporary file and verifies that it is a valid segment.
+    /// Writes the body to a temporary file and opens it as a segment. Pages are verified when they are read, so that
+    /// a corrupt page does not cost the whole file.
     async fn spool(&self, body: Body) -> Result<Arc<UploadedSegment>, Refusal> {
         let path = self.dir.join(format!("{:032x}", self.env.random.next_u128()));
         let kept = self.write_file(&path, body).await;
         let (env, opened) = (self.env.clone(), path.clone());
         let open = move || {
             let segment = Segment::open(env.disk.clone(), &opened)?;
-            segment.verify()?;
             Ok::<_, SegmentError>(Arc::new(UploadedSegment { segment, env, path: opened }))
         };
         let received = match kept {
-            Ok(()) => self
-                .env
-                .tasks
-                .blocking(open)
-                .await
-                .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string())),
+            Ok(()) => self.env.tasks.blocking(open).await.map_err(|error| match error {
+                SegmentError::Corrupt { source, .. } => corrupt(source),
+                error => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+            }),
             Err(refusal) => Err(refusal),
         };
         if received.is_err() {
@@ -153,36 +212,52 @@ impl Restore {
             disk.open(&path, true)
         };
         let file: Arc<dyn oteld_env::DiskFile> = self.env.tasks.blocking(create).await.map_err(full)?.into();
-        let mut offset = 0;
+        let (mut offset, mut room, mut written) = (0, 0, Ok(()));
         let mut chunks = body.into_data_stream();
+        // Read the body to its end even after a failure. Otherwise the client may not receive the response.
         while let Some(chunk) = chunks.next().await {
             let chunk =
                 chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))?;
-            let (file, start) = (file.clone(), offset);
-            offset += chunk.len() as u64;
-            self.env.tasks.blocking(move || file.write_all_at(start, &chunk)).await.map_err(full)?;
+            let (start, len) = (offset, chunk.len() as u64);
+            offset += len;
+            if written.is_ok() && room < len {
+                written = self.check_space(SPACE_CHECK_BYTES.max(len)).await;
+                room = SPACE_CHECK_BYTES.max(len);
+            }
+            if written.is_ok() {
+                let file = file.clone();
+                written = self.env.tasks.blocking(move || file.write_all_at(start, &chunk)).await;
+                room -= len;
+            }
         }
-        Ok(())
+        written.map_err(full)
     }
 
-    /// Restores the rows of `shards`, streaming progress to `lines` as JSON. Stops if the client disconnects.
-    async fn run(
-        self,
-        file: Arc<UploadedSegment>,
-        split: Split,
-        shards: BTreeSet<Shard>,
-        lines: mpsc::Sender<Bytes>,
-    ) {
-        let groups = file.segment.groups().iter().filter(|group| shards.contains(&group.shard));
-        let pages: Vec<usize> = groups.flat_map(|group| group.pages.clone()).collect();
-        let writes = pages.into_iter().map(|page| self.write_page(file.clone(), page, split));
+    /// Fails unless the disk has room for `bytes` beyond its reserve.
+    async fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let (disk, dir) = (self.env.disk.clone(), self.dir.clone());
+        let free = self.env.tasks.blocking(move || disk.free_bytes(&dir)).await?;
+        match free >= self.min_free_bytes.saturating_add(bytes) {
+            true => Ok(()),
+            false => Err(io::Error::other(
+                "the front's disk has reached `storage.min_free_bytes`; free some space",
+            )),
+        }
+    }
+
+    /// Restores the selected rows, streaming progress to `lines` as JSON. Stops if the client disconnects.
+    async fn run(self, file: Arc<UploadedSegment>, selection: Selection, lines: mpsc::Sender<Bytes>) {
+        let pages = selection.pages(&file.segment);
+        let writes = pages.into_iter().map(|page| self.write_page(file.clone(), page, &selection));
         let mut writes = stream::iter(writes).buffer_unordered(PAGES_MAX);
-        let mut so_far = RestoreProgress::default();
+        let signal = file.segment.info().signal.name().to_owned();
+        let mut so_far = RestoreProgress { signal, ..RestoreProgress::default() };
         loop {
             match writes.try_next().await {
-                Ok(Some((rows, expired))) => {
-                    so_far.rows += rows;
-                    so_far.expired += expired;
+                Ok(Some(page)) => {
+                    so_far.rows += page.rows;
+                    so_far.expired += page.expired;
+                    so_far.unreadable += page.unreadable;
                 }
                 Ok(None) => so_far.done = true,
                 Err(error) => so_far.error = Some(error),
@@ -195,35 +270,43 @@ impl Restore {
         }
     }
 
-    /// Restores one segment page as one write request. Returns the number of rows stored and the number
-    /// dropped as older than the retention period.
+    /// Restores one segment page as one write request, and returns its row counts.
     async fn write_page(
         &self,
         file: Arc<UploadedSegment>,
         page: usize,
-        split: Split,
-    ) -> Result<(u64, u64), String> {
-        let PageInfo { group, bytes, .. } = file.segment.pages()[page];
+        selection: &Selection,
+    ) -> Result<RestoreProgress, String> {
+        let PageInfo { group, bytes, rows: unreadable, .. } = file.segment.pages()[page];
         let Group { shard, tenant, .. } = file.segment.groups()[group].clone();
         let digest = file.segment.info().checksum;
-        // The id is deterministic, so resending a page is idempotent. If the layout changed, the low 64 bits
-        // select the shard of log records. They are always 0, so a row restored from two backups lands in one
-        // shard.
-        let id = xxh3_64(&[digest.to_le_bytes(), (page as u64).to_le_bytes()].concat());
-        let id = RequestId(u128::from(id) << 64);
-        let read = move || file.segment.page(page);
-        let rows: Rows = self.env.tasks.blocking(read).await.map_err(|error| error.to_string())?;
+        // Resending a page within a run is idempotent. Another run must not count as a retry: the rows of the first
+        // may have been lost while their request ids survived.
+        let id = RequestId(xxh3_128(format!("{}/{digest}/{page}", selection.parameters.run).as_bytes()));
+        let mut rows = match self.env.tasks.blocking(move || file.segment.page(page)).await {
+            Ok(rows) => rows,
+            Err(SegmentError::Corrupt { .. }) => {
+                return Ok(RestoreProgress { unreadable, ..Default::default() });
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        retain_times(&mut rows, &selection.times(&tenant));
+        let selected = rows.len() as u64;
         let floor = self.ingest.floor(&tenant, rows.signal());
-        let expired = (0..rows.len()).filter(|row| rows.event_time_unix_nano(*row) < floor).count() as u64;
-        let all = rows.len() as u64;
-        let restored = Some((split, shard));
+        retain_times(&mut rows, &(floor..u64::MAX));
+        let counts = RestoreProgress {
+            rows: rows.len() as u64,
+            expired: selected - rows.len() as u64,
+            ..Default::default()
+        };
+        let restored = Some(Restored { split: selection.split(), shard });
         let request =
             WriteRequest { tenant, id, digest, bytes: bytes as usize, age: Duration::ZERO, restored, rows };
-        let patient_until = Instant::now() + RETRY_TIMEOUT;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.ingest.write(request.clone()).await {
-                Ok(_) => return Ok((all - expired, expired)),
-                Err(WriteError::Unavailable { .. }) if Instant::now() < patient_until => {
+                Ok(_) => return Ok(counts),
+                Err(WriteError::Unavailable { .. }) if Instant::now() < deadline => {
                     sleep(RETRY_BACKOFF).await
                 }
                 Err(error) => return Err(error.to_string()),

@@ -1,20 +1,14 @@
-//! Tests `otelctl backup` and restoring into a cluster of a different size.
-
-use std::path::Path;
-use std::process::{Command, Output};
+//! Tests `otelctl backup` and `otelctl restore`.
 
 use tempfile::TempDir;
 
-use crate::dev::{Ports, until_ready};
-use crate::process::{Process, otelctl};
+use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};
+use crate::harness::Cluster;
+use crate::process::until;
 use crate::send::{Front, WAYS, Way, logs, metrics, now, spans};
 
-async fn start(ports: &Ports, nodes: &str, data: &Path) -> Process {
-    let mut arguments = ports.arguments(data);
-    arguments.extend(["--nodes", nodes, "--no-self-telemetry"].map(str::to_owned));
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    until_ready(Process::start(&arguments, &data.with_extension("log"))).await
-}
+/// The number of rows that [`store`] writes.
+const ROWS: u64 = 3 * (50 + 20 + 8);
 
 /// Writes logs, metrics and spans over every transport, with timestamps just after `time` (Unix nanoseconds).
 async fn store(front: &Front, time: u64) {
@@ -26,74 +20,179 @@ async fn store(front: &Front, time: u64) {
     }
 }
 
-/// Returns the cluster's row count and a hash of its rows that is independent of shard placement.
-async fn digest(front: &Front) -> (u64, u128) {
-    let all = [("before_unix_nano", "9000000000000000000")];
-    let compared = front.ask("/api/v1/admin/shards/compare", &all).await.unwrap();
-    let shards = compared.as_array().unwrap();
-    assert!(shards.iter().all(|shard| shard["equal"] == true), "{compared}");
-    shards.iter().map(|shard| &shard["replicas"][0]).fold((0, 0), |(rows, sum), replica| {
-        let hash = u128::from_str_radix(replica["hash"].as_str().unwrap(), 16).unwrap();
-        (rows + replica["rows"].as_u64().unwrap(), sum.wrapping_add(hash))
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_are_incremental_across_nodes_and_moves_and_report_what_they_lack() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (mut cluster, target) = (Cluster::start().await, dir.path().join("backups").display().to_string());
+    let (front, backup) = (cluster.front(1).clone(), format!("backup {target}"));
+    store(&front, now()).await;
+    // Only the source of this backup flushes, so the segments of the replicas differ from now on.
+    front.expect_ctl(&backup, 0, &[]);
+    store(&front, now()).await;
+    front.expect_ctl(&format!("{backup} --keep 1"), 0, &["deleted 1 older backups"]);
+    for node in 0..3 {
+        cluster.storage[node].kill();
+        front.expect_ctl(&backup, 0, &[" 0 B of them new"]);
+        cluster.storage[node].start();
+        cluster.storage_ready(node).await;
+    }
+    let held = front.digest().await;
+    assert_eq!(held.0, 2 * ROWS);
+
+    cluster.join("a");
+    until("the node has joined", async || {
+        Some(front.ctl("node drain storage-1 --no-wait"))
+            .filter(|(status, _)| *status == 0)
+            .ok_or_else(String::new)
     })
+    .await;
+    for number in 0..4 {
+        front.expect_ctl(&format!("{backup}-{number}"), 0, &[]);
+    }
+    front.expect_ctl("node drain storage-1", 0, &[]);
+    front.expect_ctl(&format!("restore {target}"), 0, &[&format!("restored {} rows", held.0)]);
+    assert_eq!(front.digest().await, held, "restoring into the source cluster adds no rows");
+    // Each row is now in two segments, and still counts once.
+    front.expect_ctl(&format!("{backup}-twice"), 0, &[]);
+
+    cluster.storage[1].kill();
+    cluster.storage[2].kill();
+    let incomplete = ["INCOMPLETE", "without a read quorum", "no older backup was deleted"];
+    front.expect_ctl(&format!("{backup} --keep 1 --retry-timeout 1"), 1, &incomplete);
+    drop(cluster);
+
+    let (_node, front) = single_node(&dir.path().join("second"), &["meta.shards=4"]).await;
+    for source in ["-0", "-3", "-twice"] {
+        front.expect_ctl(&format!("restore {target}{source}"), 0, &[&format!("restored {} rows", held.0)]);
+        assert_eq!(front.digest().await, held);
+    }
+    front.expect_ctl(&format!("restore {target}"), 1, &["the backup is incomplete"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_comes_back_in_a_cluster_of_another_size() {
-    let Some(otelctl) = otelctl() else {
-        assert!(std::env::var_os("CI").is_none(), "otelctl is not there: cargo test --workspace builds it");
+async fn a_backup_after_the_loss_of_all_disks_does_not_displace_the_one_before() {
+    if !has_otelctl() {
         return;
-    };
-    let dir = TempDir::new().unwrap();
-    let target = dir.path().join("backups");
-    let run = |front: &Front, arguments: &[&str]| -> Output {
-        let mut command = Command::new(&otelctl);
-        command
-            .args(["--endpoint", &front.query, arguments[0], target.to_str().unwrap()])
-            .args(&arguments[1..]);
-        command.output().unwrap()
-    };
-    let done = |front: &Front, arguments: &[&str]| {
-        let output = run(front, arguments);
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success(), "{arguments:?}: {text}{}", String::from_utf8_lossy(&output.stderr));
-        text
-    };
-
-    let (old, new) = (Ports::free(), Ports::free());
-    let first = start(&old, "3", &dir.path().join("first")).await;
-    let front = old.front();
-    store(&front, now()).await;
-    done(&front, &["backup"]);
-    store(&front, now()).await;
-    let second = done(&front, &["backup", "--keep", "1"]);
-    assert!(second.contains("1 older backups"), "{second}");
-    assert_eq!(done(&front, &["backup", "--list"]).lines().count(), 1);
-    let held = digest(&front).await;
-    assert_eq!(held.0, 2 * 3 * (50 + 20 + 8));
-    // Restoring into the source cluster adds no rows.
-    done(&front, &["restore"]);
-    assert_eq!(digest(&front).await, held);
-    // A write after the backup must not appear in the restored cluster.
-    front.store(&logs("shop", [(now(), "too late".to_owned())]), Way::Grpc).await;
-    first.kill();
-
-    let _second = start(&new, "1", &dir.path().join("second")).await;
-    let front = new.front();
-    for _ in 0..2 {
-        done(&front, &["restore"]);
-        assert_eq!(digest(&front).await, held);
     }
+    let dir = TempDir::new().unwrap();
+    let (mut cluster, target) = (Cluster::start().await, dir.path().join("backups").display().to_string());
+    let (front, backup) = (cluster.front(1).clone(), format!("backup {target} --keep 1"));
+    let name_in = |output: String| output.split([' ', ':']).nth(1).unwrap().to_owned();
+    store(&front, now()).await;
+    let before = name_in(front.expect_ctl(&backup, 0, &[]));
+    cluster.storage.iter_mut().for_each(|node| node.kill());
+    for node in &mut cluster.storage {
+        node.wipe_store();
+        node.start();
+    }
+    until("the loss is accepted", async || {
+        match (front.ctl("shards accept-loss --yes"), front.ctl("cluster status")) {
+            (_, (0, _)) => Ok(()),
+            ((_, accepted), (_, status)) => Err(accepted + &status),
+        }
+    })
+    .await;
+    let after = name_in(front.expect_ctl(&backup, 0, &[&format!("keeping backup {before}")]));
+    front.expect_ctl(&format!("restore {target}"), 2, &[&before, &after]);
+    front.expect_ctl(&format!("restore {target} --backup {after}"), 1, &["no rows match"]);
+    front.expect_ctl(&format!("restore {target} --backup {before}"), 0, &[]);
+    assert_eq!(front.digest().await.0, ROWS);
+}
 
-    done(&front, &["backup", "--verify"]);
-    let stores = target.join("segments").read_dir().unwrap().next().unwrap().unwrap().path();
-    let file = stores.read_dir().unwrap().next().unwrap().unwrap().path();
-    let mut bytes = std::fs::read(&file).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(&file, bytes).unwrap();
-    assert_eq!(run(&front, &["backup", "--verify"]).status.code(), Some(1));
-    let refused = run(&front, &["restore"]);
-    assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("corrupt"), "{refused:?}");
-    assert_eq!(digest(&front).await, held);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_under_another_shard_count_meets_the_records_that_are_already_there() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_old, old) = single_node(&dir.path().join("old"), &["meta.shards=8"]).await;
+    let (_new, new) = single_node(&dir.path().join("new"), &["meta.shards=16"]).await;
+    let (target, time) = (dir.path().join("backups").display().to_string(), now());
+    for request in 0..20 {
+        let records = logs(
+            &format!("service-{}", request / 2),
+            (0..10).map(|n| (time + n, format!("{n} of {request}"))),
+        );
+        for front in [&old, &new] {
+            match request % 2 {
+                0 => front.store(&records, Way::HttpProtobuf).await,
+                _ => until("the records are stored", async || front.send_named(&records).await).await,
+            }
+        }
+    }
+    old.expect_ctl(&format!("backup {target}"), 0, &[]);
+    new.expect_ctl(&format!("restore {target}"), 0, &["restored 200 rows"]);
+    assert_eq!(new.digest().await, old.digest().await);
+
+    // A scheduled backup of the new cluster must not become the default of the next restore.
+    new.expect_ctl(&format!("backup {target}"), 0, &[]);
+    let refusal = new.expect_ctl(&format!("restore {target}"), 2, &["has backups of 2 clusters"]);
+    let id = refusal.trim_end().rsplit(' ').next().unwrap();
+    old.expect_ctl(&format!("restore {target} --cluster {id}"), 0, &["restored 200 rows"]);
+    assert_eq!(old.digest().await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
+    const DAY: u64 = 86_400;
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_old, old) = single_node(&dir.path().join("old"), &["meta.shards=1"]).await;
+    let (target, today) = (dir.path().join("backups"), now() / 1_000_000_000 / DAY * DAY);
+    let (backup, restore) = (format!("backup {}", target.display()), format!("restore {}", target.display()));
+    store(&old, (today - 2 * DAY) * 1_000_000_000).await;
+    store(&old, (today - DAY) * 1_000_000_000).await;
+    let seconds = (0..10).map(|n| ((today - DAY + n) * 1_000_000_000, n.to_string()));
+    old.store_logs_of("shop", &logs("shop", seconds)).await;
+    old.expect_ctl("--tenant shop retention set logs 30d --yes", 0, &[]);
+    old.expect_ctl(&backup, 0, &[]);
+    until("the backup's time is exported", async || {
+        let metrics = old.metrics().await;
+        let time = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("oteld_backup_last_success_timestamp_seconds "));
+        if time.unwrap().parse::<u64>().unwrap() >= today { Ok(()) } else { Err(metrics) }
+    })
+    .await;
+
+    let (_new, new) = single_node(&dir.path().join("new"), &[]).await;
+    let range = format!("--start {} --end {}", today - DAY + 2, today - DAY + 5);
+    new.expect_ctl(
+        &format!("{restore} --tenant shop {range}"),
+        0,
+        &["restored 3 rows", "--retention restores it"],
+    );
+    new.expect_ctl(
+        &format!("{restore} --signal traces"),
+        0,
+        &["restored 48 rows (0 points, 0 log records, 48 spans)"],
+    );
+    new.expect_ctl(&format!("{restore} --tenant absent"), 1, &["no rows match"]);
+    assert_eq!(new.digest().await.0, 51);
+    new.expect_ctl(&format!("{restore} --retention"), 2, &["pass --yes"]);
+
+    // In order: the logs, metrics and spans of each day.
+    let files = segment_files(&target);
+    flip_bit(&files[1]);
+    std::fs::remove_file(&files[2]).unwrap();
+    std::fs::write(&files[3], "not a segment").unwrap();
+    new.expect_ctl(&format!("{backup} --verify"), 1, &["3 of them corrupt or missing"]);
+    let restored = format!("restored {} rows", 2 * ROWS + 10 - 150 - 2 * 60);
+    let reports =
+        [&restored, "150 rows are lost in corrupt pages", "the file is missing", "the file is corrupt"];
+    new.expect_ctl(&format!("{restore} --retention --yes"), 1, &reports);
+    new.expect_ctl("--tenant shop retention list", 0, &["30d"]);
+
+    // A corrupt manifest neither blocks the next backup nor lets a restore fall back silently.
+    flip_bit(&target.join("backups").read_dir().unwrap().next().unwrap().unwrap().path());
+    new.expect_ctl(&restore, 2, &["is corrupt"]);
+    std::fs::remove_file(&files[1]).unwrap();
+    old.expect_ctl(&format!("{backup} --keep 1"), 1, &["until this manifest is repaired or deleted"]);
+    new.expect_ctl(&restore, 0, &[]);
+    assert_eq!(new.digest().await, old.digest().await);
 }

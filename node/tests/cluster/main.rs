@@ -11,6 +11,7 @@ mod faults;
 mod limits;
 mod membership;
 mod moves;
+mod objects;
 mod power;
 mod recovery;
 mod restart;
@@ -20,6 +21,7 @@ mod status;
 mod tail;
 mod upgrade;
 
+mod ctl;
 mod harness;
 mod load;
 #[path = "../ports/mod.rs"]

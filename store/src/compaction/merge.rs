@@ -12,7 +12,7 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::model::{RequestId, Rows, Shard, Signal, Tenant};
 use crate::segment::open::{LoadedSegment, OpenSegment, PartialFileGuard, segment_path};
-use crate::segment::{AppliedId, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter};
+use crate::segment::{AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter};
 
 pub(crate) fn row_ref(row: &SegmentRow) -> RowRef<'_> {
     match row {
@@ -217,12 +217,16 @@ pub(crate) fn read_all(inputs: &[Arc<OpenSegment>]) -> Result<Vec<LoadedSegment<
 
 /// Converts a segment read error into a `StoreError`.
 pub(crate) fn segment_read_error(segment: &OpenSegment, error: &SegmentError) -> StoreError {
-    match error {
+    match (error, error.object_fault().filter(|_| segment.is_tiered())) {
+        (_, Some(ObjectFault::Corrupt)) => StoreError::Corrupt {
+            what: segment.source_name(),
+            reason: "it has the wrong size or fails a checksum".to_owned(),
+        },
         // Not corruption: the segment may be intact while the disk or object store is unavailable.
-        SegmentError::Io { doing, path, source } => {
-            StoreError::Io { what: format!("{doing} segment {}", path.display()), reason: source.to_string() }
+        (SegmentError::Io { doing, source, .. }, _) => {
+            StoreError::Io { what: format!("{doing} {}", segment.source_name()), reason: source.to_string() }
         }
-        SegmentError::Corrupt { .. } => {
+        (SegmentError::Corrupt { .. }, _) => {
             StoreError::Corrupt { what: segment.path().display().to_string(), reason: error.to_string() }
         }
     }

@@ -20,7 +20,8 @@ use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::segment::SegmentMeta;
-use crate::segment::open::{LoadedSegment, OpenSegment, PendingSegments, SegmentSet, empty_trash};
+use crate::segment::open::{LoadedSegment, OpenSegment, PendingSegments, empty_trash};
+use crate::segment::set::SegmentSet;
 use merge::{ShardSelection, Target};
 use pick::Candidate;
 
@@ -55,8 +56,8 @@ impl CancelFlag {
 const POSTPONED_FOR: Duration = Duration::from_secs(3600);
 
 impl Engine {
-    /// Deletes expired segments, runs all due compactions, purges dropped shards and deletes unreferenced
-    /// files.
+    /// Deletes expired segments, runs all due compactions, purges dropped shards and expired tenants, and deletes
+    /// unreferenced files.
     ///
     /// A compaction without enough disk space is retried on the next call, and an unreadable segment is
     /// skipped for a while. Neither blocks other compactions.
@@ -66,6 +67,12 @@ impl Engine {
         // Empty the trash first: that needs no free space, whereas expiring segments writes a manifest.
         self.empty_trash().await;
         self.delete_expired().await?;
+        // Tiering purges shared objects.
+        let partly_expired = self.partly_expired().await.into_iter();
+        let to_purge: BTreeSet<u64> = partly_expired
+            .filter(|segment| !segment.meta.is_shared())
+            .map(|segment| segment.meta.id)
+            .collect();
         let mut postponed = self.postponed();
         let mut outcome = Ok(());
         let mut may_read_objects = true;
@@ -79,7 +86,8 @@ impl Engine {
             segments.0.retain(|segment| {
                 !postponed.contains(&segment.meta.id) && (may_read_objects || !segment.is_tiered())
             });
-            let gone = || segments.0.iter().find(|segment| dropped.is_rewrite_due(&segment.meta));
+            let is_rewrite_due = |meta| dropped.is_rewrite_due(meta) || to_purge.contains(&meta.id);
+            let gone = || segments.0.iter().find(|segment| is_rewrite_due(&segment.meta));
             // Oldest window first; compactions that read from the object store last.
             let due = segments.windows().filter_map(|window| self.next_merge_in(window));
             let merge = due.min_by_key(|inputs| (inputs[0].is_tiered(), inputs[0].meta.info.window));

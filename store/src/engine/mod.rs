@@ -29,7 +29,9 @@ use crate::engine::state::FrozenMemtable;
 use crate::error::lost_text;
 use crate::error::{AppendError, StoreError};
 use crate::manifest::Manifest;
+use crate::manifest::floors::Floors;
 use crate::manifest::log::ManifestLog;
+use crate::model::Tenant;
 use crate::options::StoreOptions;
 use crate::segment::open::{SegmentContext, record_loss};
 
@@ -80,6 +82,11 @@ pub(crate) struct Engine {
     pub is_disk_low: AtomicBool,
     /// True once every replica's version supports sharing tiered segments in the object store.
     pub may_share: AtomicBool,
+    /// True once every replica's version can follow a shared object to its purged copy.
+    pub may_purge: AtomicBool,
+    pub expired_tenants: Mutex<ExpiredTenants>,
+    /// The names of the objects that were copied from a peer's object store and have been verified.
+    pub verified_copies: Mutex<BTreeSet<String>>,
     /// Held by tiering while it writes local files. Closing the store waits for this lock, so it is not held
     /// during slow uploads.
     pub tiering_files: Mutex<()>,
@@ -92,8 +99,20 @@ pub(crate) struct Engine {
 pub(crate) struct ObjectVerification {
     /// When the next check is due; `None` before the first check.
     pub next: Option<Instant>,
-    /// Names of the objects found missing by the last check.
-    pub missed: BTreeSet<String>,
+    /// The number of installs and purges at the last check. Both add objects that should be checked at once.
+    pub additions: u64,
+    /// The shared objects that a purged copy has replaced here, with the time at which a check first saw that.
+    pub superseded: BTreeMap<String, Instant>,
+    /// For each unreferenced shared object that was inspected, a tenant that was still live; `None` if unreadable.
+    pub retained_for: BTreeMap<String, Option<Tenant>>,
+}
+
+/// Caches whether each segment has both expired and live tenants, which may take I/O to determine.
+#[derive(Debug, Default)]
+pub(crate) struct ExpiredTenants {
+    /// The retention floors for which the results hold.
+    pub floors: Arc<Floors>,
+    pub by_segment: BTreeMap<u64, bool>,
 }
 
 /// An exclusive lock that prevents another process from opening the data directory.

@@ -15,7 +15,8 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::{Memtable, PartId};
 use crate::model::Shard;
-use crate::segment::open::{OpenSegment, SegmentSet};
+use crate::segment::open::OpenSegment;
+use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
 use crate::wal::WalEnd;
 
@@ -94,6 +95,8 @@ pub(crate) struct Counters {
     pub maintenance_errors: BTreeMap<&'static str, String>,
     /// Number of segments tiered to the object store.
     pub tierings: u64,
+    /// Number of shared objects replaced by copies without expired tenants.
+    pub purges: u64,
     /// Number of undecodable batches in the quarantine directory.
     pub quarantined: u64,
 }

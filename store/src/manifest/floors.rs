@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Signal, Tenant};
+use crate::model::{Signal, Tenant, Window};
 
 /// Retention floors per signal and tenant, in Unix nanoseconds of event time. A missing floor is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,15 @@ impl Floors {
         let own = self.own.get(&signal).into_iter().flat_map(BTreeMap::values).copied().min();
         let everyone = self.everyone.get(&signal).copied().unwrap_or(0);
         own.map_or(everyone, |own| own.min(everyone))
+    }
+
+    /// Returns these floors, each rounded down to the start of a window.
+    pub(crate) fn rounded_to_windows(&self) -> Floors {
+        let mut rounded = self.clone();
+        let all =
+            rounded.own.values_mut().flat_map(BTreeMap::values_mut).chain(rounded.everyone.values_mut());
+        all.for_each(|floor| *floor = Window::of(*floor).start_unix_nano());
+        rounded
     }
 
     /// Applies `newer` without lowering any tenant's floor. Returns true if a floor changed.

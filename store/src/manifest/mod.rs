@@ -20,7 +20,7 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::LogGaps;
 use crate::model::{Shard, Signal, Tenant};
-use crate::segment::SegmentMeta;
+use crate::segment::{ObjectFault, SegmentMeta};
 use crate::wal::WalEnd;
 
 /// The newest configuration of a shard that this store has seen. It fences off messages from older epochs
@@ -90,6 +90,9 @@ pub(crate) struct Manifest {
     /// Description of the first detected loss of synced data, if any (PROTOCOL, LOSS).
     #[serde(default)]
     pub lost: Option<String>,
+    /// The referenced objects that are known to be missing or corrupt, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub object_faults: BTreeMap<String, ObjectFault>,
 }
 
 impl Manifest {
@@ -113,6 +116,7 @@ impl Manifest {
             gaps: Some(LogGaps::default()),
             dropped: DroppedShards::default(),
             lost: None,
+            object_faults: BTreeMap::new(),
         }
     }
 

@@ -67,10 +67,14 @@ id128!(
 /// map to the same shards as the original request, so changing this value requires a new `Split::version`.
 const SPREAD: u64 = 4;
 
+/// The [`Split::version`] of new clusters. In version 2, the id of a log record always selects its shard, so a restore
+/// can route the record as its request was routed. In version 1, that is untrue for requests with an idempotency key.
+pub const SPLIT_VERSION: u32 = 2;
+
 /// A sharding rule: deterministically hashes rows to a contiguous range of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Split {
-    /// Version of the sharding algorithm; always 1.
+    /// Version of the sharding algorithm, fixed when the cluster is created; see [`SPLIT_VERSION`].
     pub version: u32,
     /// The lowest shard number that this sharding rule assigns rows to.
     pub first: Shard,
@@ -121,6 +125,12 @@ impl Split {
         self.shard(hash)
     }
 
+    /// Returns a request id that routes a log record with the id `record` to `shard`, preferably `record` itself.
+    pub fn request_for_shard(self, stream: StreamId, record: RequestId, shard: Shard) -> Option<RequestId> {
+        let mut candidates = (0..SPREAD).map(|bits| RequestId(record.0 ^ u128::from(bits)));
+        candidates.find(|request| self.shard_of_log(stream, *request) == shard)
+    }
+
     /// Returns the shard of a trace. All its spans map to one shard, unless the sharding rule changes
     /// mid-trace.
     pub fn shard_of_trace(self, tenant: &Tenant, trace_id: &[u8; 16]) -> Shard {
@@ -157,11 +167,13 @@ pub fn request_id_of_key(tenant: &Tenant, signal: Signal, idempotency_key: &str)
 ///
 /// If a client reuses the key, replicas may accept different bodies for it. Hashing in the body digest keeps
 /// their records from being discarded as duplicates of each other.
-pub fn records_id_of(request: RequestId, digest: u64) -> RequestId {
+pub fn records_id_of(request: RequestId, digest: u64, split_version: u32) -> RequestId {
     let mut hash = CanonicalHash::new(b"request-records");
     hash.raw(&request.0.to_be_bytes());
     hash.raw(&digest.to_be_bytes());
-    RequestId(hash.finish_128())
+    // These bits select the shard.
+    let kept = if split_version == 1 { 0 } else { u128::from(SPREAD - 1) };
+    RequestId(hash.finish_128() & !kept | request.0 & kept)
 }
 
 /// The id of a series. Unit, kind, temporality and monotonicity identify a metric stream (OpenTelemetry metrics

@@ -17,7 +17,6 @@ use crate::replication::drop_shards::ShardDrop;
 use crate::replication::snapshot::{HeldIds, IncomingSegment, SegmentOffer, Snapshot};
 use crate::segment::SegmentInfo;
 use crate::store::Store;
-use crate::tiering::orphans::ReplicaObjects;
 
 use crate::error::StoreError;
 use crate::manifest::log_gaps::Source;
@@ -56,6 +55,26 @@ impl Store {
             engine.export_shards(&snapshot, &segments, &shards, is_exact)
         };
         self.engine().env.tasks.blocking(cut).await
+    }
+
+    /// Returns segments that hold the unexpired rows of `shards` in the given snapshot `segments`, each row once.
+    /// Original segments are returned if possible; temporary ones live as long as those of [`Store::export_shards`].
+    ///
+    /// # Errors
+    /// Fails if a segment is unreadable or not in the snapshot, or if the disk has too little space.
+    pub async fn export_for_backup(
+        &self,
+        snapshot: Arc<Snapshot>,
+        segments: BTreeSet<u64>,
+        shards: BTreeSet<Shard>,
+    ) -> Result<Vec<SegmentOffer>, StoreError> {
+        let engine = self.engine().clone();
+        let exporting = engine.exporting.clone().lock_owned().await;
+        let export = move || {
+            let _exporting = exporting;
+            engine.export_for_backup(&snapshot, &segments, &shards)
+        };
+        self.engine().env.tasks.blocking(export).await
     }
 
     /// Returns true if a peer's segment may be worth copying: it has unexpired rows of `shards`, and this
@@ -113,38 +132,17 @@ impl Store {
         self.engine().retain_received(offered, later).await
     }
 
-    /// Returns true if an object store is configured for tiering.
-    pub fn has_object_store(&self) -> bool {
-        self.engine().home.objects.is_some()
-    }
-
-    /// Returns the object store usage of each replica in the cluster. Empty if no object store is configured.
+    /// Splits a peer's segments into those whose shared objects this store can reference, and those that it must
+    /// copy. `peer_url` is the peer's [`Store::object_store_url`].
     ///
     /// # Errors
-    /// Fails if the object store cannot be listed.
-    pub async fn objects_by_replica(&self) -> Result<Vec<ReplicaObjects>, StoreError> {
-        self.engine().objects_by_replica().await
-    }
-
-    /// Deletes up to `objects_max` objects of a permanently lost replica. Returns their count and total size.
-    ///
-    /// # Errors
-    /// Fails on an object store error or if `replica` is this replica.
-    pub async fn remove_objects_of(
+    /// Fails if the object store cannot be listed and differs from the peer's.
+    pub async fn split_adoptable(
         &self,
-        replica: ReplicaId,
-        objects_max: usize,
-    ) -> Result<ReplicaObjects, StoreError> {
-        self.engine().remove_objects_of(replica, objects_max).await
-    }
-
-    /// Returns true if this store uses the same object store as a peer, judged by a sample of the shared
-    /// objects in `offers`.
-    ///
-    /// # Errors
-    /// Fails if the object store cannot be listed.
-    pub async fn shares_with(&self, offers: &[SegmentOffer]) -> Result<bool, StoreError> {
-        self.engine().shares_with(offers).await
+        offers: Vec<SegmentOffer>,
+        peer_url: Option<&str>,
+    ) -> Result<(Vec<SegmentOffer>, Vec<SegmentOffer>), StoreError> {
+        self.engine().split_adoptable(offers, peer_url).await
     }
 
     /// Prepares to install a peer's segment that is already in the common object store. Only its encoded

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use oteld_ids::LogPosition;
 
@@ -23,7 +23,8 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream};
-use crate::segment::open::{OpenSegment, SegmentSet};
+use crate::segment::open::OpenSegment;
+use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
 
 /// A read snapshot of a store. Cheap to create; prevents the deletion of its files until dropped.
@@ -70,7 +71,7 @@ impl Pin {
     /// Returns a copy of the snapshot without the segments that are missing or corrupt in the object store;
     /// `None` if no segment is affected.
     pub fn without_lost_objects(&self) -> Option<Pin> {
-        let left = self.with_segments(|segment| !segment.lacks_rows.load(Ordering::Relaxed));
+        let left = self.with_segments(|segment| segment.fault().is_none());
         (left.segments.0.len() < self.segments.0.len()).then_some(left)
     }
 

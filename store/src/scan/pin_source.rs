@@ -68,12 +68,13 @@ impl ScanChunk<'_> {
 
     /// Returns a function that converts a decoding error into a `ScanError` identifying this chunk's source.
     pub(super) fn corrupt(&self) -> impl Fn(FormatError) -> ScanError {
-        move |error| {
-            let what = match self {
-                ScanChunk::Parts(_) => "a memtable batch".to_owned(),
-                ScanChunk::Page(page) => page.segment.path().display().to_string(),
-            };
-            ScanError::Corrupt { what, reason: error.to_string() }
+        move |error| match self {
+            ScanChunk::Parts(_) => {
+                ScanError::Corrupt { what: "a memtable batch".to_owned(), reason: error.to_string() }
+            }
+            ScanChunk::Page(page) => {
+                ScanError::Corrupt { what: page.segment.source_name(), reason: error.to_string() }
+            }
         }
     }
 }
@@ -487,7 +488,7 @@ fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
 pub(super) fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
     move |error: SegmentError| {
         let cause = match (&segment.meta.tiered, &error) {
-            (Some(tiered), _) if error.is_row_data_loss() => {
+            (Some(tiered), _) if error.object_fault().is_some() => {
                 format!("object {} is missing or corrupt", tiered.object.name)
             }
             (Some(_), SegmentError::Io { source, .. }) if !error.is_loss() => {

@@ -71,7 +71,15 @@ impl ColumnSource for FileColumns<'_> {
             return Ok(bytes);
         }
         let read = self.segment.read_section(&*self.file, column.offset, column.section, "column");
-        let mut bytes = read.map_err(|error: SegmentError| FormatError::ReadFailed(error.to_string()))?;
+        let mut bytes = read.map_err(|error| {
+            // For a tiered segment the error names the local index file, which is not at fault.
+            FormatError::ReadFailed(match (&error, error.object_fault()) {
+                _ if !self.segment.is_tiered() => error.to_string(),
+                (_, Some(fault)) => format!("the object is {fault}"),
+                (SegmentError::Io { source, .. }, None) => source.to_string(),
+                (SegmentError::Corrupt { source, .. }, None) => source.to_string(),
+            })
+        })?;
         if column.uncompressed_bytes > 0 {
             bytes = compression::decompress_column(&bytes, column.uncompressed_bytes)?;
         }

@@ -26,7 +26,7 @@ const VERSIONS: [(u8, TableFormat); 7] = [
     (6, TableFormat::Indexed),
 ];
 pub(super) const HEADER_LEN: u64 = 8;
-pub(super) const FOOTER_LEN: u64 = 40;
+pub(crate) const FOOTER_LEN: u64 = 40;
 
 fn version_of(format: TableFormat) -> u8 {
     let version = VERSIONS.into_iter().find(|(_, of)| *of == format);

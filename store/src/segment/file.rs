@@ -352,6 +352,8 @@ impl SegmentFile {
         if hash.digest() == self.info.checksum {
             Ok(())
         } else {
+            // Otherwise the cache would outlive a repair of the object.
+            file.invalidate_cached(0, self.info.bytes);
             Err(SegmentError::corrupt(self.path())(FormatError::Checksum { what: "segment" }))
         }
     }

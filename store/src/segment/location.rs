@@ -16,8 +16,8 @@ use oteld_ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::ObjectFault;
 use super::directory::HEADER_LEN;
-use super::is_missing_or_truncated;
 use crate::model::{Shard, Signal, Window};
 
 /// Locates the object and the local index file of a segment that was tiered to the object store.
@@ -63,6 +63,38 @@ pub(crate) fn window_of(name: &str) -> Option<(Signal, Window)> {
     let (signal, window) = name.split('/').nth(2)?.split_once('-')?;
     let signal = Signal::ALL.into_iter().find(|known| known.name() == signal)?;
     Some((signal, Window(window.parse().ok()?)))
+}
+
+/// The position of a shared object among the copies that purging made of one upload. A purged copy of `ROOT.seg` is
+/// named `ROOT.TENANTS-NONCE.seg`. Tenants only ever expire, so a copy with fewer tenants is a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lineage<'a> {
+    /// The name of the original upload, without its extension.
+    pub root: &'a str,
+    /// The number of tenants in a purged copy; `usize::MAX` for the original.
+    pub tenants: usize,
+}
+
+impl<'a> Lineage<'a> {
+    pub(crate) fn of(name: &'a str) -> Self {
+        let (root, suffix) = name.split_once('.').unwrap_or((name, ""));
+        let tenants = suffix.split_once('-').and_then(|(tenants, _)| tenants.parse().ok());
+        Lineage { root, tenants: tenants.unwrap_or(usize::MAX) }
+    }
+
+    /// Returns the name of a purged copy.
+    pub(crate) fn successor(self, tenants: usize, nonce: u64) -> String {
+        format!("{}.{tenants}-{nonce:016x}.seg", self.root)
+    }
+
+    /// Yields the later copies in `listing`, which must be sorted by name.
+    pub(crate) fn successors(self, listing: &[Object]) -> impl Iterator<Item = &Object> {
+        let from = &listing[listing.partition_point(|object| object.name.as_str() < self.root)..];
+        from.iter().take_while(move |object| object.name.starts_with(self.root)).filter(move |object| {
+            let other = Lineage::of(&object.name);
+            other.root == self.root && other.tenants < self.tenants
+        })
+    }
 }
 
 /// The storage location of a segment: local disk or object store. Cheap to clone.
@@ -135,8 +167,17 @@ const READAHEAD_MAX: u64 = 7 << 20;
 
 /// Read error indicating that a segment's object is missing or truncated.
 #[derive(Debug, Error)]
-#[error("{0}")]
-pub(super) struct ObjectLost(String);
+#[error("the object is {0}")]
+pub(super) struct ObjectLost(pub ObjectFault);
+
+/// Returns the fault that an error of [`Objects::read_exact_at`] indicates; `None` for an outage.
+pub(crate) fn fault_of(error: &io::Error) -> Option<ObjectFault> {
+    match error.kind() {
+        io::ErrorKind::NotFound => Some(ObjectFault::Missing),
+        io::ErrorKind::UnexpectedEof => Some(ObjectFault::Corrupt),
+        _ => None,
+    }
+}
 
 /// Presents a tiered segment (object plus local index file) as a single read-only file.
 #[derive(Debug)]
@@ -174,11 +215,10 @@ impl DiskFile for TieredFile {
         let ahead = self.next_readahead(offset, into.len() as u64).min(end_start.saturating_sub(end));
         let read = self.objects.read_exact_at(&self.tiered.object, offset, into, ahead);
         // Hide the error kind: treating a missing object as local data loss would fail the whole replica.
-        let is_segment = self.index_file.is_some();
-        read.map_err(|error| match is_segment {
-            true if is_missing_or_truncated(&error) => io::Error::other(ObjectLost(error.to_string())),
-            true => io::Error::other(error.to_string()),
-            false => error,
+        read.map_err(|error| match fault_of(&error) {
+            _ if self.index_file.is_none() => error,
+            Some(fault) => io::Error::other(ObjectLost(fault)),
+            None => io::Error::other(error.to_string()),
         })
     }
 

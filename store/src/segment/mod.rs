@@ -9,6 +9,7 @@ pub(crate) mod cache;
 mod columns;
 mod definitions;
 mod directory;
+pub(crate) mod faults;
 mod file;
 mod ids;
 mod key;
@@ -18,6 +19,7 @@ pub(crate) mod location;
 mod reader;
 mod request_filter;
 mod row_ends;
+pub(crate) mod set;
 pub(crate) mod skip_index;
 mod interner;
 pub(crate) mod staging;
@@ -35,6 +37,8 @@ use thiserror::Error;
 use crate::column::{FormatError, TableFormat};
 use crate::index::PageSummary;
 use crate::model::{LogRow, MetricRow, RequestId, Shard, Signal, SpanRow, Tenant, Window};
+pub(crate) use directory::FOOTER_LEN;
+pub use faults::ObjectFault;
 pub use file::SegmentFile;
 pub use key::RowKey;
 use location::ObjectLost;
@@ -274,16 +278,16 @@ impl SegmentError {
         }
     }
 
-    /// Returns whether the segment's rows, series or streams failed a checksum or are missing from the object
-    /// store.
-    pub(crate) fn is_row_data_loss(&self) -> bool {
-        let rows = ["page", "column", "definitions", "skip index", "segment"];
+    /// For a tiered segment, returns the fault of its object that caused the error. Errors in the local index and
+    /// object store outages yield `None`.
+    pub(crate) fn object_fault(&self) -> Option<ObjectFault> {
+        let in_object = ["page", "column", "definitions", "skip index", "segment"];
         match self {
-            SegmentError::Corrupt { source: FormatError::Checksum { what }, .. } => rows.contains(what),
-            SegmentError::Corrupt { .. } => false,
-            SegmentError::Io { source, .. } => {
-                source.get_ref().is_some_and(|source| source.is::<ObjectLost>())
+            SegmentError::Corrupt { source: FormatError::Checksum { what }, .. } => {
+                in_object.contains(what).then_some(ObjectFault::Corrupt)
             }
+            SegmentError::Corrupt { .. } => None,
+            SegmentError::Io { source, .. } => Some(source.get_ref()?.downcast_ref::<ObjectLost>()?.0),
         }
     }
 

@@ -5,17 +5,19 @@ use std::io;
 use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use oteld_env::{Disk, DiskFile, Objects};
+use oteld_env::{Disk, DiskFile, Object, Objects};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::model::{Metric, RequestId, Rows, Series, SeriesId, Shard, Signal, Tenant, Window};
 use crate::page::{OpenPage, PageColumns};
 use crate::segment::cache::SegmentCache;
 use crate::segment::columns::FileColumns;
 use crate::segment::directory::Section;
+use crate::segment::faults::{ObjectFault, ObjectFaults};
 use crate::segment::file::read_section;
 use crate::segment::location::SegmentLocation;
 use crate::segment::request_filter::RequestFilter;
@@ -83,6 +85,7 @@ pub(crate) struct SegmentContext {
     /// Names of unreferenced objects, to be deleted by the next maintenance pass.
     pub object_trash: Arc<Mutex<BTreeSet<String>>>,
     pub staging: Arc<StagingArea>,
+    pub faults: Arc<ObjectFaults>,
 }
 
 impl SegmentContext {
@@ -92,9 +95,9 @@ impl SegmentContext {
         cache_bytes_max: usize,
         objects: Option<Arc<dyn Objects>>,
     ) -> Self {
-        let (trash, loss, object_trash, staging) = Default::default();
+        let (trash, loss, object_trash, staging, faults) = Default::default();
         let cache = Arc::new(SegmentCache::new(cache_bytes_max));
-        SegmentContext { disk, cache, trash, loss, objects, object_trash, staging }
+        SegmentContext { disk, cache, trash, loss, objects, object_trash, staging, faults }
     }
 
     /// Returns the storage location of the segment whose local file is `path`.
@@ -124,17 +127,17 @@ pub(crate) struct OpenSegment {
     context: SegmentContext,
     obsolete: AtomicBool,
     /// Membership filter of the segment's request ids. Loaded on demand, and again after eviction.
-    filter: Mutex<Option<Arc<RequestFilter>>>,
+    pub(super) filter: Mutex<Option<Arc<RequestFilter>>>,
     /// True if the request id membership filter has been used since the last filter eviction pass.
-    is_filter_used: AtomicBool,
+    pub(super) is_filter_used: AtomicBool,
     /// Lets readers share loaded metadata even after cache eviction. The lock serializes loading.
     in_use: Mutex<Weak<Segment>>,
     /// A tenant that still had unexpired rows in this segment at the last retention check.
     retained_for: Mutex<Option<Tenant>>,
     /// True once all rows of the segment have expired on every replica.
     has_expired: AtomicBool,
-    /// True if the last check or read found the segment missing or corrupt in the object store.
-    pub lacks_rows: AtomicBool,
+    /// The result of [`OpenSegment::id_digests`].
+    id_digests: OnceLock<Box<[u64]>>,
 }
 
 /// Visitor that selects series from a segment's dictionary.
@@ -215,7 +218,6 @@ impl LoadedSegment<'_> {
 impl OpenSegment {
     pub(crate) fn new(meta: SegmentMeta, path: PathBuf, context: SegmentContext) -> Self {
         let (obsolete, filter, is_filter_used, in_use, retained_for, has_expired) = Default::default();
-        let lacks_rows = AtomicBool::default();
         let (cache_key, location) = (context.cache.new_key(), context.location(&meta, &path));
         OpenSegment {
             meta,
@@ -228,7 +230,7 @@ impl OpenSegment {
             in_use,
             retained_for,
             has_expired,
-            lacks_rows,
+            id_digests: OnceLock::new(),
         }
     }
 
@@ -363,6 +365,24 @@ impl OpenSegment {
         self.check_loss(self.directory()?.ids())
     }
 
+    /// Returns the wrapping sum of the hashes of each shard's request ids, in the order of `info.shards`. Sums over
+    /// the segments of a window do not depend on flushes and compactions. Blocks on I/O at the first call.
+    pub(crate) fn id_digests(&self) -> Result<&[u64], SegmentError> {
+        if let Some(digests) = self.id_digests.get() {
+            return Ok(digests);
+        }
+        let shards = &self.meta.info.shards;
+        let mut digests = vec![0_u64; shards.len()];
+        for id in self.ids()? {
+            let hash = xxh3_64_with_seed(&id.request.0.to_le_bytes(), id.digest);
+            for index in id.shards.iter().filter_map(|shard| shards.binary_search(shard).ok()) {
+                let of_part = xxh3_64_with_seed(&hash.to_le_bytes(), shards[index].0.into());
+                digests[index] = digests[index].wrapping_add(of_part);
+            }
+        }
+        Ok(self.id_digests.get_or_init(|| digests.into()))
+    }
+
     /// Returns the segment's deduplication records for `requests`. Blocks on I/O.
     pub(crate) fn ids_of(&self, requests: &BTreeSet<RequestId>) -> Result<Vec<AppliedId>, SegmentError> {
         self.check_loss(self.directory()?.ids_of(|request| requests.contains(&request)))
@@ -414,8 +434,8 @@ impl OpenSegment {
         if let Err(error) = &read
             && !self.obsolete.load(Ordering::Acquire)
         {
-            if self.is_tiered() && error.is_row_data_loss() {
-                self.lacks_rows.store(true, Ordering::Relaxed);
+            if let Some((object, fault)) = self.object().zip(error.object_fault()) {
+                self.context.faults.set(&object.name, Some(fault));
             } else if error.is_loss() {
                 record_loss(&self.context.loss, || error.to_string());
             }
@@ -450,6 +470,24 @@ impl OpenSegment {
             && let Ok(directory) = self.directory()
         {
             directory.prefetch_dictionary(with_pages);
+        }
+    }
+
+    /// Returns the object that holds the segment's rows; `None` if the segment is local.
+    pub(crate) fn object(&self) -> Option<&Object> {
+        self.meta.tiered.as_ref().map(|tiered| &tiered.object)
+    }
+
+    /// Returns the known fault of the segment's object.
+    pub(crate) fn fault(&self) -> Option<ObjectFault> {
+        self.context.faults.get(&self.object()?.name)
+    }
+
+    /// Names the object or the local file that holds the segment's rows, for error messages.
+    pub(crate) fn source_name(&self) -> String {
+        match self.object() {
+            Some(object) => format!("object {}", object.name),
+            None => format!("segment {}", self.path().display()),
         }
     }
 
@@ -520,63 +558,6 @@ impl PendingSegments {
 impl Drop for PendingSegments {
     fn drop(&mut self) {
         self.0.iter().for_each(|segment| segment.retire());
-    }
-}
-
-/// An immutable snapshot of a store's segments, sorted by signal, window and id.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SegmentSet(pub Vec<Arc<OpenSegment>>);
-
-impl SegmentSet {
-    pub(crate) fn new(mut segments: Vec<Arc<OpenSegment>>) -> Self {
-        segments.sort_by_key(|segment| (segment.key(), segment.meta.id));
-        SegmentSet(segments)
-    }
-
-    /// Iterates over the segments, grouped by signal and time window.
-    pub(crate) fn windows(&self) -> impl Iterator<Item = &[Arc<OpenSegment>]> {
-        self.0.chunk_by(|one, other| one.key() == other.key())
-    }
-
-    /// Returns the segments of one signal and time window.
-    pub(crate) fn of(&self, signal: Signal, window: Window) -> &[Arc<OpenSegment>] {
-        let start = self.0.partition_point(|segment| segment.key() < (signal, window));
-        let len = self.0[start..].partition_point(|segment| segment.key() == (signal, window));
-        &self.0[start..start + len]
-    }
-
-    /// Returns the memory usage of all loaded request id membership filters in bytes.
-    pub(crate) fn filter_bytes(&self) -> usize {
-        self.0.iter().filter_map(|segment| Some(segment.filter.lock().as_ref()?.bytes())).sum()
-    }
-
-    /// Evicts request id filters in excess of `bytes_max`, oldest time window first. Filters used since the
-    /// previous call are kept: ongoing writes need them for deduplication.
-    pub(crate) fn trim_filters(&self, bytes_max: usize) {
-        let mut segments: Vec<&Arc<OpenSegment>> = self.0.iter().collect();
-        segments.sort_by_key(|segment| std::cmp::Reverse(segment.meta.info.window));
-        let mut bytes = 0;
-        for segment in segments {
-            let mut filter = segment.filter.lock();
-            bytes += filter.as_ref().map_or(0, |filter| filter.bytes());
-            if !segment.is_filter_used.swap(false, Ordering::Relaxed) && bytes > bytes_max {
-                *filter = None;
-            }
-        }
-    }
-
-    /// Returns a new set with `added` and without the ids in `removed`, whose segments are marked obsolete.
-    pub(crate) fn replace(&self, removed: &BTreeSet<u64>, added: Vec<Arc<OpenSegment>>) -> SegmentSet {
-        let mut kept = Vec::with_capacity(self.0.len() + added.len());
-        for segment in &self.0 {
-            if removed.contains(&segment.meta.id) {
-                segment.retire();
-            } else {
-                kept.push(segment.clone());
-            }
-        }
-        kept.extend(added);
-        SegmentSet::new(kept)
     }
 }
 

@@ -56,11 +56,11 @@ impl StagingArea {
         self.0.lock().retain(|_, staged| staged.tiered.object.name != name);
     }
 
-    /// Returns the object names of all staged segments, excluding objects shared between replicas.
-    pub(crate) fn objects(&self) -> Vec<String> {
+    /// Returns the objects of all staged segments, excluding objects shared between replicas.
+    pub(crate) fn objects(&self) -> Vec<Object> {
         let staged = self.0.lock();
         let own = staged.values().filter(|staged| staged.tiered.shared_for.is_none());
-        own.map(|staged| staged.tiered.object.name.clone()).collect()
+        own.map(|staged| staged.tiered.object.clone()).collect()
     }
 
     /// Recovers a staged segment from its index file after a restart. Returns false if `path` is not such a

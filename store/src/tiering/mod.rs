@@ -8,9 +8,9 @@
 //! needed: on a mismatch, a replica keeps its rows and uploads them itself.
 //!
 //! # Deletion
-//! A shared object is deleted only when all of its rows have expired. Expiry is the same for all replicas and
-//! irreversible, so no reference counting is needed (PROTOCOL, S3). Shared objects are never compaction
-//! inputs.
+//! A shared object is deleted only when all of its rows have expired, or are in a copy without the expired tenants
+//! ([`purge`]). Expiry is the same for all replicas and irreversible, so no reference counting is needed
+//! (PROTOCOL, S3). Shared objects are never compaction inputs.
 //!
 //! # Upload order
 //! A hash ranks the replicas for each window. The first uploads all of its rows. Each later replica waits
@@ -20,6 +20,9 @@
 pub(crate) mod objects;
 mod reconcile;
 mod coalesce;
+mod purge;
+pub(crate) mod scrub;
+pub(crate) mod repair;
 pub(crate) mod orphans;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +41,7 @@ use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::model::{Shard, Signal, Window};
 use crate::segment::open::{OpenSegment, PendingSegments};
+use purge::PurgeState;
 use reconcile::{Progress, TieringPass};
 
 /// Late data in an already tiered time window must be idle this many times longer than usual before it is
@@ -53,9 +57,13 @@ const POLLS_PER_TAKEOVER: u32 = 6;
 const COMMIT_WINDOWS_MAX: usize = 64;
 const COMMIT_AFTER: Duration = Duration::from_secs(60);
 
-/// State of the tiering task: the time windows currently being tiered.
+/// State of the tiering task.
 #[derive(Debug, Default)]
-pub(crate) struct TieringState(BTreeMap<(Signal, Window), PendingWindow>);
+pub(crate) struct TieringState {
+    /// The time windows currently being tiered.
+    windows: BTreeMap<(Signal, Window), PendingWindow>,
+    purge: PurgeState,
+}
 
 /// A time window whose rows are not all in the object store yet.
 #[derive(Debug)]
@@ -116,12 +124,14 @@ impl Engine {
         self.verify_objects(&objects, &folder).await?;
         // Defer any error: tiering should free disk space even without permission to delete objects.
         let removed = self.remove_objects(&objects).await;
-        let (started, mut ready) = (Instant::now(), Vec::new());
-        while ready.len() < bound("shared windows", COMMIT_WINDOWS_MAX)
+        let mut ready = self.purge_next(&mut tiering_state.purge, &objects, &folder).await;
+        let (started, ready_max) =
+            (Instant::now(), ready.len() + bound("shared windows", COMMIT_WINDOWS_MAX));
+        while ready.len() < ready_max
             && started.elapsed() < COMMIT_AFTER
             && let Some(key) = tiering_state.next()
         {
-            let mut pending = tiering_state.0.remove(&key).expect("the window was chosen from these");
+            let mut pending = tiering_state.windows.remove(&key).expect("the window was chosen from these");
             match self.reconcile_window(&mut pending, &objects, &folder).await {
                 Ok(true) => {
                     let PendingWindow { inputs, compared, progress, .. } = pending;
@@ -132,7 +142,7 @@ impl Engine {
                 Err(error) => pending.wait(self.takeover_after(), Some(error)),
             }
             let has_failed = pending.failure.is_some();
-            tiering_state.0.insert(key, pending);
+            tiering_state.windows.insert(key, pending);
             // The other windows would probably fail the same way, and just as slowly.
             if has_failed {
                 break;
@@ -142,7 +152,8 @@ impl Engine {
             return Ok(Some(TieredWindows(ready)));
         }
         removed?;
-        tiering_state.0.values().find_map(|pending| pending.failure.clone()).map_or(Ok(None), Err)
+        let failure = tiering_state.windows.values().find_map(|pending| pending.failure.clone());
+        failure.or_else(|| tiering_state.purge.failure.clone()).map_or(Ok(None), Err)
     }
 
     async fn reconcile_window(
@@ -171,7 +182,7 @@ impl Engine {
         self.check_open()?;
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.sync_segments_dir()).await?;
-        let (removed, outputs) = {
+        let (removed, outputs, purged) = {
             let state = self.state.lock();
             let known: BTreeSet<*const OpenSegment> = state.segments.0.iter().map(Arc::as_ptr).collect();
             // Skip windows whose inputs have since been compacted, expired or dropped.
@@ -179,20 +190,28 @@ impl Engine {
                 ready.inputs.iter().all(|input| known.contains(&Arc::as_ptr(input)))
                     && ready.compared == state.dropped.before(&all_shards(&ready.inputs))
             };
-            let (mut removed, mut outputs) = (BTreeSet::new(), Vec::new());
+            let (mut removed, mut outputs, mut purged) = (BTreeSet::new(), Vec::new(), 0);
             for ready in shared.0.into_iter().filter(is_as_it_was) {
                 removed.extend(ready.inputs.iter().map(|segment| segment.meta.id));
+                purged += ready.inputs.iter().filter(|segment| segment.meta.is_shared()).count() as u64;
                 outputs.extend(ready.outputs.into_segments());
             }
-            (removed, outputs)
+            (removed, outputs, purged)
         };
         if removed.is_empty() {
             return Ok(());
         }
         self.env.disk.crash_point("tiering.before_commit");
-        let moved = removed.len() as u64;
-        tracing::info!(segments = moved, objects = outputs.len(), "tiered segments to the object store");
-        self.replace_by_shared(removed, outputs, moved).await
+        let moved = removed.len() as u64 - purged;
+        if moved > 0 {
+            tracing::info!(segments = moved, "tiered segments to the object store");
+        }
+        if purged > 0 {
+            tracing::info!(objects = purged, "replaced shared objects by copies without expired tenants");
+        }
+        self.replace_by_shared(removed, outputs, moved).await?;
+        self.state.lock().counters.purges += purged;
+        Ok(())
     }
 
     /// Replaces the `removed` segments with `outputs`, whose rows are in the object store.
@@ -258,11 +277,11 @@ impl Engine {
     /// Updates the pending time windows to match `due`. Resets the progress of any window whose segments have
     /// changed.
     fn update_pending(&self, tiering_state: &mut TieringState, due: DueWindows) {
-        tiering_state.0.retain(|key, _| due.contains_key(key));
+        tiering_state.windows.retain(|key, _| due.contains_key(key));
         let (now, dropped) = (Instant::now(), self.state.lock().dropped.clone());
         for ((signal, window), inputs) in due {
             let compared = dropped.before(&all_shards(&inputs));
-            let known = tiering_state.0.get(&(signal, window));
+            let known = tiering_state.windows.get(&(signal, window));
             let is_known = known.is_some_and(|known| {
                 let ids =
                     |segments: &[Arc<OpenSegment>]| segments.iter().map(Arc::as_ptr).collect::<Vec<_>>();
@@ -277,7 +296,7 @@ impl Engine {
             let (backoff, failure, progress) = Default::default();
             let pending =
                 PendingWindow { upload_at, next: now, backoff, failure, inputs, compared, progress };
-            tiering_state.0.insert((signal, window), pending);
+            tiering_state.windows.insert((signal, window), pending);
         }
     }
 
@@ -301,7 +320,7 @@ impl TieringState {
     /// Deadlines differ between replicas, which spreads a backlog across them.
     fn next(&self) -> Option<(Signal, Window)> {
         let now = Instant::now();
-        let waiting = self.0.iter().filter(|(_, pending)| pending.next <= now);
+        let waiting = self.windows.iter().filter(|(_, pending)| pending.next <= now);
         let first = waiting.min_by_key(|((signal, window), pending)| {
             (pending.failure.is_some(), pending.upload_at, *window, *signal)
         });

@@ -5,7 +5,7 @@
 //! Cold windows are stored in objects shared by all replicas. Segments that a replica receives during
 //! catch-up start out as private objects, in a per-replica folder that no other replica modifies.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,19 +17,22 @@ use tokio::time::Instant;
 use crate::compaction::merge::segment_read_error;
 use crate::compaction::retention::EXPIRY_GRACE_NANOS;
 use crate::compaction::{CancelFlag, CancelOnDrop};
-use crate::engine::{Engine, ObjectVerification};
+use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::floor_of;
-use crate::model::Window;
-use crate::segment::location::{objects_folder, shared_folder, window_of};
+use crate::model::{Tenant, Window};
+use crate::segment::location::{Lineage, SegmentLocation, objects_folder, shared_folder, window_of};
 use crate::segment::open::{OpenSegment, record_loss};
+use crate::segment::{ObjectFault, SegmentError, SegmentFile, is_missing_or_truncated};
 
 /// Interval between checks that all tiered segments still exist in the object store. A check may list years
 /// of data, so it runs rarely.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(3600);
-/// Delay before rechecking objects that were just found missing from the object store. The listing may have
-/// been stale, or the objects may have expired without this replica knowing yet.
+/// Delay before rechecking objects that were just found missing, since the listing may have been stale.
 const RECHECK_DELAY: Duration = Duration::from_secs(60);
+
+/// Maximum number of unreferenced objects whose directories one check downloads.
+const INSPECTED_MAX: usize = 64;
 
 /// Disk space is considered low below this multiple of `min_free_bytes`.
 const LOW_SPACE_FACTOR: u64 = 4;
@@ -90,9 +93,10 @@ impl Engine {
         Ok(UploadedSegment { segment, object, file, guard })
     }
 
-    /// Returns the last path component of an object name, made of the boot counter and the file number.
+    /// Returns the last path component of an object name, made of the boot and the file number. The boot's nonce
+    /// distinguishes processes that started from copies of one data directory.
     pub(super) fn object_name(&self, file: u64) -> String {
-        format!("{:010}-{file:020}.seg", self.boot.counter)
+        format!("{:010}-{:016x}-{file:020}.seg", self.boot.counter, self.boot.nonce)
     }
 
     /// Returns the object store and this replica's folder in it, or `None` if no object store is configured
@@ -130,27 +134,29 @@ impl Engine {
         folder: &str,
     ) -> Result<(), StoreError> {
         let (engine, objects, folder) = (self.clone(), objects.clone(), folder.to_owned());
-        let look = move || {
-            let mut looks = engine.object_verification.lock();
-            if looks.next.is_some_and(|next| Instant::now() < next) {
+        let verify = move || {
+            let mut last = engine.object_verification.lock();
+            let additions = {
+                let counters = &engine.state.lock().counters;
+                counters.segments_installed + counters.purges
+            };
+            if last.next.is_some_and(|next| Instant::now() < next) && last.additions == additions {
                 return Ok(());
             }
-            let [own, shared] = [Ownership::Own, Ownership::Shared]
-                .map(|whose| engine.compare_objects(&*objects, &folder, whose));
-            let (own, shared) = (own?, shared?);
+            let own = engine.compare_objects(&*objects, &folder, Ownership::Own)?;
+            let shared = engine.compare_objects(&*objects, &folder, Ownership::Shared)?;
             engine.check_store(&*objects, &folder, &own, &shared)?;
             engine.discard_unreferenced(&own, &shared);
-            let (own, shared) = (own.missing, shared.missing);
-            for (whose, missing) in [(Ownership::Own, &own), (Ownership::Shared, &shared)] {
-                engine.note_missing_objects(whose, &missing.intersection(&looks.missed).collect::<Vec<_>>());
-            }
-            let missed = &own | &shared;
-            engine.mark_missing_objects(&missed);
-            let delay = if missed.is_subset(&looks.missed) { VERIFY_INTERVAL } else { RECHECK_DELAY };
-            *looks = ObjectVerification { next: Some(Instant::now() + delay), missed };
+            let has_new_fault = engine.record_faults(&own) | engine.record_faults(&shared);
+            let has_more = engine.discard_expired(&objects, &shared, &mut last.retained_for);
+            let next =
+                Instant::now() + if has_new_fault || has_more { RECHECK_DELAY } else { VERIFY_INTERVAL };
+            last.superseded = engine.discard_superseded(&shared, &last.superseded);
+            let deletions = last.superseded.values().map(|since| *since + engine.takeover_after());
+            (last.next, last.additions) = (deletions.chain([next]).min(), additions);
             Ok(())
         };
-        self.env.tasks.blocking(look).await
+        self.env.tasks.blocking(verify).await
     }
 
     /// Fails if every object referenced by the manifest is missing from the object store.
@@ -161,14 +167,13 @@ impl Engine {
         own: &ListingDiff,
         shared: &ListingDiff,
     ) -> Result<(), StoreError> {
-        let (named, missing) = (own.referenced + shared.referenced, own.missing.len() + shared.missing.len());
-        if missing == 0 || missing < named {
-            return Ok(());
-        }
+        let named = own.referenced.len() + shared.referenced.len();
+        let mut missing = own.missing().chain(shared.missing());
+        let Some(first) = missing.next().filter(|_| missing.count() + 1 == named) else { return Ok(()) };
         let others = folder.split('/').next().map(|cluster| objects.list(cluster));
-        if shared.referenced == 0
+        if shared.referenced.is_empty()
             && others.is_some_and(|others| others.is_ok_and(|others| !others.is_empty()))
-            && own.missing.first().is_some_and(|first| self.is_gone(objects, first))
+            && is_gone(objects, first)
         {
             // This is the right object store, so the rows are lost, although the local indexes still claim
             // them.
@@ -176,8 +181,11 @@ impl Engine {
                 "this replica's objects were deleted from the object store, probably as orphans".to_owned()
             });
         }
-        let reason =
-            format!("all {named} tiered segments are missing: wrong object_store.url, or not mounted?");
+        let reason = format!(
+            "all {named} tiered segments are missing, such as {}: wrong object_store.url, or not mounted? If they are \
+             lost, run `otelctl storage verify`",
+            first.name
+        );
         Err(failed("use the object store", &reason))
     }
 
@@ -186,19 +194,113 @@ impl Engine {
     fn discard_unreferenced(&self, own: &ListingDiff, shared: &ListingDiff) {
         // Lock order: state before trash, because segments dropped under the state lock add their objects to
         // the trash.
-        let floors = self.state.lock().floors.clone();
+        let (floors, nonces) = {
+            let state = self.state.lock();
+            (state.floors.clone(), state.nonces.clone())
+        };
         let mut trash = self.home.object_trash.lock();
         if !self.has_seen_objects.swap(true, Ordering::Relaxed) {
-            // Only earlier boots: a successor process may already be uploading during this check.
-            let is_earlier = |name: &&String| boot_of(name).is_some_and(|boot| boot < self.boot.counter);
-            trash.extend(own.found.difference(&own.before).filter(is_earlier).cloned());
+            // Only earlier boots of this directory: a successor process may already be uploading during this check,
+            // and the directory may be a copy.
+            let is_earlier = |name: &&String| {
+                boot_of(name).is_some_and(|(counter, nonce)| {
+                    counter < self.boot.counter
+                        && nonce.is_none_or(|nonce| nonces.get(&counter) == Some(&nonce))
+                })
+            };
+            trash.extend(own.unreferenced().filter(is_earlier).cloned());
         }
         let is_over = |name: &&String| {
             window_of(name).is_some_and(|(signal, window)| {
                 floors.lowest(signal) >= window.end_unix_nano().saturating_add(EXPIRY_GRACE_NANOS)
             })
         };
-        trash.extend(shared.found.difference(&shared.before).filter(is_over).cloned());
+        trash.extend(shared.unreferenced().filter(is_over).cloned());
+    }
+
+    /// Schedules unreferenced shared objects for deletion if all their tenants have expired, although others have not.
+    /// A restart forgets the deletions that retention has scheduled. Returns whether objects remain to be inspected.
+    fn discard_expired(
+        &self,
+        objects: &Arc<dyn Objects>,
+        shared: &ListingDiff,
+        retained_for: &mut BTreeMap<String, Option<Tenant>>,
+    ) -> bool {
+        let floors = self.state.lock().floors.clone();
+        retained_for.retain(|name, _| shared.size_of(name).is_some());
+        let mut inspected = 0;
+        for object in shared.found.iter().filter(|object| !shared.before.contains_key(&object.name)) {
+            let Some((signal, window)) = window_of(&object.name) else { continue };
+            let end = window.end_unix_nano().saturating_add(EXPIRY_GRACE_NANOS);
+            let is_live = |tenant: &&Tenant| floors.of(signal, tenant) < end;
+            let is_retained = |known: &Option<Tenant>| known.as_ref().is_none_or(|tenant| is_live(&tenant));
+            if !(floors.lowest(signal) + 1..=floors.highest(signal)).contains(&end)
+                || retained_for.get(&object.name).is_some_and(is_retained)
+            {
+                continue;
+            }
+            if inspected == INSPECTED_MAX {
+                return true;
+            }
+            inspected += 1;
+            let location =
+                SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
+            let file = SegmentFile::open_at(&location);
+            objects.invalidate(object, 0..object.bytes);
+            match file.map(|file| file.groups().iter().map(|group| &group.tenant).find(is_live).cloned()) {
+                Ok(None) => drop(self.home.object_trash.lock().insert(object.name.clone())),
+                Ok(live) => drop(retained_for.insert(object.name.clone(), live)),
+                Err(error) if skip_unreadable(object, &error).is_ok() => {
+                    drop(retained_for.insert(object.name.clone(), None))
+                }
+                Err(_) => return true,
+            }
+        }
+        false
+    }
+
+    /// Schedules shared objects for deletion once this replica has referenced an intact purged copy for a takeover
+    /// interval, in which the other replicas switch too. Returns the objects that must still wait.
+    fn discard_superseded(
+        &self,
+        shared: &ListingDiff,
+        known: &BTreeMap<String, Instant>,
+    ) -> BTreeMap<String, Instant> {
+        let is_intact = |copy: &Object| {
+            shared.referenced.get(&copy.name) == Some(copy) && self.home.faults.get(&copy.name).is_none()
+        };
+        let is_superseded = |name: &&String| Lineage::of(name).successors(&shared.found).any(is_intact);
+        let now = Instant::now();
+        let mut waiting = BTreeMap::new();
+        for name in shared.unreferenced().filter(is_superseded) {
+            let since = known.get(name).copied().unwrap_or(now);
+            if now - since >= self.takeover_after() {
+                self.home.object_trash.lock().insert(name.clone());
+            } else {
+                waiting.insert(name.clone(), since);
+            }
+        }
+        waiting
+    }
+
+    /// Records the objects that are absent from a listing or have the wrong size. Returns whether any is new.
+    fn record_faults(&self, diff: &ListingDiff) -> bool {
+        let mut has_new_fault = false;
+        for object in diff.referenced.values() {
+            let known = self.home.faults.get(&object.name);
+            let fault = match diff.size_of(&object.name) {
+                None if diff.is_replaced(object) => known,
+                None => Some(ObjectFault::Missing),
+                Some(bytes) if bytes != object.bytes => Some(ObjectFault::Corrupt),
+                // Only reading an object shows that its content was repaired.
+                Some(_) => known.filter(|fault| *fault == ObjectFault::Corrupt),
+            };
+            if fault != known {
+                has_new_fault |= fault.is_some();
+                self.home.faults.set(&object.name, fault);
+            }
+        }
+        has_new_fault
     }
 
     fn compare_objects(
@@ -213,26 +315,14 @@ impl Engine {
             Ownership::Shared => objects.list(&shared_folder(folder)),
         };
         let found = found.map_err(|error| failed(LIST_OBJECTS, &error))?;
-        let found: BTreeSet<String> = found.into_iter().map(|object| object.name).collect();
         // Ignore objects that were retired and deleted during the listing.
-        let named: BTreeSet<String> = self.referenced_objects(whose).intersection(&before).cloned().collect();
-        let missing = named.difference(&found).cloned().collect();
-        Ok(ListingDiff { before, found, referenced: named.len(), missing })
+        let mut referenced = self.referenced_objects(whose);
+        referenced.retain(|name, _| before.contains_key(name));
+        Ok(ListingDiff { before, found, referenced })
     }
 
-    /// Confirms with a direct read that an object in the manifest is missing, since listings may be stale.
-    fn is_gone(&self, objects: &dyn Objects, name: &str) -> bool {
-        let segments = self.state.lock().segments.clone();
-        let mut objects_here =
-            segments.0.iter().filter_map(|segment| Some(&segment.meta.tiered.as_ref()?.object));
-        let Some(object) = objects_here.find(|object| object.name == name) else { return false };
-        objects.invalidate(object, 0..1);
-        let read = objects.read_exact_at(object, 0, &mut [0], 0);
-        read.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-    }
-
-    /// Returns the names of the objects referenced by the manifest or the staging area.
-    fn referenced_objects(&self, whose: Ownership) -> BTreeSet<String> {
+    /// Returns the objects referenced by the manifest or the staging area, by name.
+    fn referenced_objects(&self, whose: Ownership) -> BTreeMap<String, Object> {
         // Read the staging area first, so that a concurrently installed object is not missed.
         let staged = if whose == Ownership::Own { self.home.staging.objects() } else { Vec::new() };
         let (segments, floors) = {
@@ -248,36 +338,8 @@ impl Engine {
             Ownership::Own => !segment.meta.is_shared(),
             Ownership::Shared => segment.meta.is_shared() && !is_over(segment),
         });
-        let tiered = segments.filter_map(|segment| segment.meta.tiered.as_ref());
-        tiered.map(|tiered| tiered.object.name.clone()).chain(staged).collect()
-    }
-
-    /// Sets each tiered segment's `lacks_rows` flag to whether its object is in `missing`. Queries can then
-    /// detect the loss without contacting the object store.
-    fn mark_missing_objects(&self, missing: &BTreeSet<String>) {
-        let segments = self.state.lock().segments.clone();
-        for segment in &segments.0 {
-            if let Some(tiered) = &segment.meta.tiered {
-                segment.lacks_rows.store(missing.contains(&tiered.object.name), Ordering::Relaxed);
-            }
-        }
-    }
-
-    fn note_missing_objects(&self, whose: Ownership, missing: &[&String]) {
-        let (place, rows) = match whose {
-            Ownership::Own => ("objects", "their rows are read from other replicas"),
-            Ownership::Shared => ("shared objects", "no replica has another copy"),
-        };
-        let errors = &mut self.state.lock().counters.maintenance_errors;
-        let Some(first) = missing.first() else {
-            errors.remove(place);
-            return;
-        };
-        let error =
-            format!("{} segments are not in the object store, such as {first}: {rows}", missing.len());
-        if errors.insert(place, error.clone()).as_ref() != Some(&error) {
-            tracing::error!(error, "the object store lost data");
-        }
+        let objects = segments.filter_map(|segment| segment.object().cloned()).chain(staged);
+        objects.map(|object| (object.name.clone(), object)).collect()
     }
 
     /// Deletes the objects that are scheduled for deletion.
@@ -318,18 +380,52 @@ enum Ownership {
 
 /// The result of comparing an object store listing with the manifest.
 struct ListingDiff {
-    /// Names of the objects that this store referenced before it listed the object store.
-    before: BTreeSet<String>,
-    found: BTreeSet<String>,
-    /// Number of objects that this store referenced both before and after it listed the object store.
-    referenced: usize,
-    /// Referenced objects that are absent from the listing.
-    missing: BTreeSet<String>,
+    /// The objects that this store referenced before it listed the object store.
+    before: BTreeMap<String, Object>,
+    /// The listing, sorted by name.
+    found: Vec<Object>,
+    /// The objects that this store referenced both before and after it listed the object store.
+    referenced: BTreeMap<String, Object>,
 }
 
-/// Parses the uploader's boot counter from an object name.
-fn boot_of(name: &str) -> Option<u64> {
-    name.rsplit('/').next()?.split('-').next()?.parse().ok()
+impl ListingDiff {
+    fn size_of(&self, name: &str) -> Option<u64> {
+        size_in(&self.found, name)
+    }
+
+    /// Returns whether the listing has a purged copy of `object`, to which this store is about to switch.
+    fn is_replaced(&self, object: &Object) -> bool {
+        Lineage::of(&object.name).successors(&self.found).next().is_some()
+    }
+
+    fn missing(&self) -> impl Iterator<Item = &Object> {
+        self.referenced
+            .values()
+            .filter(|object| self.size_of(&object.name).is_none() && !self.is_replaced(object))
+    }
+
+    fn unreferenced(&self) -> impl Iterator<Item = &String> {
+        self.found.iter().map(|object| &object.name).filter(|name| !self.before.contains_key(*name))
+    }
+}
+
+/// Returns the size of the object `name` in a listing that is sorted by name.
+pub(crate) fn size_in(listing: &[Object], name: &str) -> Option<u64> {
+    Some(listing[listing.binary_search_by(|object| object.name.as_str().cmp(name)).ok()?].bytes)
+}
+
+/// Confirms with a direct read that an object is missing, since listings may be stale.
+fn is_gone(objects: &dyn Objects, object: &Object) -> bool {
+    objects.read_uncached(object, 0, &mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+/// Parses the uploader's boot counter and nonce from the name of a private object. Older names have no nonce.
+fn boot_of(name: &str) -> Option<(u64, Option<u64>)> {
+    match name.rsplit('/').next()?.split('-').collect::<Vec<_>>()[..] {
+        [counter, _] => Some((counter.parse().ok()?, None)),
+        [counter, nonce, _] => Some((counter.parse().ok()?, Some(u64::from_str_radix(nonce, 16).ok()?))),
+        _ => None,
+    }
 }
 
 /// Operation name for errors from listing the object store.
@@ -356,4 +452,13 @@ pub(super) fn write(
     };
     let put = objects.put(object, &mut read);
     put.map_err(|error| failed("upload a segment to the object store", &error))
+}
+
+/// Skips another replica's object that is corrupt or missing. Returns an error if the object store is unavailable.
+pub(crate) fn skip_unreadable(object: &Object, error: &SegmentError) -> Result<(), StoreError> {
+    if matches!(error, SegmentError::Io { source, .. } if !is_missing_or_truncated(source)) {
+        return Err(failed("read a shared object", error));
+    }
+    tracing::warn!(object = object.name, %error, "skipping another replica's object: corrupt or missing");
+    Ok(())
 }

@@ -25,20 +25,15 @@ pub struct ReplicaObjects {
 impl Engine {
     /// Returns each replica's object store usage; see [`crate::Store::objects_by_replica`].
     pub(crate) async fn objects_by_replica(&self) -> Result<Vec<ReplicaObjects>, StoreError> {
-        let Some((objects, folder)) = self.object_store() else { return Ok(Vec::new()) };
-        let list = move || {
-            let of_cluster = folder.split('/').next().unwrap_or_default();
-            let mut replicas: BTreeMap<u128, ReplicaObjects> = BTreeMap::new();
-            for object in objects.list(of_cluster).map_err(|error| failed(LIST_OBJECTS, &error))? {
-                // Objects that are not a replica's segments are neither counted nor deleted.
-                let Some(replica) = replica_of(&object.name) else { continue };
-                let none = ReplicaObjects { replica: ReplicaId(replica), objects: 0, bytes: 0 };
-                let known = replicas.entry(replica).or_insert(none);
-                (known.objects, known.bytes) = (known.objects + 1, known.bytes + object.bytes);
-            }
-            Ok(replicas.into_values().collect())
-        };
-        self.env.tasks.blocking(list).await
+        let mut replicas: BTreeMap<u128, ReplicaObjects> = BTreeMap::new();
+        for object in self.list_objects().await? {
+            // Objects that are not a replica's segments are neither counted nor deleted.
+            let Some(replica) = replica_of(&object.name) else { continue };
+            let none = ReplicaObjects { replica: ReplicaId(replica), objects: 0, bytes: 0 };
+            let known = replicas.entry(replica).or_insert(none);
+            (known.objects, known.bytes) = (known.objects + 1, known.bytes + object.bytes);
+        }
+        Ok(replicas.into_values().collect())
     }
 
     /// Deletes the objects of a permanently lost replica; see [`crate::Store::remove_objects_of`].

@@ -17,10 +17,8 @@ use crate::manifest::floors::Floors;
 use crate::model::{RequestId, Shard};
 use crate::segment::location::{SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, SegmentContext, index_path};
-use crate::segment::{
-    AppliedId, SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment, is_missing_or_truncated,
-};
-use crate::tiering::objects::{LIST_OBJECTS, failed, write};
+use crate::segment::{AppliedId, SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
+use crate::tiering::objects::{LIST_OBJECTS, failed, skip_unreadable, write};
 
 /// Number of failed reads after which another replica's object is skipped.
 const READ_ATTEMPTS_MAX: u32 = 3;
@@ -170,7 +168,7 @@ impl TieringPass {
         let place = SegmentLocation::whole_object(disk.clone(), self.objects.clone(), object.clone());
         let file = match SegmentFile::open_at(&place) {
             Ok(file) => file,
-            Err(error) => return skip_object(object, error),
+            Err(error) => return skip_object(object, &error),
         };
         shards.retain(|shard| file.info().shards.contains(shard));
         if (file.info().signal, file.info().window) != self.inputs[0].key() || shards.is_empty() {
@@ -180,7 +178,7 @@ impl TieringPass {
         match file.ids() {
             Ok(ids) if is_compared => self.retain_matching_shards(&mut shards, ids)?,
             Ok(_) => {}
-            Err(error) => return skip_object(object, error),
+            Err(error) => return skip_object(object, &error),
         }
         if shards.is_empty() {
             return Ok(self.differs(object, "request ids"));
@@ -211,7 +209,7 @@ impl TieringPass {
             Err(error) => {
                 return file
                     .verify()
-                    .map_or_else(|found| skip_object(object, found), |()| Err(Failure::Object(error)));
+                    .map_or_else(|found| skip_object(object, &found), |()| Err(Failure::Object(error)));
             }
         };
         shards.retain(|shard| own.get(shard) == theirs.get(shard) || !is_compared);
@@ -353,11 +351,6 @@ fn parts_of(id: &AppliedId) -> impl Iterator<Item = PartId> {
     id.shards.iter().map(|shard| (id.request, id.digest, *shard))
 }
 
-/// Skips an object that is corrupt or missing. Returns an error if the object store is unavailable.
-fn skip_object(object: &Object, error: SegmentError) -> Result<Option<Arc<OpenSegment>>, Failure> {
-    if matches!(&error, SegmentError::Io { source, .. } if !is_missing_or_truncated(source)) {
-        return Err(Failure::Object(failed("read a shared object", &error)));
-    }
-    tracing::warn!(object = object.name, %error, "skipping another replica's object: corrupt or missing");
-    Ok(None)
+fn skip_object(object: &Object, error: &SegmentError) -> Result<Option<Arc<OpenSegment>>, Failure> {
+    skip_unreadable(object, error).map(|()| None).map_err(Failure::Object)
 }

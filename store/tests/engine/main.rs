@@ -26,3 +26,6 @@ mod snapshots;
 mod tasks;
 mod shared_objects;
 mod tiering;
+mod object_faults;
+mod purging;
+mod backup_exports;

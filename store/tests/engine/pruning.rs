@@ -246,6 +246,10 @@ struct RangeRecorder {
 }
 
 impl Objects for RangeRecorder {
+    fn url(&self) -> &str {
+        self.objects.url()
+    }
+
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()> {
         self.objects.put(object, read)
     }

@@ -16,15 +16,15 @@ use crate::tiering::{expire, tier};
 use crate::world::{Part, Request, START, World};
 
 /// A set of test replicas, each with its own shards, that share one object store.
-struct Replicas {
-    worlds: Vec<World>,
-    stores: Vec<Store>,
+pub(crate) struct Replicas {
+    pub(crate) worlds: Vec<World>,
+    pub(crate) stores: Vec<Store>,
     shards: Vec<BTreeSet<Shard>>,
-    objects: SimObjects,
+    pub(crate) objects: SimObjects,
 }
 
 impl Replicas {
-    async fn new(seed: u64, shards: &[&[u32]]) -> Replicas {
+    pub(crate) async fn new(seed: u64, shards: &[&[u32]]) -> Replicas {
         let (first, objects) = crate::tiering::world(seed);
         let tiering = first.options.tiering.clone();
         let mut worlds = vec![first];
@@ -45,7 +45,7 @@ impl Replicas {
     }
 
     /// Appends a new request to `replica`, keeping only the rows in that replica's shards.
-    async fn append(&mut self, replica: usize, request: &Request) {
+    pub(crate) async fn append(&mut self, replica: usize, request: &Request) {
         let parts = request.parts.iter().filter(|(shard, _)| self.shards[replica].contains(shard));
         let own = Request { parts: parts.cloned().collect(), ..request.clone() };
         if !own.parts.is_empty() {
@@ -54,7 +54,7 @@ impl Replicas {
     }
 
     /// Appends `requests` requests to all replicas, each of which flushes and compacts at random.
-    async fn fill(&mut self, requests: usize) {
+    pub(crate) async fn fill(&mut self, requests: usize) {
         for _ in 0..requests {
             let request = self.worlds[0].request();
             for replica in 0..self.stores.len() {
@@ -70,12 +70,12 @@ impl Replicas {
         }
     }
 
-    fn check(&self) {
+    pub(crate) fn check(&self) {
         self.worlds.iter().zip(&self.stores).for_each(|(world, store)| world.check(&store.pin()));
     }
 
     /// Crashes and reopens one replica, losing its unsynced data.
-    async fn restart(&mut self, replica: usize) {
+    pub(crate) async fn restart(&mut self, replica: usize) {
         drop(self.stores.remove(replica));
         self.worlds[replica].disk.crash();
         let store = self.worlds[replica].open().await;

@@ -52,21 +52,20 @@ pub(crate) async fn catch_up_by(
     shards: &BTreeSet<Shard>,
 ) -> Result<CaughtUp, StoreError> {
     let compared = to.dropped_before(shards);
-    let (mut wanted, mut found) = (BTreeSet::new(), Vec::new());
+    let mut lacking = Vec::new();
     for offer in snapshot.offers().unwrap().into_iter().filter(|offer| to.may_want(offer, shards)) {
         let held = to.held_ids(offer.info.signal, offer.info.window, shards).await?;
         if snapshot.ids(offer.id, shards)?.iter().any(|id| held.lacks(id)) {
-            match to.shares_with(std::slice::from_ref(&offer)).await? {
-                true => found.push(offer),
-                false => drop(wanted.insert(offer.id)),
-            }
+            lacking.push(offer);
         }
     }
+    let (found, wanted) = to.split_adoptable(lacking, from.object_store_url()).await?;
+    let wanted = wanted.iter().map(|offer| offer.id).collect();
     for offer in &found {
         to.receive_shared(offer, snapshot.read_index(offer.id, 0, u64::MAX)?).await?;
     }
     let mut wanted =
-        from.export_shards(snapshot.clone(), wanted, shards.clone(), to.has_object_store()).await?;
+        from.export_shards(snapshot.clone(), wanted, shards.clone(), to.object_store_url().is_some()).await?;
     wanted.extend(found.iter().cloned());
     let copied = copy(snapshot, &wanted, to).await?;
     let source = snapshot.source(members(shards));

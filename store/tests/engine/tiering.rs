@@ -8,9 +8,7 @@ use std::time::Duration;
 use oteld_env::{Disk, Object, Objects, Random, SimObjects};
 use oteld_store::model::{Series, Shard, Signal, Tenant, Window};
 use oteld_store::scan::{Exemplars, Scan, ScanBudget, ScanScope};
-use oteld_store::{AppendOutcome, Floors, OpenError, Pin, Store, Tiering};
-
-use tokio::time::sleep;
+use oteld_store::{AppendOutcome, Floors, ObjectFault, OpenError, Pin, Store, Tiering};
 
 use crate::snapshots::{all, catch_up, catch_up_by, copy};
 use crate::world::{START, World};
@@ -30,7 +28,7 @@ pub(crate) fn world(seed: u64) -> (World, SimObjects) {
     (world, objects)
 }
 
-async fn filled(world: &mut World, requests: usize) -> Store {
+pub(crate) async fn filled(world: &mut World, requests: usize) -> Store {
     let store = world.open().await;
     store.set_cluster_id(7).await.unwrap();
     for number in 0..requests {
@@ -170,16 +168,14 @@ async fn without_the_object_store_writes_go_on_and_old_rows_are_reported_missing
     objects.set_unreachable(false);
     world.check(&store.pin());
     // A missing object loses one segment, not the whole store.
-    objects.remove(&objects.names()[0]).unwrap();
+    let lost = objects.names().remove(0);
+    objects.remove(&lost).unwrap();
     assert!(store.pin().without_lost_objects().is_none(), "not detected yet");
     store.tier().await.unwrap();
     assert!(store.pin().without_lost_objects().is_some());
     assert_eq!((store.lost(), store.status().maintenance_error), (None, None));
-    // Listings may be stale, so an object is reported only when it is missing twice.
-    sleep(Duration::from_secs(61)).await;
-    store.tier().await.unwrap();
-    let error = store.status().maintenance_error.unwrap();
-    assert!(error.contains("1 segments are not in the object store"), "{error}");
+    let faults: Vec<_> = store.faulty_objects().into_iter().map(|of| (of.object.name, of.fault)).collect();
+    assert_eq!(faults, [(lost, Some(ObjectFault::Missing))]);
 }
 
 #[tokio::test]

@@ -1,38 +1,41 @@
-//! Backups: verbatim copies of segment files, plus one manifest per backup.
+//! Backup, restore and import (`docs/format/backup.md`).
 //!
 //! ```text
-//! backups/2026-01-31T12-00-00Z.json          manifest (a `Backup`)
-//! segments/<store>/<number>.seg              immutable file, shared by any number of backups
+//! backups/2026-01-31T12-00-00.000Z.json          manifest; writing it commits the backup
+//! segments/<signal>-<window>/<content>.seg       segment file, shared by any number of backups
+//! locks/<id>.json                                lease of a running backup
 //! ```
-//!
-//! Each backup is complete, but copies only the files that the previous one lacks. Writing the manifest
-//! commits the backup.
 
-mod create;
-mod restore;
 mod target;
+mod manifest;
+mod lock;
+mod sources;
+mod window;
+mod create;
+mod prune;
+mod upload;
+mod restore;
+mod import;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::process::ExitCode;
 
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
-use oteld_client::admin::backup::{BackupSources, SegmentFile};
 use oteld_client::client::ClientError;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::arguments::{Arguments, BackupArguments, Output, RestoreArguments};
-use crate::{EXIT_REFUSED, EXIT_UNAVAILABLE, print};
-use target::{FileDigest, Target};
+use crate::arguments::{Arguments, Output, now_unix_nano};
+use crate::storage_arguments::{BackupArguments, ImportArguments, RestoreArguments};
+use crate::{EXIT_UNAVAILABLE, print};
+use manifest::{BackupFile, Catalog};
+use target::Target;
 
-const BACKUPS: &str = "backups";
-const SEGMENTS: &str = "segments";
+const EXIT_INCOMPLETE: u8 = 1;
 
-/// Maximum number of files copied concurrently.
-const FILES_MAX: usize = 4;
-
-/// Error message of a failed backup or restore.
+/// The reason why a backup, restore or import could not continue.
 #[derive(Debug)]
 pub(crate) struct BackupError(String);
 
@@ -48,57 +51,8 @@ impl From<ClientError> for BackupError {
     }
 }
 
-/// Backup manifest: the source cluster's settings and the list of segment files.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Backup {
-    /// Manifest format version, currently 1. Readers reject other versions.
-    format: u32,
-    cluster: BackupSources,
-    files: Vec<BackupFile>,
-}
-
-/// Manifest entry for one segment file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct BackupFile {
-    name: String,
-    #[serde(flatten)]
-    segment: SegmentFile,
-}
-
-const FORMAT: u32 = 1;
-
-impl BackupFile {
-    fn sum(&self) -> FileDigest {
-        FileDigest { bytes: self.segment.bytes, checksum: self.segment.checksum.clone() }
-    }
-}
-
-impl Backup {
-    fn bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.segment.bytes).sum()
-    }
-}
-
-/// Returns the names of the backups in `target`, oldest first.
-async fn names(target: &Target) -> Result<Vec<String>, BackupError> {
-    let files = target.list(BACKUPS).await?.into_keys();
-    let name =
-        |file: String| Some(file.strip_prefix(BACKUPS)?.strip_prefix('/')?.strip_suffix(".json")?.to_owned());
-    let names: BTreeSet<String> = files.filter_map(name).collect();
-    Ok(names.into_iter().collect())
-}
-
-async fn load(target: &Target, name: &str) -> Result<Backup, BackupError> {
-    let file = format!("{BACKUPS}/{name}.json");
-    let bytes = target.read(&file).await?;
-    let backup: Backup = serde_json::from_slice(&bytes).map_err(|error| {
-        BackupError(format!("{file} in {} is not a valid backup manifest: {error}", target.name))
-    })?;
-    match backup.format {
-        FORMAT => Ok(backup),
-        newer => Err(BackupError(format!("{file} has unsupported format version {newer}; upgrade otelctl"))),
-    }
-}
+/// What a command that ran to its end could not do, one message each.
+type Problems = Vec<String>;
 
 fn progress(bytes: u64) -> ProgressBar {
     let bar = ProgressBar::new(bytes);
@@ -107,32 +61,42 @@ fn progress(bytes: u64) -> ProgressBar {
     bar.with_style(ProgressStyle::with_template(template).expect("the template is valid"))
 }
 
-pub(crate) async fn backup(arguments: &Arguments, asked: &BackupArguments) -> ExitCode {
-    let done = async {
-        let target = Target::open(&asked.target, !asked.list && !asked.verify)?;
-        if asked.list {
-            return list(&target, arguments.output).await;
-        }
-        if asked.verify {
-            return verify(&target).await;
-        }
-        create::create(&arguments.endpoint, &target, asked.keep).await
-    };
-    exit(done.await)
+/// Returns a number that differs between processes and between calls.
+fn unique_id() -> u64 {
+    xxh3_64(format!("{}/{}", now_unix_nano(), std::process::id()).as_bytes())
 }
 
-pub(crate) async fn restore(arguments: &Arguments, asked: &RestoreArguments) -> ExitCode {
-    let done = async {
-        let target = Target::open(&asked.source, false)?;
-        restore::restore(&arguments.endpoint, &target, asked.backup.as_deref()).await
+pub(crate) async fn backup(arguments: &Arguments, backup: &BackupArguments) -> ExitCode {
+    let run = async {
+        if arguments.tenant.is_some() {
+            let text =
+                "a backup always covers all tenants; omit --tenant here, and pass it to `otelctl restore`";
+            return Err(BackupError(text.to_owned()));
+        }
+        let target = Target::open(&backup.target, !backup.list && !backup.verify)?;
+        match (backup.list, backup.verify) {
+            (true, _) => list(&target, arguments.output).await,
+            (_, true) => verify(&target).await,
+            _ => create::create(arguments, backup, &target).await,
+        }
     };
-    exit(done.await)
+    exit(run.await)
 }
 
-fn exit(done: Result<bool, BackupError>) -> ExitCode {
-    match done {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(EXIT_REFUSED),
+pub(crate) async fn restore(arguments: &Arguments, restore: &RestoreArguments) -> ExitCode {
+    exit(restore::restore(arguments, restore).await)
+}
+
+pub(crate) async fn import(arguments: &Arguments, import: &ImportArguments) -> ExitCode {
+    exit(import::import(arguments, import).await)
+}
+
+fn exit(outcome: Result<Problems, BackupError>) -> ExitCode {
+    match outcome {
+        Ok(problems) => {
+            problems.iter().for_each(|problem| eprintln!("otelctl: {problem}"));
+            ExitCode::from(if problems.is_empty() { 0 } else { EXIT_INCOMPLETE })
+        }
         Err(error) => {
             eprintln!("otelctl: {error}");
             ExitCode::from(EXIT_UNAVAILABLE)
@@ -142,62 +106,84 @@ fn exit(done: Result<bool, BackupError>) -> ExitCode {
 
 /// One entry in the output of `backup --list`.
 #[derive(Serialize)]
-struct BackupSummary {
-    name: String,
+struct BackupSummary<'a> {
+    name: &'a str,
     bytes: u64,
     files: usize,
-    cluster_id: String,
+    cluster_id: &'a str,
+    is_complete: bool,
 }
 
-async fn list(target: &Target, output: Output) -> Result<bool, BackupError> {
-    let (mut listed, mut is_whole) = (Vec::new(), true);
-    for name in names(target).await? {
-        let backup = match load(target, &name).await {
-            Ok(backup) => backup,
-            Err(error) => {
-                eprintln!("otelctl: {error}");
-                is_whole = false;
-                continue;
-            }
-        };
-        let (bytes, files, cluster_id) = (backup.bytes(), backup.files.len(), backup.cluster.cluster_id);
-        listed.push(BackupSummary { name, bytes, files, cluster_id });
-    }
-    let line = |BackupSummary { name, bytes, files, cluster_id }: &BackupSummary| {
-        format!("{name}  {} in {files} files, cluster {cluster_id}\n", ByteSize(*bytes))
-    };
-    print(output, &listed, || match listed.is_empty() {
-        true => format!("{} contains no readable backups.", target.name),
-        false => listed.iter().map(line).collect(),
-    });
-    Ok(is_whole)
-}
-
-/// Verifies the length and checksum of every file of every backup. Returns true if all match.
-async fn verify(target: &Target) -> Result<bool, BackupError> {
-    let names = names(target).await?;
-    let (mut checked, mut wrong) = (BTreeSet::new(), 0);
-    for name in &names {
-        for file in load(target, name).await?.files {
-            if !checked.insert(file.name.clone()) {
-                continue;
-            }
-            let found = target.sum(&file.name).await;
-            if found.as_ref().is_ok_and(|found| *found == file.sum()) {
-                continue;
-            }
-            wrong += 1;
-            let why = found
-                .err()
-                .map_or_else(|| "length or checksum mismatch".to_owned(), |error| error.to_string());
-            eprintln!("{} is corrupt: {why}", file.name);
+impl<'a> BackupSummary<'a> {
+    fn of(name: &'a str, backup: &'a manifest::Backup) -> Self {
+        BackupSummary {
+            name,
+            bytes: backup.files().map(|file| file.segment.bytes).sum(),
+            files: backup.files().count(),
+            cluster_id: &backup.cluster.cluster_id,
+            is_complete: backup.is_complete(),
         }
     }
-    println!("{} backups, {} files, {wrong} of them corrupt", names.len(), checked.len());
-    if wrong > 0 {
-        println!(
-            "Delete the corrupt files and run a new backup, which copies them again if the cluster still has them."
-        );
+}
+
+impl fmt::Display for BackupSummary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BackupSummary { name, bytes, files, cluster_id, is_complete } = self;
+        let incomplete = if *is_complete { "" } else { ", INCOMPLETE" };
+        write!(f, "{name}  {} in {files} files, cluster {cluster_id}{incomplete}", ByteSize(*bytes))
     }
-    Ok(wrong == 0)
+}
+
+async fn list(target: &Target, output: Output) -> Result<Problems, BackupError> {
+    let catalog = Catalog::load(target).await?;
+    let listed: Vec<_> =
+        catalog.backups.iter().map(|(name, backup)| BackupSummary::of(name, backup)).collect();
+    print(output, &listed, || match listed.is_empty() {
+        true => format!("{} contains no readable backups.", target.name),
+        false => listed.iter().map(|summary| format!("{summary}\n")).collect(),
+    });
+    Ok(catalog.unreadable.into_values().collect())
+}
+
+/// Verifies the length and checksum of every file of every backup.
+async fn verify(target: &Target) -> Result<Problems, BackupError> {
+    let catalog = Catalog::load(target).await?;
+    let mut files: BTreeMap<&str, (&BackupFile, BTreeSet<&str>)> = BTreeMap::new();
+    for (name, backup) in &catalog.backups {
+        for file in backup.files() {
+            files.entry(&file.name).or_insert((file, BTreeSet::new())).1.insert(name);
+        }
+    }
+    let (bar, mut problems) =
+        (progress(files.values().map(|(file, _)| file.segment.bytes).sum()), Problems::new());
+    for (name, (file, backups)) in &files {
+        let cause = match target.digest(name).await {
+            Ok(found) if found == file.digest() => None,
+            Ok(_) => Some(format!("{name} is corrupt")),
+            Err(error) => Some(error.to_string()),
+        };
+        problems.extend(
+            cause.map(|cause| {
+                format!("{cause}; it is part of {}", Vec::from_iter(backups.clone()).join(", "))
+            }),
+        );
+        bar.inc(file.segment.bytes);
+    }
+    bar.finish_and_clear();
+    println!(
+        "{} backups, {} files, {} of them corrupt or missing",
+        catalog.backups.len(),
+        files.len(),
+        problems.len()
+    );
+    if !problems.is_empty() {
+        println!(
+            "Delete the corrupt files and run a new backup, which copies their rows again if the cluster has them. \
+             The older backups stay damaged until --keep or you delete their manifests, `backups/NAME.json`."
+        );
+    } else if catalog.backups.is_empty() {
+        problems.push(format!("{} contains no readable backups", target.name));
+    }
+    problems.extend(catalog.unreadable.values().cloned());
+    Ok(problems)
 }

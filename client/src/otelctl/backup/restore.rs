@@ -1,113 +1,194 @@
 //! Restores a backup into a cluster of any size, keeping its existing data.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use indicatif::ProgressBar;
-use oteld_client::admin::RetentionStatus;
-use oteld_client::admin::backup::RestoreProgress;
-use oteld_client::client::{Client, ClientError};
-use reqwest::Body;
-use tokio::time::{Instant, sleep};
+use oteld_client::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
+use oteld_client::admin::{ChangeRetention, RetentionStatus};
+use oteld_client::client::Client;
+use serde::Serialize;
 
+use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS};
 use super::target::Target;
-use super::{Backup, BackupError, BackupFile, SEGMENTS, load, names, progress};
+use super::upload::{self, Totals, Upload};
+use super::{BackupError, BackupSummary, Problems};
+use crate::arguments::Arguments;
+use crate::print;
+use crate::status_table::format_retention;
+use crate::storage_arguments::RestoreArguments;
 
-/// Read timeout for restore requests.
-const READ_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Maximum concurrent uploads. Small, because the server already writes each file's rows in parallel.
-const FILES_MAX: usize = 2;
-
-/// How long the upload of one file is retried before the restore fails.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
-const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+#[derive(Serialize)]
+struct Report<'a> {
+    backup: &'a str,
+    #[serde(flatten)]
+    totals: &'a Totals,
+    /// False if the files may repeat rows, which then count more than once.
+    is_exact: bool,
+}
 
 pub(super) async fn restore(
-    endpoint: &str,
-    target: &Target,
-    name: Option<&str>,
-) -> Result<bool, BackupError> {
-    let names = names(target).await?;
-    let name = match name {
-        Some(name) if names.iter().any(|known| known == name) => name,
-        Some(name) => {
-            return Err(BackupError(format!(
-                "backup {name} not found in {}; list backups with `otelctl backup --list`",
-                target.name
-            )));
+    arguments: &Arguments,
+    options: &RestoreArguments,
+) -> Result<Problems, BackupError> {
+    let common = upload::parameters(arguments, &options.selection)?;
+    let source = Target::open(&options.source, false)?;
+    let catalog = Catalog::load(&source).await?;
+    let (name, backup) = select(&catalog, options, &source.name)?;
+    let client = upload::client(arguments)?;
+    restore_retention(&client, &backup.cluster, &common, options).await?;
+
+    let is_selected =
+        |window: &&BackupWindow| options.selection.includes(&window.key.signal, window.key.start_unix_nano);
+    // Newest first, because users need that data most.
+    let windows: Vec<&BackupWindow> = backup.windows.iter().rev().filter(is_selected).collect();
+    let missing = backup.gaps.iter().chain(windows.iter().flat_map(|window| &window.missing));
+    let mut problems: Problems = missing.map(|what| format!("the backup is incomplete: {what}")).collect();
+    let (stored, mut uploads) = (source.list(SEGMENTS).await?, Vec::new());
+    for window in &windows {
+        let has_tenant = |tenants: &[String]| {
+            tenants.is_empty() || common.tenant.as_ref().is_none_or(|tenant| tenants.contains(tenant))
+        };
+        for file in window.files.iter().filter(|file| has_tenant(&file.segment.tenants)) {
+            let (name, content) = (file.name.clone(), window.key.to_string());
+            match stored.get(&name) {
+                Some(bytes) => {
+                    let parameters = parameters_of(&file.segment, &backup.cluster, &common);
+                    uploads.push(Upload { name, bytes: *bytes, content, parameters });
+                }
+                None => problems.push(format!("{content}: skipped {name}: the file is missing")),
+            }
         }
-        None => names.last().ok_or_else(|| BackupError(format!("no backups found in {}", target.name)))?,
-    };
-    let backup = load(target, name).await?;
-    // Detect missing files now instead of hours into the restore.
-    let there = target.list(SEGMENTS).await?;
-    if let Some(file) = backup.files.iter().find(|file| there.get(&file.name) != Some(&file.segment.bytes)) {
+    }
+    let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
+    let is_exact = windows.iter().all(|window| window.id_digest.is_some() || window.files.len() <= 1);
+    print(arguments.output, &Report { backup: name, totals: &totals, is_exact }, || {
+        format!("backup {name}: restored {}{totals}", if is_exact { "" } else { "at most " })
+    });
+    if problems.is_empty() {
+        problems.extend(totals.reason_if_empty());
+    }
+    Ok(problems)
+}
+
+/// Returns the requested backup, or else the newest one if that is unambiguous.
+fn select<'a>(
+    catalog: &'a Catalog,
+    options: &RestoreArguments,
+    source: &str,
+) -> Result<(&'a String, &'a Backup), BackupError> {
+    let list = format!("see `otelctl backup {source} --list`");
+    if let Some(name) = &options.backup {
+        let error = || {
+            catalog
+                .unreadable
+                .get(name)
+                .cloned()
+                .unwrap_or_else(|| format!("backup {name} not found; {list}"))
+        };
+        return catalog.backups.get_key_value(name).ok_or_else(|| BackupError(error()));
+    }
+    let is_requested = |id: &str| options.cluster.as_deref().is_none_or(|requested| requested == id);
+    let candidates = catalog.backups.iter().filter(|(_, backup)| is_requested(&backup.cluster.cluster_id));
+    let newest: BTreeMap<_, _> =
+        candidates.map(|(name, backup)| (&backup.cluster.cluster_id, (name, backup))).collect();
+    if newest.len() > 1 {
+        let lines = newest.values().map(|(name, backup)| format!("\n  {}", BackupSummary::of(name, backup)));
         return Err(BackupError(format!(
-            "cannot restore: {} is missing from {} or has the wrong length",
-            file.name, target.name
+            "{source} has backups of {} clusters; pass --cluster ID or --backup NAME. The newest of each:{}",
+            newest.len(),
+            lines.collect::<String>()
         )));
     }
-    let client = Client::for_files(endpoint, READ_TIMEOUT)?;
-    warn_of_retention(&client, &backup).await?;
-    let bar = progress(backup.bytes());
-    // Restore the newest data first, because users need it most.
-    let mut files = backup.files.clone();
-    files.sort_by_key(|file| std::cmp::Reverse(file.segment.max_time_unix_nano));
-    let sent = files.iter().map(|file| send_with_retries(&client, target, &backup, file, &bar));
-    let sent = stream::iter(sent).buffer_unordered(FILES_MAX);
-    let all = sent.try_fold(RestoreProgress::default(), async |all, one| {
-        Ok(RestoreProgress { rows: all.rows + one.rows, expired: all.expired + one.expired, ..all })
-    });
-    let RestoreProgress { rows, expired, .. } = all.await?;
-    bar.finish_and_clear();
-    println!("backup {name}: restored {rows} rows (counted before deduplication)");
-    if expired > 0 {
-        println!("skipped {expired} rows that are outside this cluster's retention");
+    let newest = newest.into_values().next();
+    if let Some((name, backup)) = newest
+        && let Some(earlier) = catalog.before_losses(&backup.cluster.cluster_id).last()
+    {
+        return Err(BackupError(format!(
+            "the cluster accepted a data loss before its newest backup, {name}; pass --backup with that, or with {earlier}, the last one before the loss"
+        )));
     }
-    Ok(true)
+    match (newest, catalog.unreadable.last_key_value()) {
+        (newest, Some((name, error))) if Some(name) > newest.map(|(name, _)| name) => {
+            Err(BackupError(format!("{error}; pass --backup NAME to restore an older backup ({list})")))
+        }
+        (newest, _) => newest.ok_or_else(|| BackupError(format!("no matching backup found; {list}"))),
+    }
 }
 
-async fn warn_of_retention(client: &Client, backup: &Backup) -> Result<(), BackupError> {
-    let now = client.cluster_status().await?.retention;
-    for then in &backup.cluster.retention {
-        let is_same = |now: &&RetentionStatus| (&now.signal, &now.tenant) == (&then.signal, &then.tenant);
-        let Some(now) = now.iter().find(is_same) else { continue };
-        if now.seconds != 0 && (then.seconds == 0 || then.seconds > now.seconds) {
-            eprintln!(
-                "warning: this cluster retains {} for {} days, less than the source cluster; older data will be skipped",
-                now.signal,
-                now.seconds / 86_400
-            );
+fn parameters_of(
+    segment: &SegmentFile,
+    cluster: &BackupSources,
+    common: &RestoreParameters,
+) -> RestoreParameters {
+    let floors = cluster.floors.iter().filter(|floor| floor.signal == segment.signal);
+    let floors = floors.filter_map(|floor| {
+        let tenant = floor
+            .tenant
+            .as_ref()
+            .filter(|tenant| segment.tenants.is_empty() || segment.tenants.contains(tenant))?;
+        Some(format!("{tenant}:{},", floor.floor_unix_nano))
+    });
+    RestoreParameters {
+        checksum: Some(segment.checksum.clone()),
+        shards: Some(segment.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
+        floor_unix_nano: cluster.floor(&segment.signal, None),
+        tenant_floors: floors.collect(),
+        ..upload::with_layout(common.clone(), cluster, segment.min_time_unix_nano)
+    }
+}
+
+/// Applies the source cluster's retention periods within the selection if requested, or else reports those that differ.
+async fn restore_retention(
+    client: &Client,
+    source: &BackupSources,
+    selected: &RestoreParameters,
+    options: &RestoreArguments,
+) -> Result<(), BackupError> {
+    let current = client.retention().await?;
+    let is_selected = |setting: &&RetentionStatus| {
+        selected.signal.as_ref().is_none_or(|signal| *signal == setting.signal)
+            && (selected.tenant.is_none() || selected.tenant == setting.tenant)
+    };
+    let seconds_of = |signal: &String, tenant: &Option<String>| {
+        current
+            .iter()
+            .find(|other| (&other.signal, &other.tenant) == (signal, tenant))
+            .map(|other| other.seconds)
+    };
+    let (mut changes, mut shortened) = (Vec::new(), Vec::new());
+    // Tenant overrides come first, so that a shorter default does not delete their data in between.
+    for RetentionStatus { signal, tenant, seconds, .. } in source.retention.iter().rev().filter(is_selected) {
+        if seconds_of(signal, tenant) == Some(*seconds) {
+            continue;
         }
+        let (keep, here) = (
+            format_retention(*seconds),
+            seconds_of(signal, tenant).or(seconds_of(signal, &None)).unwrap_or(0),
+        );
+        let owner = tenant.as_ref().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
+        let difference = format!(
+            "the retention of {signal}{owner} was {keep} in the source cluster and is {} here",
+            format_retention(here)
+        );
+        if !options.retention {
+            eprintln!("warning: {difference}; --retention restores it");
+        } else if *seconds != 0 && (here == 0 || *seconds < here) {
+            shortened.push(difference);
+        }
+        changes.push(ChangeRetention {
+            signal: signal.clone(),
+            keep: Some(keep),
+            tenant: tenant.clone(),
+            may_delete: options.yes,
+        });
+    }
+    if !shortened.is_empty() && !options.yes {
+        return Err(BackupError(format!(
+            "{}. A shorter period permanently deletes older data; pass --yes to confirm",
+            shortened.join("; ")
+        )));
+    }
+    for change in changes.iter().filter(|_| options.retention) {
+        eprintln!("{}", client.change_retention(change).await?.message);
     }
     Ok(())
-}
-
-/// Uploads one file, retrying on errors other than 4xx. Retries are safe because rows are deduplicated.
-async fn send_with_retries(
-    client: &Client,
-    target: &Target,
-    backup: &Backup,
-    file: &BackupFile,
-    bar: &ProgressBar,
-) -> Result<RestoreProgress, BackupError> {
-    let patient_until = Instant::now() + RETRY_TIMEOUT;
-    loop {
-        let bytes = Body::wrap_stream(target.stream(&file.name).await?);
-        let error = match client.restore(&backup.cluster, &file.segment, bytes, |_| ()).await {
-            Ok(restored) => {
-                bar.inc(file.segment.bytes);
-                return Ok(restored);
-            }
-            Err(error) => error,
-        };
-        let is_wrong = matches!(error, ClientError::Refused { status: 400..500, .. });
-        let error = BackupError(format!("{}: {error}", file.name));
-        if is_wrong || Instant::now() > patient_until {
-            return Err(error);
-        }
-        bar.suspend(|| eprintln!("{error}; retrying"));
-        sleep(RETRY_BACKOFF).await;
-    }
 }

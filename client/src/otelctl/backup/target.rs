@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chrono::{DateTime, Utc};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use object_store::buffered::BufWriter;
 use object_store::local::LocalFileSystem;
@@ -32,15 +33,23 @@ pub(super) struct FileDigest {
 }
 
 impl Target {
-    /// Opens a local path, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
+    /// Opens a local path, `file:///directory`, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
     /// Credentials, region and endpoint come from the provider's standard environment variables.
     #[allow(clippy::disallowed_methods, reason = "a command line tool uses the real file system")]
     pub(super) fn open(text: &str, create: bool) -> Result<Target, BackupError> {
         let cannot = |error: &dyn std::fmt::Display| BackupError(format!("cannot open {text}: {error}"));
-        let store: Arc<dyn ObjectStore> = if text.contains("://") {
+        let directory = text.strip_prefix("file://").or(Some(text).filter(|text| !text.contains("://")));
+        let store: Arc<dyn ObjectStore> = if let Some(dir) = directory.map(PathBuf::from) {
+            if create {
+                std::fs::create_dir_all(&dir).map_err(|error| cannot(&error))?;
+            } else if !dir.is_dir() {
+                return Err(cannot(&"there is no such directory"));
+            }
+            let store = LocalFileSystem::new_with_prefix(dir).map_err(|error| cannot(&error))?;
+            Arc::new(store.with_fsync(true))
+        } else {
             let url = Url::parse(text).map_err(|error| cannot(&error))?;
             let (prefix, endpoint) = match url.scheme() {
-                "file" => ("", ""),
                 "s3" => ("AWS_", "AWS_ENDPOINT_URL"),
                 "gs" => ("GOOGLE_", "GOOGLE_BASE_URL"),
                 "az" => ("AZURE_", "AZURE_STORAGE_ENDPOINT"),
@@ -59,14 +68,6 @@ impl Target {
             let settings = std::env::vars().filter(|(name, _)| name.starts_with(prefix)).chain(own);
             let (store, prefix) = parse_url_opts(&url, settings).map_err(|error| cannot(&error))?;
             Arc::new(PrefixStore::new(store, prefix))
-        } else {
-            let dir = PathBuf::from(text);
-            if create {
-                std::fs::create_dir_all(&dir).map_err(|error| cannot(&error))?;
-            } else if !dir.is_dir() {
-                return Err(cannot(&"there is no such directory"));
-            }
-            Arc::new(LocalFileSystem::new_with_prefix(dir).map_err(|error| cannot(&error))?.with_fsync(true))
         };
         Ok(Target { store, name: text.to_owned() })
     }
@@ -81,6 +82,24 @@ impl Target {
         let files = self.store.list(Some(&Path::from(folder)));
         let files = files.map_ok(|file| (file.location.to_string(), file.size));
         files.try_collect().await.map_err(self.failed("list", folder))
+    }
+
+    /// Returns the name and modification time of every file under `folder`.
+    pub(super) async fn modification_times(
+        &self,
+        folder: &str,
+    ) -> Result<BTreeMap<String, DateTime<Utc>>, BackupError> {
+        let files = self.store.list(Some(&Path::from(folder)));
+        let files = files.map_ok(|file| (file.location.to_string(), file.last_modified));
+        files.try_collect().await.map_err(self.failed("list", folder))
+    }
+
+    pub(super) async fn exists(&self, name: &str) -> Result<bool, BackupError> {
+        match self.store.head(&Path::from(name)).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(self.failed("read", name)(error)),
+        }
     }
 
     pub(super) async fn read(&self, name: &str) -> Result<Bytes, BackupError> {
@@ -114,13 +133,13 @@ impl Target {
     }
 
     /// Reads a segment file and returns its length and checksum.
-    pub(super) async fn sum(&self, name: &str) -> Result<FileDigest, BackupError> {
-        let mut summing = SegmentHasher::default();
+    pub(super) async fn digest(&self, name: &str) -> Result<FileDigest, BackupError> {
+        let mut hasher = SegmentHasher::default();
         let mut chunks = self.stream(name).await?;
         while let Some(chunk) = chunks.next().await {
-            summing.add(&chunk.map_err(self.failed("read", name))?);
+            hasher.add(&chunk.map_err(self.failed("read", name))?);
         }
-        Ok(summing.finish())
+        Ok(hasher.finish())
     }
 }
 

@@ -118,6 +118,8 @@ struct PeerSnapshot {
     published: LogPrefix,
     held_logs: Vec<HeldLog>,
     segments: Vec<SegmentOffer>,
+    /// The URL of the peer's object store, if it has one and reports it.
+    object_store: Option<String>,
     /// Time by which writes that were in flight at snapshot time should have arrived.
     recheck_at: Instant,
 }
@@ -154,7 +156,7 @@ impl CatchUp<'_, '_> {
                 bytes = lacking.iter().map(|offer| bytes_of(offer, &shards)).sum::<u64>(),
                 "cannot catch up from the peer's WAL alone: copying missing segments"
             );
-            let (shared, lacking) = self.adopt_shared(&offered.snapshot, lacking).await?;
+            let (shared, lacking) = self.adopt_shared(&offered, lacking).await?;
             let copying = Instant::now();
             let mut received = self.copy(&offered.snapshot, &shared, lacking, &shards).await?;
             let (segments, bytes) = (received.len() as u64, received.iter().map(|o| o.info.bytes).sum());
@@ -224,11 +226,12 @@ impl CatchUp<'_, '_> {
     }
 
     async fn request_snapshot(&mut self) -> Result<PeerSnapshot, FetchError> {
-        let request = SnapshotRequest { envelope: Some(self.fetcher.envelope()?), backup: Bytes::new() };
+        let request = SnapshotRequest { envelope: Some(self.fetcher.envelope()?), ..Default::default() };
         let mut replies = open_stream(self.fetcher.client.snapshot(request)).await?;
         let mut offered: Option<PeerSnapshot> = None;
         while let Some(reply) = next(&mut replies).await? {
-            let SnapshotReply { refusal, snapshot, covered, segments, published, held_logs } = reply;
+            let SnapshotReply { refusal, snapshot, covered, segments, published, held_logs, object_store } =
+                reply;
             if let Some(refusal) = refusal {
                 return Err(FetchError::Refused(refusal));
             }
@@ -238,6 +241,7 @@ impl CatchUp<'_, '_> {
                 published: published.map(from_wire).unwrap_or_default(),
                 held_logs: held_logs.iter().filter_map(held_log_from_wire).collect(),
                 segments: Vec::new(),
+                object_store: Some(object_store).filter(|url| !url.is_empty()),
                 recheck_at: Instant::now() + IN_FLIGHT_WAIT,
             });
             offered.segments.extend(offers_from_wire(&segments)?);
@@ -350,9 +354,15 @@ impl CatchUp<'_, '_> {
         lacking: &[SegmentOffer],
     ) -> Result<Vec<SegmentOffer>, FetchError> {
         let segments = lacking.iter().map(|offer| offer.id).collect();
-        let exact = self.fetcher.store.has_object_store();
+        let exact = self.fetcher.store.object_store_url().is_some();
         let envelope = Some(self.fetcher.envelope()?);
-        let request = SnapshotCutRequest { envelope, snapshot: snapshot.clone(), segments, exact };
+        let request = SnapshotCutRequest {
+            envelope,
+            snapshot: snapshot.clone(),
+            segments,
+            exact,
+            ..Default::default()
+        };
         let mut replies = open_stream(self.fetcher.client.snapshot_cut(request)).await?;
         let mut offers = Vec::new();
         while let Some(SnapshotCutReply { refusal, segments }) = next(&mut replies).await? {
@@ -379,6 +389,7 @@ impl CatchUp<'_, '_> {
         let _ended = ProgressGuard(self.progress);
         let mut groups = in_groups(lacking, shards, bound("cut for a peer", EXPORT_BYTES_MAX) as u64);
         let (mut received, mut logged) = (Vec::<SegmentOffer>::new(), Instant::now());
+        let mut is_staging = true;
         while let Some(group) = groups.pop_front() {
             let from = received.len();
             received.extend(self.export(snapshot, &group).await?);
@@ -393,7 +404,8 @@ impl CatchUp<'_, '_> {
                 while let Err(error) = self.copy_one(snapshot, offer).await {
                     self.fetcher.learn(error).await?;
                 }
-                self.stage(snapshot, offer).await;
+                // During an outage of the object store, each attempt would wait for a timeout.
+                is_staging = is_staging && self.stage(snapshot, offer).await;
                 if logged.elapsed() >= PROGRESS_LOG_INTERVAL {
                     logged = Instant::now();
                     let (done, total) = self.progress.bytes();
@@ -408,15 +420,16 @@ impl CatchUp<'_, '_> {
     /// rows. Returns those segments and the ones that still need copying.
     async fn adopt_shared(
         &mut self,
-        snapshot: &Bytes,
+        offered: &PeerSnapshot,
         lacking: Vec<SegmentOffer>,
     ) -> Result<(Vec<SegmentOffer>, Vec<SegmentOffer>), FetchError> {
-        let (shared, rest): (Vec<_>, Vec<_>) = lacking.into_iter().partition(|offer| offer.object.is_some());
-        if shared.is_empty() || !self.fetcher.store.shares_with(&shared).await.map_err(store_failed)? {
-            return Ok((Vec::new(), shared.into_iter().chain(rest).collect()));
+        let split = self.fetcher.store.split_adoptable(lacking, offered.object_store.as_deref()).await;
+        let (shared, rest) = split.map_err(store_failed)?;
+        if shared.is_empty() {
+            return Ok((shared, rest));
         }
         for offer in &shared {
-            while let Err(error) = self.adopt_one(snapshot, offer).await {
+            while let Err(error) = self.adopt_one(&offered.snapshot, offer).await {
                 self.fetcher.learn(error).await?;
             }
         }
@@ -449,10 +462,11 @@ impl CatchUp<'_, '_> {
         open_stream(self.fetcher.client.snapshot_file(request)).await
     }
 
-    /// Stages a received segment in the object store if it is due for tiering.
-    async fn stage(&mut self, snapshot: &Bytes, offer: &SegmentOffer) {
+    /// Stages a received segment in the object store if it is due for tiering. Returns false on failure.
+    async fn stage(&mut self, snapshot: &Bytes, offer: &SegmentOffer) -> bool {
         let started = Instant::now();
-        if let Err(error) = self.fetcher.store.stage_received(&offer.info).await {
+        let staged = self.fetcher.store.stage_received(&offer.info).await;
+        if let Err(error) = &staged {
             // The segment stays on local disk as long as there is space.
             warn!(%error, "cannot stage a received segment in the object store; keeping it on disk");
         }
@@ -460,6 +474,7 @@ impl CatchUp<'_, '_> {
             // Renew the snapshot's lease. If it already expired, the next request fails.
             let _ = self.ids(snapshot, offer.id).await;
         }
+        staged.is_ok()
     }
 
     async fn copy_one(&mut self, snapshot: &Bytes, offer: &SegmentOffer) -> Result<(), FetchError> {

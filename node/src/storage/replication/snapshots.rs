@@ -51,6 +51,15 @@ pub struct Snapshots {
     leases: Arc<Mutex<BTreeMap<u128, Lease>>>,
 }
 
+/// The consumer of an export.
+#[derive(Clone, Copy, Debug)]
+pub enum ExportPurpose {
+    /// A replica that catches up. If `is_exact`, the files must contain no other shards.
+    Peer { is_exact: bool },
+    /// A backup, whose files must contain no duplicate or expired rows.
+    Backup,
+}
+
 struct Lease {
     snapshot: Arc<Snapshot>,
     holder: ReplicaId,
@@ -63,7 +72,7 @@ impl Snapshots {
     }
 
     /// Pins a snapshot for `holder`, replacing its previous one. `shards` maps each requested shard to the
-    /// epoch at which this store became its replica.
+    /// epoch at which this store became its replica. `with_digests` adds each segment's request id digest.
     ///
     /// # Errors
     /// Returns a refusal if the store cannot create the snapshot.
@@ -71,17 +80,26 @@ impl Snapshots {
         &self,
         holder: ReplicaId,
         shards: &BTreeMap<Shard, u64>,
+        with_digests: bool,
     ) -> Result<Vec<SnapshotReply>, Refusal> {
         let snapshot = Arc::new(self.store.snapshot().await.map_err(refusal_of)?);
-        let offered = snapshot.clone();
-        let offers = self.env.tasks.blocking(move || offered.offers()).await.map_err(refusal_of)?;
-        let offers: Vec<SnapshotSegment> = offers.iter().map(offer_to_wire).collect();
+        let (offered, requested) = (snapshot.clone(), shards.keys().copied().collect());
+        let describe = move || {
+            let mut offers: Vec<SnapshotSegment> = offered.offers()?.iter().map(offer_to_wire).collect();
+            if with_digests {
+                let digests = offered.id_digests(&requested)?;
+                offers.iter_mut().zip(digests).for_each(|(offer, digest)| offer.id_digest = Some(digest));
+            }
+            Ok(offers)
+        };
+        let offers = self.env.tasks.blocking(describe).await.map_err(refusal_of)?;
         let id = self.env.random.next_u128();
         let first = SnapshotReply {
             snapshot: Bytes::copy_from_slice(&id.to_be_bytes()),
             covered: Some(to_wire(snapshot.covered())),
             published: Some(to_wire(snapshot.published())),
             held_logs: snapshot.held_logs(shards).iter().map(held_log_to_wire).collect(),
+            object_store: self.store.object_store_url().unwrap_or_default().to_owned(),
             ..SnapshotReply::default()
         };
         {
@@ -132,8 +150,7 @@ impl Snapshots {
         Ok(ids.chunks(bound("snapshot ids", IDS_MAX)).map(reply).collect())
     }
 
-    /// Exports the rows of `shards` from `segments`, and streams the list of files to download. If `is_exact`
-    /// is set, the files contain no other shards.
+    /// Exports the rows of `shards` from `segments`, and streams the list of files to download.
     ///
     /// # Errors
     /// Returns a refusal if the lease expired.
@@ -143,13 +160,20 @@ impl Snapshots {
         holder: ReplicaId,
         segments: BTreeSet<u64>,
         shards: BTreeSet<Shard>,
-        is_exact: bool,
+        purpose: ExportPurpose,
     ) -> Result<impl Stream<Item = Result<SnapshotCutReply, tonic::Status>> + Send + use<>, Refusal> {
         let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
-            let cut = pin!(this.store.export_shards(snapshot, segments, shards, is_exact));
+            let cut = pin!(async {
+                match purpose {
+                    ExportPurpose::Peer { is_exact } => {
+                        this.store.export_shards(snapshot, segments, shards, is_exact).await
+                    }
+                    ExportPurpose::Backup => this.store.export_for_backup(snapshot, segments, shards).await,
+                }
+            });
             let Some(cut) = this.with_keepalive(id, &pieces, cut, SnapshotCutReply::default).await else {
                 return;
             };
@@ -335,6 +359,8 @@ fn offer_to_wire(offer: &SegmentOffer) -> SnapshotSegment {
         checksum,
         dropped: offer.dropped.iter().map(|shard| shard.0).collect(),
         object: offer.object.clone().unwrap_or_default(),
+        lost: offer.is_lost,
+        id_digest: None,
     }
 }
 
@@ -356,6 +382,7 @@ pub fn offer_from_wire(offer: &SnapshotSegment) -> Option<SegmentOffer> {
         tenants: offer.tenants.iter().map(|tenant| Tenant::new(tenant)).collect(),
         dropped: offer.dropped.iter().copied().map(Shard).collect(),
         object: Some(offer.object.clone()).filter(|name| !name.is_empty()),
+        is_lost: offer.lost,
     })
 }
 
@@ -393,7 +420,7 @@ mod tests {
         store.append(&Batch::encode(Signal::Logs, vec![part]), &[0]).await.unwrap();
         store.flush().await.unwrap();
         let (snapshots, holder) = (Snapshots::new(env, store), ReplicaId(7));
-        let taken = snapshots.take(holder, &BTreeMap::new()).await.unwrap();
+        let taken = snapshots.take(holder, &BTreeMap::new(), false).await.unwrap();
         let (snapshot, segment) = (&taken[0].snapshot, &taken[1].segments[0]);
         // Each read takes longer than the lease.
         queue.slow_by(LEASE * 2);

@@ -22,7 +22,7 @@ use ::http::HeaderMap;
 use ::http::request::Parts;
 use bytes::Bytes;
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
-use oteld_store::model::identity::{records_id_of, request_id_of, request_id_of_key};
+use oteld_store::model::identity::{SPLIT_VERSION, records_id_of, request_id_of, request_id_of_key};
 use oteld_store::model::{Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -103,7 +103,7 @@ impl ReceiveState {
     /// Decodes and writes a request body. Returns once its rows are durable.
     async fn export(
         &self,
-        export: Export,
+        mut export: Export,
         body: Bytes,
         mut ticket: Ticket,
     ) -> Result<IngestOutcome, Failure> {
@@ -112,6 +112,7 @@ impl ReceiveState {
         count.received(body.len());
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;
+        export.split_version = self.ingest.split_version();
         let (export, body_charge) = (Arc::new(export), ticket.charged());
         let (prepared, mut ticket) = self.prepare(&export, &body, ticket, None).await?;
         ticket.release_unused();
@@ -174,6 +175,8 @@ struct Export {
     idempotency_key: Option<String>,
     /// The client connection that the request arrived on, if known.
     client: Option<ConnectionRequest>,
+    /// The cluster's version of the sharding algorithm, on which the ids of log records depend.
+    split_version: u32,
 }
 
 /// A request that is ready to be written.
@@ -193,7 +196,15 @@ impl Export {
             .map_err(|error| Failure::invalid(error.to_string()))?;
         let idempotency_key = idempotency_key(&head.headers)?;
         let client = head.extensions.get::<ConnectionRequest>().cloned();
-        Ok(Export { signal, protocol, encoding, tenant, idempotency_key, client })
+        Ok(Export {
+            signal,
+            protocol,
+            encoding,
+            tenant,
+            idempotency_key,
+            client,
+            split_version: SPLIT_VERSION,
+        })
     }
 
     fn prepare(
@@ -219,7 +230,7 @@ impl Export {
         });
         let id = occurrence.id;
         let records = match self.idempotency_key {
-            Some(_) => Occurrence { id: records_id_of(id, digest), ..occurrence },
+            Some(_) => Occurrence { id: records_id_of(id, digest, self.split_version), ..occurrence },
             None => occurrence,
         };
         let mut decoded = match self.protocol {

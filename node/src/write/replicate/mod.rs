@@ -22,12 +22,12 @@ use oteld_store::model::{Signal, Tenant, Window};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::request::{Ingest, WriteError, WriteOutcome, WriteRequest};
+use super::request::{Ingest, Restored, WriteError, WriteOutcome, WriteRequest};
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 use crate::storage::service::StorageParts;
 use batch_queue::BatchQueues;
-use oteld_ingest::route::route;
+use oteld_ingest::route::{route, route_restored};
 use replica_client::ReplicaClient;
 
 /// Writes each request to a quorum of its shards' replicas. This is the last step of a front node's write
@@ -84,6 +84,10 @@ impl Ingest for Replicator {
         self.view.state().floor(&tenant.0, signal)
     }
 
+    fn split_version(&self) -> u32 {
+        self.view.state().settings.split_version
+    }
+
     fn agreed_unix_nano(&self) -> u64 {
         self.view.state().time_unix_nano
     }
@@ -137,11 +141,8 @@ impl Replicator {
         let WriteRequest { tenant, id, digest, bytes, rows, restored, .. } = request;
         let mut sets: BTreeMap<Vec<Member>, ReplicaSetWrite> = BTreeMap::new();
         let by_shard = match restored {
-            // Restored rows all belong to one window, so checking the first is enough.
-            Some((of, shard)) if !rows.is_empty() && of == splits.at(rows.event_time_unix_nano(0)) => {
-                BTreeMap::from([(shard, rows)])
-            }
-            _ => route(&tenant, id, &splits, rows),
+            Some(Restored { split, shard }) => route_restored(&tenant, split, shard, &splits, rows),
+            None => route(&tenant, id, &splits, rows),
         };
         let state = self.view.state();
         for (shard, rows) in by_shard {

@@ -1,4 +1,4 @@
-//! Exports selected shards into temporary segments for a peer to copy.
+//! Exports selected shards into temporary segments for a peer or a backup to copy.
 //!
 //! A segment contains all shards of its window, so sending it whole to move one shard would waste most of the
 //! transfer. The sender instead merges the requested shards of a window into a temporary file, which is not
@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{SegmentOffer, Snapshot};
-use crate::compaction::merge::{self, ShardSelection, Target};
+use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
+use crate::compaction::retention::split_tenants;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
@@ -20,6 +21,19 @@ use crate::segment::open::OpenSegment;
 /// temporary segment. For more shards, it is faster to send whole segments and let the peer filter them.
 const EXPORT_DIVISOR: usize = 2;
 
+type SegmentsByWindow = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
+
+/// Discards the previous exports, which the requester has already copied, and looks up `segments`.
+fn start_export(snapshot: &Snapshot, segments: &BTreeSet<u64>) -> Result<SegmentsByWindow, StoreError> {
+    snapshot.exports.lock().clear();
+    let mut windows = SegmentsByWindow::new();
+    for id in segments {
+        let segment = snapshot.segment(*id)?;
+        windows.entry(segment.key()).or_default().push(segment);
+    }
+    Ok(windows)
+}
+
 impl Engine {
     /// Prepares segments with the rows of `shards` for a peer to copy; see [`crate::Store::export_shards`].
     /// Blocking.
@@ -30,14 +44,7 @@ impl Engine {
         shards: &BTreeSet<Shard>,
         is_exact: bool,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        // The peer has already copied the previous exports.
-        snapshot.exports.lock().clear();
-        let floors = self.state.lock().floors.clone();
-        let mut windows: BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>> = BTreeMap::new();
-        for id in segments {
-            let segment = snapshot.segment(*id)?;
-            windows.entry(segment.key()).or_default().push(segment);
-        }
+        let (windows, floors) = (start_export(snapshot, segments)?, self.state.lock().floors.clone());
         let taken = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         for inputs in windows.into_values() {
@@ -69,6 +76,84 @@ impl Engine {
         Ok(offers)
     }
 
+    /// Prepares segments without duplicate or expired rows; see [`crate::Store::export_for_backup`]. Blocking.
+    pub(crate) fn export_for_backup(
+        &self,
+        snapshot: &Snapshot,
+        segments: &BTreeSet<u64>,
+        shards: &BTreeSet<Shard>,
+    ) -> Result<Vec<SegmentOffer>, StoreError> {
+        let (windows, floors) = (start_export(snapshot, segments)?, self.state.lock().floors.clone());
+        let selection = |shards| ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
+        let mut offers = Vec::new();
+        for inputs in windows.into_values() {
+            self.check_open()?;
+            let mut merged = self.shards_with_duplicates(&inputs, selection(shards))?;
+            for segment in &inputs {
+                let (expired, _) =
+                    split_tenants(segment, &floors).map_err(|error| segment_read_error(segment, &error))?;
+                merged.extend(
+                    segment
+                        .meta
+                        .info
+                        .shards
+                        .iter()
+                        .filter(|shard| !expired.is_empty() && shards.contains(shard)),
+                );
+            }
+            for segment in &inputs {
+                let mut offer = snapshot.offer(segment)?;
+                offer.dropped = BTreeSet::from_iter(offer.dropped).union(&merged).copied().collect();
+                offers.push(offer);
+            }
+            for shards in &in_chunks(&inputs, merged, self.options.compact_bytes_max) {
+                let selection = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
+                let export = self.export_window(snapshot, &inputs, selection, &floors)?;
+                offers.extend(export.map(|export| snapshot.offer(&export)).transpose()?);
+            }
+        }
+        Ok(offers)
+    }
+
+    /// Returns the selected shards in which several of `inputs` have a row with the same key.
+    fn shards_with_duplicates(
+        &self,
+        inputs: &[Arc<OpenSegment>],
+        selection: ShardSelection<'_>,
+    ) -> Result<BTreeSet<Shard>, StoreError> {
+        let mut suspects = BTreeSet::new();
+        for (index, one) in inputs.iter().enumerate() {
+            for other in &inputs[..index] {
+                let (a, b) = (&one.meta.info, &other.meta.info);
+                if a.min_time_unix_nano <= b.max_time_unix_nano
+                    && b.min_time_unix_nano <= a.max_time_unix_nano
+                {
+                    let in_both = a.shards.iter().filter(|shard| b.shards.binary_search(shard).is_ok());
+                    suspects.extend(
+                        in_both.filter(|shard| selection.has(one, **shard) && selection.has(other, **shard)),
+                    );
+                }
+            }
+        }
+        if suspects.is_empty() {
+            return Ok(suspects);
+        }
+        let (inputs, selection) =
+            (merge::read_all(inputs)?, ShardSelection { shards: Some(&suspects), ..selection });
+        let mut surplus: BTreeMap<Shard, u64> = BTreeMap::new();
+        for input in &inputs {
+            for group in input.groups().iter().filter(|group| selection.has(input.open, group.shard)) {
+                *surplus.entry(group.shard).or_default() += group.rows;
+            }
+        }
+        let format = self.table_format_over(inputs.iter().map(|input| input.table_format()));
+        merge::each_row(self, format, selection, &inputs, &Floors::default(), |shard, _, _, _| {
+            surplus.entry(shard).and_modify(|rows| *rows = rows.saturating_sub(1));
+            Ok(())
+        })?;
+        Ok(surplus.into_iter().filter(|(_, rows)| *rows > 0).map(|(shard, _)| shard).collect())
+    }
+
     /// Merges the selected shards of one time window into a temporary segment. Returns `None` if no rows
     /// remain.
     fn export_window(
@@ -83,7 +168,7 @@ impl Engine {
         let StoreOptions { min_free_bytes, memtable_bytes_max, wal_retention_bytes, .. } = self.options;
         let own = min_free_bytes.saturating_mul(2).saturating_add(memtable_bytes_max.saturating_mul(2));
         let needed = own.saturating_add(wal_retention_bytes).saturating_add(bytes);
-        self.check_space("export shards for a peer", needed)?;
+        self.check_space("export shards", needed)?;
         let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
         let cut =
             merge::write(self, &Target { id: self.new_segment_id(), level, selection }, inputs, floors)?;
@@ -95,4 +180,24 @@ impl Engine {
         }
         Ok(cut)
     }
+}
+
+/// Splits `shards` into sets with at most `bytes_max` in `inputs`, or with one shard.
+fn in_chunks(inputs: &[Arc<OpenSegment>], shards: BTreeSet<Shard>, bytes_max: u64) -> Vec<BTreeSet<Shard>> {
+    let mut sizes: BTreeMap<Shard, u64> = shards.into_iter().map(|shard| (shard, 0)).collect();
+    for (shard, bytes) in inputs.iter().flat_map(|segment| segment.shard_bytes()) {
+        sizes.entry(shard).and_modify(|sum| *sum += bytes);
+    }
+    let (mut chunks, mut sum) = (Vec::<BTreeSet<Shard>>::new(), 0);
+    for (shard, bytes) in sizes {
+        sum += bytes;
+        match chunks.last_mut().filter(|_| sum <= bytes_max) {
+            Some(chunk) => drop(chunk.insert(shard)),
+            None => {
+                chunks.push([shard].into());
+                sum = bytes;
+            }
+        }
+    }
+    chunks
 }

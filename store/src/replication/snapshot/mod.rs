@@ -47,6 +47,8 @@ pub struct SegmentOffer {
     pub dropped: Vec<Shard>,
     /// The segment's name in the object store, if it is an object shared between replicas.
     pub object: Option<String>,
+    /// Whether the offering replica knows that the segment's object is missing or corrupt.
+    pub is_lost: bool,
 }
 
 /// How much of another replica's log a store has replicated for one shard.
@@ -132,7 +134,23 @@ impl Snapshot {
             object: (segment.meta.tiered.as_ref())
                 .filter(|tiered| tiered.shared_for.is_some())
                 .map(|tiered| tiered.object.name.clone()),
+            is_lost: segment.fault().is_some(),
         })
+    }
+
+    /// Returns a digest of the request ids of `shards` for each of [`Snapshot::offers`]. If the wrapping sums of these
+    /// digests over a window are equal on two replicas or at two times, so are the window's unexpired rows. Blocking.
+    ///
+    /// # Errors
+    /// Fails if a segment's request ids cannot be read.
+    pub fn id_digests(&self, shards: &BTreeSet<Shard>) -> Result<Vec<u64>, StoreError> {
+        let digest = |segment: &Arc<OpenSegment>| {
+            let digests = segment.id_digests().map_err(|error| segment_read_error(segment, &error))?;
+            let live = (segment.meta.info.shards.iter().zip(digests))
+                .filter(|(shard, _)| shards.contains(shard) && !self.dropped.has(&segment.meta, **shard));
+            Ok(live.fold(0, |sum, (_, digest)| digest.wrapping_add(sum)))
+        };
+        self.segments.iter().map(digest).collect()
     }
 
     /// Returns the request ids of `shards` in segment `id`, excluding request parts that can still be pulled

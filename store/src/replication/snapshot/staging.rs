@@ -9,20 +9,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_env::Object;
+use oteld_env::{Object, Objects};
 
 use super::SegmentOffer;
 use super::receive::{self, partial_path, whole_path};
+use crate::compaction::CancelOnDrop;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
-use crate::segment::location::SegmentLocation;
+use crate::segment::location::{SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, PartialFileGuard, SegmentContext};
 use crate::segment::staging::{StagedSegment, content_name};
 use crate::segment::{SegmentFile, SegmentInfo, SegmentMeta, TieredSegment};
-use crate::tiering::objects::{LIST_OBJECTS, UploadedSegment, failed};
-
-/// Number of objects sampled to determine whether a peer uses the same object store.
-const SAMPLED_OBJECTS: usize = 8;
+use crate::tiering::objects::{LIST_OBJECTS, UploadedSegment, failed, size_in, skip_unreadable};
 
 impl Engine {
     /// Moves a cold segment received from a peer to the object store; see [`crate::Store::stage_received`].
@@ -46,23 +44,70 @@ impl Engine {
         self.env.tasks.blocking(stage).await
     }
 
-    /// Returns true if a peer uses the same object store; see [`crate::Store::shares_with`].
-    pub(crate) async fn shares_with(&self, offers: &[SegmentOffer]) -> Result<bool, StoreError> {
-        let Some(objects) = self.home.objects.clone() else { return Ok(false) };
-        // Newest first: retention may have deleted the oldest objects.
-        let names = offers.iter().rev().filter_map(|offer| offer.object.clone());
-        let names: Vec<String> = names.step_by(offers.len() / SAMPLED_OBJECTS + 1).collect();
-        let look = move || {
-            for name in names {
-                let folder = name.rsplit_once('/').map(|(folder, _)| folder).unwrap_or_default();
-                let found = objects.list(folder).map_err(|error| failed(LIST_OBJECTS, &error))?;
-                if found.iter().any(|object| object.name == name) {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
+    /// Selects the offered objects that need no copy; see [`crate::Store::split_adoptable`].
+    pub(crate) async fn split_adoptable(
+        self: &Arc<Self>,
+        offers: Vec<SegmentOffer>,
+        peer_url: Option<&str>,
+    ) -> Result<(Vec<SegmentOffer>, Vec<SegmentOffer>), StoreError> {
+        let folder = offers.iter().find_map(|offer| offer.object.as_deref()).map(shared_folder);
+        let Some((objects, folder)) = self.home.objects.clone().zip(folder) else {
+            return Ok((Vec::new(), offers));
         };
-        self.env.tasks.blocking(look).await
+        let is_same_store = peer_url == Some(objects.url());
+        // Older peers do not report their URL.
+        let is_other_store = peer_url.is_some() && !is_same_store;
+        let ((_caller, is_over), engine) = (CancelOnDrop::new(), self.clone());
+        let split = move || {
+            let listing = match objects.list(&folder) {
+                Ok(listing) => Some(listing),
+                // Recent data must heal during an outage. The first listing after the install checks the objects.
+                Err(error) if is_same_store => {
+                    tracing::warn!(%error, "referencing a peer's objects before they can be checked");
+                    None
+                }
+                Err(error) => return Err(failed(LIST_OBJECTS, &error)),
+            };
+            let (mut adopted, mut copied) = (Vec::new(), Vec::new());
+            for offer in offers {
+                is_over.check()?;
+                let is_listed = |name: &String| {
+                    listing.as_ref().is_none_or(|all| size_in(all, name) == Some(offer.info.bytes))
+                };
+                let is_adoptable = match &offer.object {
+                    // A lost object cannot be copied, and a reference to it keeps the loss visible.
+                    Some(_) if offer.is_lost => true,
+                    Some(name) if is_listed(name) => {
+                        !is_other_store || engine.is_intact_copy(&objects, name, &offer.info)?
+                    }
+                    _ => false,
+                };
+                if is_adoptable { &mut adopted } else { &mut copied }.push(offer);
+            }
+            Ok((adopted, copied))
+        };
+        self.env.tasks.blocking(split).await
+    }
+
+    /// Downloads an object that was copied from another object store, whose original may be deleted after a drain.
+    /// Remembers success, because each shard move offers the object again. Blocking.
+    fn is_intact_copy(
+        &self,
+        objects: &Arc<dyn Objects>,
+        name: &str,
+        info: &SegmentInfo,
+    ) -> Result<bool, StoreError> {
+        if self.verified_copies.lock().contains(name) {
+            return Ok(true);
+        }
+        let object = Object { name: name.to_owned(), bytes: info.bytes };
+        let location = SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
+        let verified =
+            SegmentFile::open_at(&location).and_then(|file| file.verify().map(|()| file.info() == info));
+        objects.invalidate(&object, 0..object.bytes);
+        let is_intact = verified.or_else(|error| skip_unreadable(&object, &error).map(|()| false))?;
+        self.verified_copies.lock().extend(is_intact.then_some(object.name));
+        Ok(is_intact)
     }
 
     /// Saves the index of a peer's segment that is already in the object store; see
@@ -167,7 +212,7 @@ impl Engine {
         let found: Option<BTreeSet<String>> =
             objects.list(&folder).ok().map(|found| found.into_iter().map(|object| object.name).collect());
         let is_there = |staged: &StagedSegment| {
-            // Shared objects were checked just before.
+            // `split_adoptable` has checked the shared objects.
             staged.tiered.shared_for.is_some()
                 || found.as_ref().is_none_or(|found| found.contains(&staged.tiered.object.name))
         };

@@ -1,0 +1,166 @@
+//! Recovers tiered data from an object store alone, by writing the rows of its objects into a cluster.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytesize::ByteSize;
+use oteld_client::admin::objects::ObjectState;
+use oteld_client::client::Client;
+
+use super::target::Target;
+use super::upload::{self, Upload};
+use super::{BackupError, Problems};
+use crate::arguments::Arguments;
+use crate::storage_arguments::ImportArguments;
+use crate::{print, time};
+
+/// An object, with the parts of its name (`docs/format/objects.md`).
+#[derive(Debug, PartialEq, Eq)]
+struct BucketObject<'a> {
+    name: &'a str,
+    bytes: u64,
+    cluster: &'a str,
+    /// The signal and window start of a shared object. The name of a private object has neither.
+    window: Option<(&'a str, u64)>,
+    /// The name of the original upload, and the number of tenants if this is a purged copy of it.
+    root: &'a str,
+    tenants: Option<usize>,
+}
+
+impl<'a> BucketObject<'a> {
+    /// Returns `None` if `name` is not the name of a segment.
+    fn parse(name: &'a str, bytes: u64) -> Option<Self> {
+        let (root, suffix) = name.split_once('.').filter(|_| name.ends_with(".seg"))?;
+        let is_id = |text: &str| text.len() == 32 && u128::from_str_radix(text, 16).is_ok();
+        let (cluster, window) = match root.split('/').collect::<Vec<_>>()[..] {
+            [cluster, "shared", folder, _] if is_id(cluster) => {
+                let (signal, window) = folder.split_once('-')?;
+                (cluster, Some((signal, window.parse::<u64>().ok()?.checked_mul(time::WINDOW_NANOS)?)))
+            }
+            [cluster, replica, _] if is_id(cluster) && is_id(replica) => (cluster, None),
+            _ => return None,
+        };
+        let tenants = suffix.split_once('-').and_then(|(tenants, _)| tenants.parse().ok());
+        Some(BucketObject { name, bytes, cluster, window, root, tenants })
+    }
+}
+
+pub(super) async fn import(
+    arguments: &Arguments,
+    options: &ImportArguments,
+) -> Result<Problems, BackupError> {
+    let parameters = upload::parameters(arguments, &options.selection)?;
+    let (source, client) = (Target::open(&options.url, false)?, upload::client(arguments)?);
+    let own = client.backup_sources(&[]).await?;
+    let listing = source.list("").await?;
+    let objects = listing.iter().filter_map(|(name, bytes)| BucketObject::parse(name, *bytes));
+    let mut objects = latest_copies(of_one_cluster(objects.collect(), options, &own.cluster_id)?);
+    objects.retain(|object| {
+        object.window.is_none_or(|(signal, start)| options.selection.includes(signal, start))
+    });
+    let selected = objects.len();
+    let is_own = objects.first().is_some_and(|object| object.cluster == own.cluster_id);
+    if is_own {
+        let in_use = roots_in_use(&client).await?;
+        objects.retain(|object| !in_use.contains(object.root));
+    }
+    let in_use = selected - objects.len();
+    objects.sort_by_key(|object| Reverse(object.window.map(|(_, start)| start)));
+    let uploads = objects.iter().map(|object| {
+        let content = object.window.map(|(signal, start)| format!("{signal} {}", time::format_window(start)));
+        let content = content.unwrap_or_else(|| "a replica's private object".to_owned());
+        // The bucket does not record shard layouts, so only this cluster's are known.
+        let start = object.window.map(|(_, start)| start).or((own.layouts.len() == 1).then_some(0));
+        let parameters = match start.filter(|_| is_own) {
+            Some(start) => upload::with_layout(parameters.clone(), &own, start),
+            None => parameters.clone(),
+        };
+        Upload { name: object.name.to_owned(), bytes: object.bytes, content, parameters }
+    });
+    let (uploads, mut problems) = (uploads.collect::<Vec<_>>(), Problems::new());
+    let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
+    print(arguments.output, &totals, || {
+        let mut text = format!("imported {totals} from {} objects", uploads.len());
+        // Replicas whose rows differed each uploaded an object.
+        let windows: BTreeSet<_> = objects.iter().filter_map(|object| object.window).collect();
+        if windows.len() < objects.len() {
+            text += "; a row that is in several objects counts for each, but is stored once";
+        }
+        if in_use > 0 {
+            text += &format!("; skipped {in_use} objects that this cluster already reads");
+        }
+        text
+    });
+    if problems.is_empty() && in_use == 0 {
+        problems.extend(totals.reason_if_empty());
+    }
+    Ok(problems)
+}
+
+/// Returns the objects of the requested cluster, or else of the only one.
+fn of_one_cluster<'a>(
+    objects: Vec<BucketObject<'a>>,
+    options: &ImportArguments,
+    own_cluster: &str,
+) -> Result<Vec<BucketObject<'a>>, BackupError> {
+    let mut clusters: BTreeMap<&str, Vec<BucketObject<'a>>> = BTreeMap::new();
+    objects.into_iter().for_each(|object| clusters.entry(object.cluster).or_default().push(object));
+    let only = clusters.keys().next().copied().filter(|_| clusters.len() == 1);
+    if let Some(objects) = options.cluster.as_deref().or(only).and_then(|id| clusters.remove(id)) {
+        return Ok(objects);
+    }
+    let line = |(id, objects): (&&str, &Vec<BucketObject<'_>>)| {
+        let (bytes, own) = (ByteSize(objects.iter().map(|object| object.bytes).sum()), *id == own_cluster);
+        format!("\n  {id}  {bytes} in {} objects{}", objects.len(), if own { " (this cluster)" } else { "" })
+    };
+    Err(BackupError(match clusters.is_empty() {
+        true => format!(
+            "no cluster's folder is directly below {}; pass exactly the lost cluster's `object_store.url`",
+            options.url
+        ),
+        false => format!(
+            "pass --cluster with one of the clusters in {}:{}",
+            options.url,
+            clusters.iter().map(line).collect::<String>()
+        ),
+    }))
+}
+
+/// Omits the objects that have a purged copy, so that expired tenants do not return.
+fn latest_copies(mut objects: Vec<BucketObject<'_>>) -> Vec<BucketObject<'_>> {
+    objects.sort_by_key(|object| (object.root, object.tenants.unwrap_or(usize::MAX)));
+    objects.dedup_by_key(|object| object.root);
+    objects
+}
+
+/// Returns the roots of the intact objects that the cluster references.
+async fn roots_in_use(client: &Client) -> Result<BTreeSet<String>, BackupError> {
+    let objects = client.object_inventory().await?.objects;
+    let intact =
+        objects.iter().filter(|object| object.nodes.values().all(|state| *state == ObjectState::Intact));
+    Ok(intact
+        .filter_map(|object| Some(BucketObject::parse(&object.name, object.bytes)?.root.to_owned()))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_segments_are_imported_and_only_the_most_purged_copy_of_each() {
+        let id = "0123456789abcdef0123456789abcdef";
+        let names = [
+            "shared/logs-7/a.seg",
+            "shared/logs-7/a.10-ff.seg",
+            "shared/logs-7/a.2-ee.seg",
+            "shared/logs-7/b.seg",
+        ];
+        let mut names = Vec::from(names.map(|name| format!("{id}/{name}")));
+        names.extend([format!("{id}/{id}/c.seg"), format!("{id}/notes/d.seg"), ".oteld-history".to_owned()]);
+        let objects = latest_copies(names.iter().filter_map(|name| BucketObject::parse(name, 1)).collect());
+        let imported: Vec<_> = objects.iter().map(|object| (object.name, object.window)).collect();
+        let window = Some(("logs", 7 * time::WINDOW_NANOS));
+        assert_eq!(imported, [(&*names[4], None), (&*names[2], window), (&*names[3], window)]);
+    }
+}

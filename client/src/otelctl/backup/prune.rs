@@ -1,0 +1,54 @@
+//! Deletes a cluster's older backups, and the files that no remaining backup references.
+
+use std::collections::BTreeSet;
+
+use super::lock::Lock;
+use super::manifest::{Catalog, SEGMENTS, path_of};
+use super::target::Target;
+use super::{BackupError, Problems};
+
+/// Keeps the cluster's `keep` newest complete backups, the incomplete ones among them, and the last one before
+/// each data loss.
+pub(super) async fn prune(
+    target: &Target,
+    lock: &Lock<'_>,
+    catalog: &Catalog,
+    cluster_id: &str,
+    keep: usize,
+) -> Result<Problems, BackupError> {
+    let complete = catalog.of_cluster(cluster_id).rev().filter(|(_, backup)| backup.is_complete());
+    let oldest_kept = complete.map(|(name, _)| name).nth(keep - 1);
+    let older = catalog.of_cluster(cluster_id).map(|(name, _)| name).filter(|name| Some(*name) < oldest_kept);
+    let mut older: BTreeSet<&String> = older.collect();
+    for name in catalog.before_losses(cluster_id) {
+        if older.remove(name) {
+            eprintln!(
+                "warning: keeping backup {name}, the last before a data loss; delete {} when you have restored it",
+                path_of(name)
+            );
+        }
+    }
+    for name in &older {
+        lock.check().await?;
+        target.remove(&path_of(name)).await?;
+    }
+    let (mut unreferenced, mut problems) = (Vec::new(), Problems::new());
+    if catalog.unreadable.is_empty() {
+        let kept = catalog.backups.iter().filter(|(name, _)| !older.contains(name));
+        let needed: BTreeSet<&String> =
+            kept.flat_map(|(_, backup)| backup.files()).map(|file| &file.name).collect();
+        let files = target.list(SEGMENTS).await?.into_keys();
+        unreferenced.extend(files.filter(|name| name.ends_with(".seg") && !needed.contains(name)));
+    }
+    for error in catalog.unreadable.values() {
+        problems.push(format!(
+            "cannot delete unreferenced files until this manifest is repaired or deleted: {error}"
+        ));
+    }
+    for name in &unreferenced {
+        lock.check().await?;
+        target.remove(name).await?;
+    }
+    eprintln!("deleted {} older backups and {} files", older.len(), unreferenced.len());
+    Ok(problems)
+}

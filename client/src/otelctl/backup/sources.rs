@@ -1,0 +1,106 @@
+//! Takes snapshots that together cover all shards, retrying while shards move or nodes restart.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use oteld_client::admin::backup::{BackupStore, StoreSnapshot, TakeSnapshot};
+use oteld_client::client::{Client, ClientError};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::BackupError;
+
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Number of the most recently failed nodes that the next attempt avoids.
+const AVOIDED_MAX: usize = 2;
+
+/// A node's snapshot and the shards to copy from it.
+pub(super) struct Source {
+    pub(super) node: String,
+    pub(super) shards: Vec<u32>,
+    pub(super) snapshot: StoreSnapshot,
+    /// Held from an export until its files are downloaded, because the next export deletes them.
+    pub(super) export: Mutex<()>,
+}
+
+/// Collects the snapshots of one attempt to copy the cluster's data.
+pub(super) struct Sources<'a> {
+    client: &'a Client,
+    bar: &'a ProgressBar,
+    pub(super) sources: Vec<Source>,
+    /// A description of each group of shards that the snapshots do not fully cover.
+    pub(super) gaps: Vec<String>,
+    failed_nodes: Vec<String>,
+}
+
+impl<'a> Sources<'a> {
+    /// Takes the snapshots, if possible not from the nodes in `avoid`. After `retry_timeout`, settles for snapshots
+    /// without a read quorum, or for none, and records these as gaps.
+    ///
+    /// # Errors
+    /// Fails if the endpoint does not respond until the timeout.
+    pub(super) async fn take(
+        client: &'a Client,
+        bar: &'a ProgressBar,
+        avoid: &BTreeSet<String>,
+        retry_timeout: Duration,
+    ) -> Result<Sources<'a>, BackupError> {
+        let mut sources =
+            Sources { client, bar, sources: Vec::new(), gaps: Vec::new(), failed_nodes: Vec::new() };
+        let (deadline, mut reported) = (Instant::now() + retry_timeout, String::new());
+        loop {
+            let is_last = Instant::now() >= deadline;
+            let Err(cause) = sources.take_remaining(avoid, is_last).await else { return Ok(sources) };
+            if is_last {
+                return Err(BackupError(cause));
+            }
+            if cause != reported {
+                bar.suspend(|| eprintln!("{cause}; retrying"));
+                reported = cause;
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+    }
+
+    async fn take_remaining(&mut self, avoid: &BTreeSet<String>, is_last: bool) -> Result<(), String> {
+        let avoid: Vec<String> =
+            avoid.iter().chain(self.failed_nodes.iter().rev().take(AVOIDED_MAX)).cloned().collect();
+        let plan = self.client.backup_sources(&avoid).await.map_err(|error| error.to_string())?;
+        let covered: BTreeSet<u32> = self.sources.iter().flat_map(|source| &source.shards).copied().collect();
+        let remaining =
+            |shards: Vec<u32>| Vec::from_iter(shards.into_iter().filter(|shard| !covered.contains(shard)));
+        let (mut failures, unreachable) = (Vec::new(), remaining(plan.unreachable_shards));
+        if !unreachable.is_empty() {
+            failures.push(format!("shards {unreachable:?} have no reachable replica"));
+        }
+        for BackupStore { node, shards, .. } in plan.stores {
+            let mut request = TakeSnapshot { node, shards: remaining(shards), eventual: false };
+            if request.shards.is_empty() {
+                continue;
+            }
+            let Err(error) = self.take_one(&request).await else { continue };
+            request.eventual = true;
+            let outcome = match is_last && self.take_one(&request).await.is_ok() {
+                true => "were copied without a read quorum and may lack recent rows",
+                false => "cannot be read",
+            };
+            failures.push(format!("shards {:?} {outcome}: {}", request.shards, error.cause()));
+            self.failed_nodes.push(request.node);
+        }
+        if is_last {
+            self.gaps.append(&mut failures);
+        }
+        failures.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    async fn take_one(&mut self, request: &TakeSnapshot) -> Result<(), ClientError> {
+        self.bar.set_message(format!("(flushing {})", request.node));
+        let snapshot = self.client.take_snapshot(request).await?;
+        self.bar.set_message("");
+        let (node, shards) = (request.node.clone(), request.shards.clone());
+        self.sources.push(Source { node, shards, snapshot, export: Mutex::new(()) });
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Uploads segment files to a front, which writes their rows. Shared by restore and import.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use indicatif::ProgressBar;
+use oteld_client::admin::backup::{BackupSources, RestoreParameters, RestoreProgress};
+use oteld_client::client::{Client, ClientError};
+use reqwest::Body;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::target::{Target, without_xml};
+use super::{BackupError, Problems, progress, unique_id};
+use crate::arguments::Arguments;
+use crate::storage_arguments::Selection;
+
+/// Read timeout for restore requests.
+const READ_TIMEOUT: Duration = Duration::from_secs(330);
+
+/// Maximum concurrent uploads. Small, because the server already writes each file's rows in parallel.
+const FILES_MAX: usize = 2;
+
+/// How long the upload of one file is retried while the cluster is unavailable.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+
+/// Number of attempts to read a file from the source.
+const READ_ATTEMPTS: u32 = 3;
+
+/// A file to upload.
+pub(super) struct Upload {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    /// Describes the file's rows to the operator, such as their signal and time range.
+    pub(super) content: String,
+    pub(super) parameters: RestoreParameters,
+}
+
+/// The rows that a restore or an import wrote.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Totals {
+    /// The rows acknowledged by a write quorum, by signal.
+    pub(super) rows: BTreeMap<String, u64>,
+    /// The rows skipped because they are outside the cluster's retention.
+    pub(super) expired: u64,
+}
+
+impl Totals {
+    pub(super) fn sum(&self) -> u64 {
+        self.rows.values().sum()
+    }
+
+    /// Explains why no rows were written.
+    pub(super) fn reason_if_empty(&self) -> Option<String> {
+        let reason = match self.expired {
+            0 => "no rows match: the source is empty, or the selection excludes all of it",
+            _ => {
+                "all selected rows are outside this cluster's retention, whose floors never fall; use a new cluster"
+            }
+        };
+        (self.sum() == 0).then(|| reason.to_owned())
+    }
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let of = |signal| self.rows.get(signal).copied().unwrap_or(0);
+        write!(
+            f,
+            "{} rows ({} points, {} log records, {} spans)",
+            self.sum(),
+            of("metrics"),
+            of("logs"),
+            of("traces")
+        )?;
+        match self.expired {
+            0 => Ok(()),
+            expired => write!(f, "; skipped {expired} rows that are outside this cluster's retention"),
+        }
+    }
+}
+
+pub(super) fn client(arguments: &Arguments) -> Result<Client, ClientError> {
+    Client::for_files(&arguments.endpoint, READ_TIMEOUT)
+}
+
+/// Returns the parameters that all uploads of a new run share.
+///
+/// # Errors
+/// Fails if the selected time range is empty.
+pub(super) fn parameters(
+    arguments: &Arguments,
+    selection: &Selection,
+) -> Result<RestoreParameters, BackupError> {
+    if selection.start.zip(selection.end).is_some_and(|(start, end)| start >= end) {
+        return Err(BackupError("--start must be before --end".to_owned()));
+    }
+    Ok(RestoreParameters {
+        run: format!("{:016x}", unique_id()),
+        tenant: arguments.tenant.clone(),
+        signal: selection.signal.clone(),
+        start_unix_nano: selection.start.unwrap_or(0),
+        end_unix_nano: selection.end,
+        ..RestoreParameters::default()
+    })
+}
+
+/// Adds the source cluster's shard layout for a file with a row at `time_unix_nano`. A file covers one window and
+/// layouts start at window boundaries, so exactly one layout applies.
+pub(super) fn with_layout(
+    parameters: RestoreParameters,
+    source: &BackupSources,
+    time_unix_nano: u64,
+) -> RestoreParameters {
+    let layout = source.layout_at(time_unix_nano);
+    RestoreParameters {
+        split_version: Some(source.split_version),
+        first_shard: Some(layout.first_shard),
+        shard_count: Some(layout.shards),
+        ..parameters
+    }
+}
+
+/// Uploads the files in order, and continues after those that are unreadable or corrupt.
+///
+/// # Errors
+/// Fails if the cluster rejects an upload or stays unavailable.
+pub(super) async fn upload_all(
+    client: &Client,
+    source: &Target,
+    uploads: &[Upload],
+    problems: &mut Problems,
+) -> Result<Totals, BackupError> {
+    let (bar, mut totals) = (progress(uploads.iter().map(|upload| upload.bytes).sum()), Totals::default());
+    let sent = uploads
+        .iter()
+        .map(|upload| send(client, source, upload, &bar).map_ok(move |outcome| (upload, outcome)));
+    let mut sent = stream::iter(sent).buffer_unordered(FILES_MAX);
+    while let Some((Upload { name, bytes, content, .. }, outcome)) = sent.try_next().await? {
+        bar.inc(*bytes);
+        match outcome {
+            Ok(RestoreProgress { signal, rows, expired, unreadable, .. }) => {
+                *totals.rows.entry(signal).or_default() += rows;
+                totals.expired += expired;
+                if unreadable > 0 {
+                    problems
+                        .push(format!("{content}: {unreadable} rows are lost in corrupt pages of {name}"));
+                }
+            }
+            Err(cause) => problems.push(format!("{content}: skipped {name}: {cause}")),
+        }
+    }
+    bar.finish_and_clear();
+    Ok(totals)
+}
+
+/// Uploads one file with retries, which are idempotent. The inner error concerns only this file.
+async fn send(
+    client: &Client,
+    source: &Target,
+    upload: &Upload,
+    bar: &ProgressBar,
+) -> Result<Result<RestoreProgress, String>, BackupError> {
+    let (deadline, mut reads) = (Instant::now() + RETRY_TIMEOUT, 0);
+    loop {
+        let read_error = Arc::new(OnceLock::new());
+        let outcome = match source.stream(&upload.name).await {
+            Ok(chunks) => {
+                let read_error = read_error.clone();
+                let chunks = chunks.inspect_err(move |error| drop(read_error.set(without_xml(error))));
+                Ok(client.restore(&upload.parameters, Body::wrap_stream(chunks)).await)
+            }
+            Err(error) => Err(error.0),
+        };
+        let cause = match read_error.get().cloned().map_or(outcome, Err) {
+            Ok(Ok(restored)) => return Ok(Ok(restored)),
+            Ok(Err(ClientError::Refused { status: 422, message, .. })) => return Ok(Err(message)),
+            Ok(Err(error)) => {
+                let is_final = matches!(error, ClientError::Refused { status: 400..500 | 507, .. });
+                if is_final || Instant::now() > deadline {
+                    return Err(BackupError(format!("cannot restore {}: {error}", upload.name)));
+                }
+                error.to_string()
+            }
+            Err(cause) if reads + 1 == READ_ATTEMPTS => return Ok(Err(cause)),
+            Err(cause) => {
+                reads += 1;
+                cause
+            }
+        };
+        bar.suspend(|| eprintln!("{}: {cause}; retrying", upload.name));
+        sleep(RETRY_BACKOFF).await;
+    }
+}

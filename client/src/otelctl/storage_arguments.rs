@@ -1,0 +1,173 @@
+//! Command-line arguments and help text of `otelctl storage`, `backup` and `restore`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::arguments::parse_time;
+use crate::time;
+
+#[derive(Subcommand)]
+pub(crate) enum StorageCommand {
+    /// Download the tiered objects and verify their checksums.
+    #[command(after_help = "\
+Storage nodes read the objects and record the results, so a repaired object stops affecting `cluster status`.
+Also reports objects that no node references. Ignores --tenant, because tenants share objects.
+
+Exit status: 0 all objects are intact, 1 some are missing or corrupt, 2 some could not be checked.
+
+Examples:
+  otelctl storage verify --quick
+  otelctl storage verify --signal logs --start 30d")]
+    Verify {
+        /// Compare names and sizes with a listing, and download only the objects that look faulty.
+        #[arg(long)]
+        quick: bool,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Permanently give up missing or corrupt objects, so that queries and backups no longer fail on them.
+    #[command(after_help = "\
+Checks the objects again and lists them. Without --yes, changes nothing. All storage nodes must be running.
+If the bucket has an older version of an object, put that back instead. To get the rows back from a backup,
+run `otelctl restore` for the listed signal and time range, before or after this command.
+
+Exit status: 0 nothing is lost, or the objects were forgotten; 1 --yes is required, or the request was rejected.
+
+Example:
+  otelctl storage forget --yes")]
+    Forget {
+        /// Forget only these objects [default: all that are known to be faulty or absent from a listing]
+        names: Vec<String>,
+        /// Confirm the permanent loss of the objects' rows.
+        #[arg(long)]
+        yes: bool,
+        /// Proceed even if a replica may have another copy of the rows. Replicas differ until these are restored.
+        #[arg(long, requires = "yes")]
+        force: bool,
+    },
+    /// Recover tiered data from an object store alone, after a cluster or all of its disks were lost.
+    Import(ImportArguments),
+    /// List or delete objects that removed or lost replicas left in the object store.
+    #[command(after_help = "\
+Each replica deletes its own objects, so a lost disk or a removed node leaves objects behind.
+Deleting them requires --yes and a healthy cluster.
+
+Example:
+  otelctl storage orphans --yes")]
+    Orphans {
+        /// Permanently delete the orphaned objects.
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Selects data by signal and event time.
+#[derive(Args)]
+pub(crate) struct Selection {
+    /// Select only this signal.
+    #[arg(long, value_parser = ["metrics", "logs", "traces"])]
+    pub(crate) signal: Option<String>,
+    /// Select data from this time: an age like 7d, a day like 2026-01-31, or a time like 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) start: Option<u64>,
+    /// Select data before this time, in the same formats as --start.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) end: Option<u64>,
+}
+
+impl Selection {
+    /// Returns whether the window of `signal` that starts at `start_unix_nano` overlaps the selection.
+    pub(crate) fn includes(&self, signal: &str, start_unix_nano: u64) -> bool {
+        self.signal.as_deref().is_none_or(|selected| selected == signal)
+            && self.start.is_none_or(|start| start < start_unix_nano.saturating_add(time::WINDOW_NANOS))
+            && self.end.is_none_or(|end| start_unix_nano < end)
+    }
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+The backup contains the retention settings and all unexpired data acknowledged before it started, for all
+tenants, including tiered data. Writes, queries and shard moves continue. Only the two-hour windows that have
+changed are copied. A lock in the target rejects a second backup while one runs.
+
+If some data cannot be read, the backup contains the rest, lists what it lacks, and deletes no older backup.
+
+Credentials come from the environment, or else from the machine's cloud role:
+  s3://BUCKET/PREFIX     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL (if not AWS)
+  gs://BUCKET/PREFIX     GOOGLE_APPLICATION_CREDENTIALS
+  az://CONTAINER/PREFIX  AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY
+
+Exit status: 0 success, 1 the backup is incomplete or the target has corrupt files, 2 any other failure.
+
+Examples:
+  otelctl backup /mnt/backups/oteld --keep 14
+  otelctl backup s3://backups/oteld
+  otelctl backup s3://backups/oteld --list")]
+pub(crate) struct BackupArguments {
+    /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
+    pub(crate) target: String,
+    /// Keep this cluster's N newest complete backups; delete older ones and unreferenced files.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["list", "verify"])]
+    pub(crate) keep: Option<u32>,
+    /// Wait this long for unavailable shards before continuing without them.
+    #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = time::parse_timeout)]
+    pub(crate) retry_timeout: Duration,
+    /// List existing backups instead of creating one.
+    #[arg(long, conflicts_with = "verify")]
+    pub(crate) list: bool,
+    /// Verify the checksums of all existing backups instead of creating one.
+    #[arg(long)]
+    pub(crate) verify: bool,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+Restores the newest data first; --tenant, --signal, --start and --end select part of it. Rows are deduplicated,
+so a restore can safely be repeated, and it replaces rows that were lost since. Corrupt or missing files are
+listed and skipped. The endpoint must be a node with the front role.
+
+Exit status: 0 success, 1 some selected data was not restored or none matched, 2 any other failure.
+
+Examples:
+  otelctl --endpoint http://front-1:8081 restore s3://backups/oteld --retention --yes
+  otelctl restore s3://backups/oteld --tenant shop --signal logs --start 2026-01-30 --end 2026-01-31")]
+pub(crate) struct RestoreArguments {
+    /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
+    pub(crate) source: String,
+    /// Restore this backup, as named by `otelctl backup --list` (default: the newest).
+    #[arg(long, value_name = "NAME", conflicts_with = "cluster")]
+    pub(crate) backup: Option<String>,
+    /// Restore the newest backup of this cluster. This or --backup is required if the location has several clusters.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster: Option<String>,
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+    /// Also restore the retention settings. A shorter period deletes older data and requires --yes.
+    #[arg(long)]
+    pub(crate) retention: bool,
+    /// Confirm shorter retention periods.
+    #[arg(long, requires = "retention")]
+    pub(crate) yes: bool,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+Writes the rows of the objects into the cluster, which may have any size, and which then tiers them again. The
+objects are not changed. Rows are deduplicated, so an import can safely be repeated. Data that was not tiered yet,
+and settings, are only in backups. Set the retention periods first. The endpoint must be a node with the front
+role; credentials are the same as for `otelctl backup`.
+
+Exit status: 0 success, 1 some objects were corrupt or no rows matched, 2 any other failure.
+
+Example:
+  otelctl storage import s3://telemetry/oteld --start 90d")]
+pub(crate) struct ImportArguments {
+    /// The `object_store.url` of the lost cluster.
+    pub(crate) url: String,
+    /// Import the objects of this cluster. Required if the object store has several clusters.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster: Option<String>,
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+}

@@ -1,0 +1,268 @@
+//! Purging: replaces a shared object by a copy without the tenants whose retention has ended (PROTOCOL, S5).
+//!
+//! One replica rewrites the object, with all its shards and request ids, under a name derived from the original's (see
+//! [`Lineage`]). The other replicas find the copy by that name and check it against their local index of the original.
+//! They do not need the original for this, so a replica that was offline when it was deleted can still switch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use oteld_env::{Object, Objects, bound};
+use tokio::time::Instant;
+
+use super::objects::{LIST_OBJECTS, failed, skip_unreadable, write};
+use super::{COMMIT_AFTER, COMMIT_WINDOWS_MAX, POLLS_PER_TAKEOVER, TieredWindow, all_shards, shards_of};
+use crate::compaction::digest::add_window;
+use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
+use crate::compaction::retention::split_tenants;
+use crate::compaction::{CancelFlag, CancelOnDrop};
+use crate::engine::{Engine, segments_dir};
+use crate::error::StoreError;
+use crate::manifest::dropped_shards::DroppedShards;
+use crate::manifest::floors::Floors;
+use crate::segment::location::{Lineage, SegmentLocation, shared_folder};
+use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, index_path};
+use crate::segment::{SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
+
+/// Progress of purging, carried from one tiering pass to the next.
+#[derive(Debug, Default)]
+pub(super) struct PurgeState {
+    /// When it is this replica's turn to rewrite each object that has an expired tenant.
+    rewrite_at: BTreeMap<String, Instant>,
+    /// Copies that are corrupt or do not match their original.
+    rejected: BTreeSet<String>,
+    next_poll: Option<Instant>,
+    /// The error of the last pass, if it failed.
+    pub(super) failure: Option<StoreError>,
+}
+
+/// One pass over the objects that have expired tenants. Its methods perform blocking I/O.
+struct PurgePass {
+    engine: Arc<Engine>,
+    objects: Arc<dyn Objects>,
+    floors: Arc<Floors>,
+    dropped: Arc<DroppedShards>,
+    is_over: CancelFlag,
+    state: PurgeState,
+    ready: Vec<TieredWindow>,
+}
+
+impl Engine {
+    /// Prepares the replacement of some shared objects that have expired tenants. Cancel safe.
+    pub(super) async fn purge_next(
+        self: &Arc<Self>,
+        state: &mut PurgeState,
+        objects: &Arc<dyn Objects>,
+        folder: &str,
+    ) -> Vec<TieredWindow> {
+        if !self.may_purge.load(Ordering::Relaxed) || state.next_poll.is_some_and(|at| Instant::now() < at) {
+            return Vec::new();
+        }
+        let mut due = self.partly_expired().await;
+        due.retain(|segment| segment.meta.is_shared());
+        if due.is_empty() {
+            *state = PurgeState::default();
+            return Vec::new();
+        }
+        for segment in &due {
+            let (signal, window) = segment.key();
+            let turn = || Instant::now() + self.takeover_after() * self.rank(signal, window);
+            state.rewrite_at.entry(name_of(segment).to_owned()).or_insert_with(turn);
+        }
+        due.sort_by_key(|segment| state.rewrite_at[name_of(segment)]);
+        let (floors, dropped) = {
+            let state = self.state.lock();
+            (state.floors.clone(), state.dropped.clone())
+        };
+        let ((_caller, is_over), folder) = (CancelOnDrop::new(), shared_folder(folder));
+        let (engine, objects, taken) = (self.clone(), objects.clone(), std::mem::take(state));
+        let mut pass =
+            PurgePass { engine, objects, floors, dropped, is_over, state: taken, ready: Vec::new() };
+        let run = move || {
+            pass.state.failure = None;
+            if let Err(error) = pass.run(due, &folder) {
+                pass.state.failure = Some(error);
+            }
+            (pass.state, pass.ready)
+        };
+        let ready;
+        (*state, ready) = self.env.tasks.blocking(run).await;
+        state.next_poll =
+            ready.is_empty().then(|| Instant::now() + self.takeover_after() / POLLS_PER_TAKEOVER);
+        ready
+    }
+}
+
+fn name_of(segment: &OpenSegment) -> &str {
+    &segment.object().expect("a shared segment has an object").name
+}
+
+impl PurgePass {
+    fn run(&mut self, due: Vec<Arc<OpenSegment>>, folder: &str) -> Result<(), StoreError> {
+        let (started, listing) = (Instant::now(), self.list(folder)?);
+        // Existing copies come first, because their originals are about to be deleted.
+        let has_copy =
+            |segment: &Arc<OpenSegment>| Lineage::of(name_of(segment)).successors(&listing).count() > 0;
+        let (copied, others): (Vec<_>, Vec<_>) = due.into_iter().partition(has_copy);
+        let mut names = BTreeSet::new();
+        for segment in copied.iter().chain(&others) {
+            if self.ready.len() >= bound("shared windows", COMMIT_WINDOWS_MAX)
+                || started.elapsed() >= COMMIT_AFTER
+            {
+                break;
+            }
+            let name = name_of(segment);
+            let is_turn = self.state.rewrite_at[name] <= Instant::now() && segment.fault().is_none();
+            if !is_turn && !has_copy(segment) || !names.insert(name) {
+                continue;
+            }
+            // List again: rewrites are slow, and other replicas may have added a copy.
+            let listing = self.list(name.rsplit_once('/').map_or(folder, |(window, _)| window))?;
+            // One object that cannot be purged must not block the others.
+            match self.purge(segment, &listing, is_turn) {
+                Ok(ready) => self.ready.extend(ready),
+                Err(error) => self.state.failure = Some(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<Object>, StoreError> {
+        self.is_over.check()?;
+        self.objects.list(folder).map_err(|error| failed(LIST_OBJECTS, &error))
+    }
+
+    /// Adopts a copy in `listing`, or else makes one if `is_turn`.
+    fn purge(
+        &mut self,
+        segment: &Arc<OpenSegment>,
+        listing: &[Object],
+        is_turn: bool,
+    ) -> Result<Option<TieredWindow>, StoreError> {
+        let (_, live) =
+            split_tenants(segment, &self.floors).map_err(|error| segment_read_error(segment, &error))?;
+        let mut copies: Vec<&Object> = Lineage::of(name_of(segment)).successors(listing).collect();
+        // A copy with fewer tenants is valid only under floors that this replica is about to receive.
+        let is_behind =
+            copies.extract_if(.., |copy| Lineage::of(&copy.name).tenants < live.len()).count() > 0;
+        copies.retain(|copy| !self.state.rejected.contains(&copy.name));
+        copies.sort_by_key(|copy| Lineage::of(&copy.name).tenants);
+        for copy in copies {
+            let checked = self.open_copy(segment, copy);
+            // The copy is read only once, so do not let it displace cached query data.
+            self.objects.invalidate(copy, 0..copy.bytes);
+            match checked? {
+                Some(file) => return self.replace(segment, copy.clone(), &file).map(Some),
+                None => drop(self.state.rejected.insert(copy.name.clone())),
+            }
+        }
+        if is_turn && !is_behind { self.rewrite(segment, live.len()) } else { Ok(None) }
+    }
+
+    /// Opens another replica's copy. Returns `None` unless it is intact and has the original's request ids and its
+    /// number of rows for each shard and live tenant.
+    fn open_copy(&self, segment: &OpenSegment, copy: &Object) -> Result<Option<SegmentFile>, StoreError> {
+        let local = |error| segment_read_error(segment, &error);
+        let (original, ids) = (segment.directory().map_err(local)?, segment.ids().map_err(local)?);
+        let (signal, window) = segment.key();
+        let live_rows = |file: &SegmentFile| {
+            let groups = file.groups().iter();
+            let live = groups.filter(|group| self.floors.of(signal, &group.tenant) < window.end_unix_nano());
+            live.map(|group| (group.shard, group.tenant.clone(), group.rows)).collect::<Vec<_>>()
+        };
+        let location =
+            SegmentLocation::whole_object(self.engine.env.disk.clone(), self.objects.clone(), copy.clone());
+        let open = || -> Result<_, SegmentError> {
+            let file = SegmentFile::open_at(&location)?;
+            let is_equal = (file.info().signal, file.info().window) == (signal, window)
+                && live_rows(&file) == live_rows(&original)
+                && file.ids()? == ids;
+            if is_equal {
+                file.verify()?;
+            } else {
+                tracing::warn!(
+                    object = copy.name,
+                    "a purged copy differs from its original; not adopting it"
+                );
+            }
+            Ok(is_equal.then_some(file))
+        };
+        open().or_else(|error| skip_unreadable(copy, &error).map(|()| None))
+    }
+
+    /// Uploads a copy of `segment` that has only its `tenants` live tenants.
+    fn rewrite(
+        &self,
+        segment: &Arc<OpenSegment>,
+        tenants: usize,
+    ) -> Result<Option<TieredWindow>, StoreError> {
+        let engine = &self.engine;
+        let needed = engine.options.min_free_bytes.saturating_add(segment.meta.info.bytes);
+        engine.check_space("remove expired tenants from an object", needed)?;
+        // Other replicas use the shards that this one does not.
+        let mut meta = segment.meta.clone();
+        meta.tiered.iter_mut().for_each(|tiered| tiered.shared_for = None);
+        let whole = [Arc::new(OpenSegment::new(meta, segment.path().to_owned(), engine.home.clone()))];
+        let selection = ShardSelection { shards: None, dropped: &DroppedShards::default() };
+        // Whole tenants only: all copies must have the same rows of the tenants that they keep.
+        let floors = self.floors.rounded_to_windows();
+        let copy = {
+            let _files = engine.lock_tiering_files()?;
+            let target = Target { id: engine.new_segment_id(), level: segment.meta.level, selection };
+            merge::write(engine, &target, &whole, &floors)?
+        };
+        let Some(copy) = copy else { return Ok(None) };
+        // The temporary file is deleted after the upload.
+        copy.retire();
+        let digest = |segments: &[Arc<OpenSegment>]| {
+            let (mut digests, take) = (BTreeMap::new(), |_| self.is_over.check().map(|()| true));
+            add_window(engine, segments, selection, &floors, take, &mut digests).map(|()| digests)
+        };
+        // No other replica compares the rows, and the original will be deleted.
+        if digest(&whole)? != digest(std::slice::from_ref(&copy))? {
+            let reason = "the rewritten rows differ, which is a bug: please report it";
+            return Err(failed(&format!("remove expired tenants from {}", segment.source_name()), &reason));
+        }
+        let name = Lineage::of(name_of(segment)).successor(tenants, engine.env.random.next_u64());
+        let object = Object { name, bytes: copy.meta.info.bytes };
+        write(&copy, &*self.objects, &object, &self.is_over)?;
+        engine.env.disk.crash_point("tiering.uploaded");
+        let file = copy.directory().map_err(|error| segment_read_error(&copy, &error))?;
+        self.replace(segment, object, &file).map(Some)
+    }
+
+    /// Writes the local index of `object`, whose content is `file`, and returns the replacement of `segment`.
+    fn replace(
+        &self,
+        segment: &Arc<OpenSegment>,
+        object: Object,
+        file: &SegmentFile,
+    ) -> Result<TieredWindow, StoreError> {
+        let (engine, inputs) = (&self.engine, vec![segment.clone()]);
+        let id = engine.new_segment_id();
+        let path = index_path(&segments_dir(&engine.options), id);
+        let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
+        let end_start = {
+            let _files = engine.lock_tiering_files()?;
+            file.write_index(&*engine.env.disk, &path)
+                .map_err(|error| failed("write a segment index", &error))?
+        };
+        unfinished.finish();
+        segment
+            .object()
+            .into_iter()
+            .for_each(|original| self.objects.invalidate(original, 0..original.bytes));
+        let shared_for = Some(shards_of(&inputs, &self.dropped));
+        let meta = SegmentMeta {
+            id,
+            info: file.info().clone(),
+            outline: Some(SegmentSummary::of(file)),
+            tiered: Some(TieredSegment { object, file: id, end_start, shared_for }),
+            ..segment.meta.clone()
+        };
+        let mut outputs = PendingSegments::default();
+        outputs.push(Arc::new(OpenSegment::new(meta, path, engine.home.clone())));
+        Ok(TieredWindow { compared: self.dropped.before(&all_shards(&inputs)), inputs, outputs })
+    }
+}
