@@ -16,12 +16,14 @@ use crate::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
 
+/// Before it responds, a node may need minutes to flush for a snapshot or to download an object.
+const READ_TIMEOUT: Duration = Duration::from_secs(330);
+
 impl Client {
-    /// Like [`Client::new`], but for long transfers: there is no overall timeout, only a read timeout of
-    /// `silence`.
-    pub fn for_files(endpoint: &str, silence: Duration) -> Result<Client, ClientError> {
+    /// Like [`Client::new`], but for long transfers: there is no overall timeout, only a read timeout.
+    pub fn for_files(endpoint: &str) -> Result<Client, ClientError> {
         Client::build(endpoint, |builder| {
-            builder.read_timeout(silence).connect_timeout(Duration::from_secs(30))
+            builder.read_timeout(READ_TIMEOUT).connect_timeout(Duration::from_secs(30))
         })
     }
 

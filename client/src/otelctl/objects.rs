@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use bytesize::ByteSize;
 use futures_util::{StreamExt, stream};
@@ -14,9 +13,6 @@ use crate::arguments::Arguments;
 use crate::status_table::table;
 use crate::storage_arguments::Selection;
 use crate::{EXIT_REFUSED, EXIT_UNAVAILABLE, print, time};
-
-/// Read timeout: a node responds after it has downloaded a whole object.
-const READ_TIMEOUT: Duration = Duration::from_secs(330);
 
 /// Maximum number of objects verified concurrently.
 const OBJECTS_MAX: usize = 4;
@@ -37,7 +33,7 @@ pub(crate) async fn verify(
     quick: bool,
     selection: &Selection,
 ) -> Result<ExitCode, ClientError> {
-    let client = Client::for_files(&arguments.endpoint, READ_TIMEOUT)?;
+    let client = Client::for_files(&arguments.endpoint)?;
     let mut inventory = client.object_inventory().await?;
     inventory.objects.retain(|object| selection.includes(&object.signal, object.start_unix_nano));
     let due = inventory.objects.iter_mut().filter(|object| !quick || is_suspect(object));
@@ -59,7 +55,7 @@ pub(crate) async fn forget(
     yes: bool,
     force: bool,
 ) -> Result<ExitCode, ClientError> {
-    let client = Client::for_files(&arguments.endpoint, READ_TIMEOUT)?;
+    let client = Client::for_files(&arguments.endpoint)?;
     let ObjectInventory { mut objects, unreachable: mut errors, .. } = client.object_inventory().await?;
     objects.retain(|object| if names.is_empty() { is_suspect(object) } else { names.contains(&object.name) });
     errors.extend(verify_all(&client, objects.iter_mut().collect()).await);

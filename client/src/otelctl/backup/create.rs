@@ -19,9 +19,6 @@ use crate::arguments::Arguments;
 use crate::storage_arguments::BackupArguments;
 use crate::{print, time};
 
-/// Read timeout for backup requests. A store may need minutes to flush before it returns a snapshot.
-const READ_TIMEOUT: Duration = Duration::from_secs(330);
-
 /// Maximum number of windows copied concurrently.
 const WINDOWS_MAX: usize = 4;
 
@@ -42,7 +39,7 @@ pub(super) async fn create(
     options: &BackupArguments,
     target: &Target,
 ) -> Result<Problems, BackupError> {
-    let client = Client::for_files(&arguments.endpoint, READ_TIMEOUT)?;
+    let client = Client::for_files(&arguments.endpoint)?;
     let lock = Lock::acquire(target).await?;
     let outcome = tokio::select! {
         outcome = create_locked(&client, arguments, options, target, &lock) => outcome,
@@ -133,8 +130,10 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
         gaps.extend(sources.gaps.iter().cloned());
         let (done_before, mut pending) = (done.len(), Vec::new());
         for (key, segments) in by_window(&sources.sources) {
+            if done.contains_key(&key) {
+                continue;
+            }
             match copier.reusable(&key, &segments) {
-                _ if done.contains_key(&key) => {}
                 Some(window) => drop(done.insert(key, window)),
                 None => pending.push((key, segments)),
             }

@@ -18,9 +18,6 @@ use super::{BackupError, Problems, progress, unique_id};
 use crate::arguments::Arguments;
 use crate::storage_arguments::Selection;
 
-/// Read timeout for restore requests.
-const READ_TIMEOUT: Duration = Duration::from_secs(330);
-
 /// Maximum concurrent uploads. Small, because the server already writes each file's rows in parallel.
 const FILES_MAX: usize = 2;
 
@@ -82,10 +79,6 @@ impl fmt::Display for Totals {
             expired => write!(f, "; skipped {expired} rows that are outside this cluster's retention"),
         }
     }
-}
-
-pub(super) fn client(arguments: &Arguments) -> Result<Client, ClientError> {
-    Client::for_files(&arguments.endpoint, READ_TIMEOUT)
 }
 
 /// Returns the parameters that all uploads of a new run share.
