@@ -113,6 +113,13 @@ pub struct MetaStatus {
     pub members: Vec<MetaMember>,
 }
 
+impl MetaStatus {
+    /// Returns the members that are not learners, including unreachable ones.
+    pub fn voters(&self) -> impl Iterator<Item = &MetaMember> {
+        self.members.iter().filter(|member| member.role != MetaRole::Learner)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaMember {
     /// Name of the node that runs this member.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use oteld_cluster::state::{ClusterState, NodeState, Roles};
+use oteld_cluster::state::{ClusterState, Roles};
 use oteld_env::objects::check_url;
 use oteld_env::{Env, machine};
 use thiserror::Error;
@@ -247,10 +247,8 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
 fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> String {
     let DevOptions { data_dir, otlp_grpc, otlp_http, query, .. } = options;
     let replicas = cluster.replication_factor();
-    let count = |has: fn(&Roles) -> bool| {
-        let nodes = cluster.nodes.values().filter(|node| node.state != NodeState::Removed);
-        nodes.filter(|node| has(&node.roles)).count()
-    };
+    let count =
+        |has: fn(&Roles) -> bool| cluster.current_nodes().filter(|(_, node)| has(&node.roles)).count();
     let (nodes, members) = (count(|roles| roles.storage), count(|roles| roles.meta));
     format!(
         r#"oteld is ready: {nodes} storage nodes ({replicas} replicas per shard), a meta group of {members} and a front; data in {}, retention: {retention}

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::Inner;
 use crate::raft::MESSAGE_BYTES_MAX;
-use crate::state::{ClusterState, INDEXES_AHEAD, NodeState};
+use crate::state::{ClusterState, INDEXES_AHEAD};
 
 /// Timeout for a member to become leader after it forces a new Raft group.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -160,7 +160,7 @@ pub(super) async fn announce_leader(inner: &Inner, time_unix_nano: u64) {
         inner.options.members.iter().map(|founder| founder.address.clone()).collect();
     {
         let heartbeats = inner.heartbeats.lock();
-        for node in state.nodes.values().filter(|node| node.state != NodeState::Removed) {
+        for (_, node) in state.current_nodes() {
             let is_heard =
                 heartbeats.get(&node.name).is_some_and(|heard| heard.at.elapsed() < HEARTBEAT_AGE_MAX);
             match is_heard {

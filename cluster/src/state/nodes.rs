@@ -14,8 +14,7 @@ const DELETES_FRONTS_LEVEL: u32 = 10;
 impl ClusterState {
     /// Returns the ids of all stores that belong to a current node or appear in a replica set.
     pub fn replicas(&self) -> BTreeSet<ReplicaId> {
-        let is_there = |node: &&Node| node.state != NodeState::Removed;
-        let of_nodes = self.nodes.values().filter(is_there).filter_map(|node| node.replica);
+        let of_nodes = self.current_nodes().filter_map(|(_, node)| node.replica);
         let members = self.shards.iter().flat_map(|shard| shard.entry.members());
         of_nodes.chain(members.map(|member| member.replica)).collect()
     }
@@ -126,18 +125,17 @@ impl ClusterState {
     /// Returns the highest feature level supported by every node and by this binary. Once the cluster is
     /// raised to it, nodes write the new formats and older binaries are rejected.
     pub fn feature_level_known(&self) -> u32 {
-        let nodes = self.nodes.values().filter(|node| node.state != NodeState::Removed);
-        nodes.map(|node| node.feature_level).min().unwrap_or(self.feature_level).min(FEATURE_LEVEL)
+        let levels = self.current_nodes().map(|(_, node)| node.feature_level);
+        levels.min().unwrap_or(self.feature_level).min(FEATURE_LEVEL)
     }
 
     pub(super) fn raise_feature_level(&mut self, to: u32) -> Result<Applied, Rejected> {
         if to <= self.feature_level {
             return Ok(Applied::Unchanged);
         }
-        let lagging =
-            self.nodes.iter().find(|(_, node)| node.state != NodeState::Removed && node.feature_level < to);
+        let lagging = self.current_nodes().find(|(_, node)| node.feature_level < to);
         if let Some((node, known)) = lagging {
-            return Err(Rejected::FeatureUnknown { node: *node, known: known.feature_level });
+            return Err(Rejected::FeatureUnknown { node, known: known.feature_level });
         }
         self.feature_level = to;
         Ok(Applied::Done)

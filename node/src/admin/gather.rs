@@ -25,7 +25,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Clone)]
 pub struct Gatherer {
     pub(super) env: Env,
-    pub(super) own_name: Arc<str>,
+    pub(crate) own_name: Arc<str>,
     pub(super) meta: MetaHandle,
     pub(super) peers: Peers,
     own: OwnStatusSource,

@@ -11,8 +11,7 @@ use super::verdict::ClusterReport;
 /// Returns a message for each membership problem of the metadata Raft group.
 pub(super) fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
     let members = &gathered.meta.members;
-    let voting = members.iter().filter(|member| member.role != MetaRole::Learner);
-    let voters = voting.clone().count();
+    let voters = gathered.meta.voters().count();
     let away: Vec<&str> = members
         .iter()
         .filter(|member| member.role == MetaRole::Unreachable)
@@ -30,7 +29,7 @@ pub(super) fn meta_problems(gathered: &ClusterReport) -> Vec<String> {
     let has_new_store = |name: &&str| {
         gathered.state.node_by_name(name).is_some_and(|(id, node)| gathered.store_of(id) != node.replica)
     };
-    let wiped: Vec<&str> = voting.map(|member| &*member.node).filter(has_new_store).collect();
+    let wiped: Vec<&str> = gathered.meta.voters().map(|member| &*member.node).filter(has_new_store).collect();
     if !wiped.is_empty() && 2 * (away.len() + wiped.len()) >= voters {
         problems.push(format!(
             "{} restarted with an empty store: if the Raft log was lost too, the meta group has no majority; see \

@@ -197,8 +197,7 @@ fn describe_loss(state: &ClusterState, lost: &loss::LostShard) -> String {
 
 pub(super) fn find<'a>(state: &'a ClusterState, name: &str) -> Result<(NodeId, &'a Node), AdminError> {
     state.node_by_name(name).ok_or_else(|| {
-        let names = state.nodes.values().filter(|node| node.state != NodeState::Removed);
-        let names: Vec<&str> = names.map(|node| node.name.as_str()).collect();
+        let names: Vec<&str> = state.current_nodes().map(|(_, node)| node.name.as_str()).collect();
         AdminError::NotFound(format!("node {name} not found; known nodes: {}", names.join(", ")))
     })
 }
@@ -238,8 +237,7 @@ fn node_change(
             return refuse("it is a running front; stop it, and it deregisters itself".to_owned());
         }
         NodeChange::Remove if shards == 0 => {
-            let voters = gathered.meta.members.iter().filter(|member| member.role != MetaRole::Learner);
-            let others: Vec<_> = voters.filter(|member| member.node != name).collect();
+            let others: Vec<_> = gathered.meta.voters().filter(|member| member.node != name).collect();
             let reachable = others.iter().filter(|member| member.role != MetaRole::Unreachable).count();
             let of_meta = match (node.roles.meta, others.len()) {
                 (true, left) if 2 * reachable <= left => {

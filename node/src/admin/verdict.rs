@@ -145,10 +145,8 @@ fn replicas_of_a_shard(state: &ClusterState) -> u64 {
 
 /// The status of all nodes that were not removed, by name.
 pub fn node_statuses(gathered: &ClusterReport) -> Vec<NodeStatus> {
-    let mut nodes: Vec<NodeStatus> = (gathered.state.nodes.iter())
-        .filter(|(_, node)| node.state != state::NodeState::Removed)
-        .map(|(id, node)| node_status(gathered, *id, node))
-        .collect();
+    let mut nodes: Vec<NodeStatus> =
+        gathered.state.current_nodes().map(|(id, node)| node_status(gathered, id, node)).collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     nodes
 }

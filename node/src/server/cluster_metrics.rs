@@ -36,9 +36,8 @@ impl Summary {
     fn of(report: &ClusterReport, own_name: &str) -> Summary {
         let (status, meta) = (cluster_status(report), &report.meta);
         // A leader that lost its majority still considers itself the leader.
-        let voters = meta.members.iter().filter(|member| member.role != MetaRole::Learner);
-        let has_majority =
-            2 * voters.clone().filter(|member| member.role != MetaRole::Unreachable).count() > voters.count();
+        let reachable = meta.voters().filter(|member| member.role != MetaRole::Unreachable);
+        let has_majority = 2 * reachable.count() > meta.voters().count();
         let leader = meta.leader.as_deref().filter(|_| has_majority);
         Summary {
             verdict: Some(status.verdict),
@@ -57,9 +56,9 @@ impl Summary {
 
 impl ClusterMetrics {
     /// Refreshes the metrics until cancelled.
-    pub(super) async fn refresh(self, gatherer: Gatherer, own_name: String) {
+    pub(super) async fn refresh(self, gatherer: Gatherer) {
         loop {
-            let summary = Summary::of(&gatherer.gather().await, &own_name);
+            let summary = Summary::of(&gatherer.gather().await, &gatherer.own_name);
             *self.0.lock() = summary;
             tokio::time::sleep(REFRESH_INTERVAL).await;
         }

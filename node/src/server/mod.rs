@@ -147,7 +147,7 @@ impl Node {
             return Err(error);
         }
         if config.has(Role::Meta) {
-            let refresh = metrics.cluster().refresh(gatherer, config.node.name.clone());
+            let refresh = metrics.cluster().refresh(gatherer);
             env.tasks.spawn(stop.clone().run_until_cancelled_owned(refresh));
         }
         let asking = stop.clone();

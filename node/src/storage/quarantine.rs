@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use oteld_cluster::plan::without_majority;
-use oteld_cluster::state::{Node, NodeState};
+use oteld_cluster::state::Node;
 use oteld_env::{Disk, Env};
 use oteld_store::{OpenError, Store};
 use tokio::time::{Instant, sleep, timeout};
@@ -180,8 +180,8 @@ impl QuarantineCleaner {
         if without > 0 {
             return Some(format!("{without} shards have lost a majority of their replicas"));
         }
-        let is_other = |node: &&Node| node.roles.storage && node.replica != Some(self.store.replica());
-        for node in state.nodes.values().filter(is_other).filter(|node| node.state != NodeState::Removed) {
+        let is_other = |node: &Node| node.roles.storage && node.replica != Some(self.store.replica());
+        for (_, node) in state.current_nodes().filter(|(_, node)| is_other(node)) {
             let requested = timeout(STATUS_TIMEOUT, self.peers.status(&node.address)).await;
             match requested.ok().flatten() {
                 Some(OwnStatus { lost: None, replica, .. }) if replica == node.replica => {}

@@ -5,7 +5,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use oteld_cluster::state::NodeState;
 use oteld_proto::node::log_attempt::State;
 use oteld_proto::node::{ClaimReply, ClaimRequest, LogAttempt, Occurrence};
 use oteld_store::model::RequestId;
@@ -149,10 +148,8 @@ impl OtherFronts for KnownFronts {
 
     fn names(&self) -> Vec<String> {
         let state = self.view.state();
-        let others = state.nodes.values().filter(|node| {
-            node.roles.front && node.state != NodeState::Removed && node.name != self.own_name
-        });
-        others.map(|node| node.name.clone()).collect()
+        let others = state.current_nodes().filter(|(_, node)| node.roles.front && node.name != self.own_name);
+        others.map(|(_, node)| node.name.clone()).collect()
     }
 
     async fn claim(&self, name: &str, request: ClaimRequest) -> Option<ClaimReply> {
