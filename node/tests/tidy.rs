@@ -49,7 +49,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("engine", "model column batch wal segment manifest memtable options error"),
             ("recovery", "model batch wal segment manifest memtable engine options error"),
             ("write", "model batch wal segment manifest memtable engine error"),
-            ("compaction", "model column series batch wal segment manifest memtable engine error"),
+            ("compaction", "model column series page batch wal segment manifest memtable engine error"),
             ("tiering", "model column segment manifest engine compaction error"),
             ("maintenance", "engine tiering error"),
             ("scan", "model column attributes series index page segment manifest memtable engine"),

@@ -52,7 +52,7 @@ pub struct StoreOptions {
     pub compact_fan_in: usize,
     /// Maximum size in bytes of a segment produced by compaction.
     pub compact_bytes_max: u64,
-    /// Time without new rows after which a time window is idle and is compacted into one segment.
+    /// Time without new rows after which a time window is idle, and is fully compacted and compressed.
     pub full_compaction_after: Duration,
     /// Object store tiering for cold data; `None` keeps all segments on local disk.
     pub tiering: Option<Tiering>,

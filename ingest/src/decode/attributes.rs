@@ -9,6 +9,9 @@ use oteld_store::model::{AnyValue, Attributes, Resource, Scope, Stream};
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder};
 
+/// A longer list is not copied, because only one copy is charged to the memory budget.
+const BUFFERED_ATTRIBUTES_MAX: usize = 128;
+
 impl<'a> Decoder<'a> {
     /// Merges an `AnyValue` into `value`.
     pub(super) fn any_value(
@@ -97,6 +100,17 @@ impl<'a> Decoder<'a> {
         }
         let name = self.string(name)?;
         self.push(&mut attributes.0, (name, value))
+    }
+
+    /// Moves the attributes of `buffer` into a list of their exact size, and keeps the buffer for the next item.
+    pub(super) fn finish_attributes(&mut self, mut buffer: Attributes) -> Attributes {
+        if buffer.len() > BUFFERED_ATTRIBUTES_MAX {
+            return buffer;
+        }
+        let mut attributes = Vec::with_capacity(buffer.len());
+        attributes.append(&mut buffer.0);
+        self.attributes = buffer;
+        Attributes(attributes)
     }
 
     /// Decodes a protobuf `Resource` message and merges it into `resource`.

@@ -46,6 +46,7 @@ impl Decoder<'_> {
         let empty = self.strings.empty.clone();
         let mut record =
             LogRecord { severity_text: empty.clone(), event_name: empty, ..LogRecord::default() };
+        let mut attributes = std::mem::take(&mut self.attributes);
         let (mut severity, mut trace_id, mut span_id) = (0, Some([0; 16]), Some([0; 8]));
         while let Some(key) = reader.key()? {
             match key.number {
@@ -53,7 +54,7 @@ impl Decoder<'_> {
                 2 => severity = reader.int32(key)?,
                 3 => record.severity_text = self.string(reader.string(key)?)?,
                 5 => self.any_value(&mut record.body, reader.message(key)?)?,
-                6 => self.key_value(&mut record.attributes, reader.message(key)?)?,
+                6 => self.key_value(&mut attributes, reader.message(key)?)?,
                 7 => record.dropped_attributes_count = reader.uint32(key)?,
                 8 => record.flags = reader.fixed32(key)?,
                 9 => trace_id = id(reader.bytes(key)?),
@@ -63,6 +64,7 @@ impl Decoder<'_> {
                 _ => reader.skip(key)?,
             }
         }
+        record.attributes = self.finish_attributes(attributes);
         let is_known = (0..=24).contains(&severity);
         record.severity_number = if is_known { severity as u8 } else { 0 };
         // According to opentelemetry-proto, an invalid id means that the record belongs to no trace.

@@ -35,7 +35,7 @@ mod traces;
 use std::sync::Arc;
 
 use oteld_store::batch::{SeriesCache, SeriesLookup, SeriesRef};
-use oteld_store::model::{Rows, Signal, Tenant};
+use oteld_store::model::{Attributes, Rows, Signal, Tenant};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -123,6 +123,8 @@ struct Decoder<'a> {
     series: SeriesLookup<'a>,
     /// The key of the series that is being decoded.
     series_key: SeriesKey,
+    /// An empty buffer for the attributes of a log record or span.
+    attributes: Attributes,
     ticket: &'a mut Ticket,
     rejects: Rejects,
     uses_arrival_time: bool,
@@ -134,8 +136,18 @@ impl<'a> Decoder<'a> {
         ticket: &'a mut Ticket,
     ) -> Self {
         let (strings, series) = (Strings::new(), series_cache.lookup(tenant));
-        let (series_key, rejects) = Default::default();
-        Decoder { tenant, occurrence, strings, series, series_key, ticket, rejects, uses_arrival_time: false }
+        let (series_key, attributes, rejects) = Default::default();
+        Decoder {
+            tenant,
+            occurrence,
+            strings,
+            series,
+            series_key,
+            attributes,
+            ticket,
+            rejects,
+            uses_arrival_time: false,
+        }
     }
 
     fn otlp(mut self, signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {

@@ -43,7 +43,7 @@ impl Decoder<'_> {
             ..Span::default()
         };
         let (mut trace_id, mut span_id, mut parent_span_id): (&[u8], &[u8], &[u8]) = (&[], &[], &[]);
-        let mut invalid_links = 0_u32;
+        let (mut attributes, mut invalid_links) = (std::mem::take(&mut self.attributes), 0_u32);
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,
@@ -54,7 +54,7 @@ impl Decoder<'_> {
                 6 => span.kind = number_up_to(reader.int32(key)?, 5),
                 7 => span.start_time_unix_nano = reader.fixed64(key)?,
                 8 => span.end_time_unix_nano = reader.fixed64(key)?,
-                9 => self.key_value(&mut span.attributes, reader.message(key)?)?,
+                9 => self.key_value(&mut attributes, reader.message(key)?)?,
                 10 => span.dropped_attributes_count = reader.uint32(key)?,
                 11 => {
                     let event = self.event(reader.message(key)?)?;
@@ -71,6 +71,7 @@ impl Decoder<'_> {
                 _ => reader.skip(key)?,
             }
         }
+        span.attributes = self.finish_attributes(attributes);
         span.dropped_links_count = span.dropped_links_count.saturating_add(invalid_links);
         let reject = set_ids(&mut span, trace_id, span_id, parent_span_id);
         Ok((span, reject))

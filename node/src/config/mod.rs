@@ -160,7 +160,7 @@ pub struct StorageConfig {
     /// bytes per active series and front.
     #[serde(with = "units::size")]
     pub definition_cache_bytes_max: u64,
-    /// Time without writes after which a window is compacted into one segment per signal.
+    /// Time without writes after which a window is fully compacted and compressed.
     #[serde(with = "units::duration")]
     pub full_compaction_after: Duration,
 }

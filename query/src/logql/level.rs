@@ -5,10 +5,10 @@
 
 use std::borrow::Cow;
 
-use oteld_store::model::{LogRecord, RecordClassifier};
+use oteld_store::model::{LogLine, LogRecord, RecordClassifier};
 
 use super::pipeline::{json, logfmt};
-use super::view::{self, Labels};
+use super::view::Labels;
 
 /// Names of labels and line fields that hold a log level, in order of precedence.
 pub(super) const FIELDS: [&str; 13] = [
@@ -37,11 +37,11 @@ const LINE_LEVELS: [&str; 8] = [UNKNOWN, "trace", "debug", "info", "warn", "erro
 /// does not read the lines. Increment the version with any change to the detection rules or to the parsers they use.
 pub const LEVEL_CLASSIFIER: RecordClassifier = RecordClassifier { version: 1, classify };
 
-fn classify(record: &LogRecord) -> u8 {
-    if of_severity_number(record.severity_number).is_some() {
+fn classify(line: LogLine<'_>) -> u8 {
+    if of_severity_number(line.severity_number).is_some() {
         return 0;
     }
-    let level = of_line(&view::line(&record.body));
+    let level = of_line(line.text);
     LINE_LEVELS.iter().position(|other| *other == level).expect("the list is complete") as u8 + 1
 }
 
@@ -170,7 +170,7 @@ mod tests {
         ] {
             assert_eq!(detect(&record(0), &Labels::new(), line), level, "{line}");
             // If a change of the rules alters these results, increment the version of `LEVEL_CLASSIFIER`.
-            let class = classify(&LogRecord { body: line.into(), ..record(0) });
+            let class = classify(LogLine { time_unix_nano: 0, severity_number: 0, text: line });
             assert_eq!(of_class(class.into()), Some(level), "{line}");
         }
     }

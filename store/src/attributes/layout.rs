@@ -55,8 +55,15 @@ impl Layout {
         })
     }
 
+    /// Same as [`Layout::read`], and checks that the rest of `reader` can hold all values.
+    pub(crate) fn read_before_values(reader: &mut Reader<'_>, rows: usize) -> Result<Self, FormatError> {
+        let layout = Layout::read(reader, rows)?;
+        reader.check_count(layout.value_counts().iter().fold(0, |sum, count| sum.saturating_add(*count)))?;
+        Ok(layout)
+    }
+
     /// Returns the number of values in each column.
-    pub(crate) fn value_counts(&self) -> Vec<u64> {
+    fn value_counts(&self) -> Vec<u64> {
         let mut counts = vec![0; self.columns.len()];
         self.count_values(&self.shapes, &mut counts);
         counts
@@ -172,34 +179,53 @@ impl Layout {
         &self,
         selection: &Selection,
         projection: &dyn Fn(&str) -> bool,
-        mut decode: impl FnMut(usize, &Selection) -> Result<Vec<AnyValue>, FormatError>,
+        decode: impl FnMut(usize, &Selection) -> Result<Vec<AnyValue>, FormatError>,
     ) -> Result<Vec<Attributes>, FormatError> {
+        let mut rows = Vec::with_capacity(selection.len());
+        self.each_row(selection, projection, decode, |columns, values| {
+            let mut pairs = Vec::with_capacity(columns.len());
+            for column in columns {
+                pairs.push((self.columns[*column as usize].key.clone(), values[*column as usize].next()?));
+            }
+            rows.push(Attributes(pairs));
+            Some(())
+        })?;
+        Ok(rows)
+    }
+
+    /// Decodes columns like [`Layout::materialize`], and calls `visit` with the columns of each selected row's
+    /// attributes. `visit` takes the next value from each of these columns, and returns `None` if one has too few.
+    pub(super) fn each_row<T>(
+        &self,
+        selection: &Selection,
+        projection: &dyn Fn(&str) -> bool,
+        mut decode: impl FnMut(usize, &Selection) -> Result<Vec<T>, FormatError>,
+        mut visit: impl FnMut(&[u32], &mut [std::vec::IntoIter<T>]) -> Option<()>,
+    ) -> Result<(), FormatError> {
+        let invalid = FormatError::Invalid { what: "attributes" };
         if self.columns.is_empty() {
-            return Ok(vec![Attributes::default(); selection.len()]);
+            return (0..selection.len()).try_for_each(|_| visit(&[], &mut [])).ok_or(invalid);
         }
         let is_projected: Vec<bool> = self.columns.iter().map(|column| projection(&column.key)).collect();
         let mut decoded = Vec::with_capacity(self.columns.len());
         for (column, values) in self.selected_values(selection, &is_projected).iter().enumerate() {
             decoded.push(decode(column, values)?.into_iter());
         }
-        let (mut path, mut path_shape) = (Vec::new(), 0);
-        let mut rows = Vec::with_capacity(selection.len());
-        for shape in selection.ranges().iter().flat_map(|range| &self.shapes[range.clone()]) {
-            if *shape != path_shape {
-                path.clear();
-                path.extend(self.path(*shape).filter(|column| is_projected[*column]));
-                path_shape = *shape;
-            }
-            let mut pairs = Vec::with_capacity(path.len());
-            for column in path.iter().rev() {
-                let Some(value) = decoded[*column].next() else {
-                    return Err(FormatError::Invalid { what: "attributes" });
-                };
-                pairs.push((self.columns[*column].key.clone(), value));
-            }
-            rows.push(Attributes(pairs));
-        }
-        Ok(rows)
+        // The columns of each shape that has occurred, as a range of `paths`.
+        let (mut paths, mut path_of) = (Vec::new(), vec![None; self.nodes.len() + 1]);
+        let mut shapes = selection.ranges().iter().flat_map(|range| &self.shapes[range.clone()]);
+        let visited = shapes.try_for_each(|shape| {
+            let (start, end) = *path_of[*shape as usize].get_or_insert_with(|| {
+                let start = paths.len();
+                paths.extend(
+                    self.path(*shape).filter(|column| is_projected[*column]).map(|column| column as u32),
+                );
+                paths[start..].reverse();
+                (start, paths.len())
+            });
+            visit(&paths[start..end], &mut decoded)
+        });
+        visited.ok_or(invalid)
     }
 
     /// Translates a selection of rows into one selection of values per column.

@@ -9,39 +9,20 @@
 //! node (integers), node of each row (integers), value columns. Node 0 is the root, and parents precede their
 //! children. A table with no rows is encoded as zero bytes.
 
+mod cells;
 mod layout;
 mod shapes;
 
-use crate::column::{Effort, FormatError, Reader, Selection, bytes, integers, put_varint, values};
+use crate::column::{Effort, FormatError, Reader, Selection, values};
 use crate::model::Attributes;
+pub(crate) use cells::AttributeCells;
 pub use layout::AttributeColumn;
 pub(crate) use layout::Layout;
 pub(crate) use shapes::Shapes;
 
 /// Encodes the attributes of `rows` as an attribute table and appends it to `out`.
 pub fn encode<'a>(out: &mut Vec<u8>, effort: Effort, rows: impl IntoIterator<Item = &'a Attributes>) {
-    let mut shapes = Shapes::default();
-    for row in rows {
-        shapes.push(row);
-    }
-    if shapes.rows.is_empty() {
-        return;
-    }
-    put_varint(out, shapes.columns.len() as u64);
-    if shapes.columns.is_empty() {
-        return;
-    }
-    let keys: Vec<&[u8]> = shapes.columns.iter().map(|column| column.key.as_bytes()).collect();
-    bytes::encode(out, effort, &keys);
-    integers::encode(out, effort, shapes.columns.iter().map(|column| i64::from(column.code)));
-    let nodes = &shapes.nodes[1..];
-    put_varint(out, nodes.len() as u64);
-    integers::encode(out, effort, nodes.iter().map(|node| i64::from(node.parent)));
-    integers::encode(out, effort, nodes.iter().map(|node| i64::from(node.column)));
-    integers::encode(out, effort, shapes.rows.iter().map(|node| i64::from(*node)));
-    for column in &shapes.columns {
-        values::encode(out, effort, &column.values);
-    }
+    Shapes::from_iter(rows).encode(out, effort);
 }
 
 /// Decodes all attributes of the selected rows.
@@ -55,8 +36,7 @@ pub fn decode_projected(
     selection: &Selection,
     take: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<Attributes>, FormatError> {
-    let layout = Layout::read(reader, selection.count())?;
-    reader.check_count(layout.value_counts().iter().fold(0, |sum, count| sum.saturating_add(*count)))?;
+    let layout = Layout::read_before_values(reader, selection.count())?;
     layout.materialize(selection, take, |column, values| {
         values::decode(reader, layout.columns[column].code, values)
     })
@@ -65,8 +45,8 @@ pub fn decode_projected(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::column::Scalar;
     use crate::column::gather::Positions;
+    use crate::column::{Scalar, bytes, integers, put_varint};
     use crate::model::AnyValue;
 
     fn round_trip(rows: &[Attributes]) -> Vec<u8> {

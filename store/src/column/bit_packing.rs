@@ -1,28 +1,27 @@
 //! Packs integers of a fixed bit width, least significant bit first.
 
+use super::integers::BLOCK;
+
 pub(super) fn packed_len(len: usize, width: u32) -> usize {
     (len * width as usize).div_ceil(8)
 }
 
+/// Appends at most one block of values.
+#[inline]
 pub(super) fn put_bits(out: &mut Vec<u8>, values: impl Iterator<Item = u64>, width: u32) {
-    if width.is_multiple_of(8) {
-        let width = width as usize / 8;
-        values.for_each(|value| out.extend_from_slice(&value.to_le_bytes()[..width]));
-        return;
-    }
-    let (mut pending, mut filled) = (0_u128, 0);
+    // Every value stores a whole word, whose unfinished bytes the next value overwrites.
+    let mut packed = [0; (BLOCK + 1) * WORD];
+    let (mut pending, mut filled, mut len) = (0_u128, 0, 0);
     for value in values {
         pending |= u128::from(value) << filled;
         filled += width;
-        while filled >= 8 {
-            out.push(pending as u8);
-            pending >>= 8;
-            filled -= 8;
-        }
+        packed[len..len + WORD].copy_from_slice(&(pending as u64).to_le_bytes());
+        len += filled as usize / 8;
+        pending >>= filled & !7;
+        filled &= 7;
     }
-    if filled > 0 {
-        out.push(pending as u8);
-    }
+    packed[len] = pending as u8;
+    out.extend_from_slice(&packed[..len + usize::from(filled > 0)]);
 }
 
 /// Size in bytes of the unaligned load that extracts one bit-packed value.

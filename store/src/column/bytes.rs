@@ -9,12 +9,13 @@
 //! `templates` module.
 
 use std::ops::Range;
+use std::ptr;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::templates::{self, Templates};
-use super::{Effort, FormatError, Reader, Selection, compression, gather, integers, put_varint};
+use super::{Effort, FormatError, Reader, RecentRows, Selection, compression, gather, integers, put_varint};
 
 const DICTIONARY: u8 = 1;
 const LZ4: u8 = 2;
@@ -127,10 +128,12 @@ impl Dictionary {
         let mut table = vec![FREE; 64];
         let mut entries: Vec<u32> = Vec::new();
         let mut hashes: Vec<u64> = Vec::new();
-        let mut indices = Vec::with_capacity(values.len());
+        let (mut indices, mut recent) = (Vec::with_capacity(values.len()), RecentRows::new());
         for (row, value) in values.iter().enumerate() {
-            if row > 0 && values[row - 1] == *value {
-                indices.push(indices[row - 1]);
+            let same =
+                recent.replace(value.as_ptr() as u64, row).filter(|other| ptr::eq(values[*other], *value));
+            if let Some(other) = same {
+                indices.push(indices[other]);
                 continue;
             }
             let hash = xxh3_64(value);

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::column::{FormatError, Reader, values};
+use crate::column::{FormatError, Reader, Scalar, values};
 use crate::model::identity::kind_code;
 use crate::model::{
     AnyValue, Attributes, Exemplar, LogRecord, LogRow, Metric, MetricRow, Point, PointValue, Resource, Scope,
@@ -65,9 +65,17 @@ pub fn value_bytes<'r>(row: impl Into<RowRef<'r>>) -> Vec<u8> {
     out
 }
 
-/// Resolves two points with the same key: the greater canonical value wins (PROTOCOL, failure 14).
+/// Resolves two rows with the same key: returns true if `new` wins (PROTOCOL, failure 14).
+pub(crate) fn supersedes<'r>(new: impl Into<RowRef<'r>>, held: impl Into<RowRef<'r>>) -> bool {
+    is_greater(&value_bytes(new), &value_bytes(held))
+}
+
+/// Same as [`supersedes`], for points without their series.
 pub(crate) fn point_supersedes(new: &Point, held: &Point) -> bool {
-    let (new, held) = (point_bytes(new), point_bytes(held));
+    is_greater(&point_bytes(new), &point_bytes(held))
+}
+
+fn is_greater(new: &[u8], held: &[u8]) -> bool {
     new > held || new != held && oteld_env::mutant("equal-keys-by-arrival")
 }
 
@@ -121,6 +129,23 @@ pub(crate) fn put_value(out: &mut Vec<u8>, value: &AnyValue) {
         AnyValue::Array(values) => put_list(out, values, put_value),
         AnyValue::KeyValues(attributes) => put_attributes(out, attributes),
     }
+}
+
+/// Same as [`put_value`], for a borrowed value.
+pub(crate) fn put_scalar(out: &mut Vec<u8>, value: Scalar<'_>) {
+    match value {
+        Scalar::Text(text) => {
+            out.push(values::TEXT);
+            put_bytes(out, text.as_bytes());
+        }
+        other => put_value(out, &other.to_value()),
+    }
+}
+
+/// Same as [`put_value`], for an array of borrowed values.
+pub(crate) fn put_array(out: &mut Vec<u8>, items: &[Scalar<'_>]) {
+    out.push(values::ARRAY);
+    put_list(out, items, |out, item| put_scalar(out, *item));
 }
 
 /// Decodes a value written by [`put_value`].

@@ -8,7 +8,9 @@ mod bit_packing;
 mod error;
 pub(crate) mod compression;
 pub(crate) mod gather;
+mod heap;
 mod reader;
+mod scalar;
 pub(crate) mod search;
 mod selection;
 mod templates;
@@ -22,13 +24,16 @@ pub mod table;
 pub mod values;
 
 pub use error::FormatError;
+pub(crate) use heap::{Cell, ValueHeap};
 pub use reader::Reader;
+pub(crate) use scalar::RecentRows;
+pub use scalar::Scalar;
 pub use selection::Selection;
 pub use selection::retain_by_mask;
 pub(crate) use table::ColumnSource;
 pub use table::{Column, Table, TableFormat, TableWriter};
 pub(crate) use vector::is_constant;
-pub use vector::{Scalar, TextVectorBuilder, Vector};
+pub use vector::{TextVectorBuilder, Vector};
 
 /// Trade-off between encoding speed and encoded size. The same decoders read every level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -343,12 +343,13 @@ impl<'r, 'a> Table<'r, 'a> {
         }
     }
 
-    fn find<T>(
+    /// Decodes the selected values of a column; `None` if the table lacks it.
+    pub(crate) fn find<T>(
         &mut self,
         column: Column,
         selection: &Selection,
-        decode: impl FnOnce(&mut Reader<'a>, &Selection) -> Result<Vec<T>, FormatError>,
-    ) -> Result<Option<Vec<T>>, FormatError> {
+        decode: impl FnOnce(&mut Reader<'a>, &Selection) -> Result<T, FormatError>,
+    ) -> Result<Option<T>, FormatError> {
         match &mut self.columns {
             Columns::Positional(reader) if column.since == TableFormat::Positional => {
                 decode(reader, selection).map(Some)

@@ -97,18 +97,33 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
 
 /// Splits `text` into its template and variable values; `None` if it contains the placeholder byte [`HOLE`].
 fn split<'a>(text: &'a [u8], template: &mut Vec<u8>, values: &mut Vec<&'a [u8]>) -> Option<()> {
-    for run in runs(text) {
-        if is_variable(run) {
-            template.push(HOLE);
-            values.push(run);
-        } else if run.contains(&HOLE) {
+    let mut at = 0;
+    // Each variable contains a digit, so the bytes between digits need no classification.
+    while let Some(offset) = text[at..].iter().position(|byte| byte.is_ascii_digit() || *byte == HOLE) {
+        let digit = at + offset;
+        if text[digit] == HOLE {
             return None;
-        } else {
-            template.extend_from_slice(run);
         }
+        let is_in_run = |byte: &&u8| IS_ALPHANUMERIC[usize::from(**byte)];
+        let start = digit - text[at..digit].iter().rev().take_while(is_in_run).count();
+        template.extend_from_slice(&text[at..start]);
+        at = digit + text[digit..].iter().take_while(is_in_run).count();
+        template.push(HOLE);
+        values.push(&text[start..at]);
     }
+    template.extend_from_slice(&text[at..]);
     Some(())
 }
+
+/// A table, because branches on the character class of an id's bytes are unpredictable.
+static IS_ALPHANUMERIC: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < table.len() {
+        table[byte] = (byte as u8).is_ascii_alphanumeric();
+        byte += 1;
+    }
+    table
+};
 
 /// Splits `text` into alternating alphanumeric and non-alphanumeric runs.
 fn runs(text: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -131,16 +146,19 @@ fn kind_of<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> u8 {
     }
     let len = values.clone().next().map_or(0, <[u8]>::len);
     let is_hex = |value: &[u8]| {
-        value.len() == len && value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        value.len() == len
+            && value
+                .iter()
+                .fold(true, |is_hex, byte| is_hex & (byte.is_ascii_digit() | (b'a'..=b'f').contains(byte)))
     };
     if len <= DIGITS_MAX && values.clone().all(is_hex) { NUMBER + len as u8 } else { TEXT }
 }
 
 fn number_of(kind: u8, value: &[u8]) -> i64 {
     let base = if kind == NUMBER { 10 } else { 16 };
-    let digit = |digit: &u8| u64::from((*digit as char).to_digit(base).unwrap_or_default());
-    value.iter().fold(0, |number: u64, next| number.wrapping_mul(u64::from(base)).wrapping_add(digit(next)))
-        as i64
+    // Bit 6 is set in `a` to `f`, whose low bits are 1 to 6.
+    let digit = |digit: &u8| u64::from((digit & 15) + 9 * (digit >> 6));
+    value.iter().fold(0, |number: u64, next| number.wrapping_mul(base).wrapping_add(digit(next))) as i64
 }
 
 /// Formats a numeric variable exactly as in the original string and appends it to `out`.

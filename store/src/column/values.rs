@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::canonical;
-use super::{Effort, FormatError, Reader, Selection, bytes as byte_column, floats, integers};
+use super::{Effort, FormatError, Reader, Scalar, Selection, bytes as byte_column, floats, integers};
 use crate::model::AnyValue;
 
 /// The number of types, which are coded 0 to 7 in the order of [`AnyValue`]'s variants.
@@ -18,6 +18,7 @@ pub(crate) const TEXT: u8 = 1;
 pub(crate) const BOOL: u8 = 2;
 pub(crate) const INT: u8 = 3;
 pub(crate) const DOUBLE: u8 = 4;
+pub(crate) const ARRAY: u8 = 6;
 pub(crate) const MAP: u8 = 7;
 
 /// Returns the type code of `value`. The codes are part of the storage format.
@@ -29,44 +30,44 @@ pub fn type_code(value: &AnyValue) -> u8 {
         AnyValue::Int(_) => INT,
         AnyValue::Double(_) => DOUBLE,
         AnyValue::Bytes(_) => 5,
-        AnyValue::Array(_) => 6,
+        AnyValue::Array(_) => ARRAY,
         AnyValue::KeyValues(_) => MAP,
     }
 }
 
 /// Appends a column of values that all have one type.
-pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[&AnyValue]) {
+pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) {
     let Some(first) = values.first() else { return };
-    let number = |value: &&AnyValue| match value {
-        AnyValue::Bool(value) => i64::from(*value),
-        AnyValue::Int(value) => *value,
+    let number = |value: &Scalar<'_>| match value {
+        Scalar::Bool(value) => i64::from(*value),
+        Scalar::Int(value) => *value,
         _ => 0,
     };
     match first {
-        AnyValue::Empty | AnyValue::Bool(_) | AnyValue::Int(_) => {
+        Scalar::Other(AnyValue::Empty) | Scalar::Bool(_) | Scalar::Int(_) => {
             integers::encode(out, effort, values.iter().map(number));
         }
-        AnyValue::Double(_) => {
-            let double = |value: &&AnyValue| if let AnyValue::Double(value) = value { *value } else { 0.0 };
+        Scalar::Double(_) => {
+            let double = |value: &Scalar<'_>| if let Scalar::Double(value) = value { *value } else { 0.0 };
             floats::encode(out, effort, values.iter().map(double));
         }
-        AnyValue::String(_) | AnyValue::Bytes(_) => {
+        Scalar::Text(_) | Scalar::Other(AnyValue::Bytes(_)) => {
             let slices: Vec<&[u8]> = values
                 .iter()
                 .map(|value| match value {
-                    AnyValue::String(text) => text.as_bytes(),
-                    AnyValue::Bytes(bytes) => bytes,
+                    Scalar::Text(text) => text.as_bytes(),
+                    Scalar::Other(AnyValue::Bytes(bytes)) => bytes,
                     _ => unreachable!("all values of a typed column have its type"),
                 })
                 .collect();
             byte_column::encode(out, effort, &slices);
         }
-        AnyValue::Array(_) | AnyValue::KeyValues(_) => {
+        Scalar::Other(_) => {
             let mut nested = Vec::new();
             let ends: Vec<usize> = values
                 .iter()
                 .map(|value| {
-                    canonical::put_value(&mut nested, value);
+                    canonical::put_scalar(&mut nested, *value);
                     nested.len()
                 })
                 .collect();
@@ -107,7 +108,7 @@ pub fn decode(
         5 => byte_column::decode_with(reader, selection, |bytes| {
             Ok(AnyValue::Bytes(Bytes::copy_from_slice(bytes)))
         })?,
-        6 | 7 => byte_column::decode_plain(reader, selection, nested)?,
+        ARRAY | MAP => byte_column::decode_plain(reader, selection, nested)?,
         _ => return Err(reader.invalid()),
     })
 }
@@ -118,13 +119,11 @@ pub fn skip(reader: &mut Reader<'_>, code: u8, count: usize) -> Result<(), Forma
 }
 
 /// Appends a mixed-type column: the type codes (integers), then one column per type.
-pub fn encode_mixed(out: &mut Vec<u8>, effort: Effort, values: &[&AnyValue]) {
-    integers::encode(out, effort, values.iter().map(|value| i64::from(type_code(value))));
-    for code in 0..TYPES {
-        let of_type: Vec<&AnyValue> =
-            values.iter().copied().filter(|value| type_code(value) == code).collect();
-        encode(out, effort, &of_type);
-    }
+pub fn encode_mixed(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) {
+    integers::encode(out, effort, values.iter().map(|value| i64::from(value.type_code())));
+    let mut by_type: [Vec<Scalar<'_>>; TYPES as usize] = Default::default();
+    values.iter().for_each(|value| by_type[usize::from(value.type_code())].push(*value));
+    by_type.iter().for_each(|values| encode(out, effort, values));
 }
 
 /// If all `count` values of a mixed-type column are strings, advances `reader` to them and returns true.
@@ -140,6 +139,15 @@ pub(crate) fn skip_codes_if_all_text(reader: &mut Reader<'_>, count: usize) -> R
 
 /// Decodes the selected values of a mixed-type column.
 pub fn decode_mixed(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<AnyValue>, FormatError> {
+    decode_mixed_with(reader, selection, decode)
+}
+
+/// Same as [`decode_mixed`], but `decode` reads the column of each type code.
+pub(crate) fn decode_mixed_with<T>(
+    reader: &mut Reader<'_>,
+    selection: &Selection,
+    mut decode: impl FnMut(&mut Reader<'_>, u8, &Selection) -> Result<Vec<T>, FormatError>,
+) -> Result<Vec<T>, FormatError> {
     if skip_codes_if_all_text(reader, selection.count())? {
         return decode(reader, TEXT, selection);
     }

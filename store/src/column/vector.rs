@@ -2,31 +2,8 @@
 
 use std::rc::Rc;
 
-use super::{FormatError, retain_by_mask};
+use super::{FormatError, Scalar, retain_by_mask};
 use crate::model::AnyValue;
-
-/// A borrowed value of a [`Vector`].
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Scalar<'a> {
-    Text(&'a str),
-    Bool(bool),
-    Int(i64),
-    Double(f64),
-    /// An empty value, byte string, array or key-value list.
-    Other(&'a AnyValue),
-}
-
-impl<'a> From<&'a AnyValue> for Scalar<'a> {
-    fn from(value: &'a AnyValue) -> Self {
-        match value {
-            AnyValue::String(text) => Scalar::Text(text),
-            AnyValue::Bool(value) => Scalar::Bool(*value),
-            AnyValue::Int(value) => Scalar::Int(*value),
-            AnyValue::Double(value) => Scalar::Double(*value),
-            other => Scalar::Other(other),
-        }
-    }
-}
 
 /// Strings stored back to back in one allocation.
 #[derive(Clone, Debug, Default)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::merge::{ShardSelection, each_row, read_all, row_ref};
+use super::merge::{ShardSelection, each_row, read_all};
 use crate::column::canonical::value_bytes;
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -44,7 +44,7 @@ pub(crate) fn add_window(
             let key = RowKey { ordinal: if is_span { 0 } else { key.ordinal }, ..key };
             let digest = digests.entry(shard).or_default();
             digest.rows += 1;
-            digest.hash = digest.hash.wrapping_add(hash(tenant, key, value_bytes(row_ref(&row))));
+            digest.hash = digest.hash.wrapping_add(hash(tenant, key, value_bytes(&row)));
         }
         Ok(())
     })

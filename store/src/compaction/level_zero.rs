@@ -6,18 +6,19 @@ use std::sync::Arc;
 
 use oteld_env::bound;
 
-use super::merge::SortedRows;
+use super::record_merge::sort_and_deduplicate;
 use super::series_merge::{MergeInput, SeriesMerge};
 use crate::batch::Batch;
 use crate::column::TableFormat;
-use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode};
+use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode, decode_with};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::{HeadFilter, MemPart, Memtable, PinnedBucket};
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
+use crate::page::RecordRef;
 use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, segment_path};
-use crate::segment::{AppliedId, SegmentMeta, SegmentWriter};
+use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
 
 /// Maximum encoded bytes of log records or spans that a flush decodes and sorts at once. A lower limit uses less memory
 /// but decodes each batch more often.
@@ -116,13 +117,12 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     runs
 }
 
-/// Decodes the rows of several shard and tenant pairs (`run`) into one sort buffer per pair. Keeps only rows
+/// Decodes the rows of several shard and tenant pairs (`run`) into one list per pair. Keeps only rows
 /// whose tenant and event time `take` accepts.
-fn sorted_rows(
+fn decode_run(
     run: &[(&Shard, &Tenant, &Vec<MemPart>)],
-    format: TableFormat,
     take: impl Fn(&Tenant, u64) -> bool,
-) -> Result<Vec<SortedRows>, UndecodableBatch> {
+) -> Result<Vec<Vec<(RowKey, RecordRef)>>, UndecodableBatch> {
     // Group the parts by batch, so that each batch is decoded once.
     let mut batches: HashMap<*const u8, Vec<(usize, &Batch, usize)>> = HashMap::new();
     for (group, (_, _, parts)) in run.iter().enumerate() {
@@ -131,18 +131,21 @@ fn sorted_rows(
             of_batch.push((part.index, &part.batch, group));
         }
     }
-    let mut sorted: Vec<SortedRows> = run.iter().map(|_| SortedRows::new(format)).collect();
+    let row_count = |parts: &[MemPart]| parts.iter().map(|part| part.row_count() as usize).sum();
+    let mut groups: Vec<Vec<_>> =
+        run.iter().map(|(.., parts)| Vec::with_capacity(row_count(parts))).collect();
     for mut parts in batches.into_values() {
         parts.sort_by_key(|(index, ..)| *index);
         let indices: Vec<usize> = parts.iter().map(|(index, ..)| *index).collect();
         let batch = parts[0].1;
-        let lengths = indices.iter().map(|index| batch.parts()[*index].rows.len());
-        let rows = decode(batch, &indices)?.split(lengths);
-        for (rows, (.., group)) in rows.into_iter().zip(parts) {
-            sorted[group].add(rows, |time| take(run[group].1, time));
+        let chunk = decode_with(batch, |batch| batch.open(&indices)?.record_chunk())?;
+        let mut records = RowKey::of_records(chunk).into_iter();
+        for (index, _, group) in parts {
+            let of_part = records.by_ref().take(batch.parts()[index].rows.len());
+            groups[group].extend(of_part.filter(|(key, _)| take(run[group].1, key.time_unix_nano)));
         }
     }
-    Ok(sorted)
+    Ok(groups)
 }
 
 /// Collects the ids of the requests with rows in one time window, for the segment index. A request that spans
@@ -214,14 +217,17 @@ impl Output<'_> {
     }
 
     fn write_rows(&mut self, groups: &Groups) -> Result<(), FlushError> {
-        let Output { format, signal, window, floors, .. } = *self;
+        let Output { signal, window, floors, .. } = *self;
         for run in runs(groups) {
             let take = |tenant: &Tenant, time: u64| {
                 Window::of(time) == window && time >= floor_of(floors, signal, tenant)
             };
-            for (rows, (shard, tenant, _)) in sorted_rows(&run, format, take)?.into_iter().zip(&run) {
-                for row in rows.into_set() {
-                    self.writer()?.push(**shard, tenant, row).map_err(|error| write_error(&error))?;
+            for (mut rows, (shard, tenant, _)) in decode_run(&run, take)?.into_iter().zip(&run) {
+                sort_and_deduplicate(&mut rows);
+                for (key, row) in rows {
+                    self.writer()?
+                        .push_record(**shard, tenant, key, row)
+                        .map_err(|error| write_error(&error))?;
                 }
             }
         }

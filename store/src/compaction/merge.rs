@@ -1,127 +1,24 @@
-//! Merges sorted rows and deduplicates them by key; the greatest canonical value wins (PROTOCOL, failure 14).
+//! Merges segments and deduplicates their rows by key; the greatest canonical value wins (PROTOCOL, failure 14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::record_merge::{self, MergeRow};
 use super::series_merge::{MergeInput, SeriesMerge};
 use crate::column::TableFormat;
-use crate::column::canonical::{RowRef, value_bytes};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::model::{RequestId, Rows, Shard, Signal, Tenant};
+use crate::page::RecordRef;
 use crate::segment::open::{LoadedSegment, OpenSegment, PartialFileGuard, segment_path};
 use crate::segment::{
     AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter, SeriesChunk,
 };
 use crate::series::Dictionary;
-
-pub(crate) fn row_ref(row: &SegmentRow) -> RowRef<'_> {
-    match row {
-        SegmentRow::Metric(row) => row.into(),
-        SegmentRow::Log(row) => row.into(),
-        SegmentRow::Span(row) => row.into(),
-    }
-}
-
-/// Pairs each row with its sort key in the given table format.
-fn keyed(rows: Rows, format: TableFormat) -> Vec<(RowKey, SegmentRow)> {
-    let rows: Vec<SegmentRow> = match rows {
-        Rows::Metrics(rows) => rows.into_iter().map(SegmentRow::Metric).collect(),
-        Rows::Logs(rows) => rows.into_iter().map(SegmentRow::Log).collect(),
-        Rows::Traces(rows) => rows.into_iter().map(SegmentRow::Span).collect(),
-    };
-    rows.into_iter().map(|row| (RowKey::of(row_ref(&row), format), row)).collect()
-}
-
-/// Resolves two rows with the same key by returning the one with the greater canonical value.
-fn greatest(one: SegmentRow, other: SegmentRow) -> SegmentRow {
-    let (kept, new) = (value_bytes(row_ref(&one)), value_bytes(row_ref(&other)));
-    if new > kept || new != kept && oteld_env::mutant("equal-keys-by-arrival") { other } else { one }
-}
-
-/// A buffer that sorts and deduplicates the rows of one shard and tenant.
-#[derive(Debug)]
-pub(crate) struct SortedRows {
-    format: TableFormat,
-    rows: Vec<(RowKey, SegmentRow)>,
-}
-
-impl SortedRows {
-    /// Creates an empty buffer that sorts in the key order of `format`.
-    pub(crate) fn new(format: TableFormat) -> Self {
-        SortedRows { format, rows: Vec::new() }
-    }
-
-    /// Adds the rows whose event time satisfies `take`.
-    pub(crate) fn add(&mut self, rows: Rows, take: impl Fn(u64) -> bool) {
-        let rows = keyed(rows, self.format);
-        self.rows.extend(rows.into_iter().filter(|(key, _)| take(key.time_unix_nano)));
-    }
-
-    /// Returns the rows sorted and deduplicated by key.
-    pub(crate) fn into_set(mut self) -> impl Iterator<Item = SegmentRow> {
-        self.rows.sort_by_key(|(key, _)| *key);
-        let mut rows = self.rows.into_iter().peekable();
-        std::iter::from_fn(move || {
-            let (key, mut row) = rows.next()?;
-            while let Some((_, repeat)) = rows.next_if(|(next, _)| *next == key) {
-                row = greatest(row, repeat);
-            }
-            Some(row)
-        })
-    }
-}
-
-/// A merge input: iterates over one shard's and tenant's log records or spans in a segment, loading one page at a time.
-struct Source<'a> {
-    segment: &'a LoadedSegment<'a>,
-    /// The table format that defines the key order.
-    format: TableFormat,
-    pages: Range<usize>,
-    page: std::vec::IntoIter<(RowKey, SegmentRow)>,
-    next: Option<(RowKey, SegmentRow)>,
-}
-
-impl Source<'_> {
-    /// Returns the current row and advances to the next.
-    fn advance(&mut self) -> Result<Option<SegmentRow>, StoreError> {
-        let current = self.next.take().map(|(_, row)| row);
-        self.next = self.page.next();
-        while self.next.is_none() {
-            let Some(page) = self.pages.next() else { break };
-            self.page = self.read(page)?.into_iter();
-            self.next = self.page.next();
-        }
-        Ok(current)
-    }
-
-    fn read(&self, page: usize) -> Result<Vec<(RowKey, SegmentRow)>, StoreError> {
-        let rows = self.segment.page(page).map_err(|error| segment_read_error(self.segment.open, &error))?;
-        Ok(keyed(rows, self.format))
-    }
-}
-
-/// Returns the next row in key order across all sources, deduplicated.
-fn next_of(sources: &mut [Source<'_>]) -> Result<Option<(RowKey, SegmentRow)>, StoreError> {
-    let least = sources.iter().filter_map(|source| Some(source.next.as_ref()?.0)).min();
-    let Some(key) = least else { return Ok(None) };
-    let mut row: Option<SegmentRow> = None;
-    for source in sources {
-        while source.next.as_ref().is_some_and(|(next, _)| *next == key) {
-            if let Some(found) = source.advance()? {
-                row = Some(match row {
-                    Some(row) => greatest(row, found),
-                    None => found,
-                });
-            }
-        }
-    }
-    Ok(row.map(|row| (key, row)))
-}
 
 /// Describes the output segment of a merge.
 #[derive(Clone, Copy, Debug)]
@@ -171,14 +68,14 @@ fn write_file(
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
     let (signal, window) = inputs.first().expect("a merge has inputs").key();
-    let is_idle = engine.is_idle(inputs);
+    let is_final = engine.is_final_merge(inputs);
     let inputs = read_all(inputs)?;
     let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
     let mut writer = SegmentWriter::create(&*engine.env.disk, path, format, signal, window)
         .map_err(|error| write_error(&error))?
         .with_classifier(engine.options.record_classifier);
     // Compressed data stays compressed when it is merged with late data.
-    if is_idle || inputs.iter().any(|input| input.is_compressed()) {
+    if is_final || inputs.iter().any(|input| input.is_compressed()) {
         writer.enable_compression();
     }
     let mut count = 0_u64;
@@ -195,16 +92,19 @@ fn write_file(
             },
         )?;
     } else {
-        each_row(engine, format, target.selection, &inputs, floors, |shard, tenant, _, mut row| {
-            count += 1;
-            if let SegmentRow::Span(row) = &mut row
-                && !row.span.events.is_empty()
-                && oteld_env::mutant("events-lost-in-merges")
-            {
-                row.span.events.clear();
-            }
-            writer.push(shard, tenant, row).map_err(|error| write_error(&error))
-        })?;
+        each_record(
+            engine,
+            target.selection,
+            &inputs,
+            floors,
+            |shard, tenant, key, mut record: RecordRef| {
+                count += 1;
+                if record.has_events() && oteld_env::mutant("events-lost-in-merges") {
+                    record = without_events(&record);
+                }
+                writer.push_record(shard, tenant, key, record).map_err(|error| write_error(&error))
+            },
+        )?;
     }
     if count == 0 {
         return Ok(None);
@@ -212,6 +112,14 @@ fn write_file(
     let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
     let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
     engine.adopt(SegmentMeta::new(target.id, target.level, info, added), path).map(Some)
+}
+
+fn without_events(record: &RecordRef) -> RecordRef {
+    let mut rows = record.materialize();
+    if let Rows::Traces(rows) = &mut rows {
+        rows[0].span.events.clear();
+    }
+    RecordRef::of_row(&rows)
 }
 
 /// Loads the metadata of each input segment and keeps it in memory for the merge.
@@ -253,15 +161,25 @@ pub(crate) fn each_row(
             rows.try_for_each(|row| visit(shard, tenant, RowKey::of(&row, format), row.into()))
         });
     }
+    each_record(engine, taken, inputs, floors, visit)
+}
+
+/// Same as [`each_row`] for log records and spans.
+fn each_record<R: MergeRow>(
+    engine: &Engine,
+    taken: ShardSelection<'_>,
+    inputs: &[LoadedSegment<'_>],
+    floors: &Floors,
+    mut visit: impl FnMut(Shard, &Tenant, RowKey, R) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
     for (shard, tenant) in groups(inputs, taken) {
         engine.check_open()?;
-        let floor = floor_of(floors, signal, &tenant);
-        let mut sources = sources(inputs, format, taken, shard, &tenant)?;
-        while let Some((key, row)) = next_of(&mut sources)? {
-            if key.time_unix_nano >= floor {
-                visit(shard, &tenant, key, row)?;
-            }
-        }
+        let floor = floor_of(floors, inputs[0].info().signal, &tenant);
+        let pages = group_pages(inputs, taken, shard, &tenant).map(|(_, segment, pages)| (segment, pages));
+        record_merge::merge(pages, |key, row| match key.time_unix_nano >= floor {
+            true => visit(shard, &tenant, key, row),
+            false => Ok(()),
+        })?;
     }
     Ok(())
 }
@@ -329,22 +247,6 @@ fn groups(inputs: &[LoadedSegment<'_>], taken: ShardSelection<'_>) -> BTreeSet<(
         inputs.iter().flat_map(|segment| segment.groups().iter().map(move |group| (segment.open, group)));
     let groups = groups.filter(|(segment, group)| taken.has(segment, group.shard));
     groups.map(|(_, group)| (group.shard, group.tenant.clone())).collect()
-}
-
-fn sources<'a>(
-    inputs: &'a [LoadedSegment<'a>],
-    format: TableFormat,
-    taken: ShardSelection<'_>,
-    shard: Shard,
-    tenant: &Tenant,
-) -> Result<Vec<Source<'a>>, StoreError> {
-    let mut sources = Vec::new();
-    for (_, segment, pages) in group_pages(inputs, taken, shard, tenant) {
-        let mut source = Source { segment, format, pages, page: Vec::new().into_iter(), next: None };
-        source.advance()?;
-        sources.push(source);
-    }
-    Ok(sources)
 }
 
 fn merged_ids(inputs: &[LoadedSegment<'_>], taken: ShardSelection<'_>) -> Result<Vec<AppliedId>, StoreError> {

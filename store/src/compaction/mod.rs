@@ -6,6 +6,7 @@ pub(crate) mod flush;
 pub(crate) mod merge;
 pub(crate) mod level_zero;
 mod pick;
+mod record_merge;
 pub(crate) mod series_merge;
 pub(crate) mod retention;
 
@@ -21,11 +22,12 @@ use tokio::time::Instant;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::DroppedShards;
+use crate::model::Signal;
 use crate::segment::SegmentMeta;
 use crate::segment::open::{LoadedSegment, OpenSegment, PendingSegments, empty_trash};
 use crate::segment::set::SegmentSet;
 use merge::{ShardSelection, Target};
-use pick::Candidate;
+use pick::{Candidate, SizeClasses};
 
 /// Cancels work on another thread when dropped. Held by the caller that awaits the work.
 pub(crate) struct CancelOnDrop(CancelFlag);
@@ -169,29 +171,40 @@ impl Engine {
     /// Picks the inputs of the next compaction in one signal and time window, or `None` if none is due.
     pub(crate) fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
         let (fan_in, bytes_max) = (self.options.compact_fan_in, self.options.compact_bytes_max);
-        let candidate = |segment: &Arc<OpenSegment>| {
-            let SegmentMeta { id, level, info, outline, .. } = &segment.meta;
-            // Use the uncompressed size. Otherwise segments too large to merge would become eligible once
-            // compressed.
-            let unpacked = outline.as_ref().and_then(|outline| outline.unpacked_bytes);
-            Candidate { id: *id, level: *level, bytes: info.bytes.max(unpacked.unwrap_or_default()) }
-        };
+        let classes = self.size_classes(window.first()?);
         // Tiered segments must be downloaded, so they are merged only with each other. Shared objects are
         // never compacted.
         let own = window.iter().filter(|segment| !segment.meta.is_shared());
         let (tiered, local): (Vec<_>, Vec<_>) = own.partition(|segment| segment.is_tiered());
-        let [tiered, local] = [tiered, local].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
+        let [tiered, mut local] =
+            [tiered, local].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
+        local.retain(|segment| classes.is_none_or(|classes| segment.bytes < classes.complete_bytes));
         // A segment with no merge partner is rewritten alone to compress it.
-        let can_be_packed = |segment: &&Arc<OpenSegment>| {
+        let is_uncompressed = |segment: &&Arc<OpenSegment>| {
             let outline = segment.meta.outline.as_ref();
             !segment.is_tiered() && outline.is_some_and(|outline| outline.unpacked_bytes == Some(0))
         };
-        let alone = || Some(vec![window.iter().find(can_be_packed)?.meta.id]);
-        let settled =
+        let alone = || Some(vec![window.iter().find(is_uncompressed)?.meta.id]);
+        let idle =
             || self.is_idle(window).then(|| pick::pick_full_compaction(&local, bytes_max).or_else(alone))?;
-        let picked = pick::pick(&local, fan_in, bytes_max).or_else(settled);
-        let picked = picked.or_else(|| pick::pick(&tiered, fan_in, bytes_max))?;
+        let picked = match classes {
+            Some(classes) => classes.pick(&local, fan_in),
+            None => pick::pick(&local, fan_in, bytes_max),
+        };
+        let picked = picked.or_else(idle).or_else(|| pick::pick(&tiered, fan_in, bytes_max))?;
         Some(window.iter().filter(|segment| picked.contains(&segment.meta.id)).cloned().collect())
+    }
+
+    fn size_classes(&self, segment: &OpenSegment) -> Option<SizeClasses> {
+        (segment.meta.info.signal != Signal::Metrics)
+            .then(|| SizeClasses::new(self.options.compact_bytes_max))
+    }
+
+    /// Returns whether the result of merging `inputs` is expected to last, and therefore worth compressing.
+    fn is_final_merge(&self, inputs: &[Arc<OpenSegment>]) -> bool {
+        let bytes: u64 = inputs.iter().map(|segment| candidate(segment).bytes).sum();
+        self.is_idle(inputs)
+            || self.size_classes(&inputs[0]).is_some_and(|classes| bytes >= classes.complete_bytes)
     }
 
     /// Returns true if a time window's segments have received no new rows for `full_compaction_after`.
@@ -295,6 +308,13 @@ impl Engine {
         .await
         .map(drop)
     }
+}
+
+fn candidate(segment: &Arc<OpenSegment>) -> Candidate {
+    let SegmentMeta { id, level, info, outline, .. } = &segment.meta;
+    // Use the uncompressed size. Otherwise segments too large to merge would become eligible once compressed.
+    let uncompressed = outline.as_ref().and_then(|outline| outline.unpacked_bytes);
+    Candidate { id: *id, level: *level, bytes: info.bytes.max(uncompressed.unwrap_or_default()) }
 }
 
 /// Returns true if a segment has rows in any shard that has not been dropped.

@@ -15,6 +15,47 @@ pub(crate) struct Candidate {
     pub bytes: u64,
 }
 
+/// The sizes that decide how often log records and spans are rewritten. Skip indexes make an additional segment cheap to
+/// query, so only small segments are worth merging repeatedly. Every segment of points repeats its series, so these
+/// classes do not apply to metrics.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SizeClasses {
+    /// Segments of at least this many bytes are merged only when they can form a complete segment.
+    medium_bytes: u64,
+    /// A segment of at least this many bytes is *complete*: it is compressed when written, and not merged again.
+    pub complete_bytes: u64,
+}
+
+impl SizeClasses {
+    /// Derives the classes from the maximum size of a compaction's inputs. They are 2 and 128 MiB by default.
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        SizeClasses { medium_bytes: bytes_max / 256, complete_bytes: bytes_max / 4 }
+    }
+
+    /// Same as [`pick`], for segments that are not complete.
+    pub(crate) fn pick(self, segments: &[Candidate], fan_in: usize) -> Option<Vec<u64>> {
+        let (mut medium, small): (Vec<Candidate>, Vec<_>) =
+            segments.iter().partition(|segment| segment.bytes >= self.medium_bytes);
+        pick(&small, fan_in, self.complete_bytes).or_else(|| {
+            // The oldest first, so that the output covers a contiguous time range.
+            medium.sort_by_key(|segment| segment.id);
+            let (mut ids, mut total) = (Vec::new(), 0);
+            for segment in medium {
+                ids.push(segment.id);
+                total += segment.bytes;
+                if total >= self.complete_bytes || ids.len() >= inputs_max() {
+                    return Some(ids);
+                }
+            }
+            None
+        })
+    }
+}
+
+fn inputs_max() -> usize {
+    bound("merge inputs", INPUTS_MAX).max(2)
+}
+
 /// Picks the next compaction inputs. Finds the lowest level with at least `fan_in` segments that total at
 /// most `bytes_max`, and takes its smallest segments. Returns their ids, or `None` if no compaction is due.
 pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Option<Vec<u64>> {
@@ -25,11 +66,10 @@ pub(crate) fn pick(segments: &[Candidate], fan_in: usize, bytes_max: u64) -> Opt
     levels.into_values().find_map(|mut level| {
         level.sort_by_key(|segment| (segment.bytes, segment.id));
         let mut total = 0_u64;
-        let fitting =
-            level.iter().take(bound("merge inputs", INPUTS_MAX).max(fan_in)).take_while(|segment| {
-                total = total.saturating_add(segment.bytes);
-                total <= bytes_max
-            });
+        let fitting = level.iter().take(inputs_max().max(fan_in)).take_while(|segment| {
+            total = total.saturating_add(segment.bytes);
+            total <= bytes_max
+        });
         let mut ids: Vec<u64> = fitting.map(|segment| segment.id).collect();
         ids.sort_unstable();
         (ids.len() >= fan_in.max(2)).then_some(ids)
@@ -55,7 +95,7 @@ pub(crate) fn pick_full_compaction(segments: &[Candidate], bytes_max: u64) -> Op
             (ids, total) = (Vec::new(), 0);
         }
         total = total.saturating_add(segment.bytes);
-        if total > bytes_max || ids.len() >= bound("merge inputs", INPUTS_MAX).max(2) {
+        if total > bytes_max || ids.len() >= inputs_max() {
             break;
         }
         ids.push(segment.id);
@@ -102,6 +142,38 @@ mod tests {
         assert_eq!(due(&[400, 400, 5]), Some(vec![0, 1]), "the little one stays by itself");
         assert_eq!(due(&[600, 600]), None, "too large together");
         assert_eq!(due(&[600, 600, 300]), Some(vec![0, 2]));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn large_flushes_are_merged_at_most_twice(
+            flush_mib in proptest::collection::vec(5_u64..60, 1..300),
+        ) {
+            let classes = SizeClasses::new(512 << 20);
+            let mut segments: Vec<Candidate> = Vec::new();
+            for (mib, id) in flush_mib.into_iter().zip((0..).step_by(2)) {
+                segments.push(Candidate { id, level: 0, bytes: mib << 20 });
+                if let Some(ids) = classes.pick(&segments, 4) {
+                    let inputs: Vec<_> = segments.extract_if(.., |segment| ids.contains(&segment.id)).collect();
+                    let level = inputs.iter().map(|input| input.level + 1).max().unwrap();
+                    let bytes = inputs.iter().map(|input| input.bytes).sum();
+                    proptest::prop_assert!(inputs.len() >= 2 && level <= 2 && bytes <= 512 << 20);
+                    segments.extend((bytes < classes.complete_bytes).then_some(Candidate { id: id + 1, level, bytes }));
+                }
+                proptest::prop_assert!(segments.len() < INPUTS_MAX);
+            }
+        }
+    }
+
+    #[test]
+    fn small_segments_are_merged_by_count_without_the_medium_ones() {
+        let segments = [9, 1, 1, 9, 1].into_iter().zip(0..).map(|(mib, id)| Candidate {
+            id,
+            level: 0,
+            bytes: mib << 20,
+        });
+        let (segments, classes) = (segments.collect::<Vec<_>>(), SizeClasses::new(512 << 20));
+        assert_eq!([3, 4].map(|fan_in| classes.pick(&segments, fan_in)), [Some(vec![1, 2, 4]), None]);
     }
 
     #[test]

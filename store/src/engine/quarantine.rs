@@ -12,6 +12,7 @@ use oteld_env::Disk;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::batch::Batch;
+use crate::column::FormatError;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::memtable::{MemPart, Memtable};
@@ -34,8 +35,16 @@ pub(crate) struct UndecodableBatch {
 
 /// Decodes the rows of `parts`, converting a decoder panic into an error.
 pub(crate) fn decode(batch: &Batch, parts: &[usize]) -> Result<Rows, UndecodableBatch> {
+    decode_with(batch, |batch| batch.decode_parts(parts))
+}
+
+/// Same as [`decode`], for any decoder.
+pub(crate) fn decode_with<T>(
+    batch: &Batch,
+    decode: impl FnOnce(&Batch) -> Result<T, FormatError>,
+) -> Result<T, UndecodableBatch> {
     let failed = |reason| UndecodableBatch { batch: batch.clone(), reason };
-    match catch_unwind(AssertUnwindSafe(|| batch.decode_parts(parts))) {
+    match catch_unwind(AssertUnwindSafe(|| decode(batch))) {
         Ok(decoded) => decoded.map_err(|error| failed(error.to_string())),
         Err(_) => Err(failed("the decoder panicked".to_owned())),
     }

@@ -1,8 +1,8 @@
 //! Deduplicates the resources, scopes, metrics, series and streams that a batch or segment references.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{encode_metrics, encode_resources, encode_scopes};
@@ -84,8 +84,8 @@ impl<T> Default for EntitySet<T> {
         EntitySet {
             items: Vec::new(),
             encoded: Vec::new(),
-            by_pointer: HashMap::new(),
-            by_content: HashMap::new(),
+            by_pointer: HashMap::default(),
+            by_content: HashMap::default(),
             held: Vec::new(),
             last: None,
         }

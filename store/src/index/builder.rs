@@ -1,5 +1,7 @@
 //! Builds the skip indexes of a segment, one page at a time, within a fixed share of its size.
 
+use std::ptr;
+
 use foldhash::HashSet;
 
 use super::bloom::{FilterShape, STRIPES};
@@ -7,8 +9,8 @@ use super::dictionaries::{DictionariesBuilder, Listing};
 use super::ngrams::{self, NgramSet};
 use super::{FILTER_KINDS, KeySummary, PageSummary, ZoneMap, trace_id_hash, value_hasher};
 use crate::attributes::Shapes;
-use crate::column::TableFormat;
-use crate::model::{AnyValue, Attributes, LogRow, Rows, SpanRow, value_text};
+use crate::column::{RecentRows, Scalar, TableFormat, canonical};
+use crate::model::Stream;
 
 /// Maximum number of attribute columns listed for a page. More usually means that keys are generated.
 const KEYS_MAX: usize = 256;
@@ -25,6 +27,32 @@ const SMALL_DICTIONARIES_BYTES: usize = 64 << 10;
 /// useful. A search tests one value, a few word n-grams or dozens of identifier n-grams.
 const BITS_WEIGHT: [f64; FILTER_KINDS] = [14.0, 8.0, 1.5];
 const BITS_MAX: [f64; FILTER_KINDS] = [18.0, 12.0, 6.0];
+
+/// The indexed columns of a page of log records, each with one element per row.
+pub(crate) struct LogColumns<'a> {
+    pub streams: &'a [&'a Stream],
+    pub times_unix_nano: &'a [u64],
+    pub severity_numbers: &'a [u64],
+    pub trace_ids: &'a [[u8; 16]],
+    pub bodies: &'a [Scalar<'a>],
+    pub attributes: &'a Shapes<'a>,
+}
+
+/// The indexed columns of a page of spans.
+pub(crate) struct SpanColumns<'a> {
+    pub streams: &'a [&'a Stream],
+    pub trace_ids: &'a [[u8; 16]],
+    pub span_and_parent_ids: &'a [[[u8; 8]; 2]],
+    pub names: &'a [&'a str],
+    pub kinds: &'a [u64],
+    pub starts_unix_nano: &'a [u64],
+    /// End minus start, with wrapping.
+    pub durations_nano: &'a [u64],
+    pub status_codes: &'a [u64],
+    pub attributes: &'a Shapes<'a>,
+    pub event_attributes: &'a Shapes<'a>,
+    pub link_attributes: &'a Shapes<'a>,
+}
 
 /// Accumulates the filters and dictionaries of a segment.
 #[derive(Debug, Default)]
@@ -44,19 +72,74 @@ impl IndexBuilder {
         IndexBuilder { is_enabled: format >= TableFormat::Indexed, ..IndexBuilder::default() }
     }
 
-    /// Indexes the next page, which belongs to the (shard, tenant) group `group` and takes `page_bytes` on disk.
-    pub(crate) fn add_page(&mut self, group: u32, rows: &Rows, page_bytes: usize) -> PageSummary {
+    /// Indexes the next page, which has log records and takes `page_bytes` on disk.
+    pub(crate) fn add_logs(&mut self, logs: &LogColumns<'_>, page_bytes: usize) -> PageSummary {
         self.values.clear();
-        let available = if self.is_enabled { page_bytes * FILTERS_PERCENT / 100 } else { 0 };
-        let (mut summary, has_ngrams) = match rows {
-            Rows::Metrics(_) => return PageSummary::default(),
-            Rows::Logs(rows) if available >= STRIPES => {
-                self.add_bodies(rows);
-                (self.add_logs(rows), true)
-            }
-            Rows::Logs(rows) => (self.add_logs(rows), false),
-            Rows::Traces(rows) => (self.add_spans(group, rows), false),
+        self.values.extend(logs.trace_ids.chunk_by(|a, b| a == b).map(|run| trace_id_hash(&run[0])));
+        let available = self.filter_bytes(page_bytes);
+        if available >= STRIPES {
+            let [words, identifiers] = self.ngrams.get_or_insert_default();
+            words.clear();
+            identifiers.clear();
+            logs.bodies.iter().for_each(|body| ngrams::add(&body.text(), words, identifiers));
+        }
+        let len =
+            |body: &Scalar<'_>| if let Scalar::Text(text) = body { Some(text.len() as u32) } else { None };
+        let mut bodies = logs.bodies.iter();
+        let body_bytes = (logs.streams.chunk_by(|a, b| a.id == b.id))
+            .map(|run| bodies.by_ref().take(run.len()).map(len).sum::<Option<u32>>());
+        let summary = PageSummary {
+            body_bytes: body_bytes.collect::<Option<_>>().unwrap_or_default(),
+            keys: Some(self.add_attributes(logs.attributes, None)),
+            levels: ZoneMap::of(logs.severity_numbers.iter().map(|number| *number as f64)),
+            ..PageSummary::default()
         };
+        self.finish_page(summary, available, available >= STRIPES)
+    }
+
+    /// Same as [`IndexBuilder::add_logs`], for spans of the (shard, tenant) group `group`.
+    pub(crate) fn add_spans(
+        &mut self,
+        group: u32,
+        spans: &SpanColumns<'_>,
+        page_bytes: usize,
+    ) -> PageSummary {
+        self.values.clear();
+        let mut keys = self.add_attributes(spans.attributes, self.is_enabled.then_some(group));
+        if self.is_enabled {
+            let events = self.add_attributes(spans.event_attributes, None);
+            self.dictionaries.add_spans(group, spans);
+            keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
+        }
+        let (mut has_unique_spans, mut ids) = (true, Vec::new());
+        let mut rows = spans.span_and_parent_ids.iter().zip(spans.kinds);
+        for trace in spans.trace_ids.chunk_by(|a, b| a == b) {
+            self.values.insert(trace_id_hash(&trace[0]));
+            ids.clear();
+            ids.extend(
+                rows.by_ref().take(trace.len()).map(|([id, _], kind)| (u64::from_le_bytes(*id), *kind)),
+            );
+            ids.sort_unstable();
+            has_unique_spans &= ids.is_sorted_by(|a, b| a < b);
+        }
+        let duration =
+            |(start, duration): (&u64, &u64)| start.wrapping_add(*duration).saturating_sub(*start) as f64;
+        let summary = PageSummary {
+            keys: Some(keys),
+            levels: ZoneMap::of(spans.status_codes.iter().map(|code| *code as f64)),
+            durations: ZoneMap::of(spans.starts_unix_nano.iter().zip(spans.durations_nano).map(duration)),
+            has_unique_spans,
+            ..PageSummary::default()
+        };
+        self.finish_page(summary, self.filter_bytes(page_bytes), false)
+    }
+
+    fn filter_bytes(&self, page_bytes: usize) -> usize {
+        if self.is_enabled { page_bytes * FILTERS_PERCENT / 100 } else { 0 }
+    }
+
+    /// Builds the filters of the current page in `available` bytes.
+    fn finish_page(&mut self, mut summary: PageSummary, available: usize, has_ngrams: bool) -> PageSummary {
         summary.keys.take_if(|keys| keys.len() > KEYS_MAX);
         let ngrams = self.ngrams.iter().flatten().filter(|_| has_ngrams);
         let counts: Vec<usize> =
@@ -69,87 +152,31 @@ impl IndexBuilder {
         summary
     }
 
-    fn add_logs(&mut self, rows: &[LogRow]) -> PageSummary {
-        self.values.extend(rows.iter().map(|row| trace_id_hash(&row.record.trace_id)));
-        let len = |row: &LogRow| {
-            if let AnyValue::String(text) = &row.record.body { Some(text.len() as u32) } else { None }
-        };
-        let body_bytes = rows
-            .chunk_by(|a, b| a.stream.id == b.stream.id)
-            .map(|run| run.iter().map(len).sum::<Option<u32>>());
-        PageSummary {
-            body_bytes: body_bytes.collect::<Option<_>>().unwrap_or_default(),
-            keys: Some(self.add_attributes(rows.iter().map(|row| &row.record.attributes), None)),
-            levels: ZoneMap::of(rows.iter().map(|row| f64::from(row.record.severity_number))),
-            ..PageSummary::default()
-        }
-    }
-
-    /// Collects the n-grams of the bodies.
-    fn add_bodies(&mut self, rows: &[LogRow]) {
-        let [words, identifiers] = self.ngrams.get_or_insert_default();
-        words.clear();
-        identifiers.clear();
-        rows.iter().for_each(|row| ngrams::add(&value_text(&row.record.body), words, identifiers));
-    }
-
-    fn add_spans(&mut self, group: u32, rows: &[SpanRow]) -> PageSummary {
-        let spans = || rows.iter().map(|row| &row.span);
-        let mut keys =
-            self.add_attributes(spans().map(|span| &span.attributes), self.is_enabled.then_some(group));
-        if self.is_enabled {
-            let events = self
-                .add_attributes(spans().flat_map(|span| &span.events).map(|event| &event.attributes), None);
-            for (listing, keys) in [(Listing::SpanKeys, &keys), (Listing::EventKeys, &events)] {
-                self.dictionaries.add(
-                    listing,
-                    group,
-                    keys.iter().map(|key| AnyValue::String(key.key.clone())),
-                );
-            }
-            self.dictionaries.add_spans(group, rows);
-            keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
-        }
-        let (mut has_unique_spans, mut ids) = (true, Vec::new());
-        for trace in rows.chunk_by(|a, b| a.span.trace_id == b.span.trace_id) {
-            self.values.insert(trace_id_hash(&trace[0].span.trace_id));
-            ids.clear();
-            ids.extend(trace.iter().map(|row| (u64::from_le_bytes(row.span.span_id), row.span.kind)));
-            ids.sort_unstable();
-            has_unique_spans &= ids.is_sorted_by(|a, b| a < b);
-        }
-        PageSummary {
-            keys: Some(keys),
-            levels: ZoneMap::of(spans().map(|span| f64::from(span.status_code))),
-            durations: ZoneMap::of(
-                spans().map(|span| (span.last_time_unix_nano() - span.start_time_unix_nano) as f64),
-            ),
-            has_unique_spans,
-            ..PageSummary::default()
-        }
-    }
-
     /// Summarizes attribute columns and collects their string values. If `group` is set, all values also go
     /// into the dictionaries.
-    fn add_attributes<'a>(
-        &mut self,
-        rows: impl Iterator<Item = &'a Attributes>,
-        group: Option<u32>,
-    ) -> Vec<KeySummary> {
-        let mut shapes = Shapes::default();
-        rows.for_each(|row| shapes.push(row));
-        let mut keys = Vec::with_capacity(shapes.columns.len());
-        for mut column in shapes.columns {
-            let hash = value_hasher(column.key);
-            let mut previous = &AnyValue::Empty;
-            column.values.retain(|value| match (std::mem::replace(&mut previous, value), value) {
-                (_, AnyValue::String(text)) => self.values.insert(hash(text)),
-                (AnyValue::Int(previous), AnyValue::Int(value)) => previous != value,
-                _ => true,
-            });
-            let numbers = ZoneMap::of(column.values.iter().map_while(|value| match value {
-                AnyValue::Int(value) => Some(*value as f64),
-                AnyValue::Double(value) => Some(*value),
+    fn add_attributes(&mut self, attributes: &Shapes<'_>, group: Option<u32>) -> Vec<KeySummary> {
+        let (mut keys, mut distinct) = (Vec::with_capacity(attributes.columns.len()), Vec::new());
+        for column in &attributes.columns {
+            let (hash, mut recent) = (value_hasher(column.key), RecentRows::new());
+            distinct.clear();
+            for (row, value) in column.values.iter().copied().enumerate() {
+                let mut earlier = |key| recent.replace(key, row).map(|other| column.values[other]);
+                let is_new = match value {
+                    Scalar::Text(text) => {
+                        !matches!(earlier(text.as_ptr() as u64), Some(Scalar::Text(other)) if ptr::eq(other, text))
+                            && self.values.insert(hash(text))
+                    }
+                    Scalar::Int(number) => earlier(number as u64) != Some(value),
+                    Scalar::Bool(bit) => earlier(bit.into()) != Some(value),
+                    Scalar::Double(_) | Scalar::Other(_) => true,
+                };
+                if is_new {
+                    distinct.push(value);
+                }
+            }
+            let numbers = ZoneMap::of(distinct.iter().map_while(|value| match value {
+                Scalar::Int(value) => Some(*value as f64),
+                Scalar::Double(value) => Some(*value),
                 _ => None,
             }));
             keys.push(KeySummary {
@@ -162,7 +189,10 @@ impl IndexBuilder {
                 self.dictionaries.add(
                     Listing::Values(column.key.to_owned()),
                     group,
-                    column.values.into_iter().cloned(),
+                    distinct.iter(),
+                    |out, value| {
+                        canonical::put_scalar(out, *value);
+                    },
                 );
             }
         }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
 
-use crate::column::{Effort, FormatError, Reader, Selection, bytes, canonical, integers, put_varint};
-use crate::model::{AnyValue, SpanRow};
+use super::SpanColumns;
+use crate::column::{Effort, FormatError, Reader, Scalar, Selection, bytes, canonical, integers, put_varint};
 
 /// Maximum number of values listed for one attribute.
 const VALUES_MAX: usize = 1024;
@@ -58,30 +58,37 @@ pub(super) struct DictionariesBuilder {
 }
 
 impl DictionariesBuilder {
-    /// Adds the operations and link attribute keys of a page.
-    pub(super) fn add_spans(&mut self, group: u32, rows: &[SpanRow]) {
-        let (mut by_stream, mut by_service) = (HashSet::default(), HashSet::default());
+    /// Adds the operations and attribute keys of a page.
+    pub(super) fn add_spans(&mut self, group: u32, spans: &SpanColumns<'_>) {
+        for (listing, attributes) in [
+            (Listing::SpanKeys, spans.attributes),
+            (Listing::EventKeys, spans.event_attributes),
+            (Listing::LinkKeys, spans.link_attributes),
+        ] {
+            let keys = attributes.columns.iter().map(|column| Scalar::Text(column.key));
+            self.add(listing, group, keys, canonical::put_scalar);
+        }
+        let (mut services, mut seen) = (HashMap::default(), HashSet::default());
         let operations =
-            rows.iter().filter(|row| by_stream.insert((row.stream.id, &*row.span.name, row.span.kind)));
-        let operations = operations
-            .map(|row| {
-                (
-                    row.stream.resource.attributes.get_str("service.name").unwrap_or_default(),
-                    &*row.span.name,
-                    row.span.kind,
-                )
-            })
-            .filter(|operation| by_service.insert(*operation))
-            .map(|(service, name, kind)| {
-                AnyValue::Array(vec![service.into(), name.into(), i64::from(kind).into()])
+            spans.streams.iter().zip(spans.names).zip(spans.kinds).map(|((stream, name), kind)| {
+                let service = || stream.resource.attributes.get_str("service.name").unwrap_or_default();
+                (*services.entry(stream.id).or_insert_with(service), *name, *kind as i64)
             });
-        self.add(Listing::Operations, group, operations);
-        let links = rows.iter().flat_map(|row| &row.span.links).flat_map(|link| &link.attributes.0);
-        self.add(Listing::LinkKeys, group, links.map(|(key, _)| AnyValue::String(key.clone())));
+        let operations = operations.filter(|operation| seen.insert(*operation));
+        self.add(Listing::Operations, group, operations, |out, (service, name, kind)| {
+            canonical::put_array(out, &[Scalar::Text(service), Scalar::Text(name), Scalar::Int(kind)]);
+        });
     }
 
-    /// Adds entries to a dictionary. Stops consuming `values` if the dictionary overflows.
-    pub(super) fn add(&mut self, listing: Listing, group: u32, values: impl Iterator<Item = AnyValue>) {
+    /// Adds entries to a dictionary; `put` appends the canonical bytes of one. Stops consuming `values` if the
+    /// dictionary overflows.
+    pub(super) fn add<T>(
+        &mut self,
+        listing: Listing,
+        group: u32,
+        values: impl Iterator<Item = T>,
+        put: impl Fn(&mut Vec<u8>, T),
+    ) {
         let entries_max = if matches!(listing, Listing::Values(_)) { VALUES_MAX } else { usize::MAX };
         if self.bytes > BYTES_MAX {
             return;
@@ -93,7 +100,7 @@ impl DictionariesBuilder {
         let mut encoded = Vec::new();
         for value in values.take(if dictionary.is_overflowed { 0 } else { usize::MAX }) {
             encoded.clear();
-            canonical::put_value(&mut encoded, &value);
+            put(&mut encoded, value);
             if let Some(groups) = dictionary.entries.get_mut(&encoded) {
                 groups.extend(Some(group).filter(|group| groups.last() != Some(group)));
                 continue;

@@ -12,7 +12,7 @@ mod summary;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-pub(crate) use builder::IndexBuilder;
+pub(crate) use builder::{IndexBuilder, LogColumns, SpanColumns};
 pub(crate) use summary::{KeySummary, PageSummary, ZoneMap, decode_summaries, encode_summaries};
 
 /// The Bloom filters of a page, in storage order.

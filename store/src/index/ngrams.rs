@@ -37,7 +37,8 @@ fn for_each(text: &[u8], mut word: impl FnMut(u32), mut identifier: impl FnMut(u
                 | u8::from(byte.is_ascii_digit()) << DIGIT
                 | u8::from(is_joiner) << JOINER;
         }
-        let [letters, digits, joiners] = [LETTER, DIGIT, JOINER].map(|class| bitmask(&classes, class));
+        let (letters, digits, joiners) =
+            (bitmask(&classes, LETTER), bitmask(&classes, DIGIT), bitmask(&classes, JOINER));
         emit(&block, runs(letters, 4), 4, &mut word);
         emit(&block, runs(letters | digits | joiners, 6) & !runs(!digits, 6), 6, &mut identifier);
     }

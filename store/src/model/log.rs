@@ -37,5 +37,14 @@ pub struct RecordClassifier {
     /// Must change whenever `classify` changes, because segments keep the results of earlier versions.
     pub version: u32,
     /// Must depend only on the record. Pages in which every record has class 0 do not store the column.
-    pub classify: fn(&LogRecord) -> u8,
+    pub classify: fn(LogLine<'_>) -> u8,
+}
+
+/// The fields of a log record that a [`RecordClassifier`] can use.
+#[derive(Clone, Copy, Debug)]
+pub struct LogLine<'a> {
+    pub time_unix_nano: u64,
+    pub severity_number: u8,
+    /// The body, converted by [`value_text`](super::value_text).
+    pub text: &'a str,
 }

@@ -16,7 +16,7 @@ pub(crate) mod weight;
 
 pub use applied::AppliedBodies;
 pub use identity::{RequestId, SeriesId, Split, Splits, StreamId, Tenant};
-pub use log::{LogRecord, RecordClassifier};
+pub use log::{LogLine, LogRecord, RecordClassifier};
 pub use metric::{
     Exemplar, ExponentialBuckets, ExponentialHistogram, Histogram, Metric, MetricKind, Point, PointValue,
     Quantile, Series, Summary, Temporality,

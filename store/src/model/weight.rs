@@ -4,6 +4,11 @@ use super::{
     AnyValue, Attributes, Exemplar, LogRecord, Point, PointValue, Series, Span, SpanEvent, SpanLink,
 };
 
+/// The size of a log record or span, of a span's event or link, and of an attribute, without their strings and values.
+pub(crate) const RECORD_BYTES: usize = 128;
+pub(crate) const ITEM_BYTES: usize = 64;
+pub(crate) const ATTRIBUTE_BYTES: usize = 8;
+
 pub(crate) fn of_point(point: &Point) -> usize {
     of_point_parts(&point.value, &point.exemplars)
 }
@@ -21,15 +26,15 @@ pub(crate) fn of_series(series: &Series) -> usize {
 
 pub(crate) fn of_record(record: &LogRecord) -> usize {
     let texts = record.severity_text.len() + record.event_name.len();
-    128 + texts + of_value(&record.body) + of_attributes(&record.attributes)
+    RECORD_BYTES + texts + of_value(&record.body) + of_attributes(&record.attributes)
 }
 
 pub(crate) fn of_span(span: &Span) -> usize {
     let texts = span.name.len() + span.trace_state.len() + span.status_message.len();
-    let event = |event: &SpanEvent| 64 + event.name.len() + of_attributes(&event.attributes);
-    let link = |link: &SpanLink| 64 + link.trace_state.len() + of_attributes(&link.attributes);
+    let event = |event: &SpanEvent| ITEM_BYTES + event.name.len() + of_attributes(&event.attributes);
+    let link = |link: &SpanLink| ITEM_BYTES + link.trace_state.len() + of_attributes(&link.attributes);
     let inner = span.events.iter().map(event).chain(span.links.iter().map(link));
-    128 + texts + of_attributes(&span.attributes) + inner.sum::<usize>()
+    RECORD_BYTES + texts + of_attributes(&span.attributes) + inner.sum::<usize>()
 }
 
 fn of_point_value(value: &PointValue) -> usize {
@@ -45,7 +50,7 @@ fn of_point_value(value: &PointValue) -> usize {
 }
 
 pub(crate) fn of_attributes(attributes: &Attributes) -> usize {
-    attributes.0.iter().map(|(_, value)| 8 + of_value(value)).sum()
+    attributes.0.iter().map(|(_, value)| ATTRIBUTE_BYTES + of_value(value)).sum()
 }
 
 impl AnyValue {

@@ -5,8 +5,8 @@ use std::cell::OnceCell;
 use std::ops::Range;
 
 use super::{OpenPage, Projection, attributes_of};
-use crate::attributes::{self, Layout};
-use crate::column::{Column, FormatError, Reader, Selection, Table, TableFormat, values};
+use crate::attributes::{self, AttributeCells, Layout};
+use crate::column::{Column, FormatError, Reader, Selection, Table, TableFormat, ValueHeap, values};
 use crate::model::{Attributes, Signal};
 
 /// The layout of a split attribute table. The following ids are its value columns.
@@ -69,6 +69,26 @@ pub(super) fn decode(
         false => table.read_required(value_column(column), selected, |reader, selected| {
             values::decode(reader, layout.columns[column].code, selected)
         }),
+    })
+}
+
+/// Same as [`decode`] for all attributes, but stores their values in `heap`.
+pub(super) fn decode_cells(
+    table: &mut Table<'_, '_>,
+    whole: Column,
+    selection: &Selection,
+    heap: &mut ValueHeap,
+) -> Result<AttributeCells, FormatError> {
+    let Some(mut reader) = table.reader(LAYOUT)? else {
+        let found = table.find(whole, selection, |reader, selection| {
+            let layout = Layout::read_before_values(reader, selection.count())?;
+            AttributeCells::read(layout, selection, |_, code, values| heap.decode(reader, code, values))
+        })?;
+        let without = || AttributeCells::read(Layout::default(), selection, |_, _, _| Ok(Vec::new()));
+        return found.map_or_else(without, Ok);
+    };
+    AttributeCells::read(Layout::read(&mut reader, selection.count())?, selection, |column, code, values| {
+        table.read_required(value_column(column), values, |reader, values| heap.decode(reader, code, values))
     })
 }
 

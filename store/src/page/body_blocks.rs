@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
-use super::logs::BODY;
+use super::logs::{BODY, BODY_LENGTH};
 use crate::column::{
-    Column, FormatError, Reader, Selection, Table, TableFormat, TableWriter, put_varint, values,
+    Column, FormatError, Reader, Scalar, Selection, Table, TableFormat, TableWriter, integers, put_varint,
+    values,
 };
-use crate::model::{AnyValue, LogRow};
 
 /// The row count of each block (varints). The following ids are the blocks, each encoded like [`BODY`].
 const BLOCK_ROWS: Column = Column::added(300, TableFormat::Indexed);
@@ -18,6 +18,9 @@ const BLOCKS_MAX: usize = 16;
 const BLOCK_BYTES_MIN: usize = 64 << 10;
 const BLOCK_GROWTH_MAX: usize = 4;
 
+/// Minimum encoded size of the average body, in bytes, for which [`BODY_LENGTH`] is worth its space.
+const BODY_BYTES_MIN: usize = 8;
+
 fn block_column(index: usize) -> Column {
     Column::added(BLOCK_ROWS.id() + 1 + index as u32, TableFormat::Indexed)
 }
@@ -26,43 +29,56 @@ pub(super) fn is_block_column(id: u32) -> bool {
     (BLOCK_ROWS.id()..block_column(BLOCKS_MAX).id()).contains(&id)
 }
 
-/// Divides rows into at most [`BLOCKS_MAX`] blocks.
-fn blocks_of(rows: &[LogRow]) -> Vec<Range<usize>> {
-    let len = |row: &LogRow| row.record.body.memory_bytes();
-    let mut remaining: usize = rows.iter().map(len).sum();
+/// Divides rows into at most [`BLOCKS_MAX`] blocks. `streams` has the stream reference of each row.
+fn blocks_of(bodies: &[Scalar<'_>], streams: &[u32]) -> Vec<Range<usize>> {
+    let mut remaining: usize = bodies.iter().map(|body| body.memory_bytes()).sum();
     let bytes_min = oteld_env::bound("body block", BLOCK_BYTES_MIN).max(remaining.div_ceil(BLOCKS_MAX));
     let (mut blocks, mut start, mut bytes) = (Vec::new(), 0, 0);
-    for (end, pair) in (1..).zip(rows.windows(2)) {
-        (bytes, remaining) = (bytes + len(&pair[0]), remaining - len(&pair[0]));
-        let growth = if pair[0].stream.id == pair[1].stream.id { BLOCK_GROWTH_MAX } else { 1 };
+    for end in 1..bodies.len() {
+        let len = bodies[end - 1].memory_bytes();
+        (bytes, remaining) = (bytes + len, remaining - len);
+        let growth = if streams[end - 1] == streams[end] { BLOCK_GROWTH_MAX } else { 1 };
         if bytes >= bytes_min * growth && remaining > bytes_min / 2 {
             blocks.push(start..end);
             (start, bytes) = (end, 0);
         }
     }
-    blocks.push(start..rows.len());
+    blocks.push(start..bodies.len());
     blocks
 }
 
-/// Adds the bodies of `rows` to `table`, and returns their encoded size in bytes.
-pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[LogRow]) -> usize {
+/// Adds `bodies` and their lengths to `table`. `streams` has the stream reference of each row.
+pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams: &[u32]) {
     let mut encoded_bytes = 0;
-    let mut put = |table: &mut TableWriter<'_>, column, rows: &[LogRow]| {
-        let bodies: Vec<&AnyValue> = rows.iter().map(|row| &row.record.body).collect();
+    let mut put = |table: &mut TableWriter<'_>, column, bodies: &[Scalar<'_>]| {
         table.column(column, |out, effort| {
             let start = out.len();
-            values::encode_mixed(out, effort, &bodies);
+            values::encode_mixed(out, effort, bodies);
             encoded_bytes += out.len() - start;
         });
     };
-    let blocks = if table.format() >= TableFormat::Indexed { blocks_of(rows) } else { Vec::new() };
+    let blocks = if table.format() >= TableFormat::Indexed { blocks_of(bodies, streams) } else { Vec::new() };
     if blocks.len() < 2 {
-        put(table, BODY, rows);
-        return encoded_bytes;
+        put(table, BODY, bodies);
+    } else {
+        table
+            .column(BLOCK_ROWS, |out, _| blocks.iter().for_each(|block| put_varint(out, block.len() as u64)));
+        blocks
+            .into_iter()
+            .enumerate()
+            .for_each(|(index, block)| put(table, block_column(index), &bodies[block]));
     }
-    table.column(BLOCK_ROWS, |out, _| blocks.iter().for_each(|block| put_varint(out, block.len() as u64)));
-    blocks.into_iter().enumerate().for_each(|(index, block)| put(table, block_column(index), &rows[block]));
-    encoded_bytes
+    table.column(BODY_LENGTH, |out, effort| {
+        let len =
+            |body: &Scalar<'_>| if let Scalar::Text(text) = body { Some(text.len() as i64) } else { None };
+        if bodies.len() >= integers::BLOCK && encoded_bytes >= bodies.len() * BODY_BYTES_MIN {
+            integers::encode(
+                out,
+                effort,
+                bodies.iter().map(len).collect::<Option<Vec<_>>>().unwrap_or_default(),
+            );
+        }
+    });
 }
 
 /// Returns the columns that hold the bodies of the selected rows, each with the selection within it.
@@ -90,14 +106,21 @@ fn read_blocks(mut reader: Reader<'_>, rows: usize) -> Result<Vec<Range<usize>>,
     }
 }
 
-/// Materializes the selected bodies.
-pub(super) fn decode(table: &mut Table<'_, '_>, selection: &Selection) -> Result<Vec<AnyValue>, FormatError> {
+/// Decodes the selected bodies. `decode` reads the values of one type code from a block.
+pub(super) fn decode<T: Clone + Default>(
+    table: &mut Table<'_, '_>,
+    selection: &Selection,
+    mut decode: impl FnMut(&mut Reader<'_>, u8, &Selection) -> Result<Vec<T>, FormatError>,
+) -> Result<Vec<T>, FormatError> {
+    let mut block = |reader: &mut Reader<'_>, selection: &Selection| {
+        values::decode_mixed_with(reader, selection, &mut decode)
+    };
     if !table.has(BLOCK_ROWS) {
-        return table.read(BODY, selection, values::decode_mixed);
+        return table.read(BODY, selection, block);
     }
     let mut bodies = Vec::with_capacity(selection.len());
     for (column, selection) in selected_blocks(table, selection)? {
-        bodies.extend(table.read_required(column, &selection, values::decode_mixed)?);
+        bodies.extend(table.read_required(column, &selection, &mut block)?);
     }
     Ok(bodies)
 }
@@ -116,9 +139,9 @@ mod tests {
 
     use super::super::{ColumnBatch, OpenPage, PageColumns, Projection};
     use super::*;
+    use crate::column::Effort;
     use crate::column::search::TextFilter;
-    use crate::column::{Effort, Scalar};
-    use crate::model::{LogRecord, RequestId, Rows, Signal, Stream, StreamId};
+    use crate::model::{AnyValue, LogRecord, LogRow, RequestId, Rows, Signal, Stream, StreamId};
 
     /// Returns the streams, and one row per (stream, repetitions of a word) pair, in stream order.
     fn rows(mut shapes: Vec<(u32, usize)>) -> (Vec<Arc<Stream>>, Vec<LogRow>) {
@@ -132,6 +155,12 @@ mod tests {
         };
         let rows = shapes.into_iter().zip(0..).map(row).collect();
         (streams, rows)
+    }
+
+    fn blocks_of(rows: &[LogRow]) -> Vec<Range<usize>> {
+        let (bodies, streams): (Vec<_>, Vec<_>) =
+            rows.iter().map(|row| (Scalar::from(&row.record.body), row.stream.id.0 as u32)).unzip();
+        super::blocks_of(&bodies, &streams)
     }
 
     #[test]

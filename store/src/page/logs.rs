@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Projection, attribute_columns, body_blocks, put_ids, put_numbers, put_strings, put_times};
-use crate::attributes;
-use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
+use super::record_chunk::{FieldType, Schema};
+use super::record_columns::{RecordColumns, Values};
+use super::{Projection, attribute_columns, body_blocks};
+use crate::column::{Column, FormatError, Selection, Table, TableFormat, bytes, integers, values};
 use crate::entities::collect;
-use crate::model::{AnyValue, LogRecord, LogRow, RequestId, Stream};
+use crate::model::{LogRecord, LogRow, RequestId, Stream};
 
 /// Request id: 16 bytes, big-endian.
 pub(super) const REQUEST: Column = Column::first(2);
@@ -26,8 +27,21 @@ pub(super) const SPAN_ID: Column = Column::first(14);
 /// segment pages whose bodies are all strings.
 pub(super) const BODY_LENGTH: Column = Column::added(15, TableFormat::Indexed);
 
-/// Minimum encoded size of the average body, in bytes, for which [`BODY_LENGTH`] is worth its space.
-const BODY_BYTES_MIN: usize = 8;
+pub(super) const SCHEMA: Schema = &[
+    (REQUEST, FieldType::LongId),
+    (ORDINAL, FieldType::U32),
+    (TIME, FieldType::U64),
+    (OBSERVED_TIME, FieldType::U64),
+    (SEVERITY_NUMBER, FieldType::U8),
+    (SEVERITY_TEXT, FieldType::Text),
+    (EVENT_NAME, FieldType::Text),
+    (BODY, FieldType::Body),
+    (ATTRIBUTES, FieldType::Attributes),
+    (DROPPED_ATTRIBUTES, FieldType::U32),
+    (FLAGS, FieldType::U32),
+    (TRACE_ID, FieldType::LongId),
+    (SPAN_ID, FieldType::ShortId),
+];
 
 pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.body {
@@ -46,42 +60,25 @@ pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     }
 }
 
-pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[LogRow]) {
-    let requests: Vec<[u8; 16]> = rows.iter().map(|row| row.request.0.to_be_bytes()).collect();
-    table.column(REQUEST, |out, effort| put_ids(out, effort, &requests, |request| request));
-    table.column(ORDINAL, |out, effort| put_numbers(out, effort, rows, |row| row.ordinal));
-    table.column(TIME, |out, effort| put_times(out, effort, rows, |row| row.record.time_unix_nano));
-    table.column(OBSERVED_TIME, |out, effort| {
-        put_times(out, effort, rows, |row| row.record.observed_time_unix_nano);
-    });
-    table.column(SEVERITY_NUMBER, |out, effort| {
-        put_numbers(out, effort, rows, |row| row.record.severity_number);
-    });
-    table
-        .column(SEVERITY_TEXT, |out, effort| put_strings(out, effort, rows, |row| &row.record.severity_text));
-    table.column(EVENT_NAME, |out, effort| put_strings(out, effort, rows, |row| &row.record.event_name));
-    let body_bytes = body_blocks::encode(table, rows);
-    table.column(BODY_LENGTH, |out, effort| {
-        let len = |row: &LogRow| {
-            if let AnyValue::String(text) = &row.record.body { Some(text.len() as i64) } else { None }
-        };
-        if rows.len() >= integers::BLOCK && body_bytes >= rows.len() * BODY_BYTES_MIN {
-            integers::encode(
-                out,
-                effort,
-                rows.iter().map(len).collect::<Option<Vec<_>>>().unwrap_or_default(),
-            );
-        }
-    });
-    table.column(ATTRIBUTES, |out, effort| {
-        attributes::encode(out, effort, rows.iter().map(|row| &row.record.attributes));
-    });
-    table.column(DROPPED_ATTRIBUTES, |out, effort| {
-        put_numbers(out, effort, rows, |row| row.record.dropped_attributes_count);
-    });
-    table.column(FLAGS, |out, effort| put_numbers(out, effort, rows, |row| row.record.flags));
-    table.column(TRACE_ID, |out, effort| put_ids(out, effort, rows, |row| &row.record.trace_id));
-    table.column(SPAN_ID, |out, effort| put_ids(out, effort, rows, |row| &row.record.span_id));
+/// Transposes rows into the columns of [`SCHEMA`].
+pub(super) fn columns(rows: &[LogRow]) -> RecordColumns<'_> {
+    let records = || rows.iter().map(|row| &row.record);
+    let columns = vec![
+        (REQUEST, Values::LongIds(rows.iter().map(|row| row.request.0.to_be_bytes()).collect())),
+        (ORDINAL, Values::integers(rows.iter().map(|row| row.ordinal))),
+        (TIME, Values::integers(records().map(|record| record.time_unix_nano))),
+        (OBSERVED_TIME, Values::integers(records().map(|record| record.observed_time_unix_nano))),
+        (SEVERITY_NUMBER, Values::integers(records().map(|record| record.severity_number))),
+        (SEVERITY_TEXT, Values::texts(records().map(|record| &record.severity_text))),
+        (EVENT_NAME, Values::texts(records().map(|record| &record.event_name))),
+        (BODY, Values::Bodies(records().map(|record| (&record.body).into()).collect())),
+        (ATTRIBUTES, Values::Attributes(records().map(|record| &record.attributes).collect())),
+        (DROPPED_ATTRIBUTES, Values::integers(records().map(|record| record.dropped_attributes_count))),
+        (FLAGS, Values::integers(records().map(|record| record.flags))),
+        (TRACE_ID, Values::LongIds(records().map(|record| record.trace_id).collect())),
+        (SPAN_ID, Values::ShortIds(records().map(|record| record.span_id).collect())),
+    ];
+    RecordColumns { len: rows.len(), columns }
 }
 
 pub(super) fn decode(
@@ -98,7 +95,7 @@ pub(super) fn decode(
     let mut severities = table.read(SEVERITY_NUMBER, selection, integers::decode_as)?.into_iter();
     let mut severity_texts = table.read(SEVERITY_TEXT, selection, bytes::decode_strings)?.into_iter();
     let mut event_names = table.read(EVENT_NAME, selection, bytes::decode_strings)?.into_iter();
-    let mut bodies = body_blocks::decode(table, selection)?.into_iter();
+    let mut bodies = body_blocks::decode(table, selection, values::decode)?.into_iter();
     let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut flags = table.read(FLAGS, selection, integers::decode_as)?.into_iter();

@@ -4,13 +4,16 @@
 
 mod attribute_columns;
 mod body_blocks;
+mod chunk_table;
 mod column_batch;
 mod column_names;
 mod logs;
 mod metrics;
 mod point_columns;
 mod points;
+mod record_chunk;
 mod record_classes;
+mod record_columns;
 mod scalar_samples;
 mod spans;
 
@@ -30,6 +33,7 @@ pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
 pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED, encode_points};
 pub(crate) use point_columns::{PointColumns, PointRef};
+pub(crate) use record_chunk::{RecordChunk, RecordRef, RecordRuns};
 pub(crate) use record_classes::append_record_classes;
 pub use scalar_samples::Number;
 pub(crate) use scalar_samples::{PageSamples, ScalarSamples};
@@ -40,11 +44,13 @@ const REFERENCE: Column = Column::first(1);
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
 pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, format: TableFormat, rows: &Rows, names: &[u32]) {
     assert_eq!(rows.len(), names.len(), "every row references a series or stream");
-    write_page(out, effort, format, names, |table| match rows {
-        Rows::Metrics(rows) => metrics::encode(table, rows.iter().map(|row| PointRef::from(&row.point))),
-        Rows::Logs(rows) => logs::encode(table, rows),
-        Rows::Traces(rows) => spans::encode(table, rows),
-    });
+    match rows {
+        Rows::Metrics(rows) => write_page(out, effort, format, names, |table| {
+            metrics::encode(table, rows.iter().map(|row| PointRef::from(&row.point)));
+        }),
+        Rows::Logs(rows) => logs::columns(rows).encode(out, effort, format, names),
+        Rows::Traces(rows) => spans::columns(rows).encode(out, effort, format, names),
+    }
 }
 
 fn write_page(
@@ -196,12 +202,6 @@ fn decode(
 /// Appends a column of ids.
 fn put_ids<T, const N: usize>(out: &mut Vec<u8>, effort: Effort, items: &[T], id: impl Fn(&T) -> &[u8; N]) {
     let slices: Vec<&[u8]> = items.iter().map(|item| &id(item)[..]).collect();
-    bytes::encode(out, effort, &slices);
-}
-
-/// Appends a column of strings.
-fn put_strings<T>(out: &mut Vec<u8>, effort: Effort, items: &[T], text: impl Fn(&T) -> &str) {
-    let slices: Vec<&[u8]> = items.iter().map(|item| text(item).as_bytes()).collect();
     bytes::encode(out, effort, &slices);
 }
 

@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use crate::column::{Column, Effort, TableFormat, integers, put_varint};
-use crate::model::{RecordClassifier, Rows};
+use crate::index::LogColumns;
+use crate::model::{LogLine, RecordClassifier};
 
 /// The classifier's version (varint), followed by the class of each record (integers).
 pub(super) const CLASSES: Column = Column::added(16, TableFormat::Indexed);
@@ -11,12 +12,15 @@ pub(super) const CLASSES: Column = Column::added(16, TableFormat::Indexed);
 /// Appends the column to an encoded `page`, and its id and byte range to `columns`.
 pub(crate) fn append_record_classes(
     classifier: RecordClassifier,
-    rows: &Rows,
+    logs: &LogColumns<'_>,
     page: &mut Vec<u8>,
     columns: &mut Vec<(u32, Range<usize>)>,
 ) {
-    let Rows::Logs(rows) = rows else { return };
-    let classes: Vec<u8> = rows.iter().map(|row| (classifier.classify)(&row.record)).collect();
+    let classify = |row: usize| {
+        let (time_unix_nano, severity_number) = (logs.times_unix_nano[row], logs.severity_numbers[row] as u8);
+        (classifier.classify)(LogLine { time_unix_nano, severity_number, text: &logs.bodies[row].text() })
+    };
+    let classes: Vec<u8> = (0..logs.bodies.len()).map(classify).collect();
     if classes.iter().any(|class| *class != 0) {
         let start = page.len();
         put_varint(page, classifier.version.into());

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
-use super::{Projection, attribute_columns, lists, put_ids, put_numbers, put_strings, put_times};
+use super::record_chunk::{FieldType, Schema};
+use super::record_columns::{RecordColumns, Values};
+use super::{Projection, attribute_columns, lists, put_ids};
 use crate::attributes;
 use crate::column::gather::{self, Positions};
 use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
@@ -29,11 +31,32 @@ pub(super) const EVENT_COUNT: Column = Column::first(15);
 const DROPPED_EVENTS: Column = Column::first(16);
 pub(super) const LINK_COUNT: Column = Column::first(17);
 const DROPPED_LINKS: Column = Column::first(18);
-const EVENTS: Column = Column::first(19);
-const LINKS: Column = Column::first(20);
+pub(super) const EVENTS: Column = Column::first(19);
+pub(super) const LINKS: Column = Column::first(20);
 /// A span's row index minus its parent's row index, or 0 if the parent is not in the page. If this column is
 /// present, [`PARENT_SPAN_ID`] has values only for rows with distance 0.
 pub(super) const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Compressed);
+
+pub(super) const SCHEMA: Schema = &[
+    (TRACE_ID, FieldType::LongId),
+    (SPAN_ID, FieldType::SpanAndParentId),
+    (TRACE_STATE, FieldType::Text),
+    (FLAGS, FieldType::U32),
+    (NAME, FieldType::Text),
+    (KIND, FieldType::U8),
+    (START_TIME, FieldType::U64),
+    (DURATION, FieldType::U64),
+    (ATTRIBUTES, FieldType::Attributes),
+    (DROPPED_ATTRIBUTES, FieldType::U32),
+    (STATUS_MESSAGE, FieldType::Text),
+    (STATUS_CODE, FieldType::U8),
+    (EVENT_COUNT, FieldType::ListLength(EVENTS)),
+    (DROPPED_EVENTS, FieldType::U32),
+    (LINK_COUNT, FieldType::ListLength(LINKS)),
+    (DROPPED_LINKS, FieldType::U32),
+    (EVENTS, FieldType::ListItems(event::SCHEMA)),
+    (LINKS, FieldType::ListItems(link::SCHEMA)),
+];
 
 pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     if !parts.events {
@@ -41,62 +64,57 @@ pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
     }
 }
 
-pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
-    table.column(TRACE_ID, |out, effort| put_ids(out, effort, rows, |row| &row.span.trace_id));
-    table.column(SPAN_ID, |out, effort| put_ids(out, effort, rows, |row| &row.span.span_id));
-    encode_parents(table, rows);
-    table.column(TRACE_STATE, |out, effort| put_strings(out, effort, rows, |row| &row.span.trace_state));
-    table.column(FLAGS, |out, effort| put_numbers(out, effort, rows, |row| row.span.flags));
-    table.column(NAME, |out, effort| put_strings(out, effort, rows, |row| &row.span.name));
-    table.column(KIND, |out, effort| put_numbers(out, effort, rows, |row| row.span.kind));
-    table.column(START_TIME, |out, effort| put_times(out, effort, rows, |row| row.span.start_time_unix_nano));
-    let duration = |row: &SpanRow| row.span.end_time_unix_nano.wrapping_sub(row.span.start_time_unix_nano);
-    table.column(DURATION, |out, effort| put_times(out, effort, rows, duration));
-    table.column(ATTRIBUTES, |out, effort| {
-        attributes::encode(out, effort, rows.iter().map(|row| &row.span.attributes));
-    });
-    table.column(DROPPED_ATTRIBUTES, |out, effort| {
-        put_numbers(out, effort, rows, |row| row.span.dropped_attributes_count);
-    });
-    table
-        .column(STATUS_MESSAGE, |out, effort| put_strings(out, effort, rows, |row| &row.span.status_message));
-    table.column(STATUS_CODE, |out, effort| put_numbers(out, effort, rows, |row| row.span.status_code));
-    table.column(EVENT_COUNT, |out, effort| {
-        put_numbers(out, effort, rows, |row| row.span.events.len() as i64)
-    });
-    table.column(DROPPED_EVENTS, |out, effort| {
-        put_numbers(out, effort, rows, |row| row.span.dropped_events_count)
-    });
-    table.column(LINK_COUNT, |out, effort| put_numbers(out, effort, rows, |row| row.span.links.len() as i64));
-    table.column(DROPPED_LINKS, |out, effort| {
-        put_numbers(out, effort, rows, |row| row.span.dropped_links_count)
-    });
-    let events: Vec<&SpanEvent> = rows.iter().flat_map(|row| &row.span.events).collect();
-    table.table(EVENTS, events.len(), |table| encode_events(table, &events));
-    let links: Vec<&SpanLink> = rows.iter().flat_map(|row| &row.span.links).collect();
-    table.table(LINKS, links.len(), |table| encode_links(table, &links));
+/// Transposes rows into the columns of [`SCHEMA`].
+pub(super) fn columns(rows: &[SpanRow]) -> RecordColumns<'_> {
+    let spans = || rows.iter().map(|row| &row.span);
+    let duration = |span: &Span| span.end_time_unix_nano.wrapping_sub(span.start_time_unix_nano);
+    let columns = vec![
+        (TRACE_ID, Values::LongIds(spans().map(|span| span.trace_id).collect())),
+        (
+            SPAN_ID,
+            Values::SpanAndParentIds(spans().map(|span| [span.span_id, span.parent_span_id]).collect()),
+        ),
+        (TRACE_STATE, Values::texts(spans().map(|span| &span.trace_state))),
+        (FLAGS, Values::integers(spans().map(|span| span.flags))),
+        (NAME, Values::texts(spans().map(|span| &span.name))),
+        (KIND, Values::integers(spans().map(|span| span.kind))),
+        (START_TIME, Values::integers(spans().map(|span| span.start_time_unix_nano))),
+        (DURATION, Values::integers(spans().map(duration))),
+        (ATTRIBUTES, Values::Attributes(spans().map(|span| &span.attributes).collect())),
+        (DROPPED_ATTRIBUTES, Values::integers(spans().map(|span| span.dropped_attributes_count))),
+        (STATUS_MESSAGE, Values::texts(spans().map(|span| &span.status_message))),
+        (STATUS_CODE, Values::integers(spans().map(|span| span.status_code))),
+        (EVENT_COUNT, Values::integers(spans().map(|span| span.events.len() as u64))),
+        (DROPPED_EVENTS, Values::integers(spans().map(|span| span.dropped_events_count))),
+        (LINK_COUNT, Values::integers(spans().map(|span| span.links.len() as u64))),
+        (DROPPED_LINKS, Values::integers(spans().map(|span| span.dropped_links_count))),
+        (EVENTS, Values::Table(event_columns(&spans().flat_map(|span| &span.events).collect::<Vec<_>>()))),
+        (LINKS, Values::Table(link_columns(&spans().flat_map(|span| &span.links).collect::<Vec<_>>()))),
+    ];
+    RecordColumns { len: rows.len(), columns }
 }
 
-type SpanId = [u8; 8];
+pub(super) type SpanId = [u8; 8];
 
-/// Encodes each span's parent. In segments, a parent in the same page is stored as a row offset
+/// Encodes each span's id and parent id. In segments, a parent in the same page is stored as a row offset
 /// instead of an 8-byte id. Spans are sorted by trace, so this is the common case.
-fn encode_parents(table: &mut TableWriter<'_>, rows: &[SpanRow]) {
-    let mut orphans: Vec<&SpanRow> = rows.iter().collect();
+pub(super) fn encode_ids(table: &mut TableWriter<'_>, rows: &[[SpanId; 2]]) {
+    table.column(SPAN_ID, |out, effort| put_ids(out, effort, rows, |[id, _]| id));
+    let mut orphans: Vec<SpanId> = rows.iter().map(|[_, parent]| *parent).collect();
     if table.is_compressed() || table.format() >= TableFormat::Indexed {
-        let mut slots: HashMap<SpanId, usize> = rows.iter().map(|row| row.span.span_id).zip(0..).collect();
+        let mut slots: HashMap<u64, i64> =
+            rows.iter().map(|[id, _]| u64::from_le_bytes(*id)).zip(0..).collect();
         // Roots always have distance 0, even if a span has the invalid id 0.
-        slots.remove(&[0; 8]);
-        let distance = |(slot, row): (usize, &SpanRow)| {
-            slots.get(&row.span.parent_span_id).map_or(0, |parent| slot as i64 - *parent as i64)
+        slots.remove(&0);
+        let distance = |(parent, slot): (&SpanId, i64)| {
+            slots.get(&u64::from_le_bytes(*parent)).map_or(0, |parent| slot - parent)
         };
-        let distances: Vec<i64> = rows.iter().enumerate().map(distance).collect();
-        orphans =
-            rows.iter().zip(&distances).filter(|(_, distance)| **distance == 0).map(|(row, _)| row).collect();
+        let distances: Vec<i64> = orphans.iter().zip(0..).map(distance).collect();
+        let mut remaining = distances.iter();
+        orphans.retain(|_| remaining.next() == Some(&0));
         table.column(PARENT_DISTANCE, |out, effort| integers::encode(out, effort, distances));
     }
-    table
-        .column(PARENT_SPAN_ID, |out, effort| put_ids(out, effort, &orphans, |row| &row.span.parent_span_id));
+    table.column(PARENT_SPAN_ID, |out, effort| put_ids(out, effort, &orphans, |parent| parent));
 }
 
 /// Decodes the span ids and parent span ids of the selected rows.
@@ -184,24 +202,31 @@ pub(super) fn decode(
 }
 
 /// Column ids of the span event table.
-mod event {
-    use crate::column::Column;
+pub(super) mod event {
+    use super::{Column, FieldType, Schema};
 
     pub(super) const TIME: Column = Column::first(1);
     pub(super) const NAME: Column = Column::first(2);
-    pub(super) const ATTRIBUTES: Column = Column::first(3);
+    pub(in crate::page) const ATTRIBUTES: Column = Column::first(3);
     pub(super) const DROPPED_ATTRIBUTES: Column = Column::first(4);
+
+    pub(super) const SCHEMA: Schema = &[
+        (TIME, FieldType::U64),
+        (NAME, FieldType::Text),
+        (ATTRIBUTES, FieldType::Attributes),
+        (DROPPED_ATTRIBUTES, FieldType::U32),
+    ];
 }
 
-fn encode_events(table: &mut TableWriter<'_>, events: &[&SpanEvent]) {
-    table.column(event::TIME, |out, effort| put_times(out, effort, events, |event| event.time_unix_nano));
-    table.column(event::NAME, |out, effort| put_strings(out, effort, events, |event| &event.name));
-    table.column(event::ATTRIBUTES, |out, effort| {
-        attributes::encode(out, effort, events.iter().map(|event| &event.attributes));
-    });
-    table.column(event::DROPPED_ATTRIBUTES, |out, effort| {
-        put_numbers(out, effort, events, |event| event.dropped_attributes_count);
-    });
+fn event_columns<'a>(events: &[&'a SpanEvent]) -> RecordColumns<'a> {
+    let events = || events.iter().copied();
+    let columns = vec![
+        (event::TIME, Values::integers(events().map(|event| event.time_unix_nano))),
+        (event::NAME, Values::texts(events().map(|event| &event.name))),
+        (event::ATTRIBUTES, Values::Attributes(events().map(|event| &event.attributes).collect())),
+        (event::DROPPED_ATTRIBUTES, Values::integers(events().map(|event| event.dropped_attributes_count))),
+    ];
+    RecordColumns { len: events().len(), columns }
 }
 
 fn decode_events(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<SpanEvent>, FormatError> {
@@ -220,28 +245,37 @@ fn decode_events(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<
 }
 
 /// Column ids of the span link table.
-mod link {
-    use crate::column::Column;
+pub(super) mod link {
+    use super::{Column, FieldType, Schema};
 
     pub(super) const TRACE_ID: Column = Column::first(1);
     pub(super) const SPAN_ID: Column = Column::first(2);
     pub(super) const TRACE_STATE: Column = Column::first(3);
-    pub(super) const ATTRIBUTES: Column = Column::first(4);
+    pub(in crate::page) const ATTRIBUTES: Column = Column::first(4);
     pub(super) const DROPPED_ATTRIBUTES: Column = Column::first(5);
     pub(super) const FLAGS: Column = Column::first(6);
+
+    pub(super) const SCHEMA: Schema = &[
+        (TRACE_ID, FieldType::LongId),
+        (SPAN_ID, FieldType::ShortId),
+        (TRACE_STATE, FieldType::Text),
+        (ATTRIBUTES, FieldType::Attributes),
+        (DROPPED_ATTRIBUTES, FieldType::U32),
+        (FLAGS, FieldType::U32),
+    ];
 }
 
-fn encode_links(table: &mut TableWriter<'_>, links: &[&SpanLink]) {
-    table.column(link::TRACE_ID, |out, effort| put_ids(out, effort, links, |link| &link.trace_id));
-    table.column(link::SPAN_ID, |out, effort| put_ids(out, effort, links, |link| &link.span_id));
-    table.column(link::TRACE_STATE, |out, effort| put_strings(out, effort, links, |link| &link.trace_state));
-    table.column(link::ATTRIBUTES, |out, effort| {
-        attributes::encode(out, effort, links.iter().map(|link| &link.attributes));
-    });
-    table.column(link::DROPPED_ATTRIBUTES, |out, effort| {
-        put_numbers(out, effort, links, |link| link.dropped_attributes_count);
-    });
-    table.column(link::FLAGS, |out, effort| put_numbers(out, effort, links, |link| link.flags));
+fn link_columns<'a>(links: &[&'a SpanLink]) -> RecordColumns<'a> {
+    let links = || links.iter().copied();
+    let columns = vec![
+        (link::TRACE_ID, Values::LongIds(links().map(|link| link.trace_id).collect())),
+        (link::SPAN_ID, Values::ShortIds(links().map(|link| link.span_id).collect())),
+        (link::TRACE_STATE, Values::texts(links().map(|link| &link.trace_state))),
+        (link::ATTRIBUTES, Values::Attributes(links().map(|link| &link.attributes).collect())),
+        (link::DROPPED_ATTRIBUTES, Values::integers(links().map(|link| link.dropped_attributes_count))),
+        (link::FLAGS, Values::integers(links().map(|link| link.flags))),
+    ];
+    RecordColumns { len: links().len(), columns }
 }
 
 fn decode_links(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<SpanLink>, FormatError> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::SeriesPoints;
 use crate::column::FormatError;
-use crate::column::canonical::{RowRef, point_supersedes, value_bytes};
+use crate::column::canonical::{point_supersedes, supersedes};
 use crate::model::{Point, Series, SpanRow, weight};
 use crate::page::{OpenPage, PointColumns, PointFilter, SlotRanges};
 
@@ -101,12 +101,6 @@ fn dedup_points(mut points: Vec<Point>) -> Vec<Point> {
         is_same
     });
     points
-}
-
-/// Resolves a conflict between two log records or spans with the same key: returns true if `new` wins.
-pub(super) fn supersedes<'r>(new: impl Into<RowRef<'r>>, held: impl Into<RowRef<'r>>) -> bool {
-    let (held, new) = (value_bytes(held), value_bytes(new));
-    new > held || new != held && oteld_env::mutant("equal-keys-by-arrival")
 }
 
 /// Deduplicated spans, grouped by trace id.

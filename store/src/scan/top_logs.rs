@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use foldhash::HashMap;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::pin_rows::supersedes;
 use super::{
     ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate, Projection, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope,
 };
+use crate::column::canonical::supersedes;
 use crate::column::canonical::value_bytes;
 use crate::model::{LogRow, RequestId, Signal};
 

@@ -5,6 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::column::TableFormat;
 use crate::column::canonical::RowRef;
 use crate::model::{Metric, SeriesId};
+use crate::page::{RecordChunk, RecordRef};
 use crate::series::{Dictionary, SeriesView};
 
 /// The sort key of a row: (metric hash, series id, time) for points, (stream id, effective time, request,
@@ -37,6 +38,17 @@ impl RowKey {
         format: TableFormat,
     ) -> (u32, SeriesId) {
         (metric_hash(dictionary.metric_of(view), format), view.id)
+    }
+
+    /// Returns the sort key of each log record or span of `chunk`, with a reference to it.
+    pub(crate) fn of_records(chunk: RecordChunk) -> Vec<(Self, RecordRef)> {
+        chunk.into_records(|(id, time_unix_nano, item, ordinal)| RowKey {
+            metric: 0,
+            id,
+            time_unix_nano,
+            item,
+            ordinal,
+        })
     }
 
     /// Returns the sort key of `row` in a segment of the given format.

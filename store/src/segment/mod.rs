@@ -37,9 +37,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::column::canonical::RowRef;
 use crate::column::{FormatError, TableFormat};
 use crate::index::PageSummary;
-use crate::model::{LogRow, MetricRow, RequestId, Shard, Signal, SpanRow, Tenant, Window};
+use crate::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
 pub(crate) use directory::FOOTER_LEN;
 pub use faults::ObjectFault;
 pub use file::SegmentFile;
@@ -56,12 +57,33 @@ pub const PAGE_ROWS_MAX: usize = 4096;
 /// Limit on the estimated in-memory size of a page's rows, in bytes. Reaching it starts a new page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// A row of any signal, as input to [`SegmentWriter`].
+/// A materialized row of any signal.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SegmentRow {
     Metric(MetricRow),
     Log(LogRow),
     Span(SpanRow),
+}
+
+impl SegmentRow {
+    /// Converts a list of rows of one signal.
+    pub(crate) fn all(rows: Rows) -> Vec<Self> {
+        match rows {
+            Rows::Metrics(rows) => rows.into_iter().map(SegmentRow::Metric).collect(),
+            Rows::Logs(rows) => rows.into_iter().map(SegmentRow::Log).collect(),
+            Rows::Traces(rows) => rows.into_iter().map(SegmentRow::Span).collect(),
+        }
+    }
+}
+
+impl<'r> From<&'r SegmentRow> for RowRef<'r> {
+    fn from(row: &'r SegmentRow) -> Self {
+        match row {
+            SegmentRow::Metric(row) => row.into(),
+            SegmentRow::Log(row) => row.into(),
+            SegmentRow::Span(row) => row.into(),
+        }
+    }
 }
 
 impl From<MetricRow> for SegmentRow {

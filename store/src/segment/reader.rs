@@ -14,7 +14,7 @@ use super::series_index::SeriesReader;
 use super::{SegmentError, columns};
 use crate::column::{FormatError, Selection, integers};
 use crate::model::{Rows, Shard, Signal, Stream, Tenant};
-use crate::page::{OpenPage, PageColumns, Projection};
+use crate::page::{OpenPage, PageColumns, Projection, RecordChunk};
 
 /// A segment file together with the dictionary of series or streams that its rows reference.
 #[derive(Debug)]
@@ -168,6 +168,14 @@ impl Segment {
         }
         let page = self.read_page(&*self.file()?, index)?;
         page.read(&page.rows, &Projection::ALL).map_err(SegmentError::corrupt(self.path()))
+    }
+
+    /// Reads and decodes a page of log records or spans.
+    ///
+    /// # Panics
+    /// If `index` is out of range, or this is a metrics segment.
+    pub(crate) fn record_chunk(&self, index: usize) -> Result<RecordChunk, SegmentError> {
+        self.read_page(&*self.file()?, index)?.record_chunk().map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Reads a page with all its columns. `file` must come from [`SegmentFile::file`].

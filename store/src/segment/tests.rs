@@ -18,10 +18,11 @@ use crate::model::{
     Attributes, Exemplar, Histogram, LogRecord, Metric, MetricKind, Point, PointValue, Resource, Rows, Scope,
     Series, SeriesId, Span, SpanEvent, SpanLink, Temporality, weight,
 };
-use crate::page::{self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, Projection};
+use crate::page::{self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, Projection, RecordRef};
 use crate::segment::open::{OpenSegment, SegmentContext};
 use disk::OneFile;
 
+mod chunks;
 mod disk;
 
 const WINDOW: Window = Window(250_000);
@@ -37,38 +38,22 @@ fn rows_of(seed: u64, signal: Signal, groups: &[usize]) -> Sorted {
         let time_unix_nano = WINDOW.start_unix_nano()..WINDOW.end_unix_nano();
         let request = crate::model::RequestId(random.next_u128());
         let sample = Sample { tenant: tenant.clone(), time_unix_nano, request };
-        for row in each(sample.rows(&random, signal, *size)) {
+        for row in SegmentRow::all(sample.rows(&random, signal, *size)) {
             sorted.insert((Shard(number as u32 / 2), tenant.clone(), key(&row)), row);
         }
     }
     sorted
 }
 
-fn each(rows: Rows) -> Vec<SegmentRow> {
-    match rows {
-        Rows::Metrics(rows) => rows.into_iter().map(SegmentRow::Metric).collect(),
-        Rows::Logs(rows) => rows.into_iter().map(SegmentRow::Log).collect(),
-        Rows::Traces(rows) => rows.into_iter().map(SegmentRow::Span).collect(),
-    }
-}
-
 /// Returns the sort key of `row` in the oldest segment format.
 fn key(row: &SegmentRow) -> RowKey {
-    key_in(row, TableFormat::Positional)
-}
-
-fn key_in(row: &SegmentRow, format: TableFormat) -> RowKey {
-    match row {
-        SegmentRow::Metric(row) => RowKey::of(row, format),
-        SegmentRow::Log(row) => RowKey::of(row, format),
-        SegmentRow::Span(row) => RowKey::of(row, format),
-    }
+    RowKey::of(row, TableFormat::Positional)
 }
 
 /// Sorts `rows` in the order that segments of `format` require.
 fn in_order(rows: &Sorted, format: TableFormat) -> Vec<(&(Shard, Tenant, RowKey), &SegmentRow)> {
     let mut rows: Vec<_> = rows.iter().collect();
-    rows.sort_by_key(|((shard, tenant, _), row)| (*shard, tenant.clone(), key_in(row, format)));
+    rows.sort_by_key(|((shard, tenant, _), row)| (*shard, tenant.clone(), RowKey::of(*row, format)));
     rows
 }
 
@@ -81,10 +66,24 @@ fn weight(row: &SegmentRow) -> usize {
 }
 
 fn bits(row: &SegmentRow) -> Vec<u8> {
-    match row {
-        SegmentRow::Metric(row) => row_bytes(row),
-        SegmentRow::Log(row) => row_bytes(row),
-        SegmentRow::Span(row) => row_bytes(row),
+    row_bytes(row)
+}
+
+impl SegmentWriter {
+    fn push(
+        &mut self,
+        shard: Shard,
+        tenant: &Tenant,
+        row: impl Into<SegmentRow>,
+    ) -> Result<(), SegmentError> {
+        let row = row.into();
+        let key = key(&row);
+        let rows = match row {
+            SegmentRow::Metric(row) => return self.push_point(shard, tenant, row),
+            SegmentRow::Log(row) => Rows::Logs(vec![row]),
+            SegmentRow::Span(row) => Rows::Traces(vec![row]),
+        };
+        self.push_record(shard, tenant, key, RecordRef::of_row(&rows))
     }
 }
 
@@ -145,7 +144,7 @@ fn ids(seed: u64, count: usize) -> Vec<AppliedId> {
 /// Materializes the visible rows of a page of any signal.
 fn read_rows(segment: &Segment, page: OpenPage<'_>) -> Result<Vec<SegmentRow>, FormatError> {
     if page.signal != Signal::Metrics {
-        return page.read(&page.rows, &Projection::ALL).map(each);
+        return page.read(&page.rows, &Projection::ALL).map(SegmentRow::all);
     }
     let mut reader = segment.series_reader();
     let (references, points) = page.points(reader.len())?;
@@ -164,7 +163,7 @@ fn assert_holds(segment: &Segment, rows: &Sorted) {
     for (index, page) in segment.pages().iter().enumerate() {
         let group = &segment.groups()[page.group];
         assert!(group.pages.contains(&index));
-        let rows = each(segment.page(index).unwrap());
+        let rows = SegmentRow::all(segment.page(index).unwrap());
         assert_eq!(rows.len() as u64, page.rows);
         let some = Selection::patchy(rows.len());
         let read = segment.read_page(&*segment.file().unwrap(), index).unwrap();

@@ -14,14 +14,14 @@ use super::series_writer::{SeriesInput, SeriesWriter};
 use super::skip_index::IndexSections;
 use super::{
     AppliedId, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError, SegmentInfo,
-    SegmentRow, SeriesChunk, definitions, ids,
+    SeriesChunk, definitions, ids,
 };
 use crate::column::compression::ColumnCompressor;
 use crate::column::{Effort, TableFormat, table};
 use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
-use crate::index::IndexBuilder;
-use crate::model::{RecordClassifier, Rows, Series, Shard, Signal, Stream, Tenant, Window, weight};
-use crate::page::{self, PointColumns};
+use crate::index::{IndexBuilder, PageSummary};
+use crate::model::{MetricRow, RecordClassifier, Series, Shard, Signal, Stream, Tenant, Window, weight};
+use crate::page::{self, PointColumns, RecordRef, RecordRuns};
 use crate::series::Dictionary;
 
 /// A segment with fewer bytes of pages than this gets no filters: it is cheap to scan, and their checksums would be
@@ -70,8 +70,8 @@ struct OpenGroup {
 /// Buffered rows and statistics of the page being built.
 #[derive(Debug)]
 struct OpenPage {
-    rows: Rows,
-    /// Takes the place of `rows` in a segment with a series index.
+    /// Only one of these has rows.
+    records: RecordRuns,
     points: PointColumns,
     references: Vec<u32>,
     weight: usize,
@@ -81,10 +81,10 @@ struct OpenPage {
 }
 
 impl OpenPage {
-    fn new(signal: Signal) -> Self {
-        let (rows, points) = (Rows::new(signal), PointColumns::default());
+    fn new() -> Self {
+        let (records, points) = Default::default();
         let (ids, times) = ((u128::MAX, 0), (u64::MAX, 0));
-        OpenPage { rows, points, references: Vec::new(), weight: 0, ids, times, last_end: 0 }
+        OpenPage { records, points, references: Vec::new(), weight: 0, ids, times, last_end: 0 }
     }
 
     /// Extends the zone map by rows of one series, stream or trace.
@@ -126,7 +126,7 @@ impl SegmentWriter {
             pages: Vec::new(),
             entry_rows: Vec::new(),
             group: OpenGroup::default(),
-            page: OpenPage::new(signal),
+            page: OpenPage::new(),
             last: None,
             index: IndexBuilder::new(format),
             classifier: None,
@@ -153,48 +153,63 @@ impl SegmentWriter {
         if self.compressor.is_some() { Effort::Compressed } else { Effort::Small }
     }
 
-    /// Appends a row.
+    /// Appends a log record or span.
     ///
     /// # Panics
     /// If the row sorts before the previous row by (shard, tenant, [`RowKey`]), or belongs to a different
     /// signal or window.
-    pub fn push(
+    pub(crate) fn push_record(
         &mut self,
         shard: Shard,
         tenant: &Tenant,
-        row: impl Into<SegmentRow>,
+        key: RowKey,
+        record: RecordRef,
     ) -> Result<(), SegmentError> {
-        let row = row.into();
-        let (key, weight) = match &row {
-            SegmentRow::Metric(row) => (RowKey::of(row, self.format), weight::of_point(&row.point)),
-            SegmentRow::Log(row) => (RowKey::of(row, self.format), weight::of_record(&row.record)),
-            SegmentRow::Span(row) => (RowKey::of(row, self.format), weight::of_span(&row.span)),
-        };
+        assert_eq!(record.signal(), self.signal, "row does not match the segment's signal");
         let is_next_trace = self.signal == Signal::Traces && self.last.is_some_and(|last| last.id != key.id);
         self.advance(shard, tenant, key, key.time_unix_nano)?;
-        match row {
-            SegmentRow::Metric(row) if self.series_index.is_some() => {
-                let mut points = PointColumns::default();
-                points.push(row.point);
-                self.add_points(SeriesInput::Materialized(&row.series), key.id, &mut points, 0..1)
-            }
-            row => {
-                let ends_with_trace =
-                    is_next_trace && self.page.rows.len() + TRACE_ROWS_SLACK >= PAGE_ROWS_MAX;
-                if ends_with_trace || !self.page.has_room(1, weight) {
-                    self.finish_page()?;
-                }
-                self.add(row, key, weight);
-                Ok(())
-            }
+        let ends_with_trace = is_next_trace && self.page.references.len() + TRACE_ROWS_SLACK >= PAGE_ROWS_MAX;
+        if ends_with_trace || !self.page.has_room(1, record.weight()) {
+            self.finish_page()?;
         }
+        let stream = self.group.streams.index(record.stream(), &mut self.entities);
+        self.count_row(stream, key, record.weight(), record.last_time_unix_nano());
+        self.page.records.push(record);
+        Ok(())
+    }
+
+    /// Appends a materialized point.
+    ///
+    /// # Panics
+    /// Same as [`SegmentWriter::push_record`].
+    pub(crate) fn push_point(
+        &mut self,
+        shard: Shard,
+        tenant: &Tenant,
+        row: MetricRow,
+    ) -> Result<(), SegmentError> {
+        assert_eq!(self.signal, Signal::Metrics, "row does not match the segment's signal");
+        let (key, weight) = (RowKey::of(&row, self.format), weight::of_point(&row.point));
+        self.advance(shard, tenant, key, key.time_unix_nano)?;
+        if self.series_index.is_some() {
+            let mut points = PointColumns::default();
+            points.push(row.point);
+            return self.add_points(SeriesInput::Materialized(&row.series), key.id, &mut points, 0..1);
+        }
+        if !self.page.has_room(1, weight) {
+            self.finish_page()?;
+        }
+        let series = self.group.series.index(&row.series, &mut self.entities);
+        self.count_row(series, key, weight, key.time_unix_nano);
+        self.page.points.push(row.point);
+        Ok(())
     }
 
     /// Moves the points of one series id into the segment. `chunk` has one non-empty run per variant, sorted by time.
     /// All calls must pass the same dictionary.
     ///
     /// # Panics
-    /// Same as [`SegmentWriter::push`].
+    /// Same as [`SegmentWriter::push_record`].
     pub(crate) fn push_series(
         &mut self,
         shard: Shard,
@@ -206,7 +221,7 @@ impl SegmentWriter {
             return chunk
                 .take_rows_by_time(dictionary)
                 .into_iter()
-                .try_for_each(|row| self.push(shard, tenant, row));
+                .try_for_each(|row| self.push_point(shard, tenant, row));
         }
         for run in 0..chunk.ends.len() {
             let (rows, view) = (chunk.rows(run), chunk.series.get(run));
@@ -278,36 +293,16 @@ impl SegmentWriter {
         Ok(())
     }
 
-    fn add(&mut self, row: SegmentRow, key: RowKey, weight: usize) {
-        let base = (self.series.len() + self.streams.len()) as u32;
-        let page = &mut self.page;
-        let name = match (&mut page.rows, row) {
-            (Rows::Metrics(rows), SegmentRow::Metric(row)) => {
-                let name = self.group.series.index(&row.series, &mut self.entities);
-                rows.push(row);
-                name
-            }
-            (Rows::Logs(rows), SegmentRow::Log(row)) => {
-                let name = self.group.streams.index(&row.stream, &mut self.entities);
-                rows.push(row);
-                name
-            }
-            (Rows::Traces(rows), SegmentRow::Span(row)) => {
-                let name = self.group.streams.index(&row.stream, &mut self.entities);
-                rows.push(row);
-                name
-            }
-            _ => panic!("row does not match the segment's signal"),
-        };
-        page.references.push(base + name);
-        let name = (base + name) as usize;
-        if self.entry_rows.len() <= name {
-            self.entry_rows.resize(name + 1, 0);
+    /// Adds a row to the page's references and statistics. `index` identifies its series or stream within the group.
+    fn count_row(&mut self, index: u32, key: RowKey, weight: usize, last_end: u64) {
+        let entry = self.series.len() + self.streams.len() + index as usize;
+        if self.entry_rows.len() <= entry {
+            self.entry_rows.resize(entry + 1, 0);
         }
-        self.entry_rows[name] += 1;
-        page.weight += weight;
-        let last_end = page.rows.last_time_unix_nano(page.rows.len() - 1);
-        page.cover(key.id, key.time_unix_nano..=key.time_unix_nano, last_end);
+        self.entry_rows[entry] += 1;
+        self.page.references.push(entry as u32);
+        self.page.weight += weight;
+        self.page.cover(key.id, key.time_unix_nano..=key.time_unix_nano, last_end);
     }
 
     fn start_group(&mut self, shard: Shard, tenant: &Tenant) -> Result<(), SegmentError> {
@@ -336,38 +331,28 @@ impl SegmentWriter {
     }
 
     fn finish_page(&mut self) -> Result<(), SegmentError> {
-        let page = mem::replace(&mut self.page, OpenPage::new(self.signal));
+        let page = mem::replace(&mut self.page, OpenPage::new());
         let Some(group) = self.groups.last_mut().filter(|_| !page.references.is_empty()) else {
             return Ok(());
         };
         let (first_row, rows) = (group.rows, page.references.len() as u64);
         group.rows += rows;
-        let mut bytes = Vec::new();
-        match self.series_index {
-            Some(_) => page::encode_points(
-                &mut bytes,
-                self.effort(),
-                self.format,
-                page.points.iter(),
-                &page.references,
-            ),
-            None => page::encode(&mut bytes, self.effort(), self.format, &page.rows, &page.references),
-        }
-        let (bytes, columns) = match self.format {
-            TableFormat::Positional => (bytes, Vec::new()),
-            format => {
-                let mut columns = table::column_ranges(&bytes).expect("a table that was just written");
-                if format >= TableFormat::Indexed {
-                    page::split_attributes(self.signal, &bytes, page.rows.len(), &mut columns)
-                        .expect("a page that was just written");
-                    if let Some(classifier) = self.classifier {
-                        page::append_record_classes(classifier, &page.rows, &mut bytes, &mut columns);
-                    }
-                }
-                store_columns(self.compressor.as_mut(), &bytes, columns)
+        let (bytes, columns, summary) = match self.signal {
+            Signal::Metrics => {
+                let mut bytes = Vec::new();
+                page::encode_points(
+                    &mut bytes,
+                    self.effort(),
+                    self.format,
+                    page.points.iter(),
+                    &page.references,
+                );
+                let columns = self.column_ranges(&bytes);
+                let (bytes, columns) = self.store_columns(bytes, columns);
+                (bytes, columns, PageSummary::default())
             }
+            Signal::Logs | Signal::Traces => self.encode_records(&page),
         };
-        let summary = self.index.add_page(self.groups.len() as u32 - 1, &page.rows, bytes.len());
         let section = Section::of(&bytes);
         self.pages.push(PageInfo {
             group: self.groups.len() - 1,
@@ -383,6 +368,65 @@ impl SegmentWriter {
             summary,
         });
         self.output.write(&bytes)
+    }
+
+    /// Returns the stored form of a page of log records or spans, its columns and its summary.
+    fn encode_records(&mut self, page: &OpenPage) -> (Vec<u8>, Vec<PageColumn>, PageSummary) {
+        let (records, streams) = (page.records.gather(self.signal), page.records.streams());
+        let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
+        let mut bytes = Vec::new();
+        records.encode(&mut bytes, self.effort(), self.format, &page.references);
+        let mut columns = self.column_ranges(&bytes);
+        if self.format >= TableFormat::Indexed {
+            page::split_attributes(self.signal, &bytes, streams.len(), &mut columns)
+                .expect("a page that was just written");
+            if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
+                page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
+            }
+        }
+        let (bytes, columns) = self.store_columns(bytes, columns);
+        let summary = match logs {
+            Some(logs) => self.index.add_logs(&logs, bytes.len()),
+            None => {
+                self.index.add_spans(self.groups.len() as u32 - 1, &records.of_spans(&streams), bytes.len())
+            }
+        };
+        (bytes, columns, summary)
+    }
+
+    /// Returns the id and byte range of each column of an encoded page; none in the positional format.
+    fn column_ranges(&self, page: &[u8]) -> Vec<(u32, Range<usize>)> {
+        match self.format {
+            TableFormat::Positional => Vec::new(),
+            _ => table::column_ranges(page).expect("a table that was just written"),
+        }
+    }
+
+    /// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
+    /// column metadata.
+    fn store_columns(
+        &mut self,
+        page: Vec<u8>,
+        columns: Vec<(u32, Range<usize>)>,
+    ) -> (Vec<u8>, Vec<PageColumn>) {
+        if self.format == TableFormat::Positional {
+            return (page, Vec::new());
+        }
+        let mut infos = Vec::with_capacity(columns.len());
+        let mut store = |(id, range): (u32, Range<usize>)| {
+            let plain = &page[range];
+            let (bytes, uncompressed_bytes) =
+                match self.compressor.as_mut().and_then(|compressor| compressor.compress(plain)) {
+                    Some(compressed) => (compressed.into(), plain.len() as u64),
+                    None => (Cow::Borrowed(plain), 0),
+                };
+            infos.push(PageColumn::of(id, &bytes, uncompressed_bytes));
+            (id, bytes)
+        };
+        let columns: Vec<_> = columns.into_iter().map(&mut store).collect();
+        let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
+        table::write_encoded(&mut out, &columns);
+        (out, infos)
     }
 
     fn write_indexes(&mut self) -> Result<IndexSections, SegmentError> {
@@ -463,30 +507,6 @@ impl PageColumn {
         let section = Section::of(bytes);
         PageColumn { id, bytes: section.len, checksum: section.checksum, uncompressed_bytes }
     }
-}
-
-/// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
-/// column metadata.
-fn store_columns(
-    mut compressor: Option<&mut ColumnCompressor>,
-    page: &[u8],
-    columns: Vec<(u32, Range<usize>)>,
-) -> (Vec<u8>, Vec<PageColumn>) {
-    let mut infos = Vec::with_capacity(columns.len());
-    let mut compress_one = |(id, place): (u32, Range<usize>)| {
-        let plain = &page[place];
-        let (bytes, unpacked_bytes) =
-            match compressor.as_mut().and_then(|compressor| compressor.compress(plain)) {
-                Some(packed) => (packed.into(), plain.len() as u64),
-                None => (Cow::Borrowed(plain), 0),
-            };
-        infos.push(PageColumn::of(id, &bytes, unpacked_bytes));
-        (id, bytes)
-    };
-    let columns: Vec<_> = columns.into_iter().map(&mut compress_one).collect();
-    let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
-    table::write_encoded(&mut out, &columns);
-    (out, infos)
 }
 
 /// Derives the [`SegmentInfo`] from a segment's directory, file size and checksum.

@@ -96,7 +96,8 @@ impl Dictionary {
         integers::encode(out, effort, self.keys.iter().map(|key| i64::from(key.is_repeated)));
         integers::encode(out, effort, self.keys.iter().map(|key| key.terms.len() as i64));
         for key in &self.keys {
-            let of_key: Vec<_> = key.terms.iter().map(|term| &self.terms[*term as usize].value).collect();
+            let of_key: Vec<_> =
+                key.terms.iter().map(|term| (&self.terms[*term as usize].value).into()).collect();
             values::encode(out, effort, &of_key);
         }
     }

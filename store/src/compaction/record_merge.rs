@@ -1,0 +1,106 @@
+//! Sorts, merges and deduplicates log records and spans.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use std::ops::Range;
+
+use super::merge::segment_read_error;
+use crate::column::canonical::supersedes;
+use crate::error::StoreError;
+use crate::page::RecordRef;
+use crate::segment::open::LoadedSegment;
+use crate::segment::{RowKey, SegmentError, SegmentRow};
+
+/// The form in which a merge holds rows: in columns if they are written, and materialized if they are hashed.
+pub(super) trait MergeRow: Sized {
+    /// Reads the rows of a page with their keys.
+    fn read_page(segment: &LoadedSegment<'_>, page: usize) -> Result<Vec<(RowKey, Self)>, SegmentError>;
+
+    /// Returns whether this row wins against `held`, which has the same key.
+    fn supersedes(&self, held: &Self) -> bool;
+}
+
+impl MergeRow for SegmentRow {
+    fn read_page(segment: &LoadedSegment<'_>, page: usize) -> Result<Vec<(RowKey, Self)>, SegmentError> {
+        let rows = SegmentRow::all(segment.page(page)?).into_iter();
+        Ok(rows.map(|row| (RowKey::of(&row, segment.table_format()), row)).collect())
+    }
+
+    fn supersedes(&self, held: &Self) -> bool {
+        supersedes(self, held)
+    }
+}
+
+impl MergeRow for RecordRef {
+    fn read_page(segment: &LoadedSegment<'_>, page: usize) -> Result<Vec<(RowKey, Self)>, SegmentError> {
+        segment.open.check_loss(segment.record_chunk(page)).map(RowKey::of_records)
+    }
+
+    fn supersedes(&self, held: &Self) -> bool {
+        let [new, held] = [self, held].map(|record| SegmentRow::all(record.materialize()));
+        supersedes(&new[0], &held[0])
+    }
+}
+
+/// Sorts `rows` by key, and keeps one row per key.
+pub(super) fn sort_and_deduplicate(rows: &mut Vec<(RowKey, RecordRef)>) {
+    rows.sort_by_key(|(key, _)| *key);
+    rows.dedup_by(|later, kept| {
+        let is_same = later.0 == kept.0;
+        if is_same && later.1.supersedes(&kept.1) {
+            std::mem::swap(later, kept);
+        }
+        is_same
+    });
+}
+
+/// A merge input: sorted pages of a segment, of which one is loaded at a time.
+struct Source<'a, R> {
+    segment: &'a LoadedSegment<'a>,
+    pages: Range<usize>,
+    rows: std::vec::IntoIter<(RowKey, R)>,
+}
+
+impl<R: MergeRow> Source<'_, R> {
+    /// Returns the key of the next row, loading a page if needed; `None` at the end.
+    #[inline]
+    fn peek(&mut self) -> Result<Option<RowKey>, StoreError> {
+        while self.rows.as_slice().is_empty() {
+            let Some(page) = self.pages.next() else { return Ok(None) };
+            let rows = R::read_page(self.segment, page);
+            self.rows = rows.map_err(|error| segment_read_error(self.segment.open, &error))?.into_iter();
+        }
+        Ok(Some(self.rows.as_slice()[0].0))
+    }
+}
+
+/// Visits the union of the given pages of each segment in key order, with one row per key.
+pub(super) fn merge<'a, R: MergeRow>(
+    inputs: impl Iterator<Item = (&'a LoadedSegment<'a>, Range<usize>)>,
+    mut visit: impl FnMut(RowKey, R) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let source = |(segment, pages)| Source::<R> { segment, pages, rows: Vec::new().into_iter() };
+    let (mut sources, mut next_keys) = (inputs.map(source).collect::<Vec<_>>(), BinaryHeap::new());
+    for (index, source) in sources.iter_mut().enumerate() {
+        next_keys.extend(source.peek()?.map(|key| Reverse((key, index))));
+    }
+    let mut held: Option<(RowKey, R)> = None;
+    while let Some(mut least) = next_keys.peek_mut() {
+        let source = &mut sources[least.0.1];
+        let (key, row) = source.rows.next().expect("its key was peeked");
+        match source.peek()? {
+            Some(next) => least.0.0 = next,
+            None => drop(PeekMut::pop(least)),
+        }
+        match &mut held {
+            Some((held_key, held)) if *held_key == key => {
+                if row.supersedes(held) {
+                    *held = row;
+                }
+            }
+            held => held.replace((key, row)).map_or(Ok(()), |(key, row)| visit(key, row))?,
+        }
+    }
+    held.map_or(Ok(()), |(key, row)| visit(key, row))
+}

@@ -1,0 +1,219 @@
+//! The decoded columns of a [`RecordChunk`](super::RecordChunk), and how ranges of them are gathered into new pages.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use foldhash::HashMap;
+
+use super::record_chunk::{FieldType, Schema};
+use super::record_columns::{RecordColumns, Values};
+use super::spans::{self, SpanId};
+use super::{attribute_columns, body_blocks};
+use crate::attributes::{AttributeCells, Shapes};
+use crate::column::{
+    Cell, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers, values,
+};
+use crate::model::weight;
+
+/// One decoded column per field of a schema.
+#[derive(Debug)]
+pub(super) struct ChunkTable {
+    schema: Schema,
+    columns: Vec<ChunkColumn>,
+}
+
+/// The owned form of [`Values`].
+#[derive(Debug)]
+pub(super) enum ChunkColumn {
+    Integers(Vec<u64>),
+    ShortIds(Vec<[u8; 8]>),
+    LongIds(Vec<[u8; 16]>),
+    SpanAndParentIds(Vec<[SpanId; 2]>),
+    Texts(Vec<Cell>),
+    /// Type codes and values.
+    Bodies(Vec<(u8, Cell)>),
+    Attributes(AttributeCells),
+    /// Row `n` has the items `starts[n]..starts[n + 1]`. There is no table if no row has items.
+    List {
+        starts: Vec<usize>,
+        items: Option<ChunkTable>,
+    },
+}
+
+/// Consecutive rows of a table.
+pub(super) struct Run<'a> {
+    pub(super) table: &'a ChunkTable,
+    pub(super) heap: &'a ValueHeap,
+    pub(super) rows: Range<usize>,
+}
+
+impl ChunkTable {
+    /// Decodes the selected rows. Rejects every table that the row decoders reject, so that a flush cannot copy a corrupt
+    /// value into a segment.
+    pub(super) fn decode(
+        table: &mut Table<'_, '_>,
+        schema: Schema,
+        selection: &Selection,
+        heap: &mut ValueHeap,
+    ) -> Result<Self, FormatError> {
+        fn widen<T: integers::Narrow + Into<u64>>(
+            reader: &mut Reader<'_>,
+            selection: &Selection,
+        ) -> Result<Vec<u64>, FormatError> {
+            Ok(integers::decode_as::<T>(reader, selection)?.into_iter().map(Into::into).collect())
+        }
+        // The lists whose lengths were read, in the order in which their items follow.
+        let (mut columns, mut lists) = (Vec::with_capacity(schema.len()), VecDeque::new());
+        for &(column, field_type) in schema {
+            columns.push(match field_type {
+                FieldType::U8 => ChunkColumn::Integers(table.read(column, selection, widen::<u8>)?),
+                FieldType::U32 => ChunkColumn::Integers(table.read(column, selection, widen::<u32>)?),
+                FieldType::U64 => {
+                    ChunkColumn::Integers(table.read(column, selection, integers::decode_u64)?)
+                }
+                FieldType::ShortId => {
+                    ChunkColumn::ShortIds(table.read(column, selection, bytes::decode_arrays)?)
+                }
+                FieldType::LongId => {
+                    ChunkColumn::LongIds(table.read(column, selection, bytes::decode_arrays)?)
+                }
+                FieldType::SpanAndParentId => {
+                    let (ids, parents) = spans::decode_ids(table, selection)?;
+                    ChunkColumn::SpanAndParentIds(ids.into_iter().zip(parents).map(Into::into).collect())
+                }
+                FieldType::Text => {
+                    ChunkColumn::Texts(table.read(column, selection, |reader, selection| {
+                        heap.decode(reader, values::TEXT, selection)
+                    })?)
+                }
+                FieldType::Body => {
+                    ChunkColumn::Bodies(body_blocks::decode(table, selection, |reader, code, selection| {
+                        Ok(heap
+                            .decode(reader, code, selection)?
+                            .into_iter()
+                            .map(|cell| (code, cell))
+                            .collect())
+                    })?)
+                }
+                FieldType::Attributes => {
+                    ChunkColumn::Attributes(attribute_columns::decode_cells(table, column, selection, heap)?)
+                }
+                FieldType::ListLength(items) => {
+                    let (lengths, items) = table.counts(column, items, selection)?;
+                    let ends = lengths.iter().scan(0, |end, len| {
+                        *end += len;
+                        Some(*end)
+                    });
+                    lists.push_back(([0].into_iter().chain(ends).collect(), items));
+                    ChunkColumn::Integers(lengths.into_iter().map(|len| len as u64).collect())
+                }
+                FieldType::ListItems(schema) => {
+                    let (starts, items) = lists.pop_front().expect("the lengths of a list precede its items");
+                    let decode = |mut table: Table<'_, '_>| {
+                        Ok(vec![ChunkTable::decode(&mut table, schema, &items, heap)?])
+                    };
+                    ChunkColumn::List { starts, items: table.table(column, items.count(), decode)?.pop() }
+                }
+            });
+        }
+        Ok(ChunkTable { schema, columns })
+    }
+
+    /// # Panics
+    /// If the schema lacks `column`.
+    pub(super) fn column(&self, column: Column) -> &ChunkColumn {
+        &self.columns
+            [self.schema.iter().position(|(other, _)| *other == column).expect("the schema has the column")]
+    }
+
+    /// Estimates the size of each of the `len` rows like the `weight` module, given the size of an empty row.
+    pub(super) fn weights(&self, heap: &ValueHeap, len: usize, empty_bytes: usize) -> Vec<usize> {
+        let mut weights = vec![empty_bytes; len];
+        for column in &self.columns {
+            let rows = weights.iter_mut().enumerate();
+            match column {
+                ChunkColumn::Texts(cells) => {
+                    rows.for_each(|(row, weight)| *weight += heap.memory_bytes(values::TEXT, cells[row]));
+                }
+                ChunkColumn::Bodies(cells) => {
+                    rows.for_each(|(row, weight)| *weight += heap.memory_bytes(cells[row].0, cells[row].1));
+                }
+                ChunkColumn::Attributes(cells) => {
+                    rows.for_each(|(row, weight)| *weight += cells.weight(heap, row))
+                }
+                ChunkColumn::List { starts, items: Some(items) } => {
+                    let items = items.weights(heap, starts[len], weight::ITEM_BYTES);
+                    rows.for_each(|(row, weight)| {
+                        *weight += items[starts[row]..starts[row + 1]].iter().sum::<usize>()
+                    });
+                }
+                _ => {}
+            }
+        }
+        weights
+    }
+}
+
+/// Concatenates `runs`, whose tables have `schema`.
+pub(super) fn gather<'a>(schema: Schema, runs: &[Run<'a>]) -> RecordColumns<'a> {
+    let len = runs.iter().map(|run| run.rows.len()).sum();
+    let columns = schema.iter().enumerate();
+    RecordColumns {
+        len,
+        columns: columns
+            .map(|(index, (column, of))| (*column, gather_column(index, *of, runs, len)))
+            .collect(),
+    }
+}
+
+fn gather_column<'a>(index: usize, field_type: FieldType, runs: &[Run<'a>], len: usize) -> Values<'a> {
+    // Maps the runs' values of one variant, which the schema guarantees.
+    macro_rules! concat {
+        ($variant:ident, $map:expr) => {{
+            let mut gathered = Vec::with_capacity(len);
+            for run in runs {
+                let ChunkColumn::$variant(values) = &run.table.columns[index] else {
+                    unreachable!("same schema")
+                };
+                gathered.extend(values[run.rows.clone()].iter().map(|value| $map(run.heap, *value)));
+            }
+            Values::$variant(gathered)
+        }};
+    }
+    match field_type {
+        FieldType::U8 | FieldType::U32 | FieldType::U64 | FieldType::ListLength(_) => {
+            concat!(Integers, |_, value| value)
+        }
+        FieldType::ShortId => concat!(ShortIds, |_, id| id),
+        FieldType::LongId => concat!(LongIds, |_, id| id),
+        FieldType::SpanAndParentId => concat!(SpanAndParentIds, |_, ids| ids),
+        FieldType::Text => concat!(Texts, ValueHeap::text),
+        FieldType::Body => concat!(Bodies, |heap: &'a ValueHeap, (code, cell)| heap.get(code, cell)),
+        FieldType::Attributes => {
+            let (mut shapes, mut mappings) = (Shapes::default(), HashMap::<*const ChunkTable, _>::default());
+            for run in runs {
+                let ChunkColumn::Attributes(cells) = &run.table.columns[index] else {
+                    unreachable!("same schema")
+                };
+                cells.copy_to(
+                    run.heap,
+                    run.rows.clone(),
+                    &mut shapes,
+                    mappings.entry(run.table).or_default(),
+                );
+            }
+            Values::Attributes(shapes)
+        }
+        FieldType::ListItems(schema) => {
+            let items = |run: &Run<'a>| {
+                let ChunkColumn::List { starts, items } = &run.table.columns[index] else {
+                    unreachable!("same schema")
+                };
+                let rows =
+                    Some(starts[run.rows.start]..starts[run.rows.end]).filter(|rows| !rows.is_empty())?;
+                Some(Run { table: items.as_ref()?, heap: run.heap, rows })
+            };
+            Values::Table(gather(schema, &runs.iter().filter_map(items).collect::<Vec<_>>()))
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Log records and spans as flushes and compactions move them: decoded into columns, but not materialized as rows.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
+use super::record_columns::RecordColumns;
+use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, spans};
+use crate::column::{Column, Effort, FormatError, Selection, TableFormat, ValueHeap, integers};
+use crate::model::{Rows, Signal, Stream, weight};
+
+/// The columns of a table in the order in which they are written.
+pub(super) type Schema = &'static [(Column, FieldType)];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FieldType {
+    U8,
+    U32,
+    U64,
+    /// 8 bytes.
+    ShortId,
+    /// 16 bytes.
+    LongId,
+    /// Two columns that are encoded together.
+    SpanAndParentId,
+    Text,
+    Body,
+    Attributes,
+    /// The number of items that a row has in the given column.
+    ListLength(Column),
+    ListItems(Schema),
+}
+
+fn schema_of(signal: Signal) -> Schema {
+    match signal {
+        Signal::Metrics => unreachable!("points are moved in series chunks"),
+        Signal::Logs => logs::SCHEMA,
+        Signal::Traces => spans::SCHEMA,
+    }
+}
+
+/// The decoded log records or spans of a page or batch.
+#[derive(Debug)]
+pub(crate) struct RecordChunk {
+    signal: Signal,
+    table: ChunkTable,
+    heap: ValueHeap,
+    /// The stream, the estimated size and the end time of each row.
+    streams: Vec<Arc<Stream>>,
+    weights: Vec<usize>,
+    last_times_unix_nano: Vec<u64>,
+}
+
+/// The fields by which a row is sorted: stream or trace id, event time, request or span id, and ordinal or span kind.
+type KeyFields = (u128, u64, u128, u32);
+
+/// Returns the values of a column whose type the schema guarantees.
+macro_rules! values {
+    ($table:expr, $column:expr, $type:ident) => {
+        match $table.column($column) {
+            ChunkColumn::$type(values) => values,
+            _ => unreachable!("the schema gives the column this type"),
+        }
+    };
+}
+
+impl OpenPage<'_> {
+    /// Decodes the visible log records or spans.
+    ///
+    /// # Panics
+    /// If this is a page of points.
+    pub(crate) fn record_chunk(&self) -> Result<RecordChunk, FormatError> {
+        let (signal, len) = (self.signal, self.rows.len());
+        let text_bytes = match &self.columns {
+            PageColumns::Loaded(bytes) => bytes.len() / self.rows.count().max(1) * len,
+            PageColumns::Lazy(_) => 0,
+        };
+        let mut heap = ValueHeap::with_capacity(text_bytes);
+        let (references, table) = self.table(|table| {
+            let references = table.read_required(REFERENCE, &self.rows, |reader, selection| {
+                integers::decode_indices(reader, selection, self.streams.len())
+            })?;
+            let decoded = ChunkTable::decode(table, schema_of(signal), &self.rows, &mut heap)?;
+            table.finish().map(|()| (references, decoded))
+        })?;
+        let last_times_unix_nano = match signal {
+            Signal::Traces => (values!(table, spans::START_TIME, Integers).iter())
+                .zip(values!(table, spans::DURATION, Integers))
+                .map(|(start, duration)| start.wrapping_add(*duration).max(*start))
+                .collect(),
+            _ => (values!(table, logs::TIME, Integers).iter())
+                .zip(values!(table, logs::OBSERVED_TIME, Integers))
+                .map(|(time, observed)| if *time != 0 { *time } else { *observed })
+                .collect(),
+        };
+        Ok(RecordChunk {
+            signal,
+            streams: references.into_iter().map(|index| self.streams[index].clone()).collect(),
+            weights: table.weights(&heap, len, weight::RECORD_BYTES),
+            last_times_unix_nano,
+            table,
+            heap,
+        })
+    }
+}
+
+impl RecordChunk {
+    /// Returns each row with the fields of its sort key.
+    pub(crate) fn into_records<K>(self, key: impl Fn(KeyFields) -> K) -> Vec<(K, RecordRef)> {
+        let chunk = Rc::new(self);
+        let (table, rows) = (&chunk.table, 0..chunk.streams.len());
+        let record = |row, fields| (key(fields), RecordRef { chunk: chunk.clone(), row });
+        if chunk.signal == Signal::Logs {
+            let (requests, ordinals) =
+                (values!(table, logs::REQUEST, LongIds), values!(table, logs::ORDINAL, Integers));
+            let fields = |row: usize| {
+                let (stream, time) = (chunk.streams[row].id.0, chunk.last_times_unix_nano[row]);
+                (stream, time, u128::from_be_bytes(requests[row]), ordinals[row] as u32)
+            };
+            return rows.map(|row| record(row, fields(row))).collect();
+        }
+        let (traces, ids) =
+            (values!(table, spans::TRACE_ID, LongIds), values!(table, spans::SPAN_ID, SpanAndParentIds));
+        let (starts, kinds) =
+            (values!(table, spans::START_TIME, Integers), values!(table, spans::KIND, Integers));
+        let fields = |row: usize| {
+            (
+                u128::from_be_bytes(traces[row]),
+                starts[row],
+                u64::from_be_bytes(ids[row][0]).into(),
+                kinds[row] as u32,
+            )
+        };
+        rows.map(|row| record(row, fields(row))).collect()
+    }
+
+    fn run(&self, rows: Range<usize>) -> Run<'_> {
+        Run { table: &self.table, heap: &self.heap, rows }
+    }
+}
+
+/// One row of a [`RecordChunk`].
+#[derive(Clone, Debug)]
+pub(crate) struct RecordRef {
+    chunk: Rc<RecordChunk>,
+    row: usize,
+}
+
+impl RecordRef {
+    /// Converts a single log record or span. This is slow.
+    pub(crate) fn of_row(row: &Rows) -> Self {
+        let stream = match row {
+            Rows::Metrics(_) => unreachable!("points are moved in series chunks"),
+            Rows::Logs(rows) => &rows[0].stream,
+            Rows::Traces(rows) => &rows[0].stream,
+        };
+        let encode = |out: &mut Vec<u8>, format| super::encode(out, Effort::Fast, format, row, &[0]);
+        let chunk = single_row_page(row.signal(), stream, encode).record_chunk();
+        RecordRef { chunk: Rc::new(chunk.expect("the page was just encoded")), row: 0 }
+    }
+
+    /// Returns the row as a list with one element. This is slow.
+    pub(crate) fn materialize(&self) -> Rows {
+        let columns =
+            chunk_table::gather(schema_of(self.signal()), &[self.chunk.run(self.row..self.row + 1)]);
+        let encode = |out: &mut Vec<u8>, format| columns.encode(out, Effort::Fast, format, &[0]);
+        let page = single_row_page(self.signal(), self.stream(), encode);
+        page.read(&page.rows, &Projection::ALL).expect("the page was just encoded")
+    }
+
+    pub(crate) fn signal(&self) -> Signal {
+        self.chunk.signal
+    }
+
+    pub(crate) fn stream(&self) -> &Arc<Stream> {
+        &self.chunk.streams[self.row]
+    }
+
+    /// Same as [`weight::of_record`] or [`weight::of_span`].
+    pub(crate) fn weight(&self) -> usize {
+        self.chunk.weights[self.row]
+    }
+
+    /// Same as [`Rows::last_time_unix_nano`].
+    pub(crate) fn last_time_unix_nano(&self) -> u64 {
+        self.chunk.last_times_unix_nano[self.row]
+    }
+
+    /// Returns whether this is a span with events.
+    pub(crate) fn has_events(&self) -> bool {
+        self.signal() == Signal::Traces
+            && values!(self.chunk.table, spans::EVENT_COUNT, Integers)[self.row] > 0
+    }
+}
+
+fn single_row_page(
+    signal: Signal,
+    stream: &Arc<Stream>,
+    encode: impl FnOnce(&mut Vec<u8>, TableFormat),
+) -> OpenPage<'_> {
+    let (mut bytes, format) = (Vec::new(), TableFormat::ById);
+    encode(&mut bytes, format);
+    OpenPage {
+        columns: PageColumns::Loaded(bytes.into()),
+        format,
+        signal,
+        summary: None,
+        times: None,
+        streams: std::slice::from_ref(stream),
+        runs: None,
+        rows: Selection::all(1),
+    }
+}
+
+/// The rows of a page that is being built, as ranges of chunks.
+#[derive(Debug, Default)]
+pub(crate) struct RecordRuns(Vec<(Rc<RecordChunk>, Range<usize>)>);
+
+impl RecordRuns {
+    pub(crate) fn push(&mut self, RecordRef { chunk, row }: RecordRef) {
+        match self.0.last_mut() {
+            Some((last, rows)) if Rc::ptr_eq(last, &chunk) && rows.end == row => rows.end += 1,
+            _ => self.0.push((chunk, row..row + 1)),
+        }
+    }
+
+    /// Returns the stream of each row.
+    pub(crate) fn streams(&self) -> Vec<&Stream> {
+        self.0.iter().flat_map(|(chunk, rows)| &chunk.streams[rows.clone()]).map(|stream| &**stream).collect()
+    }
+
+    /// Concatenates the rows, which must belong to `signal`.
+    pub(crate) fn gather(&self, signal: Signal) -> RecordColumns<'_> {
+        let runs: Vec<Run<'_>> = self.0.iter().map(|(chunk, rows)| chunk.run(rows.clone())).collect();
+        chunk_table::gather(schema_of(signal), &runs)
+    }
+}

@@ -1,0 +1,106 @@
+//! Tests that copying records as columns is equivalent to decoding and encoding rows.
+
+use super::*;
+use crate::model::Stream;
+use crate::page::RecordRuns;
+
+/// An encoded page with one stream per row.
+struct EncodedPage {
+    bytes: Vec<u8>,
+    format: TableFormat,
+    signal: Signal,
+    streams: Vec<Arc<Stream>>,
+}
+
+impl EncodedPage {
+    fn of(signal: Signal, effort: Effort, format: TableFormat, rows: &[SegmentRow]) -> Self {
+        let (mut all, mut streams, mut bytes) = (Rows::new(signal), Vec::new(), Vec::new());
+        for row in rows.iter().cloned() {
+            let (stream, one) = match row {
+                SegmentRow::Log(row) => (row.stream.clone(), Rows::Logs(vec![row])),
+                SegmentRow::Span(row) => (row.stream.clone(), Rows::Traces(vec![row])),
+                SegmentRow::Metric(_) => unreachable!(),
+            };
+            streams.push(stream);
+            all.append(one);
+        }
+        page::encode(&mut bytes, effort, format, &all, &(0..rows.len() as u32).collect::<Vec<_>>());
+        EncodedPage { bytes, format, signal, streams }
+    }
+
+    fn open(&self, rows: Selection) -> OpenPage<'_> {
+        let (columns, &EncodedPage { format, signal, .. }) =
+            (PageColumns::Loaded((&self.bytes).into()), self);
+        OpenPage {
+            columns,
+            format,
+            signal,
+            summary: None,
+            runs: None,
+            times: None,
+            streams: &self.streams,
+            rows,
+        }
+    }
+}
+
+fn any_kind() -> impl Strategy<Value = (Signal, TableFormat, Effort)> {
+    let efforts = vec![Effort::Fast, Effort::Small];
+    let select = (prop::sample::select(FORMATS.to_vec()), prop::sample::select(efforts));
+    (prop::sample::select(vec![Signal::Logs, Signal::Traces]), select)
+        .prop_map(|(signal, of)| (signal, of.0, of.1))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
+    #[test]
+    fn gathered_columns_encode_like_their_rows(
+        seed: u64,
+        (signal, format, effort) in any_kind(),
+        sizes in prop::collection::vec(1_usize..150, 1..4),
+        picks in prop::collection::vec((any::<prop::sample::Index>(), 1_usize..20), 1..30),
+    ) {
+        let (mut rows, mut records) = (Vec::new(), Vec::new());
+        for (index, size) in sizes.into_iter().enumerate() {
+            let all: Vec<_> = rows_of(seed ^ index as u64, signal, &[size]).into_values().collect();
+            let selection = if index == 1 { Selection::patchy(all.len()) } else { Selection::all(all.len()) };
+            let page = EncodedPage::of(signal, effort, format, &all);
+            records.extend(RowKey::of_records(page.open(selection.clone()).record_chunk()?));
+            rows.extend(selection.take(all));
+        }
+        prop_assert_eq!(records.len(), rows.len());
+        let (mut expected, mut runs) = (Vec::new(), RecordRuns::default());
+        for (start, len) in picks {
+            for (row, (record_key, record)) in rows.iter().zip(&records).skip(start.index(rows.len())).take(len) {
+                prop_assert_eq!((*record_key, record.weight()), (key(row), weight(row)));
+                let materialized = record.materialize();
+                prop_assert_eq!(record.last_time_unix_nano(), materialized.last_time_unix_nano(0));
+                prop_assert_eq!(bits(&SegmentRow::all(materialized)[0]), bits(row));
+                expected.push(row.clone());
+                runs.push(record.clone());
+            }
+        }
+        let (mut bytes, references) = (Vec::new(), (0..expected.len() as u32).collect::<Vec<_>>());
+        runs.gather(signal).encode(&mut bytes, effort, format, &references);
+        prop_assert!(bytes == EncodedPage::of(signal, effort, format, &expected).bytes);
+    }
+
+    /// Otherwise a flush would copy a corrupt value instead of quarantining its batch.
+    #[test]
+    fn chunks_and_rows_reject_the_same_corrupt_pages(seed: u64, (signal, format, effort) in any_kind()) {
+        let (random, rows) = (Random::from_seed(seed), rows_of(seed, signal, &[12]).into_values().collect::<Vec<_>>());
+        let mut page = EncodedPage::of(signal, effort, format, &rows);
+        for _ in 0..100 {
+            let at = random.in_range(0..page.bytes.len() as u64) as usize;
+            let original = std::mem::replace(&mut page.bytes[at], random.next_u64() as u8);
+            let open = page.open(Selection::all(rows.len()));
+            let materialize = |(_, record): (RowKey, RecordRef)| bits(&SegmentRow::all(record.materialize())[0]);
+            let chunk = open.record_chunk().map(|chunk| RowKey::of_records(chunk).into_iter().map(materialize).collect());
+            let rows = open.read(&open.rows, &Projection::ALL).map(|rows| SegmentRow::all(rows).iter().map(bits).collect());
+            prop_assert_eq!(chunk.ok(), rows.ok() as Option<Vec<_>>);
+            drop(open);
+            page.bytes[at] = original;
+        }
+    }
+}
