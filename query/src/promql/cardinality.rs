@@ -11,11 +11,10 @@ use oteld_store::scan::{ScanBudget, SelectSeries, SeriesPredicate};
 use serde::{Deserialize, Serialize};
 
 use super::LeafReply;
-use super::families::Families;
+use super::index_selector::IndexSelector;
 use super::labels::{LabelView, METRIC_NAME, Matcher, Matchers};
 use super::leaf::scope;
 use super::promotion::Promotion;
-use super::series_labels::{LabelReader, SeriesLabels};
 use crate::footprint::btree_bytes;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
@@ -120,10 +119,8 @@ pub(crate) fn leaf(
     let selectors = selectors.iter().chain(&all).map(|matchers| Matchers::new(matchers));
     let selectors: Vec<Matchers> = selectors.collect::<Result<_, _>>()?;
     let promotion = Promotion::new(&context.limits.promoted_attributes);
-    let readers =
-        selectors.iter().map(|matchers| (Families::new(matchers), LabelReader::new(matchers, &promotion)));
     let mut counter = Counter {
-        selectors: readers.collect(),
+        selectors: selectors.iter().map(|matchers| IndexSelector::new(matchers, &promotion)).collect(),
         counts: HashMap::default(),
         budget: context.budget,
         result: Ok(()),
@@ -136,7 +133,7 @@ pub(crate) fn leaf(
 
 /// A series selector that counts the matching series and selects none, so that the scan retains nothing.
 struct Counter<'a> {
-    selectors: Vec<(Families<'a>, LabelReader<'a>)>,
+    selectors: Vec<IndexSelector<'a>>,
     counts: HashMap<String, HashMap<String, u64>>,
     budget: &'a ScanBudget,
     result: Result<(), QueryError>,
@@ -144,28 +141,23 @@ struct Counter<'a> {
 
 impl SelectSeries for Counter<'_> {
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        self.result.is_ok()
-            && self.selectors.iter_mut().any(|(families, _)| families.of(metric).names.is_some())
+        self.result.is_ok() && self.selectors.iter_mut().any(|selector| selector.matches_metric(metric))
     }
 
     fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
         // Predicates are a conjunction, so they cannot express several selectors.
-        if let [(_, reader)] = &self.selectors[..] {
-            reader.each_predicate(true, visit);
+        if let [selector] = &mut self.selectors[..] {
+            selector.each_predicate(visit);
         }
     }
 
     fn matches(&mut self, series: &Series) -> bool {
-        for (families, reader) in &mut self.selectors {
-            let family = families.of(&series.metric);
-            if self.result.is_err()
-                || family.names.is_none()
-                || !reader.matches(series, !series.metric.kind.is_scalar())
-            {
+        for selector in &mut self.selectors {
+            if self.result.is_err() || !selector.matches_metric(&series.metric) || !selector.matches(series) {
                 continue;
             }
             let mut new_bytes = 0;
-            SeriesLabels { stored: reader.of(series), derived: &family.name }.each(|name, value| {
+            selector.labels_of(series).each(|name, value| {
                 if let Some(count) = self.counts.get_mut(name).and_then(|values| values.get_mut(value)) {
                     *count += 1;
                     return;

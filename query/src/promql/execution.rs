@@ -130,12 +130,12 @@ impl Execution {
         let batch_series_max = limits.series_max / (2 * pushed.len().max(1));
         self.stalled_rounds += 1;
         for ((index, pushed), partials) in pushed.into_iter().zip(partials) {
-            let state = self.state(index);
+            let state = progress_of(&mut self.aggregations, index);
             if state.find_duplicates(&partials, budget)? {
                 state.batch_series = batch_series(&partials, pushed, limits).min(batch_series_max).max(1);
             } else {
                 self.add_batch(index, partials, &selected, limits, budget)?;
-                self.state(index).complete(&pushed.batch);
+                progress_of(&mut self.aggregations, index).complete(&pushed.batch);
                 self.stalled_rounds = 0;
             }
             selected[index] = Vec::new();
@@ -155,10 +155,6 @@ impl Execution {
         evaluator.finish(&self.plan).map(Some)
     }
 
-    fn state(&mut self, selector: usize) -> &mut Progress {
-        self.aggregations[selector].as_mut().expect("the selector has an aggregation")
-    }
-
     /// Adds the partial aggregates and the raw series of one batch to a selector's aggregation.
     fn add_batch(
         &mut self,
@@ -169,8 +165,7 @@ impl Execution {
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
         let Execution { plan, aggregations, notes, .. } = self;
-        let aggregator =
-            &mut aggregations[selector].as_mut().expect("the selector has an aggregation").aggregator;
+        let aggregator = &mut progress_of(aggregations, selector).aggregator;
         // Floating-point results must not depend on the order of the replies.
         partials.sort_by(|a, b| a.hashes.cmp(&b.hashes));
         for partial in partials {
@@ -194,6 +189,10 @@ impl Execution {
     fn fall_back(&mut self) {
         *self = Execution::new(self.plan.clone().without_push_down());
     }
+}
+
+fn progress_of(aggregations: &mut [Option<Progress>], selector: usize) -> &mut Progress {
+    aggregations[selector].as_mut().expect("the selector has an aggregation")
 }
 
 impl Progress {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use foldhash::{HashMap, HashMapExt};
 use oteld_store::model::{Metric, MetricKind};
 
-use super::labels::{Labels, METRIC_NAME, Matchers};
+use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
-use super::translate::is_untyped_prometheus;
+use super::translate::{is_untyped_prometheus, may_translate_to};
 
 /// Capacity of each map of [`Families`]. A full map is cleared.
 const CACHE_ENTRIES_MAX: usize = 1 << 15;
@@ -35,6 +35,17 @@ pub(crate) struct Family {
 impl<'a> Families<'a> {
     pub(crate) fn new(matchers: &'a Matchers) -> Self {
         Families { matchers, known: HashMap::new(), by_address: HashMap::new() }
+    }
+
+    /// Returns whether a series name of `metric` matches. Most metrics are ruled out without translating their names.
+    pub(crate) fn matches(&mut self, metric: &Arc<Metric>) -> bool {
+        let may_match = |(label, predicate): &(String, LabelPredicate)| match predicate {
+            LabelPredicate::Equal(name) if label == METRIC_NAME => may_translate_to(&metric.name, name),
+            _ => true,
+        };
+        let is_possible = |matchers: &[_]| matchers.iter().all(may_match);
+        (is_possible(self.matchers.predicates()) || is_possible(self.matchers.as_written()))
+            && self.of(metric).names.is_some()
     }
 
     pub(crate) fn of(&mut self, metric: &Arc<Metric>) -> &Family {
@@ -66,5 +77,37 @@ impl Family {
         let names = names.filter(is_taken).map(Arc::new);
         let name = names.iter().map(|names| (METRIC_NAME, names.family.as_str())).collect();
         Family { names, name: Arc::new(name), without_buckets }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_store::model::Temporality;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::super::labels::{MatchOp, Matcher};
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_metric_matches_each_of_its_translated_names(
+            words in prop::collection::vec(select(&["a", "B1", "7", "total", "ratio", ".", "_", ":", "é", "ж"][..]), 1..6),
+            unit in select(&["", "1", "s", "By/s"][..]),
+            kind in select(&[
+                MetricKind::Gauge,
+                MetricKind::Summary,
+                MetricKind::Sum { temporality: Temporality::Delta, monotonic: true },
+            ][..]),
+            origin in select(&["unknown", "gauge"][..]),
+        ) {
+            let (name, metadata) = (words.concat(), [("prometheus.type", origin)].into_iter().collect());
+            let metric = Arc::new(Metric { name: name.as_str().into(), unit: unit.into(), description: "".into(), kind, metadata });
+            for value in Names::of(&metric).iter().flat_map(Names::all).chain([name, "other".to_owned()]) {
+                let matchers = Matchers::new(&[Matcher { name: METRIC_NAME.to_owned(), op: MatchOp::Equal, value }]).unwrap();
+                let mut families = Families::new(&matchers);
+                prop_assert_eq!(families.matches(&metric), families.of(&metric).names.is_some());
+            }
+        }
     }
 }

@@ -10,7 +10,7 @@ use super::families::Families;
 use super::labels::{LabelPredicate, METRIC_NAME, Matchers};
 use super::promotion::{Naming, Promotion, attribute_contributes};
 use super::samples::PART_LABELS;
-use super::series_labels::LabelReader;
+use super::series_labels::{LabelReader, SeriesLabels};
 use super::translate::is_untyped_prometheus;
 use crate::text::value_text;
 
@@ -83,6 +83,11 @@ impl<'a> IndexSelector<'a> {
         IndexSelector { has_parts, ..self }
     }
 
+    /// Returns the labels of a stored series under its family name.
+    pub(super) fn labels_of<'s>(&'s mut self, series: &'s Series) -> SeriesLabels<'s> {
+        SeriesLabels { stored: self.labels.of(series), derived: &self.families.of(&series.metric).name }
+    }
+
     /// Passes each matching series to `visit` instead of selecting it, so that the scan retains none.
     pub(super) fn visiting(
         self,
@@ -104,7 +109,7 @@ impl<F: FnMut(&Series) -> bool> SelectSeries for IndexSelector<'_, F> {
             && self
                 .naming
                 .is_none_or(|naming| (naming != Naming::OpenTelemetry) == is_untyped_prometheus(metric))
-            && (!self.matchers.references(METRIC_NAME) || self.families.of(metric).names.is_some())
+            && (!self.matchers.references(METRIC_NAME) || self.families.matches(metric))
     }
 
     fn matches_scope(&mut self, scope: &Scope) -> bool {

@@ -131,52 +131,30 @@ struct SeriesMatcher<'m> {
     batch: Option<LabelHasher<'m>>,
 }
 
-impl SeriesMatcher<'_> {
-    fn matches(&mut self, series: &Series, parts_are_open: bool) -> bool {
-        self.labels.matches(series, parts_are_open)
-            && self.batch.is_none_or(|batch| {
-                batch.may_cover(
-                    self.families.of(&series.metric).name.get(METRIC_NAME),
-                    &self.labels.of(series),
-                )
+/// The series filter of one scan: of gauges and sums, or of histograms and summaries.
+struct ScanFilter<'a, 'm> {
+    matcher: &'a RefCell<SeriesMatcher<'m>>,
+    is_for_distributions: bool,
+}
+
+impl SelectSeries for ScanFilter<'_, '_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
+        let (matcher, is_distribution) = (&mut *self.matcher.borrow_mut(), !metric.kind.is_scalar());
+        let is_match = matcher.families.matches(metric);
+        matcher.matched_distributions |= is_match && is_distribution;
+        is_match && is_distribution == self.is_for_distributions
+    }
+
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
+        self.matcher.borrow().labels.each_predicate(self.is_for_distributions, visit);
+    }
+
+    fn matches(&mut self, series: &Series) -> bool {
+        let SeriesMatcher { families, labels, batch, .. } = &mut *self.matcher.borrow_mut();
+        labels.matches(series, self.is_for_distributions)
+            && batch.is_none_or(|batch| {
+                batch.may_cover(families.of(&series.metric).name.get(METRIC_NAME), &labels.of(series))
             })
-    }
-}
-
-/// Series filter for the scan of gauges and sums. Also records whether metrics of other types match.
-struct SelectScalars<'a, 'm>(&'a RefCell<SeriesMatcher<'m>>);
-
-impl SelectSeries for SelectScalars<'_, '_> {
-    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        let choosing = &mut *self.0.borrow_mut();
-        let is_taken = choosing.families.of(metric).names.is_some();
-        choosing.matched_distributions |= is_taken && !metric.kind.is_scalar();
-        is_taken
-    }
-
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
-        self.0.borrow().labels.each_predicate(false, visit);
-    }
-
-    fn matches(&mut self, series: &Series) -> bool {
-        self.0.borrow_mut().matches(series, false)
-    }
-}
-
-/// Series filter for the scan of histograms and summaries.
-struct SelectDistributions<'a, 'm>(&'a RefCell<SeriesMatcher<'m>>);
-
-impl SelectSeries for SelectDistributions<'_, '_> {
-    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        !metric.kind.is_scalar() && self.0.borrow_mut().families.of(metric).names.is_some()
-    }
-
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
-        self.0.borrow().labels.each_predicate(true, visit);
-    }
-
-    fn matches(&mut self, series: &Series) -> bool {
-        self.0.borrow_mut().matches(series, true)
     }
 }
 
@@ -294,8 +272,9 @@ fn select_scalars(
 ) -> Result<(), QueryError> {
     let windows = &selected.selector.windows;
     let mut result = Ok(());
-    let mut samples = LeafSeries::default();
-    selected.context.scan.scalar_samples(scope, budget, &mut SelectScalars(matcher), &mut |found| {
+    let (mut samples, mut filter) =
+        (LeafSeries::default(), ScanFilter { matcher, is_for_distributions: false });
+    selected.context.scan.scalar_samples(scope, budget, &mut filter, &mut |found| {
         let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
         let stored = labels.of(found.series);
         samples::extract_scalars(&found, windows, &mut samples);
@@ -327,7 +306,7 @@ fn select_distributions(
         scope,
         budget,
         Exemplars::Skip,
-        &mut SelectDistributions(matcher),
+        &mut ScanFilter { matcher, is_for_distributions: true },
         &mut |SeriesPoints { series, points }| {
             let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
             let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {

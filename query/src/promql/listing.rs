@@ -10,11 +10,12 @@ use oteld_store::scan::{Exemplars, ScanScope, SeriesListing};
 
 use super::CatalogWhat;
 use super::index_selector::IndexSelector;
-use super::labels::{Labels, METRIC_NAME, Matcher, Matchers};
+use super::labels::{LabelView, Labels, METRIC_NAME, Matcher, Matchers};
 use super::leaf::{check_limit, scope};
 use super::metadata::{Catalog, MetadataEntry};
 use super::promotion::{Naming, Promotion, attribute_contributes};
 use super::samples::{Names, PART_LABELS, Part, parts_of};
+use super::series_labels::LabelReader;
 use super::translate::{TARGET_INFO, has_target_info, normalize_name, target_info_labels};
 use crate::text::value_text;
 use crate::{LeafContext, QueryError};
@@ -31,8 +32,9 @@ pub(crate) fn leaf(
     let mut catalog = Catalog::empty(what);
     for selector in selectors.iter().map(Vec::as_slice).chain(selectors.is_empty().then_some(&[][..])) {
         let matchers = &Matchers::new(selector)?;
+        let labels = LabelReader::new(matchers, promotion);
         let mut listing =
-            Listing { context, scope, promotion, matchers, what, catalog: &mut catalog, error: None };
+            Listing { context, scope, promotion, matchers, labels, what, catalog: &mut catalog, error: None };
         listing.add_stored_series()?;
         if matchers.matches_name(TARGET_INFO) {
             let mut targets = TargetListing { listing: &mut listing, known_keys: HashSet::default() };
@@ -49,6 +51,7 @@ struct Listing<'a> {
     scope: &'a ScanScope,
     promotion: &'a Promotion,
     matchers: &'a Matchers,
+    labels: LabelReader<'a>,
     what: &'a CatalogWhat,
     catalog: &'a mut Catalog,
     /// The error that ended a scan.
@@ -98,14 +101,19 @@ impl Listing<'_> {
 
     /// Adds the matching ones of the series that are derived from `series`: `_sum`, `_count`, a bucket and so on.
     fn add_parts(&mut self, series: &Series, parts: &[Part]) -> ControlFlow<()> {
-        let Some(names) = Names::of(&series.metric) else { return ControlFlow::Continue(()) };
+        let base = self.labels.of(series).materialize();
+        self.add_derived(&series.metric, &base, parts)
+    }
+
+    /// Same as [`Listing::add_parts`], given the labels of the stored series.
+    fn add_derived(&mut self, metric: &Metric, base: &Labels, parts: &[Part]) -> ControlFlow<()> {
+        let Some(names) = Names::of(metric) else { return ControlFlow::Continue(()) };
         if let CatalogWhat::Metadata(_) = self.what {
-            return self.add_metadata(&names.family, MetadataEntry::of(&series.metric));
+            return self.add_metadata(&names.family, MetadataEntry::of(metric));
         }
-        let (base, matchers) =
-            (self.promotion.series_labels(series), self.matchers.for_metric(&series.metric));
+        let matchers = self.matchers.for_metric(metric);
         let mut matching =
-            parts.iter().map(|part| names.labels(&base, *part)).filter(|labels| matchers.matches(labels));
+            parts.iter().map(|part| names.labels(base, *part)).filter(|labels| matchers.matches(labels));
         matching.try_for_each(|labels| self.add_labels(labels))
     }
 
@@ -210,6 +218,14 @@ impl SeriesListing for StoredListing<'_, '_> {
 
     fn add(&mut self, series: &Series) -> ControlFlow<()> {
         self.listing.add_usual_parts(series)
+    }
+
+    fn add_metric(&mut self, metric: &Metric) -> Option<ControlFlow<()>> {
+        let Listing { what, matchers, .. } = *self.listing;
+        let lists_metrics = matches!(what, CatalogWhat::Metadata(_))
+            || matches!(what, CatalogWhat::LabelValues(label) if label == METRIC_NAME);
+        (lists_metrics && matchers.as_written().iter().all(|(name, _)| name == METRIC_NAME))
+            .then(|| self.listing.add_derived(metric, &Labels::default(), usual_parts(metric.kind)))
     }
 }
 

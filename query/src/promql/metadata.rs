@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_store::model::{Metric, MetricKind};
 use oteld_store::scan::ScanBudget;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::labels::{Labels, METRIC_NAME};
 use super::leaf::check_limit;
@@ -20,10 +20,17 @@ const SLOT_BYTES: usize = 48;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Catalog {
     /// Label names or label values.
-    Strings(BTreeSet<String>),
-    Series(BTreeSet<Labels>),
+    Strings(#[serde(deserialize_with = "sorted_set")] BTreeSet<String>),
+    Series(#[serde(deserialize_with = "sorted_set")] BTreeSet<Labels>),
     /// Metadata by metric family.
     Metadata(BTreeMap<String, BTreeSet<MetadataEntry>>),
+}
+
+/// Builds a set in one pass. The default inserts its elements one by one, although they arrive sorted.
+fn sorted_set<'de, D: Deserializer<'de>, T: Deserialize<'de> + Ord>(
+    input: D,
+) -> Result<BTreeSet<T>, D::Error> {
+    Vec::deserialize(input).map(BTreeSet::from_iter)
 }
 
 /// The metadata of a metric family, in the format of the Prometheus API.
@@ -148,8 +155,8 @@ pub fn merge_catalogs(
     let mut all = Catalog::empty(what);
     for reply in replies {
         match (&mut all, reply) {
-            (Catalog::Strings(all), LeafReply::Catalog(Catalog::Strings(more))) => all.extend(more),
-            (Catalog::Series(all), LeafReply::Catalog(Catalog::Series(more))) => all.extend(more),
+            (Catalog::Strings(all), LeafReply::Catalog(Catalog::Strings(mut more))) => all.append(&mut more),
+            (Catalog::Series(all), LeafReply::Catalog(Catalog::Series(mut more))) => all.append(&mut more),
             (Catalog::Metadata(all), LeafReply::Catalog(Catalog::Metadata(more))) => {
                 for (family, entries) in more {
                     all.entry(family).or_default().extend(entries);

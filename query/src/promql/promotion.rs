@@ -2,7 +2,7 @@
 //!
 //! The labels of a series depend only on the series and on the list of promoted resource attributes. A
 //! non-empty value of a label is one of the following, which an index can rely on:
-//! - the value that the resource contributes ([`Promotion::resource_value`]);
+//! - the value that the resource contributes (`Promotion::resource_text`);
 //! - the text of one point attribute that contributes to the label ([`attribute_contributes`]);
 //! - the texts of several such attributes, joined with `;`.
 //!
@@ -146,19 +146,13 @@ impl Promotion {
         if naming == Naming::RemoteWrite { &self.names[..TARGET_SLOTS] } else { &self.names }
     }
 
-    /// Returns the non-empty value that `resource` contributes to `label`, which can be the name as written in
-    /// a query. A series can still have another value: point attributes take precedence over promoted
-    /// attributes, and nothing is promoted for remote-written series.
-    pub fn resource_value(&self, resource: &Resource, label: &str) -> Option<Arc<str>> {
-        self.resource_text(resource, self.slot_of(label)?).map(Into::into)
-    }
-
     /// Returns the slot of a label, which can be the name as written in a query.
     pub(crate) fn slot_of(&self, label: &str) -> Option<usize> {
         self.slot(&normalize_name(label))
     }
 
-    /// Same as [`Self::resource_value`] for a slot, but usually without copying the value.
+    /// Returns the non-empty value that `resource` contributes to a slot. A series can still have another value: point
+    /// attributes take precedence over promoted attributes, and nothing is promoted for remote-written series.
     pub(crate) fn resource_text<'r>(&self, resource: &'r Resource, slot: usize) -> Option<Cow<'r, str>> {
         let is_set = |text: &Cow<'_, str>| !text.is_empty();
         match slot {
@@ -171,11 +165,11 @@ impl Promotion {
         }
     }
 
-    /// Returns [`Self::resource_value`] for all slots.
+    /// Returns [`Self::resource_text`] for all slots.
     pub(crate) fn resource_labels(&self, resource: &Resource) -> ResourceLabels {
         let mut values = vec![None; self.names.len()];
-        values[JOB_SLOT] = self.resource_value(resource, JOB);
-        values[INSTANCE_SLOT] = self.resource_value(resource, INSTANCE);
+        values[JOB_SLOT] = self.resource_text(resource, JOB_SLOT).map(Into::into);
+        values[INSTANCE_SLOT] = self.resource_text(resource, INSTANCE_SLOT).map(Into::into);
         for (key, slot) in &self.keys {
             if values[*slot].is_none() {
                 values[*slot] = resource.attributes.get(key).and_then(shared_text);

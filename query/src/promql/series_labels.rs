@@ -358,7 +358,7 @@ mod tests {
                 let contributing = series.attributes.iter().filter(|(key, _)| attribute_contributes(key, name));
                 let texts: Vec<_> = contributing.map(|(_, value)| value_text(value)).collect();
                 let is_of_points = value.split(';').all(|part| texts.iter().any(|text| text == part));
-                let of_resource = promotion.resource_value(&series.resource, name);
+                let of_resource = promotion.slot_of(name).and_then(|slot| promotion.resource_text(&series.resource, slot));
                 prop_assert!(is_of_points || of_resource.as_deref() == Some(value), "{}={}", name, value);
             }
         }

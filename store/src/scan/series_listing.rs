@@ -34,6 +34,11 @@ pub trait SeriesListing {
     fn joins_values(&self) -> bool;
     /// Receives a matching series with a point in scope, possibly more than once.
     fn add(&mut self, series: &Series) -> ControlFlow<()>;
+    /// Receives a matching metric with a point in scope, which saves reading its series. Returns `None` if the selector
+    /// or the result depends on more than the metric.
+    fn add_metric(&mut self, _metric: &Metric) -> Option<ControlFlow<()>> {
+        None
+    }
 }
 
 /// Implements [`Scan::series`](super::Scan::series).
@@ -194,7 +199,7 @@ impl Lister<'_, '_> {
         }
         if self.listing.joins_values() {
             for entry in self.search.index.with_several(&keys)? {
-                self.offer(entry, &groups)?;
+                self.offer(entry, None, &groups)?;
             }
         }
         Ok(())
@@ -229,13 +234,18 @@ impl Lister<'_, '_> {
             return Ok(());
         }
         let (mut next, count) = (0, self.search.index.reader.posting_count(key));
+        let metric = if let PostingKey::Metric(index) = key {
+            Some(&*dictionary.metrics[index as usize])
+        } else {
+            None
+        };
         for is_whole in [false, true] {
             let reader = &mut self.search.index.reader;
             let entries = if is_whole { reader.postings(key) } else { reader.first_postings(key) };
             let entries = entries.map_err(|error| self.search.index.error(error))?;
             for entry in entries.range(next..) {
                 next = entry + 1;
-                if self.offer(entry, groups)? && !self.needs(dictionary, key) {
+                if self.offer(entry, metric, groups)? && !self.needs(dictionary, key) {
                     return Ok(());
                 }
             }
@@ -267,19 +277,29 @@ impl Lister<'_, '_> {
                 *is_open
             });
             if is_needed {
-                self.offer(entry, &groups)?;
+                self.offer(entry, None, &groups)?;
             }
         }
         Ok(())
     }
 
-    /// Adds an entry to the listing if it is in scope and matches. Returns whether it did.
-    fn offer(&mut self, entry: u32, groups: &[(bool, usize)]) -> Result<bool, ScanError> {
+    /// Adds an entry to the listing if it is in scope and matches. Returns whether it did. `metric` is the entry's
+    /// metric if that is known to match.
+    fn offer(
+        &mut self,
+        entry: u32,
+        metric: Option<&Metric>,
+        groups: &[(bool, usize)],
+    ) -> Result<bool, ScanError> {
         let search = &mut self.search;
         let is_candidate = search.candidates.as_ref().is_none_or(|candidates| candidates.contains(entry))
             && search.source.group_of(entry).is_some_and(|group| groups[group].0);
         if self.is_done || !is_candidate || !search.has_point(entry)? {
             return Ok(false);
+        }
+        if let Some(flow) = metric.and_then(|metric| self.listing.add_metric(metric)) {
+            self.is_done = flow.is_break();
+            return Ok(true);
         }
         let series = search.index.dictionary().series(search.index.series(entry)?);
         let is_match = self.select.matches_metric(&series.metric) && self.select.matches(&series);

@@ -73,8 +73,8 @@ impl SelectSeries for Selector {
     }
 }
 
-/// Lists the values of a label, or metric names.
-struct Values(Option<&'static str>, BTreeSet<String>);
+/// Lists the values of a label, or metric names. The last field is set if the selector tests only the metric.
+struct Values(Option<&'static str>, BTreeSet<String>, bool);
 
 impl SeriesListing for Values {
     fn needs_metric(&mut self, metric: &Arc<Metric>) -> bool {
@@ -101,6 +101,13 @@ impl SeriesListing for Values {
         let value = self.0.map_or_else(|| series.metric.name.to_string(), |name| label(series, name));
         self.1.extend(Some(value).filter(|value| !value.is_empty()));
         ControlFlow::Continue(())
+    }
+
+    fn add_metric(&mut self, metric: &Metric) -> Option<ControlFlow<()>> {
+        self.2.then(|| {
+            self.1.insert(metric.name.to_string());
+            ControlFlow::Continue(())
+        })
     }
 }
 
@@ -203,7 +210,7 @@ fn values(
     select: &mut Selector,
     name: Option<&'static str>,
 ) -> BTreeSet<String> {
-    let mut listing = Values(name, BTreeSet::new());
+    let mut listing = Values(name, BTreeSet::new(), select.predicates.is_empty());
     scan.list_series(scope, &ScanBudget::unlimited(), select, &mut listing).unwrap();
     listing.1
 }
@@ -298,9 +305,9 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
         assert_eq!(budget.profile().count(Counter::PagesRead) > 0, is_flushed);
         assert!(budget.profile().count(Counter::PagesRead) <= 2);
 
-        for (name, count) in [(None, 10), (Some("pod"), 40), (Some("b"), 25)] {
+        for (name, count, tested) in [(None, 10, 0), (Some("pod"), 40, 40), (Some("b"), 25, 25)] {
             let mut all = Selector::default();
-            assert_eq!((values(&pin, &scope, &mut all, name).len(), all.tested), (count, count), "{name:?}");
+            assert_eq!((values(&pin, &scope, &mut all, name).len(), all.tested), (count, tested), "{name:?}");
         }
 
         // All points together take more than 5 MB.
