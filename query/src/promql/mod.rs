@@ -288,6 +288,7 @@ pub type Histograms = Vec<Option<Arc<NativeHistogram>>>;
 pub const STALE: u64 = 0x7ff0_0000_0000_0002;
 
 /// True when a value is the stale marker.
+#[inline]
 pub fn is_stale(value: f64) -> bool {
     value.to_bits() == STALE
 }

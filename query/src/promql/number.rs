@@ -8,6 +8,11 @@ pub fn format_float(value: f64) -> String {
         "NaN".to_owned()
     } else if value.is_infinite() {
         if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned()
+    } else if (1e-4..1e15).contains(&value.abs()) {
+        // Several times faster than the standard library, and without an exponent in this range.
+        let mut buffer = ryu::Buffer::new();
+        let text = buffer.format_finite(value);
+        text.strip_suffix(".0").unwrap_or(text).to_owned()
     } else {
         value.to_string()
     }
@@ -41,6 +46,15 @@ fn with_exponent_outside(value: f64, plain: Range<f64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn formatted_floats_are_shortest_and_round_trip(digits: i64, shift in 0..63_u32, exponent in -22..4) {
+            let value = (digits >> shift) as f64 * 10_f64.powi(exponent);
+            let text = format_float(value);
+            proptest::prop_assert_eq!((text.parse(), text.len()), (Ok(value), value.to_string().len()));
+        }
+    }
 
     #[test]
     fn samples_are_written_as_prometheus_writes_them() {

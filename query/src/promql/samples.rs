@@ -130,7 +130,8 @@ pub(crate) fn begins_with_marker(found: &ScalarSeries<'_>) -> bool {
 
 /// Emits a point's value for each derived Prometheus series. Bucket counts are cumulative; a native histogram
 /// emits its count.
-pub(crate) fn parts_of(point: &Point, emit: &mut dyn FnMut(Part, f64)) {
+#[inline]
+pub(crate) fn parts_of(point: &Point, emit: &mut impl FnMut(Part, f64)) {
     match &point.value {
         PointValue::None => {}
         PointValue::Int(value) => emit(Part::Value, *value as f64),
@@ -214,6 +215,17 @@ impl Instants<'_> {
         let birth_ms = (!delta && began && start_ms >= windows.start_ms()).then_some(start_ms);
         Some(Instant { time_ms, gap_ms, birth_ms })
     }
+
+    /// Same as [`Self::next`] after a needed point, if the next one is needed, in a later millisecond, and has neither a
+    /// gap nor a birth. Otherwise changes nothing and returns `None`.
+    #[inline]
+    fn next_if_regular(&mut self, time_unix_nano: u64, start_time_unix_nano: u64) -> Option<i64> {
+        let (windows, previous_ms, time_ms) = (self.windows, self.previous_ms?, millis(time_unix_nano));
+        let is_regular = (previous_ms + 1..=windows.last_ms).contains(&time_ms)
+            && windows.range_ms >= windows.step_ms
+            && start_time_unix_nano / 1_000_000 <= previous_ms as u64;
+        is_regular.then(|| *self.previous_ms.insert(time_ms))
+    }
 }
 
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`Parts::extract`].
@@ -222,21 +234,31 @@ pub(crate) fn extract_scalars(found: &ScalarSeries<'_>, windows: &Windows, serie
     series.reset(is_delta(kind));
     let is_counter = is_counter(kind, Part::Value);
     let mut instants = Instants { windows, delta: series.delta, previous_ms: None };
-    let times = found.times_unix_nano.iter().zip(found.start_times_unix_nano);
-    for ((time, start), (flags, value)) in times.zip(found.flags.iter().zip(found.values)) {
-        let Some(Instant { time_ms, gap_ms, birth_ms }) = instants.next(*time, *start) else { continue };
-        let value = match value {
-            _ if flags & FLAG_NO_RECORDED_VALUE != 0 => None,
-            Number::None => None,
-            Number::Int(value) => Some(*value as f64),
-            Number::Double(value) => Some(*value),
-        };
+    let value_at = |row: usize| match found.values[row] {
+        _ if found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 => None,
+        Number::None => None,
+        Number::Int(value) => Some(value as f64),
+        Number::Double(value) => Some(value),
+    };
+    let (times, starts) = (found.times_unix_nano, found.start_times_unix_nano);
+    let mut row = 0;
+    while row < times.len() {
+        let (instant, value) = (instants.next(times[row], starts[row]), value_at(row));
+        row += 1;
+        let Some(Instant { time_ms, gap_ms, birth_ms }) = instant else { continue };
         if let Some(value) = value {
             if let Some(start_ms) = gap_ms {
                 push(series, start_ms, 0.0, None);
             }
             series.births.extend(birth_ms.filter(|_| is_counter));
             push(series, time_ms, value, None);
+            while let Some(value) = (row < times.len()).then(|| value_at(row)).flatten()
+                && let Some(time_ms) = instants.next_if_regular(times[row], starts[row])
+            {
+                series.times.push(time_ms);
+                series.values.push(value);
+                row += 1;
+            }
         } else if !series.times.is_empty() {
             push(series, time_ms, f64::from_bits(STALE), None);
         }
@@ -283,55 +305,90 @@ impl Parts {
         self.reset(names, delta);
         let mut uncharged_bytes = 0;
         let mut instants = Instants { windows, delta, previous_ms: None };
+        // The previous point, if `self.last` describes it.
+        let mut extracted: Option<&Point> = None;
         for point in points {
-            let instant = instants.next(point.time_unix_nano, point.start_time_unix_nano);
-            let Some(Instant { time_ms, gap_ms, birth_ms }) = instant else { continue };
             if uncharged_bytes > CHARGE_BATCH_BYTES {
                 memory.add(std::mem::take(&mut uncharged_bytes))?;
             }
+            if extracted.is_some_and(|previous| has_same_buckets(previous, point))
+                && let Some(time_ms) =
+                    instants.next_if_regular(point.time_unix_nano, point.start_time_unix_nano)
+            {
+                uncharged_bytes += SAMPLE_BYTES * self.append_like_previous(point, time_ms);
+                continue;
+            }
+            extracted = None;
+            let Some(instant) = instants.next(point.time_unix_nano, point.start_time_unix_nano) else {
+                continue;
+            };
             if is_stale_point(point) {
                 for (_, series) in self.selected() {
                     uncharged_bytes += SAMPLE_BYTES;
-                    push(series, time_ms, f64::from_bits(STALE), None);
+                    push(series, instant.time_ms, f64::from_bits(STALE), None);
                 }
                 continue;
             }
-            let (native, mut nth) = (native(point), 0);
-            let mut charged = Ok(());
-            parts_of(point, &mut |part, value| {
-                let histogram = native.as_ref().filter(|_| part == Part::Native).cloned();
-                if charged.is_err() || (part == Part::Native && histogram.is_none()) {
-                    return;
-                }
-                let found = self.find(part, &mut nth, || {
-                    let labels = names.labels(&Labels::default(), part);
-                    // A single point can have any number of buckets.
-                    uncharged_bytes += 2 * size_of::<PartSeries>() + labels.bytes();
-                    if uncharged_bytes > CHARGE_BATCH_BYTES {
-                        charged = memory.add(std::mem::take(&mut uncharged_bytes));
-                    }
-                    PartSeries {
-                        labels,
-                        is_selected: None,
-                        samples: LeafSeries { delta, ..LeafSeries::default() },
-                    }
-                });
-                if *found.is_selected.get_or_insert_with(|| is_selected(&found.labels)) {
-                    let series = &mut found.samples;
-                    uncharged_bytes += SAMPLE_BYTES + histogram.as_deref().map_or(0, NativeHistogram::bytes);
-                    if let Some(start_ms) = gap_ms {
-                        push(series, start_ms, 0.0, histogram.as_deref().map(|h| Arc::new(h.emptied())));
-                    }
-                    series.births.extend(birth_ms.filter(|_| is_counter(names.kind, part)));
-                    push(series, time_ms, value, histogram);
-                }
-            });
-            charged?;
+            uncharged_bytes += self.append(names, point, &instant, &is_selected, memory)?;
+            extracted = Some(point);
         }
         if memory.bytes() > REUSED_BYTES_MAX {
             self.names = None;
         }
         Ok(())
+    }
+
+    /// Appends a point to its selected series. Returns the new memory that it has not charged, in bytes.
+    fn append(
+        &mut self,
+        names: &Names,
+        point: &Point,
+        &Instant { time_ms, gap_ms, birth_ms }: &Instant,
+        is_selected: impl Fn(&Labels) -> bool,
+        memory: &mut MemoryReservation<'_>,
+    ) -> Result<usize, QueryError> {
+        let (native, mut nth) = (native(point), 0);
+        let (mut charged, mut uncharged_bytes) = (Ok(()), 0);
+        parts_of(point, &mut |part, value| {
+            let histogram = native.as_ref().filter(|_| part == Part::Native).cloned();
+            if charged.is_err() || (part == Part::Native && histogram.is_none()) {
+                return;
+            }
+            let found = self.find(part, &mut nth, || {
+                let labels = names.labels(&Labels::default(), part);
+                // A single point can have any number of buckets.
+                uncharged_bytes += 2 * size_of::<PartSeries>() + labels.bytes();
+                if uncharged_bytes > CHARGE_BATCH_BYTES {
+                    charged = memory.add(std::mem::take(&mut uncharged_bytes));
+                }
+                let samples = LeafSeries { delta: is_delta(names.kind), ..LeafSeries::default() };
+                PartSeries { labels, is_selected: None, samples }
+            });
+            if *found.is_selected.get_or_insert_with(|| is_selected(&found.labels)) {
+                let series = &mut found.samples;
+                uncharged_bytes += SAMPLE_BYTES + histogram.as_deref().map_or(0, NativeHistogram::bytes);
+                if let Some(start_ms) = gap_ms {
+                    push(series, start_ms, 0.0, histogram.as_deref().map(|h| Arc::new(h.emptied())));
+                }
+                series.births.extend(birth_ms.filter(|_| is_counter(names.kind, part)));
+                push(series, time_ms, value, histogram);
+            }
+        });
+        Ok(charged.map(|()| uncharged_bytes)?)
+    }
+
+    /// Same as [`Self::append`] for a regular point with the buckets of the previous one. Returns the number of samples.
+    fn append_like_previous(&mut self, point: &Point, time_ms: i64) -> usize {
+        let (mut slots, mut count) = (self.last.iter(), 0);
+        parts_of(point, &mut |_, value| {
+            let part = &mut self.series[slots.next().expect("the previous point had this part").1];
+            if part.is_selected == Some(true) {
+                part.samples.times.push(time_ms);
+                part.samples.values.push(value);
+                count += 1;
+            }
+        });
+        count
     }
 
     /// Returns the extracted series that have samples, each with its name and any `le` or `quantile`.
@@ -371,6 +428,20 @@ impl Parts {
         *nth += 1;
         &mut self.series[slot]
     }
+}
+
+/// Returns whether `point` yields the same distinct series as `previous`, in the same order.
+#[inline]
+fn has_same_buckets(previous: &Point, point: &Point) -> bool {
+    let (PointValue::Histogram(a), PointValue::Histogram(b)) = (&previous.value, &point.value) else {
+        return false;
+    };
+    let (bounds, others) = (&a.explicit_bounds, &b.explicit_bounds);
+    !is_stale_point(point)
+        && (bounds.len(), a.bucket_counts.len(), a.sum.is_some())
+            == (others.len(), b.bucket_counts.len(), b.sum.is_some())
+        && bounds.iter().zip(others).all(|(bound, other)| bound.to_bits() == other.to_bits())
+        && bounds.is_sorted_by(|lower, upper| lower < upper)
 }
 
 /// Converts a point to a native histogram. Returns `None` for other point types and unsupported scales.

@@ -263,6 +263,9 @@ fn strings<T>(out: &mut Vec<u8>, effort: Effort, items: &[&T], text: impl Fn(&T)
     bytes::encode(out, effort, &slices);
 }
 
+/// Limits what a corrupt count can make [`collect`] allocate before it fails.
+const PREALLOCATED_MAX: usize = 1 << 14;
+
 /// Builds a vector by calling `item` `count` times, typically to assemble rows from decoded columns.
 ///
 /// # Errors
@@ -272,5 +275,10 @@ pub(crate) fn collect<T>(
     count: usize,
     mut item: impl FnMut() -> Option<T>,
 ) -> Result<Vec<T>, FormatError> {
-    (0..count).map(|_| item().ok_or_else(|| error.clone())).collect()
+    let mut items = Vec::with_capacity(count.min(PREALLOCATED_MAX));
+    for _ in 0..count {
+        let Some(item) = item() else { return Err(error) };
+        items.push(item);
+    }
+    Ok(items)
 }

@@ -12,7 +12,7 @@ use foldhash::HashMap;
 
 use super::MemPart;
 use crate::batch::{Batch, FormatError};
-use crate::model::{Point, PointValue, Shard, Tenant};
+use crate::model::{PointValue, Shard, Tenant};
 use crate::page::{PointColumns, PointRef};
 use crate::series::SeriesTable;
 
@@ -22,6 +22,8 @@ pub(super) const LIST_EXPANSION: u64 = 4;
 
 /// Marks the end of a series' list of samples, and a series without samples.
 const NONE: u32 = u32::MAX;
+
+const CHAINS_AT_ONCE: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct Head {
@@ -226,56 +228,73 @@ impl Head {
         entry
     }
 
-    /// Yields the numbers of an entry's samples that `filter` accepts, newest first.
-    fn samples_of(&self, entry: u32, filter: &HeadFilter) -> impl Iterator<Item = u32> {
+    #[inline]
+    fn accepts(&self, filter: &HeadFilter, sample: u32) -> bool {
         let limit = filter.parts.checked_sub(1).map_or(0, |last| self.parts[last].1);
-        let link = |sample: u32| (sample != NONE).then_some(sample);
-        let previous = move |sample: &u32| link(self.samples[*sample as usize].previous);
-        std::iter::successors(link(self.chains[entry as usize].last), previous).filter(move |sample| {
-            let stamp = &self.stamps[self.samples[*sample as usize].stamp as usize];
-            *sample < limit && filter.time_unix_nano.contains(&stamp.time_unix_nano)
-        })
+        let stamp = &self.stamps[self.samples[sample as usize].stamp as usize];
+        sample < limit && filter.time_unix_nano.contains(&stamp.time_unix_nano)
     }
 
     pub(crate) fn has_point(&self, entry: u32, filter: &HeadFilter) -> bool {
-        self.samples_of(entry, filter).next().is_some()
+        let link = |sample: u32| (sample != NONE).then_some(sample);
+        let previous = |sample: &u32| link(self.samples[*sample as usize].previous);
+        std::iter::successors(link(self.chains[entry as usize].last), previous)
+            .any(|sample| self.accepts(filter, sample))
+    }
+
+    /// Fills `chains` with the sample numbers of the next entries, newest first, and returns how many entries it took.
+    /// Following several chains at once overlaps their cache misses.
+    fn follow_chains(
+        &self,
+        entries: &mut impl Iterator<Item = u32>,
+        chains: &mut [Vec<u32>; CHAINS_AT_ONCE],
+    ) -> usize {
+        let (mut next, mut count) = ([NONE; CHAINS_AT_ONCE], 0);
+        for entry in entries.take(CHAINS_AT_ONCE) {
+            next[count] = self.chains[entry as usize].last;
+            count += 1;
+        }
+        while next != [NONE; CHAINS_AT_ONCE] {
+            for (sample, chain) in next.iter_mut().zip(&mut *chains).filter(|(sample, _)| **sample != NONE) {
+                chain.push(*sample);
+                *sample = self.samples[*sample as usize].previous;
+            }
+        }
+        count
     }
 
     /// Returns the points of the first `entries` in arrival order, and where those of each entry end. Stops after the
     /// entry that reaches `points_max`.
     pub(crate) fn read(
         &self,
-        entries: impl Iterator<Item = u32>,
+        mut entries: impl Iterator<Item = u32>,
         filter: &HeadFilter,
         points_max: usize,
     ) -> Result<(Vec<usize>, PointColumns), FormatError> {
         let (mut ends, mut points) = (Vec::new(), PointColumns::default());
-        let (mut numbers, mut incomplete) = (Vec::new(), Vec::new());
-        for entry in entries {
-            numbers.extend(self.samples_of(entry, filter));
-            for number in numbers.drain(..).rev() {
-                let Sample { bits, stamp, .. } = self.samples[number as usize];
-                let Stamp { time_unix_nano, start_time_unix_nano, flags, kind, has_exemplars } =
-                    self.stamps[stamp as usize];
-                if kind == ValueKind::Distribution || has_exemplars && filter.exemplars {
-                    incomplete.push((number, points.len()));
+        let (mut chains, mut incomplete) = (Default::default(), Vec::new());
+        'entries: while let count @ 1.. = self.follow_chains(&mut entries, &mut chains) {
+            for chain in &mut chains[..count] {
+                for number in chain.drain(..).rev().filter(|number| self.accepts(filter, *number)) {
+                    let Sample { bits, stamp, .. } = self.samples[number as usize];
+                    let Stamp { time_unix_nano, start_time_unix_nano, flags, kind, has_exemplars } =
+                        self.stamps[stamp as usize];
+                    if kind == ValueKind::Distribution || has_exemplars && filter.exemplars {
+                        incomplete.push((number, points.len()));
+                    }
+                    points.times.push(time_unix_nano);
+                    points.start_times.push(start_time_unix_nano);
+                    points.flags.push(flags);
+                    points.values.push(match kind {
+                        ValueKind::Int => PointValue::Int(bits as i64),
+                        ValueKind::Double => PointValue::Double(f64::from_bits(bits)),
+                        ValueKind::None | ValueKind::Distribution => PointValue::None,
+                    });
                 }
-                let value = match kind {
-                    ValueKind::Int => PointValue::Int(bits as i64),
-                    ValueKind::Double => PointValue::Double(f64::from_bits(bits)),
-                    ValueKind::None | ValueKind::Distribution => PointValue::None,
-                };
-                points.push(Point {
-                    time_unix_nano,
-                    start_time_unix_nano,
-                    flags,
-                    value,
-                    exemplars: Vec::new(),
-                });
-            }
-            ends.push(points.len());
-            if points.len() >= points_max {
-                break;
+                ends.push(points.len());
+                if points.len() >= points_max {
+                    break 'entries;
+                }
             }
         }
         self.complete(incomplete, filter.exemplars, &mut points)?;
@@ -289,7 +308,7 @@ impl Head {
         exemplars: bool,
         points: &mut PointColumns,
     ) -> Result<(), FormatError> {
-        incomplete.sort_unstable();
+        incomplete.sort_unstable_by_key(|(sample, _)| *sample);
         let locate = |(sample, target): (u32, usize)| -> (&Batch, usize, usize) {
             let (part, end) = &self.parts[self.parts.partition_point(|(_, end)| *end <= sample)];
             (&part.batch, (part.header().rows.end - (end - sample)) as usize, target)

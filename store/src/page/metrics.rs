@@ -117,10 +117,10 @@ impl OpenPage<'_> {
         visit: &mut dyn FnMut(u32, Point),
     ) -> Result<(), FormatError> {
         self.table(|table| {
-            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, filter)?;
+            let SelectedRows { rows, slots, times } = select_rows(table, &self.rows, placed, filter)?;
             if !rows.is_empty() {
                 let points = decode_points(table, &rows, times, filter.exemplars)?;
-                places.into_iter().zip(points.into_points()).for_each(|(slot, point)| visit(slot, point));
+                slots.into_iter().zip(points.into_points()).for_each(|(slot, point)| visit(slot, point));
             }
             Ok(())
         })
@@ -134,18 +134,18 @@ impl OpenPage<'_> {
         filter: &PointFilter<'_>,
     ) -> Result<PageSamples, FormatError> {
         self.table(|table| {
-            let SelectedRows { rows, slots: places, times } = select_rows(table, &self.rows, placed, filter)?;
+            let SelectedRows { rows, slots, times } = select_rows(table, &self.rows, placed, filter)?;
             if rows.is_empty() {
                 return Ok(PageSamples::default());
             }
             let start_times = table.read(START_TIME, &rows, integers::decode_u64)?;
             let flags = table.read(FLAGS, &rows, integers::decode_as)?;
             let values = table.table(VALUE, rows.count(), |table| points::decode_scalars(table, &rows))?;
-            let lengths = [places.len(), times.len(), start_times.len(), flags.len(), values.len()];
+            let lengths = [slots.len(), times.len(), start_times.len(), flags.len(), values.len()];
             if lengths.iter().any(|length| *length != rows.len()) {
                 return Err(table.invalid());
             }
-            Ok(PageSamples { slots: places, samples: ScalarSamples { times, start_times, flags, values } })
+            Ok(PageSamples { slots, samples: ScalarSamples { times, start_times, flags, values } })
         })
     }
 }
@@ -164,8 +164,9 @@ fn select_rows(
                 return Err(table.invalid());
             }
             let rows = Selection::of(all.count(), placed.iter().map(|(rows, _)| rows.clone()));
-            let slots = placed.iter().flat_map(|(rows, slot)| std::iter::repeat_n(*slot, rows.len()));
-            (rows, slots.collect())
+            let mut slots = Vec::with_capacity(rows.len());
+            placed.iter().for_each(|(rows, slot)| slots.resize(slots.len() + rows.len(), *slot));
+            (rows, slots)
         }
         None => select_by_series(table, all, filter)?,
     };
@@ -173,8 +174,10 @@ fn select_rows(
         return Ok(SelectedRows { rows, slots, times: Vec::new() });
     }
     let mut times = table.read(TIME, &rows, integers::decode_u64)?;
-    let in_time: Vec<bool> = times.iter().map(|time| filter.time_unix_nano.contains(time)).collect();
-    if in_time.contains(&false) {
+    let (start, end) = (filter.time_unix_nano.start, filter.time_unix_nano.end);
+    let is_in_time = |time: &u64| time.wrapping_sub(start) < end.saturating_sub(start);
+    if !times.iter().all(is_in_time) {
+        let in_time: Vec<bool> = times.iter().map(is_in_time).collect();
         rows = rows.narrow(|row| in_time[row]);
         retain_by_mask(&mut slots, &in_time);
         retain_by_mask(&mut times, &in_time);

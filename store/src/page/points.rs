@@ -96,12 +96,16 @@ pub(super) fn decode_scalars(
     selection: &Selection,
 ) -> Result<Vec<Number>, FormatError> {
     let kinds: Vec<u8> = table.read(KIND, &Selection::all(selection.count()), integers::decode_as)?;
-    let mut ints = table.read(INTEGERS, &selection.nested_equal(&kinds, 1), integers::decode)?.into_iter();
+    let ints = table.read(INTEGERS, &selection.nested_equal(&kinds, 1), integers::decode)?;
+    if ints.len() == selection.len() {
+        return Ok(ints.into_iter().map(Number::Int).collect());
+    }
     let doubles = table.read(DOUBLES, &selection.nested_equal(&kinds, 2), floats::decode)?;
     if doubles.len() == selection.len() {
         return Ok(doubles.into_iter().map(Number::Double).collect());
     }
-    let (mut doubles, mut kinds) = (doubles.into_iter(), selection.take(kinds).into_iter());
+    let (mut ints, mut doubles, mut kinds) =
+        (ints.into_iter(), doubles.into_iter(), selection.take(kinds).into_iter());
     collect(table.invalid(), selection.len(), || {
         Some(match kinds.next()? {
             0 => Number::None,

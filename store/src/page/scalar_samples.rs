@@ -52,6 +52,16 @@ impl ScalarSamples {
         }
     }
 
+    /// Returns the samples at `rows`, in that order.
+    pub(crate) fn gather(&self, rows: &[usize]) -> Self {
+        ScalarSamples {
+            times: rows.iter().map(|row| self.times[*row]).collect(),
+            start_times: rows.iter().map(|row| self.start_times[*row]).collect(),
+            flags: rows.iter().map(|row| self.flags[*row]).collect(),
+            values: rows.iter().map(|row| self.values[*row]).collect(),
+        }
+    }
+
     pub(crate) fn clear(&mut self) {
         self.times.clear();
         self.start_times.clear();

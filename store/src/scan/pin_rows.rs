@@ -23,6 +23,9 @@ pub(super) struct PointSet {
 
 /// Collects the metric points of a scan, page by page.
 pub(super) trait Gather {
+    /// Whether only gauges and sums are collected.
+    const IS_SCALAR: bool;
+
     /// Adds the matching points of a page. `placed` gives the row ranges of the selected series, if known.
     fn add_page(
         &mut self,
@@ -42,6 +45,8 @@ pub(super) trait Gather {
 }
 
 impl Gather for PointSet {
+    const IS_SCALAR: bool = false;
+
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,

@@ -71,6 +71,8 @@ pub(super) struct ScalarSampleSet {
 }
 
 impl Gather for ScalarSampleSet {
+    const IS_SCALAR: bool = true;
+
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,
@@ -167,14 +169,16 @@ fn merge(pages: &[ScalarSamples], runs: &mut [Run], merged: &mut ScalarSamples) 
     if is_ascending(&merged.times) {
         return;
     }
-    let all = std::mem::take(merged);
+    let all = &*merged;
     let mut rows: Vec<usize> = (0..all.times.len()).collect();
     rows.sort_by_key(|row| all.times[*row]);
-    for same in rows.chunk_by(|a, b| all.times[*a] == all.times[*b]) {
-        let shown = same.iter().copied().reduce(|held, new| {
-            let (a, b) = (all.point(held), all.point(new));
-            if a != b && point_supersedes(&b, &a) { new } else { held }
-        });
-        shown.into_iter().for_each(|row| merged.extend(&all, row..row + 1));
-    }
+    rows.dedup_by(|new, held| {
+        let is_same = all.times[*new] == all.times[*held];
+        if is_same {
+            let [a, b] = [*held, *new].map(|row| all.point(row));
+            *held = if a != b && point_supersedes(&b, &a) { *new } else { *held };
+        }
+        is_same
+    });
+    *merged = all.gather(&rows);
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 
 use foldhash::HashMap;
@@ -21,12 +21,17 @@ use crate::series::{Dictionary, SeriesView};
 
 /// Shards share a pass up to this many points.
 const PASS_POINTS: usize = 1 << 20;
+/// Scans of local data use smaller passes, whose points stay in the CPU cache. Each pass opens every source,
+/// so it gets at least `SOURCE_POINTS` per source.
+const SMALL_PASS_POINTS: u64 = 1 << 13;
+const SOURCE_POINTS: u64 = 1 << 11;
 /// A shard with this many times as many points is divided by series id. That decodes its pages more than once.
 const SHARD_FACTOR: u64 = 4;
 /// Counts a series of one source as this many points, for its labels and row ranges.
 const SERIES_POINTS: u64 = 4;
-/// Number of points that are read from a head before they are charged to the budget.
-const HEAD_CHUNK_POINTS: usize = 1 << 15;
+/// Number of points that are read from a head before they are charged to the budget. Each chunk of histograms decodes
+/// the head's batches again.
+const HEAD_CHUNK_POINTS: usize = 1 << 17;
 
 /// Collects the points of the series that match `select`, and passes them to `finish` with these series, once per pass.
 pub(super) fn scan<G: Gather + Default>(
@@ -37,6 +42,10 @@ pub(super) fn scan<G: Gather + Default>(
 ) -> Result<(), ScanError> {
     let points_max =
         bound("pass points", PASS_POINTS).min(sources.budget.memory_bytes_max() / 256).max(1) as u64;
+    let mut shared_points_max = match sources.segments.iter().any(|segment| segment.is_tiered()) {
+        true => points_max,
+        false => SMALL_PASS_POINTS.max(SOURCE_POINTS * sources.metric_source_count() as u64).min(points_max),
+    };
     let (mut selections, mut memory) = (Vec::new(), sources.budget.reservation());
     let (mut shard_points, mut total) = (BTreeMap::<Shard, u64>::new(), 0);
     // Most scans need one pass. It starts at once, so that it reads a tiered segment while that is cached.
@@ -52,8 +61,12 @@ pub(super) fn scan<G: Gather + Default>(
             total += points;
             memory.add(size_of::<ShardEntries>() + 4 * entries.capacity())?;
         }
+        if !G::IS_SCALAR && matches!(source, MetricSource::Head(..)) && !selected.is_empty() {
+            // Every pass would decode the head's batches again.
+            shared_points_max = points_max;
+        }
         source.count_pages(sources, &selected);
-        only_pass.take_if(|_| total > points_max);
+        only_pass.take_if(|_| total > shared_points_max);
         if let Some(pass) = &mut only_pass {
             pass.read(&source, &selected, select)?;
         }
@@ -63,7 +76,7 @@ pub(super) fn scan<G: Gather + Default>(
         return finish(pass.points, pass.series).map(drop);
     }
     let mut series_count = 0;
-    for (shards, ids) in plan_passes(&shard_points, points_max) {
+    for (shards, ids) in plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max) {
         let mut pass = Pass::<G>::new(sources, exemplars, ids, series_count);
         for (index, selected) in selections.iter().enumerate() {
             let start = selected.partition_point(|(shard, _)| shard < shards.start());
@@ -80,10 +93,12 @@ pub(super) fn scan<G: Gather + Default>(
     Ok(())
 }
 
-/// Returns the shards and series ids of each pass, given the estimated number of points in each shard.
+/// Returns the shards and series ids of each pass, given the estimated number of points in each shard. Shards
+/// share a pass up to `points_max`, and a shard is divided above `shard_points_max`.
 fn plan_passes(
     shard_points: &BTreeMap<Shard, u64>,
     points_max: u64,
+    shard_points_max: u64,
 ) -> Vec<(RangeInclusive<Shard>, RangeInclusive<u128>)> {
     let (mut passes, mut room) = (Vec::<(RangeInclusive<Shard>, _)>::new(), 0_u64);
     for (&shard, &points) in shard_points {
@@ -93,7 +108,7 @@ fn plan_passes(
             continue;
         }
         // Ids are uniformly distributed.
-        let slices = u128::from(points.div_ceil(SHARD_FACTOR * points_max).clamp(1, 1 << 12));
+        let slices = u128::from(points.div_ceil(shard_points_max).clamp(1, 1 << 12));
         let width = u128::MAX / slices;
         let end = |slice| if slice + 1 == slices { u128::MAX } else { (slice + 1) * width - 1 };
         passes.extend((0..slices).map(|slice| (shard..=shard, slice * width..=end(slice))));
@@ -117,18 +132,29 @@ impl MetricSource<'_> {
     /// Records how many pages are in scope, and how many of them have no selected series.
     fn count_pages(&self, sources: &Sources<'_>, selected: &[ShardEntries]) {
         let MetricSource::Segment(segment) = self else { return };
-        let pages = sources.pages_in_scope(segment.open, segment);
-        let has_selected = |page: &&usize| {
-            let shard = segment.groups()[segment.pages()[**page].group].shard;
-            selected.binary_search_by_key(&shard, |(shard, _)| *shard).is_ok_and(|found| {
-                let (entries, of_page) = (&selected[found].1, segment.page_entries(**page));
-                let next = entries.get(entries.partition_point(|entry| (*entry as usize) < of_page.start));
-                next.is_some_and(|entry| (*entry as usize) < of_page.end)
-            })
+        let in_time = |pages: Range<usize>| {
+            let pages = segment.pages()[pages].iter();
+            pages.filter(|page| sources.times().may_have(page.time_unix_nano.clone(), u64::MAX)).count()
+                as u64
         };
+        let groups = segment.groups_of(&sources.scope.tenant, sources.shards(segment.open));
+        let total: u64 = match sources.has_whole(segment.open) {
+            true => groups.map(|group| group.pages.len() as u64).sum(),
+            false => groups.map(|group| in_time(group.pages.clone())).sum(),
+        };
+        let (mut with_selected, mut next_page) = (0, 0);
+        for mut entries in selected.iter().map(|(_, entries)| &entries[..]) {
+            while let Some(pages) = entries.first().map(|entry| segment.pages_of_entry(*entry)) {
+                with_selected += in_time(pages.start.max(next_page).min(pages.end)..pages.end);
+                next_page = pages.end;
+                // Only the last entry of a page can continue in the next one.
+                let last = pages.last().map_or(0, |page| segment.page_entries(page).end.saturating_sub(1));
+                entries = &entries[entries.partition_point(|entry| (*entry as usize) < last).max(1)..];
+            }
+        }
         let profile = sources.budget.profile();
-        profile.add(Counter::Pages, pages.len() as u64);
-        profile.add(Counter::PagesPruned, (pages.len() - pages.iter().filter(has_selected).count()) as u64);
+        profile.add(Counter::Pages, total);
+        profile.add(Counter::PagesPruned, total.saturating_sub(with_selected));
     }
 }
 
@@ -296,7 +322,7 @@ mod tests {
             id in prop_oneof![any::<u128>(), Just(0), Just(u128::MAX), Just(u128::MAX / 2)],
         ) {
             let points: BTreeMap<Shard, u64> = points.into_iter().map(|(shard, count)| (Shard(shard), count)).collect();
-            let passes = plan_passes(&points, 300);
+            let passes = plan_passes(&points, 300, 1200);
             for shard in points.keys() {
                 let count = passes.iter().filter(|(shards, ids)| shards.contains(shard) && ids.contains(&id)).count();
                 prop_assert_eq!(count, 1);

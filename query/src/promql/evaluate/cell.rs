@@ -19,6 +19,7 @@ const UNSCALED_MAX: f64 = 1e280;
 const SCALE: f64 = 1.0 / (1_u128 << 64) as f64;
 
 /// Returns the number of floats in a cell; 0 for aggregations that need the series themselves.
+#[inline]
 pub(super) fn width(op: Aggregation) -> usize {
     match op {
         Aggregation::Count | Aggregation::Group | Aggregation::Min | Aggregation::Max => 1,
@@ -28,9 +29,27 @@ pub(super) fn width(op: Aggregation) -> usize {
     }
 }
 
+/// Adds the value of each step to the cell of that step.
+pub(super) fn add_all(op: Aggregation, cells: &mut [f64], values: impl Iterator<Item = Option<f64>>) {
+    #[inline(always)]
+    fn add_each(op: Aggregation, cells: &mut [f64], values: impl Iterator<Item = Option<f64>>) {
+        for (cell, value) in cells.chunks_exact_mut(width(op)).zip(values) {
+            if let Some(value) = value {
+                add(op, cell, value);
+            }
+        }
+    }
+    // With a constant operator, the loop has no dispatch.
+    match op {
+        Aggregation::Sum => add_each(Aggregation::Sum, cells, values),
+        Aggregation::Avg => add_each(Aggregation::Avg, cells, values),
+        op => add_each(op, cells, values),
+    }
+}
+
 /// Adds one value to a cell.
-#[inline]
-pub(super) fn add(op: Aggregation, cell: &mut [f64], value: f64) {
+#[inline(always)]
+fn add(op: Aggregation, cell: &mut [f64], value: f64) {
     let single = match op {
         Aggregation::Count | Aggregation::Group => [1.0; 3],
         Aggregation::Avg if value.abs() > UNSCALED_MAX => [value * SCALE, 0.0, -1.0],
@@ -41,7 +60,7 @@ pub(super) fn add(op: Aggregation, cell: &mut [f64], value: f64) {
 }
 
 /// Adds the values of the cell `other` to `cell`.
-#[inline]
+#[inline(always)]
 pub(super) fn merge(op: Aggregation, cell: &mut [f64], other: &[f64]) {
     if is_stale(other[0]) {
         return;

@@ -27,8 +27,10 @@ impl Change {
 
 /// Computes `rate`, `increase` or `delta` over a window of floats. Returns `None` if there are too few
 /// samples.
+#[inline(always)]
 pub(super) fn change(window: &Window<'_>, kind: Change) -> Option<f64> {
-    let change = match change_from_start_times(window, kind) {
+    let has_start_times = window.delta || !window.births.is_empty();
+    let change = match has_start_times.then(|| change_from_start_times(*window, kind)).flatten() {
         Some(change) => change,
         None => {
             let values = window.values;
@@ -52,11 +54,11 @@ pub(super) fn change_native(
     histograms: &[&Arc<NativeHistogram>],
     kind: Change,
 ) -> Option<NativeHistogram> {
-    let known = change_from_start_times(window, kind);
+    let known = change_from_start_times(*window, kind);
     let mut samples: Vec<&NativeHistogram> = histograms.iter().map(|histogram| &***histogram).collect();
     let nothing = histograms[0].emptied();
     if known.is_some() {
-        let before = window.before.filter(|_| window.delta);
+        let before = window.before().filter(|_| window.delta);
         samples.insert(0, before.and_then(|before| before.histogram).unwrap_or(&nothing));
     }
     let last = samples.len().checked_sub(1).filter(|last| *last > 0)?;
@@ -97,7 +99,8 @@ pub(super) fn change_native(
 
 /// Computes the change from start timestamps, for delta series and for counters that started inside the
 /// window. Returns `None` for other series, which need Prometheus-style extrapolation.
-fn change_from_start_times(window: &Window<'_>, kind: Change) -> Option<f64> {
+#[inline(never)]
+fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
     let (times, values) = (window.times, window.values);
     let birth_ms = window.start_time_before(0).filter(|_| kind.is_counter_function());
     if !window.delta && birth_ms.is_none() {
@@ -106,9 +109,9 @@ fn change_from_start_times(window: &Window<'_>, kind: Change) -> Option<f64> {
     let seconds = |from_ms: i64, to_ms: i64| (to_ms - from_ms) as f64 / 1000.0;
     // Start of the first value's interval. If unknown, assume that it is as long as the next interval.
     let from_ms = birth_ms
-        .or_else(|| window.before.map(|before| before.time_ms))
+        .or_else(|| window.before().map(|before| before.time_ms))
         .or_else(|| times.get(1).map(|next_ms| times[0] - (next_ms - times[0])));
-    let first = values[0] - window.before.filter(|_| window.delta).map_or(0.0, |before| before.value);
+    let first = values[0] - window.before().filter(|_| window.delta).map_or(0.0, |before| before.value);
     // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.
     let cut_ms = from_ms.filter(|from_ms| *from_ms + 1 < window.start_ms);
     let inside =
@@ -148,23 +151,68 @@ fn change_from_start_times(window: &Window<'_>, kind: Change) -> Option<f64> {
 /// boundaries (`extrapolatedRate` in Prometheus' `promql/functions.go`). It is limited if the series seems to
 /// start or end inside the window, or a counter would go below zero. `first` is a counter's first value, or
 /// NaN for gauges.
+#[inline(always)]
 fn extrapolation(window: &Window<'_>, first: f64, difference: f64) -> f64 {
-    let times = window.times;
-    let last = times.len() - 1;
-    let seconds = |from_ms: i64, to_ms: i64| (to_ms - from_ms) as f64 / 1000.0;
-    let sampled = seconds(times[0], times[last]);
-    let between_samples = sampled / last as f64;
-    let threshold = between_samples * 1.1;
-    let mut to_start = seconds(window.start_ms, times[0]);
-    if to_start >= threshold {
-        to_start = between_samples / 2.0;
+    let (times, last) = (window.times, window.times.len() - 1);
+    let gaps_ms = [times[0] - window.start_ms, window.end_ms - times[last]];
+    let (sampled_ms, [to_start_ms, _]) = (times[last] - times[0], gaps_ms);
+    // Usually no limit applies, and multiplications can show that. Divisions would dominate the cost of a step.
+    let is_regular = gaps_ms[0].max(gaps_ms[1]) as f64 * last as f64 <= 1.05 * sampled_ms as f64;
+    let may_reach_zero = first * (sampled_ms as f64) < difference * (to_start_ms + 1) as f64;
+    if is_regular && !may_reach_zero && difference < MULTIPLIED_MAX {
+        return (window.end_ms - window.start_ms) as f64 / sampled_ms as f64;
     }
+    limited_extrapolation(sampled_ms, last, gaps_ms, first, difference)
+}
+
+/// Values below this cannot overflow when multiplied by a duration.
+const MULTIPLIED_MAX: f64 = 1e280;
+
+/// Same as [`extrapolation`], given the time between the first and the last of `intervals + 1` samples, and their
+/// distances from the window's boundaries.
+#[inline(never)]
+fn limited_extrapolation(
+    sampled_ms: i64,
+    intervals: usize,
+    gaps_ms: [i64; 2],
+    first: f64,
+    difference: f64,
+) -> f64 {
+    let sampled = sampled_ms as f64 / 1000.0;
+    let between_samples = sampled / intervals as f64;
+    let [mut to_start, to_end] = gaps_ms
+        .map(|gap_ms| gap_ms as f64 / 1000.0)
+        .map(|gap| if gap >= between_samples * 1.1 { between_samples / 2.0 } else { gap });
     if difference > 0.0 && first >= 0.0 {
         to_start = to_start.min(sampled * (first / difference));
     }
-    let mut to_end = seconds(times[last], window.end_ms);
-    if to_end >= threshold {
-        to_end = between_samples / 2.0;
-    }
     (sampled + to_start + to_end) / sampled
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::super::labels::Labels;
+    use super::super::super::merge::Samples;
+    use super::super::select::{WindowCursor, without_stale};
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_shortcut_agrees_with_the_limited_extrapolation(
+            intervals_ms in prop::collection::vec(prop_oneof![Just(30_000_i64), 29_000..31_000_i64], 2..12),
+            to_end_ms in prop_oneof![0..40_000_i64, Just(33_000)],
+            first in prop_oneof![Just(f64::NAN), Just(0.0), Just(1e300), -5.0..50.0, 0.0..1e9],
+            difference in prop_oneof![Just(f64::NAN), Just(0.0), Just(1e307), -5.0..500.0],
+        ) {
+            let times: Vec<i64> = (1..=intervals_ms.len()).map(|count| intervals_ms[..count].iter().sum()).collect();
+            let (labels, values, last) = (&Labels::default(), &vec![0.0; times.len()], times.len() - 1);
+            let series = without_stale(Samples { labels, delta: false, times: &times, values, histograms: &[], births: &[] });
+            let end_ms = times[last] + to_end_ms;
+            let window = WindowCursor::default().advance(&series, 0, end_ms, end_ms).unwrap();
+            let expected = limited_extrapolation(times[last] - times[0], last, [times[0], to_end_ms], first, difference);
+            prop_assert!((extrapolation(&window, first, difference) - expected).abs() < 1e-14);
+        }
+    }
 }

@@ -8,7 +8,7 @@ use super::super::ast::{Node, Range, RangeFunction, Shift};
 use super::super::labels::METRIC_NAME;
 use super::super::native::NativeHistogram;
 use super::increase::{Change, change, change_native};
-use super::select::{RangeSeries, Window};
+use super::select::{RangeSeries, Window, WindowCursor};
 use super::sum::{self, Sum};
 use super::{Annotations, Column, Evaluator, Sample, Timeline, merge_duplicates, native};
 use crate::QueryError;
@@ -90,14 +90,26 @@ impl RangeCall<'_> {
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
         values.reserve_exact(when.steps());
+        if series.histograms.is_empty() {
+            // Counter functions cost less than passing them a window, so they are inlined into loops of their own.
+            match self.function {
+                RangeFunction::Rate => {
+                    self.map_windows(series, when, values, |window| change(window, Change::Rate))
+                }
+                RangeFunction::Increase => {
+                    self.map_windows(series, when, values, |window| change(window, Change::Increase))
+                }
+                _ => self.map_windows(series, when, values, |window| self.apply(window, when)),
+            }
+            return Ok(());
+        }
         for window in series.windows(self.shift, self.range_ms, *when) {
             let Some(window) = window else {
                 values.push(None);
                 continue;
             };
             if window.histograms.iter().all(Option::is_none) {
-                let param = self.params.get(window.step).copied().unwrap_or(f64::NAN);
-                values.push(apply(self.function, &window, param, when.at(window.step)).map(Sample::Float));
+                values.push(self.apply(&window, when).map(Sample::Float));
                 continue;
             }
             let histograms: Option<Vec<_>> = window.histograms.iter().map(Option::as_ref).collect();
@@ -114,6 +126,25 @@ impl RangeCall<'_> {
             values.push(sample);
         }
         Ok(())
+    }
+
+    #[inline(never)]
+    fn map_windows(
+        &self,
+        series: &RangeSeries<'_>,
+        when: &Timeline,
+        values: &mut Vec<Option<Sample>>,
+        function: impl Fn(&Window<'_>) -> Option<f64>,
+    ) {
+        let (mut cursor, shift, range_ms, when) = (WindowCursor::default(), self.shift, self.range_ms, *when);
+        values.extend((0..when.steps()).map(move |step| {
+            function(&cursor.advance(series, step, shift.apply(when.at(step)), range_ms)?).map(Sample::Float)
+        }));
+    }
+
+    fn apply(&self, window: &Window<'_>, when: &Timeline) -> Option<f64> {
+        let param = self.params.get(window.step).copied().unwrap_or(f64::NAN);
+        apply(self.function, window, param, when.at(window.step))
     }
 }
 

@@ -156,19 +156,21 @@ impl Aggregator {
             return self.charge(budget);
         }
         let group = &mut self.groups[index];
-        for (step, value) in values.iter().enumerate() {
-            let cell = &mut group.cells[step * width..][..width];
-            match value {
-                Some(Sample::Float(value)) => cell::add(op, cell, *value),
-                Some(Sample::Histogram(_)) if counts => cell::add(op, cell, 1.0),
-                Some(Sample::Histogram(more)) if sums => {
-                    self.bytes += group.add_histograms((step, steps), more, 1.0);
-                    // One histogram can be copied to every step, so charge before the next copy.
-                    budget.reserve(self.bytes.saturating_sub(self.charged_bytes))?;
-                    self.charged_bytes = self.charged_bytes.max(self.bytes);
-                }
-                Some(Sample::Histogram(_)) | None => {}
+        let mut has_histograms = false;
+        let float = |value: &Option<Sample>| match value.as_ref()? {
+            Sample::Float(value) => Some(*value),
+            Sample::Histogram(_) => {
+                has_histograms = true;
+                counts.then_some(1.0)
             }
+        };
+        cell::add_all(op, &mut group.cells, values.iter().map(float));
+        for (step, value) in values.iter().enumerate().take_while(|_| sums && has_histograms) {
+            let Some(Sample::Histogram(more)) = value else { continue };
+            self.bytes += group.add_histograms((step, steps), more, 1.0);
+            // One histogram can be copied to every step, so charge before the next copy.
+            budget.reserve(self.bytes.saturating_sub(self.charged_bytes))?;
+            self.charged_bytes = self.charged_bytes.max(self.bytes);
         }
         self.charge(budget)
     }

@@ -74,10 +74,20 @@ fn latest<'a>(
     let mut after = 0;
     (0..when.steps()).map(move |step| {
         let time_ms = shift.apply(when.at(step));
-        after += series.times[after..].partition_point(|sample_ms| *sample_ms <= time_ms);
+        after = skip_while(series.times, after, |sample_ms| sample_ms <= time_ms);
         let at = after.checked_sub(1)?;
         (series.times[at] > time_ms - lookback_ms && !is_stale(series.values[at])).then_some(at)
     })
+}
+
+/// Returns the first index from `start` whose element fails `predicate`. Consecutive steps move by few samples, and a
+/// binary search would take longer than evaluating the step.
+#[inline(always)]
+fn skip_while<T: Copy>(sorted: &[T], mut start: usize, predicate: impl Fn(T) -> bool) -> usize {
+    while sorted.get(start).is_some_and(|element| predicate(*element)) {
+        start += 1;
+    }
+    start
 }
 
 /// One series of a range vector, without stale markers.
@@ -96,6 +106,7 @@ pub(super) struct RangeSeries<'a> {
 }
 
 /// The samples of a series in the range `(start, end]` of one step.
+#[derive(Clone, Copy)]
 pub(super) struct Window<'a> {
     pub(super) times: &'a [i64],
     pub(super) values: &'a [f64],
@@ -106,8 +117,6 @@ pub(super) struct Window<'a> {
     pub(super) step: usize,
     /// Whether the values are running totals of a delta-temporality series.
     pub(super) delta: bool,
-    /// The last sample before the window, if one was fetched.
-    pub(super) before: Option<PreviousSample<'a>>,
     /// Times within the window at which the counter started from zero.
     pub(super) births: &'a [i64],
     /// Indexes (into the series) of the window's samples that follow a counter reset, excluding its first
@@ -115,6 +124,7 @@ pub(super) struct Window<'a> {
     restarts: &'a [usize],
     /// Index of the window's first sample in the series.
     first: usize,
+    series: &'a RangeSeries<'a>,
 }
 
 /// The last sample before a window.
@@ -125,7 +135,17 @@ pub(super) struct PreviousSample<'a> {
     pub(super) histogram: Option<&'a NativeHistogram>,
 }
 
-impl Window<'_> {
+impl<'a> Window<'a> {
+    /// Returns the last sample before the window, if one was fetched.
+    pub(super) fn before(&self) -> Option<PreviousSample<'a>> {
+        self.first.checked_sub(1).map(|before| PreviousSample {
+            time_ms: self.series.times[before],
+            value: self.series.values[before],
+            histogram: self.series.histograms.get(before).and_then(Option::as_deref),
+        })
+    }
+
+    #[inline]
     pub(super) fn seconds(&self) -> f64 {
         (self.end_ms - self.start_ms) as f64 / 1000.0
     }
@@ -154,6 +174,13 @@ impl Window<'_> {
 /// Returns the indexes of the samples that follow a counter reset, detected by a decrease or by a new start
 /// time.
 fn restarts(times: &[i64], values: &[f64], births: &[i64]) -> Vec<usize> {
+    // Most series have none, which a loop without branches finds out faster.
+    let decreases =
+        values.iter().zip(values.iter().skip(1)).fold(false, |any, (before, value)| any | (value < before));
+    if !decreases && births.last().zip(times.first()).is_none_or(|(birth_ms, first_ms)| birth_ms <= first_ms)
+    {
+        return Vec::new();
+    }
     let mut births = births.iter().copied().peekable();
     let mut is_born = |after_ms: i64, before_ms: i64| {
         while births.next_if(|birth_ms| *birth_ms <= after_ms).is_some() {}
@@ -183,41 +210,59 @@ impl<'a> RangeSeries<'a> {
         range_ms: i64,
         when: Timeline,
     ) -> impl ExactSizeIterator<Item = Option<Window<'_>>> {
-        let (mut first, mut after) = (0, 0);
-        (0..when.steps()).map(move |step| {
-            let end_ms = shift.apply(when.at(step));
-            let start_ms = end_ms - range_ms;
-            first += self.times[first..].partition_point(|time_ms| *time_ms <= start_ms);
-            after += self.times[after..].partition_point(|time_ms| *time_ms <= end_ms);
-            if first >= after {
-                return None;
+        let mut cursor = WindowCursor::default();
+        (0..when.steps()).map(move |step| cursor.advance(self, step, shift.apply(when.at(step)), range_ms))
+    }
+}
+
+/// The bounds of the most recent window in a series' samples, births and restarts.
+#[derive(Default)]
+pub(super) struct WindowCursor {
+    samples: (usize, usize),
+    births: (usize, usize),
+    restarts: (usize, usize),
+}
+
+impl WindowCursor {
+    /// Returns the window of a step; `None` if it has no samples. `end_ms` must not decrease.
+    #[inline(always)]
+    pub(super) fn advance<'s>(
+        &mut self,
+        series: &'s RangeSeries<'_>,
+        step: usize,
+        end_ms: i64,
+        range_ms: i64,
+    ) -> Option<Window<'s>> {
+        let (times, values, births) = (&*series.times, &*series.values, &*series.births);
+        let start_ms = end_ms - range_ms;
+        let first = skip_while(times, self.samples.0, |time_ms| time_ms <= start_ms);
+        let after = skip_while(times, self.samples.1, |time_ms| time_ms <= end_ms);
+        self.samples = (first, after);
+        if first >= after {
+            return None;
+        }
+        let (births, restarts) = match births.is_empty() && series.restarts.is_empty() {
+            true => (&[][..], &[][..]),
+            false => {
+                self.births.0 = skip_while(births, self.births.0, |birth_ms| birth_ms < start_ms);
+                self.births.1 = skip_while(births, self.births.1, |birth_ms| birth_ms < end_ms);
+                self.restarts.0 = skip_while(&series.restarts, self.restarts.0, |at| at <= first);
+                self.restarts.1 = skip_while(&series.restarts, self.restarts.1, |at| at < after);
+                (&births[self.births.0..self.births.1], &series.restarts[self.restarts.0..self.restarts.1])
             }
-            let (times, values) = (&self.times[first..after], &self.values[first..after]);
-            let before = first.checked_sub(1).map(|before| PreviousSample {
-                time_ms: self.times[before],
-                value: self.values[before],
-                histogram: self.histograms.get(before).and_then(Option::as_deref),
-            });
-            let histograms = self.histograms.get(first..after).unwrap_or_default();
-            let born_from = self.births.partition_point(|birth_ms| *birth_ms < start_ms);
-            let born_to = self.births.partition_point(|birth_ms| *birth_ms < end_ms);
-            let (delta, births) = (self.delta, &self.births[born_from..born_to]);
-            let restarts_from = self.restarts.partition_point(|at| *at <= first);
-            let restarts_to = self.restarts.partition_point(|at| *at < after);
-            let restarts = &self.restarts[restarts_from..restarts_to.max(restarts_from)];
-            Some(Window {
-                times,
-                values,
-                histograms,
-                start_ms,
-                end_ms,
-                step,
-                delta,
-                before,
-                births,
-                restarts,
-                first,
-            })
+        };
+        Some(Window {
+            times: &times[first..after],
+            values: &values[first..after],
+            histograms: series.histograms.get(first..after).unwrap_or_default(),
+            start_ms,
+            end_ms,
+            step,
+            delta: series.delta,
+            births,
+            restarts,
+            first,
+            series,
         })
     }
 }
@@ -290,7 +335,7 @@ impl<'a> Evaluator<'a> {
 pub(super) fn without_stale(series: Samples<'_>) -> RangeSeries<'_> {
     let mut samples = (Cow::Borrowed(series.times), Cow::Borrowed(series.values));
     let mut histograms = Cow::Borrowed(series.histograms);
-    if series.values.iter().any(|value| is_stale(*value)) {
+    if series.values.iter().fold(false, |any, value| any | is_stale(*value)) {
         let kept = series.times.iter().copied().zip(series.values.iter().copied());
         let (times, values): (Vec<i64>, Vec<f64>) = kept.filter(|(_, value)| !is_stale(*value)).unzip();
         let fresh = |(histogram, value): (&Option<_>, &f64)| (!is_stale(*value)).then(|| histogram.clone());
