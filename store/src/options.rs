@@ -48,9 +48,11 @@ pub struct StoreOptions {
     /// Capacity in bytes of the segment metadata cache. Entries in use are never evicted, so it can be
     /// exceeded.
     pub segment_cache_bytes_max: usize,
-    /// Number of segments in one time window and level that triggers a compaction.
+    /// Number of segments in one time window and level that triggers a compaction of metrics, or of small log or
+    /// trace segments.
     pub compact_fan_in: usize,
-    /// Maximum size in bytes of a segment produced by compaction.
+    /// Maximum size in bytes of a segment produced by compaction. Also determines the size classes of log and trace
+    /// segments (ADR 25).
     pub compact_bytes_max: u64,
     /// Time without new rows after which a time window is idle, and is fully compacted and compressed.
     pub full_compaction_after: Duration,

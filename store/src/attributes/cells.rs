@@ -59,6 +59,11 @@ impl AttributeCells {
         self.of_row(row).map(|attribute| weight::ATTRIBUTE_BYTES + value(attribute)).sum()
     }
 
+    /// Yields the key, type code and value of each attribute of a row.
+    pub(crate) fn pairs(&self, row: usize) -> impl Iterator<Item = (&str, (u8, Cell))> {
+        self.of_row(row).map(|(column, cell)| (&*self.columns[column].key, (self.columns[column].code, cell)))
+    }
+
     /// Appends `rows` to `target`. `mapping` caches the index of each column in `target`, and starts empty.
     pub(crate) fn copy_to<'a>(
         &'a self,

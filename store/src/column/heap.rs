@@ -1,6 +1,6 @@
 //! Stores decoded values without one allocation per value.
 
-use super::{FormatError, Reader, Scalar, Selection, bytes, floats, integers, values};
+use super::{FormatError, Reader, Scalar, Selection, bytes, canonical, floats, integers, values};
 use crate::model::AnyValue;
 
 /// A value in a [`ValueHeap`], without its type: a number, the position of a string, or the index of another value.
@@ -71,6 +71,20 @@ impl ValueHeap {
     pub(crate) fn text(&self, cell: Cell) -> &str {
         let start = (cell.0 >> 32) as usize;
         &self.text[start..start + cell.0 as u32 as usize]
+    }
+
+    /// Returns whether `cell` has the same bits as a cell of another heap with the same type `code`.
+    pub(crate) fn is_identical(&self, code: u8, cell: Cell, (heap, other): (&ValueHeap, Cell)) -> bool {
+        match (self.get(code, cell), heap.get(code, other)) {
+            (Scalar::Text(text), Scalar::Text(other)) => text == other,
+            (Scalar::Other(value), Scalar::Other(other)) => {
+                let (mut bytes, mut others) = (Vec::new(), Vec::new());
+                canonical::put_value(&mut bytes, value);
+                canonical::put_value(&mut others, other);
+                bytes == others
+            }
+            _ => cell.0 == other.0,
+        }
     }
 
     /// Same as [`Scalar::memory_bytes`], but does not access strings.

@@ -24,6 +24,9 @@ use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
 /// but decodes each batch more often.
 const RUN_BYTES_MAX: u64 = 16 << 20;
 
+/// The memory of a decoded batch besides its rows, in bytes.
+const CHUNK_OVERHEAD_BYTES: u64 = 3 << 10;
+
 /// An error writing a memtable to segments.
 pub(super) enum FlushError {
     Undecodable(UndecodableBatch),
@@ -107,7 +110,8 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     let mut bytes = 0;
     for ((shard, tenant), parts) in groups {
         run.push((shard, tenant, parts));
-        bytes += parts.iter().map(MemPart::byte_count).sum::<u64>();
+        let overhead = |part: &MemPart| CHUNK_OVERHEAD_BYTES / part.batch.parts().len() as u64;
+        bytes += parts.iter().map(|part| part.byte_count() + overhead(part)).sum::<u64>();
         if bytes > bound("flush run", RUN_BYTES_MAX as usize) as u64 {
             runs.push(std::mem::take(&mut run));
             bytes = 0;

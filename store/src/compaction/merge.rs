@@ -111,7 +111,10 @@ fn write_file(
     }
     let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
     let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
-    engine.adopt(SegmentMeta::new(target.id, target.level, info, added), path).map(Some)
+    let is_installed = inputs.iter().any(|input| input.open.meta.is_installed);
+    engine
+        .adopt(SegmentMeta { is_installed, ..SegmentMeta::new(target.id, target.level, info, added) }, path)
+        .map(Some)
 }
 
 fn without_events(record: &RecordRef) -> RecordRef {
@@ -176,10 +179,7 @@ fn each_record<R: MergeRow>(
         engine.check_open()?;
         let floor = floor_of(floors, inputs[0].info().signal, &tenant);
         let pages = group_pages(inputs, taken, shard, &tenant).map(|(_, segment, pages)| (segment, pages));
-        record_merge::merge(pages, |key, row| match key.time_unix_nano >= floor {
-            true => visit(shard, &tenant, key, row),
-            false => Ok(()),
-        })?;
+        record_merge::merge(pages, floor, |key, row| visit(shard, &tenant, key, row))?;
     }
     Ok(())
 }

@@ -176,19 +176,24 @@ impl Engine {
         // never compacted.
         let own = window.iter().filter(|segment| !segment.meta.is_shared());
         let (tiered, local): (Vec<_>, Vec<_>) = own.partition(|segment| segment.is_tiered());
-        let [tiered, mut local] =
-            [tiered, local].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
-        local.retain(|segment| classes.is_none_or(|classes| segment.bytes < classes.complete_bytes));
+        let [tiered, local] = [tiered, local].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
+        let is_incomplete =
+            |segment: &&Candidate| classes.is_none_or(|classes| segment.bytes < classes.complete_bytes);
+        let incomplete: Vec<Candidate> = local.iter().filter(is_incomplete).copied().collect();
+        // Complete segments are merged only to remove the duplicates that a catch-up can leave.
+        let when_idle =
+            if window.iter().any(|segment| segment.meta.is_installed) { &local } else { &incomplete };
         // A segment with no merge partner is rewritten alone to compress it.
         let is_uncompressed = |segment: &&Arc<OpenSegment>| {
             let outline = segment.meta.outline.as_ref();
             !segment.is_tiered() && outline.is_some_and(|outline| outline.unpacked_bytes == Some(0))
         };
         let alone = || Some(vec![window.iter().find(is_uncompressed)?.meta.id]);
-        let idle =
-            || self.is_idle(window).then(|| pick::pick_full_compaction(&local, bytes_max).or_else(alone))?;
+        let idle = || {
+            self.is_idle(window).then(|| pick::pick_full_compaction(when_idle, bytes_max).or_else(alone))?
+        };
         let picked = match classes {
-            Some(classes) => classes.pick(&local, fan_in),
+            Some(classes) => classes.pick(&incomplete, fan_in),
             None => pick::pick(&local, fan_in, bytes_max),
         };
         let picked = picked.or_else(idle).or_else(|| pick::pick(&tiered, fan_in, bytes_max))?;

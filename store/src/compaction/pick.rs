@@ -22,7 +22,8 @@ pub(crate) struct Candidate {
 pub(crate) struct SizeClasses {
     /// Segments of at least this many bytes are merged only when they can form a complete segment.
     medium_bytes: u64,
-    /// A segment of at least this many bytes is *complete*: it is compressed when written, and not merged again.
+    /// A segment of at least this many bytes is *complete*: a merge that creates one compresses it, and it is not
+    /// merged again unless it may have duplicates.
     pub complete_bytes: u64,
 }
 

@@ -14,17 +14,26 @@ use crate::segment::{RowKey, SegmentError, SegmentRow};
 
 /// The form in which a merge holds rows: in columns if they are written, and materialized if they are hashed.
 pub(super) trait MergeRow: Sized {
-    /// Reads the rows of a page with their keys.
-    fn read_page(segment: &LoadedSegment<'_>, page: usize) -> Result<Vec<(RowKey, Self)>, SegmentError>;
+    /// Reads the rows of a page whose event time is at least `floor_unix_nano`, with their keys.
+    fn read_page(
+        segment: &LoadedSegment<'_>,
+        page: usize,
+        floor_unix_nano: u64,
+    ) -> Result<Vec<(RowKey, Self)>, SegmentError>;
 
     /// Returns whether this row wins against `held`, which has the same key.
     fn supersedes(&self, held: &Self) -> bool;
 }
 
 impl MergeRow for SegmentRow {
-    fn read_page(segment: &LoadedSegment<'_>, page: usize) -> Result<Vec<(RowKey, Self)>, SegmentError> {
+    fn read_page(
+        segment: &LoadedSegment<'_>,
+        page: usize,
+        floor_unix_nano: u64,
+    ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
         let rows = SegmentRow::all(segment.page(page)?).into_iter();
-        Ok(rows.map(|row| (RowKey::of(&row, segment.table_format()), row)).collect())
+        let rows = rows.map(|row| (RowKey::of(&row, segment.table_format()), row));
+        Ok(rows.filter(|(key, _)| key.time_unix_nano >= floor_unix_nano).collect())
     }
 
     fn supersedes(&self, held: &Self) -> bool {
@@ -33,11 +42,19 @@ impl MergeRow for SegmentRow {
 }
 
 impl MergeRow for RecordRef {
-    fn read_page(segment: &LoadedSegment<'_>, page: usize) -> Result<Vec<(RowKey, Self)>, SegmentError> {
-        segment.open.check_loss(segment.record_chunk(page)).map(RowKey::of_records)
+    fn read_page(
+        segment: &LoadedSegment<'_>,
+        page: usize,
+        floor_unix_nano: u64,
+    ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
+        segment.open.check_loss(segment.records(page, floor_unix_nano))
     }
 
     fn supersedes(&self, held: &Self) -> bool {
+        // Catch-ups and restores create identical rows in bulk.
+        if self.is_identical(held) {
+            return false;
+        }
         let [new, held] = [self, held].map(|record| SegmentRow::all(record.materialize()));
         supersedes(&new[0], &held[0])
     }
@@ -59,6 +76,7 @@ pub(super) fn sort_and_deduplicate(rows: &mut Vec<(RowKey, RecordRef)>) {
 struct Source<'a, R> {
     segment: &'a LoadedSegment<'a>,
     pages: Range<usize>,
+    floor_unix_nano: u64,
     rows: std::vec::IntoIter<(RowKey, R)>,
 }
 
@@ -68,19 +86,22 @@ impl<R: MergeRow> Source<'_, R> {
     fn peek(&mut self) -> Result<Option<RowKey>, StoreError> {
         while self.rows.as_slice().is_empty() {
             let Some(page) = self.pages.next() else { return Ok(None) };
-            let rows = R::read_page(self.segment, page);
+            let rows = R::read_page(self.segment, page, self.floor_unix_nano);
             self.rows = rows.map_err(|error| segment_read_error(self.segment.open, &error))?.into_iter();
         }
         Ok(Some(self.rows.as_slice()[0].0))
     }
 }
 
-/// Visits the union of the given pages of each segment in key order, with one row per key.
+/// Visits the union of the given pages of each segment in key order, with one row per key and none before
+/// `floor_unix_nano`.
 pub(super) fn merge<'a, R: MergeRow>(
     inputs: impl Iterator<Item = (&'a LoadedSegment<'a>, Range<usize>)>,
+    floor_unix_nano: u64,
     mut visit: impl FnMut(RowKey, R) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let source = |(segment, pages)| Source::<R> { segment, pages, rows: Vec::new().into_iter() };
+    let source =
+        |(segment, pages)| Source::<R> { segment, pages, floor_unix_nano, rows: Vec::new().into_iter() };
     let (mut sources, mut next_keys) = (inputs.map(source).collect::<Vec<_>>(), BinaryHeap::new());
     for (index, source) in sources.iter_mut().enumerate() {
         next_keys.extend(source.peek()?.map(|key| Reverse((key, index))));

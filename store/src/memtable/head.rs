@@ -23,6 +23,7 @@ pub(super) const LIST_EXPANSION: u64 = 4;
 /// Marks the end of a series' list of samples, and a series without samples.
 const NONE: u32 = u32::MAX;
 
+/// Number of series whose samples a read follows in lockstep: about as many cache misses as a core can have in flight.
 const CHAINS_AT_ONCE: usize = 16;
 
 #[derive(Debug, Default)]

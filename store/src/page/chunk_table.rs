@@ -154,6 +154,47 @@ impl ChunkTable {
     }
 }
 
+impl Run<'_> {
+    /// Returns whether both have bitwise the same rows. Their tables must have the same schema.
+    pub(super) fn is_identical(&self, other: &Run<'_>) -> bool {
+        use ChunkColumn::*;
+        let is_same = |(code, cell): (u8, Cell), (other_code, other_cell)| {
+            code == other_code && self.heap.is_identical(code, cell, (other.heap, other_cell))
+        };
+        let is_same_at = |columns: (&ChunkColumn, &ChunkColumn), (i, j): (usize, usize)| match columns {
+            (Integers(a), Integers(b)) => a[i] == b[j],
+            (ShortIds(a), ShortIds(b)) => a[i] == b[j],
+            (LongIds(a), LongIds(b)) => a[i] == b[j],
+            (SpanAndParentIds(a), SpanAndParentIds(b)) => a[i] == b[j],
+            (Texts(a), Texts(b)) => self.heap.text(a[i]) == other.heap.text(b[j]),
+            (Bodies(a), Bodies(b)) => is_same(a[i], b[j]),
+            (Attributes(a), Attributes(b)) => {
+                a.pairs(i).count() == b.pairs(j).count()
+                    && a.pairs(i).zip(b.pairs(j)).all(|(a, b)| a.0 == b.0 && is_same(a.1, b.1))
+            }
+            (a @ List { .. }, b) => match (a.items(self.heap, i..i + 1), b.items(other.heap, j..j + 1)) {
+                (Some(a), Some(b)) => a.is_identical(&b),
+                (a, b) => a.is_none() && b.is_none(),
+            },
+            _ => unreachable!("same schema"),
+        };
+        let mut columns = self.table.columns.iter().zip(&other.table.columns);
+        self.rows.len() == other.rows.len()
+            && columns.all(|columns| {
+                self.rows.clone().zip(other.rows.clone()).all(|rows| is_same_at(columns, rows))
+            })
+    }
+}
+
+impl ChunkColumn {
+    /// Returns the list items of `rows`; `None` if they have none.
+    fn items<'a>(&'a self, heap: &'a ValueHeap, rows: Range<usize>) -> Option<Run<'a>> {
+        let ChunkColumn::List { starts, items } = self else { unreachable!("the column is a list") };
+        let rows = Some(starts[rows.start]..starts[rows.end]).filter(|rows| !rows.is_empty())?;
+        Some(Run { table: items.as_ref()?, heap, rows })
+    }
+}
+
 /// Concatenates `runs`, whose tables have `schema`.
 pub(super) fn gather<'a>(schema: Schema, runs: &[Run<'a>]) -> RecordColumns<'a> {
     let len = runs.iter().map(|run| run.rows.len()).sum();
@@ -205,14 +246,7 @@ fn gather_column<'a>(index: usize, field_type: FieldType, runs: &[Run<'a>], len:
             Values::Attributes(shapes)
         }
         FieldType::ListItems(schema) => {
-            let items = |run: &Run<'a>| {
-                let ChunkColumn::List { starts, items } = &run.table.columns[index] else {
-                    unreachable!("same schema")
-                };
-                let rows =
-                    Some(starts[run.rows.start]..starts[run.rows.end]).filter(|rows| !rows.is_empty())?;
-                Some(Run { table: items.as_ref()?, heap: run.heap, rows })
-            };
+            let items = |run: &Run<'a>| run.table.columns[index].items(run.heap, run.rows.clone());
             Values::Table(gather(schema, &runs.iter().filter_map(items).collect::<Vec<_>>()))
         }
     }

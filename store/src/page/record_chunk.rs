@@ -169,6 +169,13 @@ impl RecordRef {
         page.read(&page.rows, &Projection::ALL).expect("the page was just encoded")
     }
 
+    /// Returns true if both rows are known to be bitwise equal, without materializing them.
+    pub(crate) fn is_identical(&self, other: &RecordRef) -> bool {
+        let [run, other_run] = [self, other].map(|record| record.chunk.run(record.row..record.row + 1));
+        // The streams of segments are interned.
+        Arc::ptr_eq(self.stream(), other.stream()) && run.is_identical(&other_run)
+    }
+
     pub(crate) fn signal(&self) -> Signal {
         self.chunk.signal
     }

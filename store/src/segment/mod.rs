@@ -147,6 +147,10 @@ pub(crate) struct SegmentMeta {
     /// older release wrote the manifest.
     #[serde(default)]
     pub added_unix_nano: u64,
+    /// Whether this segment or one of its compaction inputs was copied from a peer, so that other segments may have the
+    /// same rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_installed: bool,
     /// Location in the object store; `None` if the segment has not been tiered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiered: Option<TieredSegment>,
@@ -154,7 +158,7 @@ pub(crate) struct SegmentMeta {
 
 impl SegmentMeta {
     pub(crate) fn new(id: u64, level: u32, info: SegmentInfo, added_unix_nano: u64) -> Self {
-        SegmentMeta { id, level, info, outline: None, added_unix_nano, tiered: None }
+        SegmentMeta { id, level, info, outline: None, added_unix_nano, is_installed: false, tiered: None }
     }
 
     /// Returns the segment's size on local disk in bytes.

@@ -11,10 +11,10 @@ use super::definitions::SegmentDictionary;
 use super::directory::Section;
 use super::file::{SegmentFile, read_section};
 use super::series_index::SeriesReader;
-use super::{SegmentError, columns};
+use super::{RowKey, SegmentError, columns};
 use crate::column::{FormatError, Selection, integers};
 use crate::model::{Rows, Shard, Signal, Stream, Tenant};
-use crate::page::{OpenPage, PageColumns, Projection, RecordChunk};
+use crate::page::{OpenPage, PageColumns, Projection, RecordRef};
 
 /// A segment file together with the dictionary of series or streams that its rows reference.
 #[derive(Debug)]
@@ -170,12 +170,28 @@ impl Segment {
         page.read(&page.rows, &Projection::ALL).map_err(SegmentError::corrupt(self.path()))
     }
 
-    /// Reads and decodes a page of log records or spans.
+    /// Reads the log records or spans of a page whose event time is at least `floor_unix_nano`, with their keys.
     ///
     /// # Panics
     /// If `index` is out of range, or this is a metrics segment.
-    pub(crate) fn record_chunk(&self, index: usize) -> Result<RecordChunk, SegmentError> {
-        self.read_page(&*self.file()?, index)?.record_chunk().map_err(SegmentError::corrupt(self.path()))
+    pub(crate) fn records(
+        &self,
+        index: usize,
+        floor_unix_nano: u64,
+    ) -> Result<Vec<(RowKey, RecordRef)>, SegmentError> {
+        let mut page = self.read_page(&*self.file()?, index)?;
+        let decode = |page: &OpenPage<'_>| match page.rows.is_empty() {
+            true => Ok(Vec::new()),
+            false => page.record_chunk().map(RowKey::of_records).map_err(SegmentError::corrupt(self.path())),
+        };
+        let all = decode(&page)?;
+        let is_live = |row: usize| all[row].0.time_unix_nano >= floor_unix_nano;
+        if (0..all.len()).all(is_live) {
+            return Ok(all);
+        }
+        // A row keeps its whole chunk in memory, so a few live rows must not share one with many expired rows.
+        page.rows = page.rows.narrow(is_live);
+        decode(&page)
     }
 
     /// Reads a page with all its columns. `file` must come from [`SegmentFile::file`].

@@ -23,6 +23,7 @@ mod pruning;
 mod races;
 mod scans;
 mod series_index;
+mod size_classes;
 mod snapshots;
 mod tasks;
 mod shared_objects;

@@ -157,6 +157,7 @@ fn extrapolation(window: &Window<'_>, first: f64, difference: f64) -> f64 {
     let gaps_ms = [times[0] - window.start_ms, window.end_ms - times[last]];
     let (sampled_ms, [to_start_ms, _]) = (times[last] - times[0], gaps_ms);
     // Usually no limit applies, and multiplications can show that. Divisions would dominate the cost of a step.
+    // This rounds once instead of several times, so the last digit can differ from Prometheus.
     let is_regular = gaps_ms[0].max(gaps_ms[1]) as f64 * last as f64 <= 1.05 * sampled_ms as f64;
     let may_reach_zero = first * (sampled_ms as f64) < difference * (to_start_ms + 1) as f64;
     if is_regular && !may_reach_zero && difference < MULTIPLIED_MAX {

@@ -182,7 +182,11 @@ impl Engine {
             }
         };
         let (id, now) = (self.new_segment_id(), self.env.clock.now_unix_nanos());
-        let meta = SegmentMeta { tiered, ..SegmentMeta::new(id, offer.level, offer.info.clone(), now) };
+        let meta = SegmentMeta {
+            tiered,
+            is_installed: true,
+            ..SegmentMeta::new(id, offer.level, offer.info.clone(), now)
+        };
         Ok(Arc::new(OpenSegment::new(meta, received, home.clone())))
     }
 

@@ -88,9 +88,10 @@ proptest! {
 
     /// Otherwise a flush would copy a corrupt value instead of quarantining its batch.
     #[test]
-    fn chunks_and_rows_reject_the_same_corrupt_pages(seed: u64, (signal, format, effort) in any_kind()) {
+    fn chunks_and_rows_agree_on_corrupt_pages(seed: u64, (signal, format, effort) in any_kind()) {
         let (random, rows) = (Random::from_seed(seed), rows_of(seed, signal, &[12]).into_values().collect::<Vec<_>>());
         let mut page = EncodedPage::of(signal, effort, format, &rows);
+        let originals = RowKey::of_records(page.open(Selection::all(rows.len())).record_chunk()?);
         for _ in 0..100 {
             let at = random.in_range(0..page.bytes.len() as u64) as usize;
             let original = std::mem::replace(&mut page.bytes[at], random.next_u64() as u8);
@@ -99,6 +100,12 @@ proptest! {
             let chunk = open.record_chunk().map(|chunk| RowKey::of_records(chunk).into_iter().map(materialize).collect());
             let rows = open.read(&open.rows, &Projection::ALL).map(|rows| SegmentRow::all(rows).iter().map(bits).collect());
             prop_assert_eq!(chunk.ok(), rows.ok() as Option<Vec<_>>);
+            // A changed byte usually yields rows that differ from the original in one field.
+            for (changed, original) in open.record_chunk().into_iter().flat_map(RowKey::of_records).zip(&originals) {
+                let is_identical = changed.1.is_identical(&original.1);
+                let has_same_stream = Arc::ptr_eq(changed.1.stream(), original.1.stream());
+                prop_assert_eq!(is_identical, has_same_stream && materialize(changed) == materialize(original.clone()));
+            }
             drop(open);
             page.bytes[at] = original;
         }
