@@ -74,10 +74,10 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("tenancy", ""),
             ("cluster_view", ""),
             ("peers", "cluster_view"),
-            // `write` imports `storage` because a front writes to its node's local store directly.
+            // `write` and `read` import `storage` because a front uses its node's local store directly.
             ("storage", "config cluster_view peers"),
             ("write", "tenancy cluster_view peers storage"),
-            ("read", "tenancy cluster_view peers"),
+            ("read", "tenancy cluster_view peers storage"),
             ("moves", "cluster_view peers"),
             ("admin", "peers"),
             ("server", "config telemetry cluster_view peers storage write read moves admin"),

@@ -2,7 +2,7 @@
 //! replicas until every shard has responded or has no replica left.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -27,6 +27,7 @@ use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, needed_configs, shard_epochs};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
 use crate::read::profile::{LeafTimer, record_warnings, time_stage};
+use crate::storage::service::{StorageParts, leaf_replies};
 
 /// How long a fallback replica may sync with its peers before a read, after the first replica failed to. An
 /// up-to-date replica needs little time, and a full timeout on another lagging one would double the query's
@@ -44,6 +45,8 @@ pub struct FanOut {
     stages: Arc<Stages>,
     view: ClusterView,
     connections: Peers,
+    /// This node's own storage, once it has joined the cluster.
+    local: Arc<OnceLock<StorageParts>>,
     limits: Limits,
     memory: Arc<QueryMemory>,
     suspects: Mutex<BTreeMap<NodeId, (Suspicion, Instant)>>,
@@ -95,9 +98,15 @@ impl Failures {
 }
 
 impl FanOut {
-    pub fn new(stages: Arc<Stages>, view: ClusterView, connections: Peers, limits: Limits) -> Self {
+    pub fn new(
+        stages: Arc<Stages>,
+        view: ClusterView,
+        connections: Peers,
+        local: Arc<OnceLock<StorageParts>>,
+        limits: Limits,
+    ) -> Self {
         let memory = Arc::new(QueryMemory::new("query.memory_bytes_max", limits.memory_bytes_max));
-        FanOut { stages, view, connections, limits, memory, suspects: Mutex::default() }
+        FanOut { stages, view, connections, local, limits, memory, suspects: Mutex::default() }
     }
 
     /// Returns the memory pool for query results on this front node.
@@ -166,15 +175,19 @@ impl FanOut {
         budget: &ScanBudget,
         timer: &mut LeafTimer,
     ) -> Result<LeafPart, LeafError> {
-        let address = self
-            .view
-            .address(member.node)
-            .ok_or_else(|| LeafError::text("cannot query the storage node: its address is unknown"))?;
-        let mut replies = self.connections.query_client(&address).leaf(request).await?.into_inner();
+        let mut replies = match self.local.get().filter(|local| local.fence.me() == member.replica) {
+            // A call over the network would be a large part of a small query's latency.
+            Some(local) => leaf_replies(Ok(local.leaf.clone()), request).map(Ok).boxed(),
+            None => {
+                let unknown = || LeafError::text("cannot query the storage node: its address is unknown");
+                let address = self.view.address(member.node).ok_or_else(unknown)?;
+                self.connections.query_client(&address).leaf(request).await?.into_inner().boxed()
+            }
+        };
         let mut part = LeafPart::default();
         let mut packed: Vec<BytesMut> = Vec::new();
         let mut receiving = budget.reservation();
-        while let Some(chunk) = replies.message().await? {
+        while let Some(chunk) = replies.next().await.transpose()? {
             timer.report(&chunk.profile);
             if let Some(refusal) = chunk.refusal {
                 return Err(LeafError::Refused(refusal));

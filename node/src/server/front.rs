@@ -46,7 +46,7 @@ impl Front {
             env.clone(),
             view.clone(),
             peers.clone(),
-            local,
+            local.clone(),
             timeout,
             BATCH_BYTES_MAX,
             config.ingest.memory_bytes_max,
@@ -78,11 +78,12 @@ impl Front {
             future_max: config.ingest.clock_skew_max,
         });
         receive.origins = config.ingest.cors_origins.clone().into();
-        let ask = FanOut::new(env.stages.clone(), view.clone(), peers.clone(), config.query.limits());
-        let query_memory = ask.memory().clone();
+        let fan_out =
+            FanOut::new(env.stages.clone(), view.clone(), peers.clone(), local, config.query.limits());
+        let query_memory = fan_out.memory().clone();
         let read = ReadState {
             env: env.clone(),
-            leaf_client: Arc::new(ask),
+            leaf_client: Arc::new(fan_out),
             limits: Arc::new(config.query.limits()),
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));

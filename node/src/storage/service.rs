@@ -499,17 +499,19 @@ impl Node for NodeService {
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {
         let leaf = self.parts().map(|parts| parts.leaf.clone());
-        let progress = Arc::new(LeafProgress::default());
-        let reports =
-            progress.clone().report(async move { leaf?.execute(request.into_inner(), &progress).await });
-        let replies =
-            reports.flat_map(|(profile, outcome)| futures_util::stream::iter(leaf_replies(profile, outcome)));
-        Ok(Response::new(Box::pin(replies.map(Ok))))
+        Ok(Response::new(Box::pin(leaf_replies(leaf, request.into_inner()).map(Ok))))
     }
 }
 
+/// Executes a leaf request, and yields the messages of its response. Dropping the stream cancels the request.
+pub fn leaf_replies(leaf: Result<Leaf, Refusal>, request: LeafRequest) -> impl Stream<Item = LeafReply> {
+    let progress = Arc::new(LeafProgress::default());
+    let reports = progress.clone().report(async move { leaf?.execute(request, &progress).await });
+    reports.flat_map(|(profile, outcome)| futures_util::stream::iter(report_messages(profile, outcome)))
+}
+
 /// Returns the messages that carry a leaf request's profile and, if the request has finished, its outcome.
-fn leaf_replies(
+fn report_messages(
     profile: Bytes,
     outcome: Option<Result<LeafResult, Refusal>>,
 ) -> impl Iterator<Item = LeafReply> {
