@@ -61,7 +61,8 @@ impl Default for AdmitOptions {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum AdmitError {
     #[error(
-        "this node's memory budget of {memory_bytes_max} bytes for requests in flight is used up; try again later"
+        "this node's memory budget of {memory_bytes_max} bytes for requests in flight is used up; try again later, or \
+         raise `ingest.memory_bytes_max` and `node.memory_bytes_max`, which caps it"
     )]
     Overloaded { memory_bytes_max: usize },
     #[error(
