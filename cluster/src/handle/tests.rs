@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use oteld_env::FaultyDisk;
@@ -43,7 +44,11 @@ struct Process {
 }
 
 fn place(name: &str, meta: bool) -> TestNode {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
+    // The port is unbound until the node starts and while it is down. On an address of its own, no other test can take it.
+    static HOSTS: AtomicU32 = AtomicU32::new(Ipv4Addr::new(127, 1, 0, 1).to_bits());
+    let own = TcpListener::bind((Ipv4Addr::from_bits(HOSTS.fetch_add(1, Ordering::Relaxed)), 0));
+    // macOS has only one loopback address.
+    let listener = own.or_else(|_| TcpListener::bind("127.0.0.1:0")).expect("binds");
     let address = listener.local_addr().expect("has an address").to_string();
     let roles = Roles { front: !meta, storage: meta, meta };
     TestNode { name: name.to_owned(), address, roles, dir: tempfile::tempdir().expect("a directory") }
