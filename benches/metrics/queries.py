@@ -95,7 +95,7 @@ def build(dataset, shift_seconds=0):
         query("label values", "label/$instance/values", period, listing),
         query("label values, match[]", "label/$instance/values", matching, listing),
         query("series", "series", matching, listing),
-        query("status/tsdb", "status/tsdb", {}, cardinality, None),
+        query("status/tsdb", "status/tsdb", period, cardinality),
     ]
     for name, text, tolerance in EXPRESSIONS + INSTANT_EXPRESSIONS:
         queries.append(query(f"instant: {name}", "query", {"query": text, "time": end}, samples, tolerance))

@@ -12,13 +12,11 @@ flush and compaction, and excludes the time during the queries. Prints Markdown 
 fails or servers disagree.
 """
 
-import argparse
 import contextlib
 import dataclasses
 import json
 import os
 import pathlib
-import re
 import shutil
 import subprocess
 import sys
@@ -29,7 +27,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 
 import queries as definitions
 from harness import report
-from harness.command import labelled_binary, run_main
+from harness.command import option_parser, run_main
 from harness.measure import measure_all, requests_for
 from harness.report import PEER, Column
 from harness.server import BenchmarkError, cpu_seconds, peak_mib
@@ -54,34 +52,21 @@ class Dataset:
 
 
 def parse_options():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add, repeated = parser.add_argument, {"action": "append", "default": []}
-    add("--data", type=pathlib.Path, required=True, metavar="DIR", help="keep data and results in this directory")
-    add("--oteld", type=labelled_binary, metavar="LABEL=BINARY", help="run this build; repeatable", **repeated)
+    parser = option_parser(__doc__)
+    add = parser.add_argument
     add("--victoria-metrics", metavar="BINARY", help="run this server, with the label `peer`")
     add("--reuse", action="store_true", help="keep loaded data instead of deleting it, and show saved peer results")
-    add("--reload", metavar="LABEL", help="delete and load the data of this server despite --reuse", **repeated)
-    add("--saved", metavar="LABEL", help="show the latest results of a server without running it", **repeated)
-    add("--set", metavar="KEY=VALUE", help="pass a configuration key to oteld", **repeated)
     add("--metricload", default="target/release/metricload", metavar="BINARY", help="use this sender [%(default)s]")
     add("--series", type=int, help=f"keep this many series active [{Dataset.series}]")
     add("--scrapes", type=int, help=f"load this many scrapes, 30 s apart [{Dataset.scrapes}]")
     add("--protocol", choices=("remote-write", "vmagent", "otlp"), help=f"send like this [{Dataset.protocol}]")
     add("--churn", type=float, help=f"replace this fraction of the pods per scrape [{Dataset.churn}]")
     add("--connections", type=int, help=f"send over this many connections [{Dataset.connections}]")
-    add("--seed", type=int, help=f"seed the data [{Dataset.seed}]")
     add("--replicas", type=int, choices=(1, 3), default=1, help="run this many oteld nodes and replicas [%(default)s]")
-    add("--cpus", metavar="LIST", help="pin the servers to these CPUs with taskset, and the sender to the other CPUs")
-    add("--only", type=re.compile, default="", metavar="REGEX", help="run only queries whose names match")
-    add("--repeat", type=int, default=5, help="run each query this often, or once if it takes 3 s [%(default)s]")
-    add("--timeout", type=int, default=60, help="cancel a query after this many seconds [%(default)s]")
     add("--during-ingest", action="store_true", help="also query a copy of the data while scrapes arrive in real time")
-    add("--list", action="store_true", help="print the requests instead of running them")
     options = parser.parse_args()
     if not (options.oteld or options.victoria_metrics or options.saved or options.list):
         parser.error("name at least one server")
-    if options.repeat < 1:
-        parser.error("--repeat must be at least 1")
     return options
 
 

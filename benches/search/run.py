@@ -10,14 +10,12 @@ The first run records the dataset's parameters in the data directory. Each serve
 servers run one at a time. Prints Markdown tables, and exits with 1 if a query fails or servers disagree.
 """
 
-import argparse
 import concurrent.futures
 import contextlib
 import dataclasses
 import json
 import pathlib
 import random
-import re
 import shutil
 import sys
 import tempfile
@@ -29,7 +27,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import log_queries
 import trace_queries
 from harness import report
-from harness.command import labelled_binary, run_main
+from harness.command import option_parser, run_main
 from harness.measure import measure_all, requests_for
 from harness.report import PEER, Column
 from harness.server import BenchmarkError
@@ -41,15 +39,10 @@ ITEMS_PER_REQUEST = 4096
 
 
 def parse_options():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add, repeated = parser.add_argument, {"action": "append", "default": []}
-    add("--data", type=pathlib.Path, required=True, metavar="DIR", help="keep data and results in this directory")
-    add("--oteld", type=labelled_binary, metavar="LABEL=BINARY", help="run this build; repeatable", **repeated)
+    parser = option_parser(__doc__)
+    add = parser.add_argument
     add("--victoria-logs", metavar="BINARY", help="run this server for logs, with the label `peer`")
     add("--victoria-traces", metavar="BINARY", help="run this server for traces, with the label `peer`")
-    add("--saved", metavar="LABEL", help="show the latest results of a server without running it", **repeated)
-    add("--reload", metavar="LABEL", help="delete the data and results of a server, and load it again", **repeated)
-    add("--set", metavar="KEY=VALUE", help="pass a configuration key to oteld", **repeated)
     add(
         "--otelgen",
         default="target/release/otelgen",
@@ -57,19 +50,10 @@ def parse_options():
         help="use this generator [default: %(default)s]",
     )
     add("--items", type=int, help="load this many items per signal [default: 10000000]")
-    add("--seed", type=int, help="seed the data [default: 1]")
     add("--logs-dir", type=lambda path: str(pathlib.Path(path).resolve()), metavar="DIR", help="mix in these log files")
     add("--signal", choices=SIGNALS, help="run only this signal")
-    add("--only", type=re.compile, default="", metavar="REGEX", help="run only queries whose names match")
     add("--random", type=int, default=10, help="add this many random queries per signal [default: %(default)s]")
     add("--query-seed", type=int, default=1, help="seed the random queries [default: %(default)s]")
-    add(
-        "--repeat",
-        type=int,
-        default=5,
-        help="run each query this often, or once if it takes 3 s [default: %(default)s]",
-    )
-    add("--timeout", type=int, default=60, help="cancel a query after this many seconds [default: %(default)s]")
     add(
         "--during-ingest",
         type=int,
@@ -78,14 +62,10 @@ def parse_options():
         metavar="RATE",
         help="query a copy of the data while sending RATE items/s [%(const)s]; skips the cross-check",
     )
-    add("--cpus", metavar="LIST", help="pin the servers to these CPUs with taskset")
     add("--json", type=pathlib.Path, metavar="FILE", help="write all results to this file")
-    add("--list", action="store_true", help="print the requests instead of running them")
     options = parser.parse_args()
     if not (options.oteld or options.victoria_logs or options.victoria_traces or options.saved or options.list):
         parser.error("name at least one server")
-    if options.repeat < 1:
-        parser.error("--repeat must be at least 1")
     return options
 
 
