@@ -79,7 +79,10 @@ pub(super) fn decode_cells(
     selection: &Selection,
     heap: &mut ValueHeap,
 ) -> Result<AttributeCells, FormatError> {
-    let Some(mut reader) = table.reader(LAYOUT)? else {
+    // The attributes of events and links are never split.
+    let may_be_split = Signal::ALL.into_iter().any(|signal| attributes_of(signal) == Some(whole));
+    let layout = if may_be_split { table.reader(LAYOUT)? } else { None };
+    let Some(mut reader) = layout else {
         let found = table.find(whole, selection, |reader, selection| {
             let layout = Layout::read_before_values(reader, selection.count())?;
             AttributeCells::read(layout, selection, |_, code, values| heap.decode(reader, code, values))
