@@ -44,6 +44,7 @@ class Dataset:
 
     end: int
     series: int = 100_000
+    pods: str = "large"
     scrapes: int = 20
     protocol: str = "remote-write"
     churn: float = 0.001
@@ -58,6 +59,7 @@ def parse_options():
     add("--reuse", action="store_true", help="keep loaded data instead of deleting it, and show saved peer results")
     add("--metricload", default="target/release/metricload", metavar="BINARY", help="use this sender [%(default)s]")
     add("--series", type=int, help=f"keep this many series active [{Dataset.series}]")
+    add("--pods", choices=("large", "small"), help=f"give a pod about 1,000 or 136 series [{Dataset.pods}]")
     add("--scrapes", type=int, help=f"load this many scrapes, 30 s apart [{Dataset.scrapes}]")
     add("--protocol", choices=("remote-write", "vmagent", "otlp"), help=f"send like this [{Dataset.protocol}]")
     add("--churn", type=float, help=f"replace this fraction of the pods per scrape [{Dataset.churn}]")
@@ -249,7 +251,8 @@ def main():
     servers = select_servers(options)
     new = {server: run_server(server, dataset, queries, options) if server.binary else () for server in servers}
     print(
-        f"{dataset.series:,} series, {dataset.scrapes} scrapes, {dataset.protocol}, churn {dataset.churn} per scrape;",
+        f"{dataset.series:,} series in {dataset.pods} pods, {dataset.scrapes} scrapes, {dataset.protocol},",
+        f"churn {dataset.churn} per scrape;",
         f"replicas: {options.replicas}; CPUs: {options.cpus or 'all'}\n",
     )
     costs = [Column(item.label, "ingest" not in new[item], read_results(item)["ingest"], {}) for item in servers]

@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime};
 use clap::Parser;
 use http::Uri;
 use oteld_benches::cpu;
-use oteld_benches::dataset::metrics::{INTERVAL_MS, Protocol, Workload};
+use oteld_benches::dataset::metrics::{INTERVAL_MS, PodSize, Protocol, Workload};
 use oteld_benches::send::scrapes;
 
 const DAY_MS: u64 = 86_400_000;
@@ -26,6 +26,9 @@ struct Arguments {
     /// Keep this many series active.
     #[arg(long, default_value_t = 100_000)]
     series: usize,
+    /// Divide the series among pods of this size.
+    #[arg(long, default_value = "large")]
+    pods: PodSize,
     /// Scrape every pod this many times.
     #[arg(long, default_value_t = 20)]
     scrapes: u32,
@@ -70,6 +73,7 @@ async fn run(arguments: &Arguments) -> Result<(), String> {
     let workload = Workload {
         seed: arguments.seed,
         series: arguments.series,
+        pod_size: arguments.pods,
         scrapes: if arguments.live { u64::MAX } else { scrapes },
         skipped_scrapes: if arguments.live { scrapes } else { 0 },
         start_unix_ms,

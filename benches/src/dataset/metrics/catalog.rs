@@ -1,5 +1,6 @@
 //! Defines the metrics that each service exposes, and how their values change between scrapes.
 
+use super::PodSize;
 use crate::dataset::random::Random;
 use crate::dataset::shop::{ROUTES, SERVICES};
 
@@ -112,17 +113,20 @@ pub(super) struct Service {
 impl Service {
     pub(super) const COUNT: usize = 2 * SERVICES.len();
 
-    /// Creates the service with this index, below [`Service::COUNT`]. Its pods have 500 to 1,500 series.
-    pub(super) fn new(seed: u64, index: usize) -> Service {
+    /// Creates the service with this index, below [`Service::COUNT`].
+    pub(super) fn new(seed: u64, index: usize, pod_size: PodSize) -> Service {
         let domain = SERVICES[index % SERVICES.len()];
         let name = format!("{domain}-{}", ["api", "worker"][index / SERVICES.len()]);
         let namespace = ["web", "shop", "platform", "backoffice"][index % 4].to_owned();
         let mut service = Service { name, namespace, streams: Vec::new() };
         let mut random = Random::new(seed, index as u64);
         // The size does not depend on the seed, so that the selectivity of queries does not either.
-        let size = 3 + (index + 2) % 5;
+        let (size, libraries) = match pod_size {
+            PodSize::Large => (3 + (index + 2) % 5, &LIBRARIES[..]),
+            PodSize::Small => (1, &[][..]),
+        };
         service.add_requests(size, &mut random);
-        for (library, label) in LIBRARIES.into_iter().chain([(domain, "operation")]) {
+        for (library, label) in libraries.iter().copied().chain([(domain, "operation")]) {
             for (measurement, kind) in MEASUREMENTS {
                 for instance in 0..size {
                     let labels =

@@ -33,12 +33,22 @@ pub enum Protocol {
     Otlp,
 }
 
+/// The number of series per pod. With small pods, pod labels have more values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PodSize {
+    /// Expose 500 to 1,500 series.
+    Large,
+    /// Expose 136 series.
+    Small,
+}
+
 /// The parameters of a workload. Equal parameters produce equal bytes.
 #[derive(Clone, Copy)]
 pub struct Workload {
     pub seed: u64,
     /// Number of active series. Each bucket, sum and count of a histogram is a series, also in OTLP.
     pub series: usize,
+    pub pod_size: PodSize,
     pub scrapes: u64,
     /// Number of initial scrapes that are not encoded, to continue an earlier run.
     pub skipped_scrapes: u64,
@@ -145,7 +155,8 @@ impl Workload {
     /// Returns the services, and their pods in scrape order. The last service may be a truncated copy, for
     /// the pod that completes the series count.
     fn initial_pods(&self) -> (Vec<Service>, Vec<Pod>) {
-        let mut services: Vec<_> = (0..Service::COUNT).map(|index| Service::new(self.seed, index)).collect();
+        let mut services: Vec<_> =
+            (0..Service::COUNT).map(|index| Service::new(self.seed, index, self.pod_size)).collect();
         let (mut assignments, mut remaining) = (Vec::new(), self.series);
         while remaining > 0 {
             let mut index = assignments.len() % Service::COUNT;

@@ -39,6 +39,7 @@ struct Sample {
 const WORKLOAD: Workload = Workload {
     seed: 1,
     series: 5003,
+    pod_size: PodSize::Large,
     scrapes: 3,
     skipped_scrapes: 0,
     start_unix_ms: 1 << 40,
