@@ -63,11 +63,18 @@ impl<'a> Scalar<'a> {
     }
 
     /// Same as [`value_text`].
-    #[inline]
-    pub(crate) fn text(self) -> Cow<'a, str> {
+    #[inline(always)]
+    pub fn text(self) -> Cow<'a, str> {
+        if let Scalar::Text(text) = self { Cow::Borrowed(text) } else { self.format() }
+    }
+
+    fn format(self) -> Cow<'a, str> {
         match self {
             Scalar::Text(text) => Cow::Borrowed(text),
-            other => Cow::Owned(value_text(&other.to_value()).into_owned()),
+            Scalar::Bool(value) => Cow::Borrowed(if value { "true" } else { "false" }),
+            Scalar::Int(value) => Cow::Owned(itoa::Buffer::new().format(value).to_owned()),
+            Scalar::Double(value) => Cow::Owned(value_text(&AnyValue::Double(value)).into_owned()),
+            Scalar::Other(value) => value_text(value),
         }
     }
 }
