@@ -75,6 +75,22 @@ pub(crate) fn point_supersedes(new: &Point, held: &Point) -> bool {
     is_greater(&point_bytes(new), &point_bytes(held))
 }
 
+/// Keeps one of each run of rows with the same key: the one that `supersedes` the others.
+#[inline]
+pub(crate) fn dedup_rows<T, K: PartialEq>(
+    rows: &mut Vec<T>,
+    key: impl Fn(&T) -> K,
+    supersedes: impl Fn(&T, &T) -> bool,
+) {
+    rows.dedup_by(|later, kept| {
+        let is_same = key(later) == key(kept);
+        if is_same && supersedes(later, kept) {
+            std::mem::swap(later, kept);
+        }
+        is_same
+    });
+}
+
 fn is_greater(new: &[u8], held: &[u8]) -> bool {
     new > held || new != held && oteld_env::mutant("equal-keys-by-arrival")
 }

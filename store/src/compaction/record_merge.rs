@@ -6,7 +6,7 @@ use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
 use super::merge::segment_read_error;
-use crate::column::canonical::supersedes;
+use crate::column::canonical::{dedup_rows, supersedes};
 use crate::error::StoreError;
 use crate::page::RecordRef;
 use crate::segment::open::LoadedSegment;
@@ -63,13 +63,7 @@ impl MergeRow for RecordRef {
 /// Sorts `rows` by key, and keeps one row per key.
 pub(super) fn sort_and_deduplicate(rows: &mut Vec<(RowKey, RecordRef)>) {
     rows.sort_by_key(|(key, _)| *key);
-    rows.dedup_by(|later, kept| {
-        let is_same = later.0 == kept.0;
-        if is_same && later.1.supersedes(&kept.1) {
-            std::mem::swap(later, kept);
-        }
-        is_same
-    });
+    dedup_rows(rows, |(key, _)| *key, |new, held| new.1.supersedes(&held.1));
 }
 
 /// A merge input: sorted pages of a segment, of which one is loaded at a time.

@@ -2,7 +2,7 @@
 
 use oteld_env::bound;
 
-use crate::column::canonical::point_supersedes;
+use crate::column::canonical::{dedup_rows, point_supersedes};
 use crate::column::{FormatError, TableFormat};
 use crate::error::StoreError;
 use crate::memtable::{Head, HeadFilter};
@@ -158,13 +158,7 @@ fn normalize(mut chunk: SeriesChunk, floor_unix_nano: u64) -> SeriesChunk {
     }
     points.retain(|(_, point)| point.time_unix_nano >= floor_unix_nano);
     points.sort_by_key(|(_, point)| point.time_unix_nano);
-    points.dedup_by(|later, kept| {
-        let is_same = later.1.time_unix_nano == kept.1.time_unix_nano;
-        if is_same && point_supersedes(&later.1, &kept.1) {
-            std::mem::swap(later, kept);
-        }
-        is_same
-    });
+    dedup_rows(&mut points, |(_, point)| point.time_unix_nano, |new, held| point_supersedes(&new.1, &held.1));
     let variant = |(run, _): &(usize, Point)| chunk.series.get(*run);
     if chunk.ends.len() > 1 {
         points.sort_by_key(variant);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::SeriesPoints;
 use crate::column::FormatError;
-use crate::column::canonical::{point_supersedes, supersedes};
+use crate::column::canonical::{dedup_rows, point_supersedes, supersedes};
 use crate::model::{Point, Series, SpanRow, weight};
 use crate::page::{OpenPage, PointColumns, PointFilter, SlotRanges};
 
@@ -98,13 +98,7 @@ fn dedup_points(mut points: Vec<Point>) -> Vec<Point> {
     if !points.is_sorted_by_key(|point| point.time_unix_nano) {
         points.sort_by_key(|point| point.time_unix_nano);
     }
-    points.dedup_by(|later, kept| {
-        let is_same = later.time_unix_nano == kept.time_unix_nano;
-        if is_same && point_supersedes(later, kept) {
-            std::mem::swap(later, kept);
-        }
-        is_same
-    });
+    dedup_rows(&mut points, |point| point.time_unix_nano, point_supersedes);
     points
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::pin_rows::Gather;
 use super::{ScanBudget, ScanError, SeriesPoints};
 use crate::column::FormatError;
-use crate::column::canonical::point_supersedes;
+use crate::column::canonical::{dedup_rows, point_supersedes};
 use crate::model::Series;
 use crate::page::{Number, OpenPage, PageSamples, PointColumns, PointFilter, ScalarSamples, SlotRanges};
 
@@ -172,13 +172,13 @@ fn merge(pages: &[ScalarSamples], runs: &mut [Run], merged: &mut ScalarSamples) 
     let all = &*merged;
     let mut rows: Vec<usize> = (0..all.times.len()).collect();
     rows.sort_by_key(|row| all.times[*row]);
-    rows.dedup_by(|new, held| {
-        let is_same = all.times[*new] == all.times[*held];
-        if is_same {
-            let [a, b] = [*held, *new].map(|row| all.point(row));
-            *held = if a != b && point_supersedes(&b, &a) { *new } else { *held };
-        }
-        is_same
-    });
+    dedup_rows(
+        &mut rows,
+        |row| all.times[*row],
+        |new, held| {
+            let [new, held] = [*new, *held].map(|row| all.point(row));
+            new != held && point_supersedes(&new, &held)
+        },
+    );
     *merged = all.gather(&rows);
 }
