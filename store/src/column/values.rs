@@ -137,13 +137,8 @@ pub(crate) fn skip_codes_if_all_text(reader: &mut Reader<'_>, count: usize) -> R
     Ok(is_all_text)
 }
 
-/// Decodes the selected values of a mixed-type column.
-pub fn decode_mixed(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<AnyValue>, FormatError> {
-    decode_mixed_with(reader, selection, decode)
-}
-
-/// Same as [`decode_mixed`], but `decode` reads the column of each type code.
-pub(crate) fn decode_mixed_with<T>(
+/// Decodes the selected values of a mixed-type column. `decode` reads the column of each type code.
+pub(crate) fn decode_mixed<T>(
     reader: &mut Reader<'_>,
     selection: &Selection,
     mut decode: impl FnMut(&mut Reader<'_>, u8, &Selection) -> Result<Vec<T>, FormatError>,

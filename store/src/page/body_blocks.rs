@@ -112,9 +112,8 @@ pub(super) fn decode<T: Clone + Default>(
     selection: &Selection,
     mut decode: impl FnMut(&mut Reader<'_>, u8, &Selection) -> Result<Vec<T>, FormatError>,
 ) -> Result<Vec<T>, FormatError> {
-    let mut block = |reader: &mut Reader<'_>, selection: &Selection| {
-        values::decode_mixed_with(reader, selection, &mut decode)
-    };
+    let mut block =
+        |reader: &mut Reader<'_>, selection: &Selection| values::decode_mixed(reader, selection, &mut decode);
     if !table.has(BLOCK_ROWS) {
         return table.read(BODY, selection, block);
     }
