@@ -144,7 +144,7 @@ impl SelectSeries for Counter<'_> {
         self.result.is_ok() && self.selectors.iter_mut().any(|selector| selector.matches_metric(metric))
     }
 
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
         // Predicates are a conjunction, so they cannot express several selectors.
         if let [selector] = &mut self.selectors[..] {
             selector.each_predicate(visit);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::{AnyValue, Metric, MetricKind, Resource, Scope, Series};
-use oteld_store::scan::{SelectSeries, SeriesPredicate};
+use oteld_store::model::{Metric, MetricKind, Resource, Scope, Series};
+use oteld_store::scan::{SelectSeries, SeriesLabel, SeriesPredicate};
 
 use super::families::Families;
 use super::labels::{LabelPredicate, METRIC_NAME, Matchers};
@@ -12,30 +12,35 @@ use super::promotion::{Naming, Promotion, attribute_contributes};
 use super::samples::PART_LABELS;
 use super::series_labels::{LabelReader, SeriesLabels};
 use super::translate::is_untyped_prometheus;
-use crate::text::value_text;
 
-/// A matcher that rejects the empty value, so that a matching series must have a source for the label.
-struct RequiredLabel<'a> {
+/// The possible sources of a label of stored series, under any naming rule.
+pub(super) struct StoredLabel<'a> {
+    id: String,
     /// The name as written in the query.
     name: &'a str,
-    predicate: &'a LabelPredicate,
     promotion: &'a Promotion,
     /// The label's slot, if resources can contribute to it.
     slot: Option<usize>,
 }
 
-impl SeriesPredicate for RequiredLabel<'_> {
-    fn matches_resource(&self, resource: &Resource) -> bool {
-        let value = self.slot.and_then(|slot| self.promotion.resource_text(resource, slot));
-        value.is_some_and(|value| self.predicate.matches(&value))
+impl<'a> StoredLabel<'a> {
+    pub(super) fn new(name: &'a str, promotion: &'a Promotion) -> Self {
+        let id = format!("label {}", promotion.label_id(name));
+        StoredLabel { id, name, promotion, slot: promotion.slot_of(name) }
+    }
+}
+
+impl SeriesLabel for StoredLabel<'_> {
+    fn id(&self) -> &str {
+        &self.id
+    }
+
+    fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
+        self.promotion.resource_text(resource, self.slot?).map(Arc::from)
     }
 
     fn matches_key(&self, key: &str) -> bool {
         attribute_contributes(key, self.name)
-    }
-
-    fn matches_value(&self, value: &AnyValue) -> bool {
-        self.predicate.matches(&value_text(value))
     }
 }
 
@@ -46,12 +51,17 @@ pub(super) fn each_predicate(
     matchers: &Matchers,
     promotion: &Promotion,
     parts_are_open: bool,
-    visit: &mut dyn FnMut(&dyn SeriesPredicate),
+    visit: &mut dyn FnMut(SeriesPredicate<'_>),
 ) {
     for (name, predicate) in matchers.as_written() {
         let is_derived = name == METRIC_NAME || parts_are_open && PART_LABELS.contains(&name.as_str());
-        if !is_derived && !predicate.matches("") {
-            visit(&RequiredLabel { name, predicate, promotion, slot: promotion.slot_of(name) });
+        if is_derived || predicate.matches("") {
+            continue;
+        }
+        let label = &StoredLabel::new(name, promotion);
+        match predicate {
+            LabelPredicate::Equal(value) => visit(SeriesPredicate::Equal(label, value)),
+            _ => visit(SeriesPredicate::Matches(label, &|value| predicate.matches(value))),
         }
     }
 }
@@ -117,7 +127,7 @@ impl<F: FnMut(&Series) -> bool> SelectSeries for IndexSelector<'_, F> {
             .is_none_or(|naming| naming == Naming::OpenTelemetry || naming == Naming::of_untyped(scope))
     }
 
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
         self.labels.each_predicate(self.has_parts != Some(false), visit);
     }
 
@@ -144,23 +154,9 @@ impl<'a> ResourceSelector<'a> {
     }
 }
 
-impl SeriesPredicate for ResourceSelector<'_> {
-    fn matches_resource(&self, resource: &Resource) -> bool {
-        (self.test)(resource)
-    }
-
-    fn matches_key(&self, _: &str) -> bool {
-        false
-    }
-
-    fn matches_value(&self, _: &AnyValue) -> bool {
-        false
-    }
-}
-
 impl SelectSeries for ResourceSelector<'_> {
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
-        visit(self);
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
+        visit(SeriesPredicate::Resource(self.test));
     }
 
     fn matches(&mut self, Series { resource, .. }: &Series) -> bool {

@@ -59,14 +59,6 @@ impl Labels {
         }
     }
 
-    /// Returns the value of label `name`, or else the value of the label to which `name` translates.
-    pub(crate) fn get_or_translated(&self, name: &str) -> &str {
-        match self.get(name) {
-            "" => self.get(&normalize_name(name)),
-            value => value,
-        }
-    }
-
     /// Same as `self.set(name, source.get(name))`, but shares the text with `source`.
     pub(crate) fn copy_from(&mut self, source: &Labels, name: &str) {
         let find = |labels: &Labels| labels.0.binary_search_by(|(key, _)| (**key).cmp(name));
@@ -151,6 +143,14 @@ impl std::fmt::Display for Labels {
 pub(crate) trait LabelView {
     /// Passes the value of label `name` to `read`; an empty string if it is missing.
     fn with<T>(&self, name: &str, read: impl FnOnce(&str) -> T) -> T;
+
+    /// Same as [`LabelView::with`], but falls back to the label to which `name` translates.
+    fn with_either_name<T>(&self, name: &str, read: impl FnOnce(&str) -> T) -> T {
+        match self.with(name, str::is_empty) {
+            true => self.with(&normalize_name(name), read),
+            false => self.with(name, read),
+        }
+    }
 
     /// Visits the labels in name order.
     fn each(&self, visit: impl FnMut(&str, &str));
@@ -294,6 +294,11 @@ impl Matchers {
 
     pub fn matches(&self, labels: &Labels) -> bool {
         self.matches_ignoring(labels, &[])
+    }
+
+    /// Same as [`Matchers::matches`], for labels that are not materialized.
+    pub(crate) fn matches_view(&self, labels: &impl LabelView) -> bool {
+        self.predicates.iter().all(|(name, predicate)| labels.with(name, |value| predicate.matches(value)))
     }
 
     /// Returns whether `labels` match, considering only matchers on the labels in `names`.

@@ -145,7 +145,7 @@ impl SelectSeries for ScanFilter<'_, '_> {
         is_match && is_distribution == self.is_for_distributions
     }
 
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
         self.matcher.borrow().labels.each_predicate(self.is_for_distributions, visit);
     }
 

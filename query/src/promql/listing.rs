@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use foldhash::HashSet;
-use oteld_store::model::{AnyValue, Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{Exemplars, ScanScope, SeriesListing};
+use oteld_store::model::{Metric, MetricKind, Resource, Series};
+use oteld_store::scan::{Exemplars, ScanScope, SeriesLabel, SeriesListing};
 
 use super::CatalogWhat;
-use super::index_selector::IndexSelector;
+use super::index_selector::{IndexSelector, StoredLabel};
 use super::labels::{LabelView, Labels, METRIC_NAME, Matcher, Matchers};
 use super::leaf::{check_limit, scope};
-use super::metadata::{Catalog, MetadataEntry};
+use super::metadata::{Catalog, CatalogBuilder, MetadataEntry};
 use super::promotion::{Naming, Promotion, attribute_contributes};
 use super::samples::{Names, PART_LABELS, Part, parts_of};
-use super::series_labels::LabelReader;
-use super::translate::{TARGET_INFO, has_target_info, normalize_name, target_info_labels};
-use crate::text::value_text;
+use super::series_labels::{LabelReader, SeriesLabels};
+use super::translate::{
+    TARGET_INFO, has_target_info, is_untyped_prometheus, partial_target_info_labels, target_info_labels,
+};
 use crate::{LeafContext, QueryError};
 
 /// Lists `what` of the series that match any of `selectors`, or of all series if there are none.
@@ -29,103 +29,50 @@ pub(crate) fn leaf(
 ) -> Result<Catalog, QueryError> {
     let (promotion, scope) =
         (&Promotion::new(&context.limits.promoted_attributes), &scope(context, start_ms, end_ms));
-    let mut catalog = Catalog::empty(what);
+    let mut output = Output { context, what, catalog: CatalogBuilder::default(), error: None };
     for selector in selectors.iter().map(Vec::as_slice).chain(selectors.is_empty().then_some(&[][..])) {
         let matchers = &Matchers::new(selector)?;
-        let labels = LabelReader::new(matchers, promotion);
-        let mut listing =
-            Listing { context, scope, promotion, matchers, labels, what, catalog: &mut catalog, error: None };
-        listing.add_stored_series()?;
+        let (labels, label) = (LabelReader::new(matchers, promotion), output.label());
+        let stored_label = label.map(|name| StoredLabel::new(name, promotion));
+        StoredListing { output: &mut output, promotion, matchers, labels, label: stored_label, naming: None }
+            .run(scope)?;
         if matchers.matches_name(TARGET_INFO) {
-            let mut targets = TargetListing { listing: &mut listing, known_keys: HashSet::default() };
+            let label = label.map(|name| TargetLabel::new(name, promotion));
+            let mut targets = TargetListing { output: &mut output, promotion, matchers, label };
             context.scan.list_series(scope, context.budget, &mut |_: &Series| true, &mut targets)?;
         }
-        listing.error.map_or(Ok(()), Err)?;
+        output.error.take().map_or(Ok(()), Err)?;
     }
-    Ok(catalog)
+    Ok(output.catalog.finish(what))
 }
 
-/// Adds the series of one selector to a catalog.
-struct Listing<'a> {
+/// A catalog under construction.
+struct Output<'a> {
     context: &'a LeafContext<'a>,
-    scope: &'a ScanScope,
-    promotion: &'a Promotion,
-    matchers: &'a Matchers,
-    labels: LabelReader<'a>,
     what: &'a CatalogWhat,
-    catalog: &'a mut Catalog,
+    catalog: CatalogBuilder,
     /// The error that ended a scan.
     error: Option<QueryError>,
 }
 
-impl Listing<'_> {
-    fn add_stored_series(&mut self) -> Result<(), QueryError> {
-        let Listing { context, scope, promotion, matchers, what, .. } = *self;
-        // The values of `le` and `quantile` come from the points, which are read only if these labels matter.
-        let needs_points = PART_LABELS.iter().any(|label| matchers.references(label))
-            || matches!(what, CatalogWhat::Series)
-            || matches!(what, CatalogWhat::LabelValues(label) if PART_LABELS.contains(&label.as_str()));
-        let select = || IndexSelector::new(matchers, promotion).with_parts(needs_points.then_some(false));
-        if *what == CatalogWhat::Series {
-            // The filter receives each series, and the scan retains none.
-            let mut add_each = select().visiting(|series| _ = self.add_usual_parts(series));
-            context.scan.series(scope, context.budget, &mut add_each)?;
-        } else {
-            // Which names and values a key or resource can contribute depends on the naming rule.
-            for naming in [Naming::RemoteWrite, Naming::OpenTelemetry, Naming::Scraped] {
-                let mut listing = StoredListing { listing: self, naming };
-                context.scan.list_series(
-                    scope,
-                    context.budget,
-                    &mut select().with_naming(naming),
-                    &mut listing,
-                )?;
-            }
+impl<'a> Output<'a> {
+    /// Returns the label whose values are listed, unless it is the metric name.
+    fn label(&self) -> Option<&'a str> {
+        match self.what {
+            CatalogWhat::LabelValues(label) if label != METRIC_NAME => Some(label),
+            _ => None,
         }
-        if needs_points {
-            let mut select = IndexSelector::new(matchers, promotion).with_parts(Some(true));
-            context.scan.metrics(scope, context.budget, Exemplars::Skip, &mut select, &mut |found| {
-                let mut parts = BTreeSet::new();
-                for point in &found.points {
-                    parts_of(point, &mut |part, _| _ = parts.insert(part));
-                }
-                self.add_parts(&found.series, &Vec::from_iter(parts))
-            })?;
-        }
-        Ok(())
     }
 
-    fn add_usual_parts(&mut self, series: &Series) -> ControlFlow<()> {
-        self.add_parts(series, usual_parts(series.metric.kind))
-    }
-
-    /// Adds the matching ones of the series that are derived from `series`: `_sum`, `_count`, a bucket and so on.
-    fn add_parts(&mut self, series: &Series, parts: &[Part]) -> ControlFlow<()> {
-        let base = self.labels.of(series).materialize();
-        self.add_derived(&series.metric, &base, parts)
-    }
-
-    /// Same as [`Listing::add_parts`], given the labels of the stored series.
-    fn add_derived(&mut self, metric: &Metric, base: &Labels, parts: &[Part]) -> ControlFlow<()> {
-        let Some(names) = Names::of(metric) else { return ControlFlow::Continue(()) };
-        if let CatalogWhat::Metadata(_) = self.what {
-            return self.add_metadata(&names.family, MetadataEntry::of(metric));
-        }
-        let matchers = self.matchers.for_metric(metric);
-        let mut matching =
-            parts.iter().map(|part| names.labels(base, *part)).filter(|labels| matchers.matches(labels));
-        matching.try_for_each(|labels| self.add_labels(labels))
-    }
-
-    fn add_labels(&mut self, labels: Labels) -> ControlFlow<()> {
-        self.update(|listing| listing.catalog.add(listing.what, labels, listing.context.budget))
+    fn add_labels(&mut self, labels: &impl LabelView) -> ControlFlow<()> {
+        self.update(|output| output.catalog.add(output.what, labels, output.context.budget))
     }
 
     fn add_metadata(&mut self, family: &str, entry: MetadataEntry) -> ControlFlow<()> {
         if !self.lacks_metadata(family, &entry) {
             return ControlFlow::Continue(());
         }
-        self.update(|listing| listing.catalog.add_metadata(family, entry, listing.context.budget))
+        self.update(|output| output.catalog.add_metadata(family, entry, output.context.budget))
     }
 
     /// Changes the catalog, unless an earlier change failed.
@@ -137,176 +84,229 @@ impl Listing<'_> {
         if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Returns whether `text` would be a new name or value.
-    fn lacks(&self, text: &str) -> bool {
-        matches!(&*self.catalog, Catalog::Strings(strings) if !text.is_empty() && !strings.contains(text))
-    }
-
     fn lacks_metadata(&self, family: &str, entry: &MetadataEntry) -> bool {
-        let (CatalogWhat::Metadata(only), Catalog::Metadata(families)) = (self.what, &*self.catalog) else {
-            return false;
-        };
-        only.as_ref().is_none_or(|only| only == family)
-            && families.get(family).is_none_or(|all| !all.contains(entry))
+        matches!(self.what, CatalogWhat::Metadata(only) if only.as_ref().is_none_or(|only| only == family))
+            && self.catalog.lacks_metadata(family, entry)
     }
 }
 
-/// The needs of a listing among the stored series with one naming rule.
+/// Adds the stored series that match one selector to a catalog.
 struct StoredListing<'l, 'a> {
-    listing: &'l mut Listing<'a>,
-    naming: Naming,
+    output: &'l mut Output<'a>,
+    promotion: &'l Promotion,
+    matchers: &'l Matchers,
+    labels: LabelReader<'l>,
+    label: Option<StoredLabel<'l>>,
+    /// The naming rule of the current scan, if label names are listed.
+    naming: Option<Naming>,
+}
+
+impl StoredListing<'_, '_> {
+    fn run(mut self, scope: &ScanScope) -> Result<(), QueryError> {
+        let StoredListing { promotion, matchers, .. } = self;
+        let Output { context, what, .. } = *self.output;
+        // The values of `le` and `quantile` come from the points, which are read only if these labels matter.
+        let needs_points = PART_LABELS.iter().any(|label| matchers.references(label))
+            || matches!(what, CatalogWhat::Series)
+            || matches!(what, CatalogWhat::LabelValues(label) if PART_LABELS.contains(&label.as_str()));
+        let select = || IndexSelector::new(matchers, promotion).with_parts(needs_points.then_some(false));
+        match what {
+            CatalogWhat::Series => {
+                // The filter receives each series, and the scan retains none.
+                let mut add_each = select().visiting(|series| _ = self.add(series));
+                context.scan.series(scope, context.budget, &mut add_each)?;
+            }
+            CatalogWhat::LabelNames => {
+                for naming in [Naming::RemoteWrite, Naming::OpenTelemetry, Naming::Scraped] {
+                    self.naming = Some(naming);
+                    let mut select = select().with_naming(naming);
+                    context.scan.list_series(scope, context.budget, &mut select, &mut self)?;
+                }
+            }
+            _ => context.scan.list_series(scope, context.budget, &mut select(), &mut self)?,
+        }
+        if needs_points {
+            let mut select = IndexSelector::new(matchers, promotion).with_parts(Some(true));
+            context.scan.metrics(scope, context.budget, Exemplars::Skip, &mut select, &mut |found| {
+                let mut parts = BTreeSet::new();
+                for point in &found.points {
+                    parts_of(point, &mut |part, _| _ = parts.insert(part));
+                }
+                self.add_parts(&found.series, parts)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds the matching ones of the series that are derived from `series`: `_sum`, `_count`, a bucket and so on.
+    fn add_parts(&mut self, series: &Series, parts: impl IntoIterator<Item = Part>) -> ControlFlow<()> {
+        let Some(names) = Names::of(&series.metric) else { return ControlFlow::Continue(()) };
+        if let CatalogWhat::Metadata(_) = self.output.what {
+            return self.output.add_metadata(&names.family, MetadataEntry::of(&series.metric));
+        }
+        let (matchers, stored) = (self.matchers.for_metric(&series.metric), self.labels.of(series));
+        for part in parts {
+            let labels = SeriesLabels { stored, derived: &names.labels(&Labels::default(), part) };
+            if matchers.matches_view(&labels) {
+                self.output.add_labels(&labels)?;
+            }
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 impl SeriesListing for StoredListing<'_, '_> {
-    fn needs_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        let listing = &*self.listing;
-        let is_selected = |name: &str| listing.matchers.for_metric(metric).matches_name(name);
-        match listing.what {
-            CatalogWhat::LabelValues(label) if label == METRIC_NAME => Names::of(metric)
-                .iter()
-                .flat_map(Names::all)
-                .any(|name| is_selected(&name) && listing.lacks(&name)),
-            CatalogWhat::LabelNames if listing.lacks(METRIC_NAME) => true,
-            CatalogWhat::LabelNames => {
-                let Some(names) = Names::of(metric).filter(|_| !metric.kind.is_scalar()) else {
-                    return false;
-                };
+    fn needs_metric(&self, metric: &Metric) -> bool {
+        let output = &*self.output;
+        let is_selected = |name: &str| self.matchers.for_metric(metric).matches_name(name);
+        let is_needed = |name: &str| output.catalog.lacks(name) && is_selected(name);
+        match output.what {
+            CatalogWhat::LabelValues(label) if label == METRIC_NAME => match is_untyped_prometheus(metric) {
+                true => is_needed(&metric.name),
+                false => Names::of(metric).iter().flat_map(Names::all).any(|name| is_needed(&name)),
+            },
+            CatalogWhat::LabelNames if output.catalog.lacks(METRIC_NAME) => true,
+            CatalogWhat::LabelNames if metric.kind.is_scalar() => false,
+            CatalogWhat::LabelNames => Names::of(metric).is_some_and(|names| {
                 // A selector of only `_sum` or `_count` never yields the label.
-                let first = names.labels(&Labels::default(), usual_parts(metric.kind)[0]);
-                names.part_label().is_some_and(|label| listing.lacks(label))
-                    && is_selected(first.get(METRIC_NAME))
-            }
+                let first = || names.labels(&Labels::default(), usual_parts(metric.kind)[0]);
+                names.part_label().is_some_and(|label| output.catalog.lacks(label))
+                    && is_selected(first().get(METRIC_NAME))
+            }),
             CatalogWhat::Metadata(_) => Names::of(metric)
-                .is_some_and(|names| listing.lacks_metadata(&names.family, &MetadataEntry::of(metric))),
+                .is_some_and(|names| output.lacks_metadata(&names.family, &MetadataEntry::of(metric))),
             CatalogWhat::LabelValues(_) | CatalogWhat::Series => false,
         }
     }
 
-    fn needs_resource(&mut self, resource: &Resource) -> bool {
-        let Listing { promotion, what, .. } = *self.listing;
-        let names = promotion.names(self.naming);
-        match what {
-            CatalogWhat::LabelNames => (names.iter().enumerate()).any(|(slot, name)| {
-                self.listing.lacks(name) && promotion.resource_text(resource, slot).is_some()
-            }),
-            CatalogWhat::LabelValues(label) => (promotion.slot_of(label).filter(|slot| *slot < names.len()))
-                .and_then(|slot| promotion.resource_text(resource, slot))
-                .is_some_and(|value| self.listing.lacks(&value)),
-            CatalogWhat::Metadata(_) | CatalogWhat::Series => false,
-        }
+    fn needs_key(&self, key: &str) -> bool {
+        self.naming
+            .and_then(|naming| naming.label_name(key))
+            .is_some_and(|name| self.output.catalog.lacks(&name))
     }
 
-    fn needs_key(&mut self, key: &str) -> bool {
-        let Some(name) = self.naming.label_name(key).filter(|name| name != METRIC_NAME) else { return false };
-        match self.listing.what {
-            CatalogWhat::LabelNames => self.listing.lacks(&name),
-            CatalogWhat::LabelValues(label) => name == *label || name == normalize_name(label),
-            CatalogWhat::Metadata(_) | CatalogWhat::Series => false,
-        }
+    fn needs_resources_like(&self, example: &Resource) -> bool {
+        let names = self.naming.iter().flat_map(|naming| self.promotion.names(*naming));
+        (names.enumerate()).any(|(slot, name)| {
+            self.promotion.resource_text(example, slot).is_some() && self.output.catalog.lacks(name)
+        })
     }
 
-    fn needs_value(&mut self, key: &str, value: &AnyValue) -> bool {
-        match self.listing.what {
-            CatalogWhat::LabelNames => self.needs_key(key) && !value_text(value).is_empty(),
-            _ => self.listing.lacks(&value_text(value)),
-        }
+    fn label(&self) -> Option<&dyn SeriesLabel> {
+        Some(self.label.as_ref()?)
     }
 
-    fn joins_values(&self) -> bool {
-        matches!(self.listing.what, CatalogWhat::LabelValues(_))
+    fn needs_value(&self, value: &str) -> bool {
+        self.output.catalog.lacks(value)
     }
 
     fn add(&mut self, series: &Series) -> ControlFlow<()> {
-        self.listing.add_usual_parts(series)
+        self.add_parts(series, usual_parts(series.metric.kind).iter().copied())
     }
 
     fn add_metric(&mut self, metric: &Metric) -> Option<ControlFlow<()>> {
-        let Listing { what, matchers, .. } = *self.listing;
-        let lists_metrics = matches!(what, CatalogWhat::Metadata(_))
-            || matches!(what, CatalogWhat::LabelValues(label) if label == METRIC_NAME);
-        (lists_metrics && matchers.as_written().iter().all(|(name, _)| name == METRIC_NAME))
-            .then(|| self.listing.add_derived(metric, &Labels::default(), usual_parts(metric.kind)))
+        let matchers = self.matchers.for_metric(metric);
+        let names = matchers
+            .predicates()
+            .iter()
+            .all(|(name, _)| name == METRIC_NAME)
+            .then(|| Names::of(metric))??;
+        match self.output.what {
+            CatalogWhat::Metadata(_) => {
+                Some(self.output.add_metadata(&names.family, MetadataEntry::of(metric)))
+            }
+            CatalogWhat::LabelValues(label) if label == METRIC_NAME => {
+                let derived =
+                    usual_parts(metric.kind).iter().map(|part| names.labels(&Labels::default(), *part));
+                Some(
+                    derived
+                        .filter(|labels| matchers.matches(labels))
+                        .try_for_each(|labels| self.output.add_labels(&labels)),
+                )
+            }
+            _ => None,
+        }
     }
 }
 
-/// The needs of a listing among the synthesized `target_info` series, of which a resource has at most one.
+/// A label of the synthesized `target_info` series.
+struct TargetLabel<'a> {
+    id: String,
+    name: &'a str,
+    promotion: &'a Promotion,
+}
+
+impl<'a> TargetLabel<'a> {
+    fn new(name: &'a str, promotion: &'a Promotion) -> Self {
+        TargetLabel { id: format!("{TARGET_INFO} {}", promotion.label_id(name)), name, promotion }
+    }
+}
+
+impl SeriesLabel for TargetLabel<'_> {
+    fn id(&self) -> &str {
+        &self.id
+    }
+
+    fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
+        let labels = partial_target_info_labels(resource, self.promotion, |key| {
+            attribute_contributes(key, self.name)
+        })?;
+        Some(labels.with_either_name(self.name, |value| value.into()))
+    }
+
+    fn matches_key(&self, _: &str) -> bool {
+        false
+    }
+}
+
+/// Adds the synthesized `target_info` series that match one selector to a catalog. A resource has at most one.
 struct TargetListing<'l, 'a> {
-    listing: &'l mut Listing<'a>,
-    /// The resource attribute keys whose label names have been listed.
-    known_keys: HashSet<Arc<str>>,
+    output: &'l mut Output<'a>,
+    promotion: &'l Promotion,
+    matchers: &'l Matchers,
+    label: Option<TargetLabel<'l>>,
 }
 
 impl TargetListing<'_, '_> {
-    /// Rules out most resources without building their labels.
-    fn may_need(&self, resource: &Resource) -> bool {
-        let (listing, mut attributes) = (&*self.listing, resource.attributes.iter());
-        match listing.what {
-            CatalogWhat::LabelValues(label) if label == METRIC_NAME => listing.lacks(TARGET_INFO),
-            // The other labels also belong to the resource's stored series, but these may not match the selector.
-            CatalogWhat::LabelValues(label) => {
-                let own = listing
-                    .promotion
-                    .slot_of(label)
-                    .and_then(|slot| listing.promotion.resource_text(resource, slot));
-                let mut values = attributes.filter(|(key, _)| attribute_contributes(key, label));
-                own.is_some_and(|value| listing.lacks(&value))
-                    || values.next().is_some_and(|(_, value)| listing.lacks(&value_text(value)))
-                    || values.next().is_some()
-            }
-            CatalogWhat::LabelNames => attributes.any(|(key, _)| !self.known_keys.contains(key)),
-            CatalogWhat::Metadata(_) => listing.lacks_metadata(TARGET_INFO, &MetadataEntry::of_target_info()),
-            CatalogWhat::Series => true,
-        }
-    }
-
     fn labels(&self, resource: &Resource) -> Option<Labels> {
-        target_info_labels(resource, self.listing.promotion)
-            .filter(|labels| self.listing.matchers.matches(labels))
+        target_info_labels(resource, self.promotion).filter(|labels| self.matchers.matches(labels))
     }
 }
 
 impl SeriesListing for TargetListing<'_, '_> {
-    fn needs_metric(&mut self, _: &Arc<Metric>) -> bool {
-        false
+    fn needs_resources_like(&self, example: &Resource) -> bool {
+        let output = &*self.output;
+        has_target_info(example)
+            && match output.what {
+                CatalogWhat::LabelValues(label) => label == METRIC_NAME && output.catalog.lacks(TARGET_INFO),
+                CatalogWhat::LabelNames => target_info_labels(example, self.promotion)
+                    .is_some_and(|labels| labels.iter().any(|(name, _)| output.catalog.lacks(name))),
+                CatalogWhat::Metadata(_) => {
+                    output.lacks_metadata(TARGET_INFO, &MetadataEntry::of_target_info())
+                }
+                CatalogWhat::Series => true,
+            }
     }
 
-    fn needs_resource(&mut self, resource: &Resource) -> bool {
-        if !has_target_info(resource) || !self.may_need(resource) {
-            return false;
-        }
-        let Some(labels) = self.labels(resource) else { return false };
-        let is_needed = match (self.listing.what, &*self.listing.catalog) {
-            (CatalogWhat::LabelNames, _) => labels.iter().any(|(name, _)| self.listing.lacks(name)),
-            (CatalogWhat::LabelValues(label), _) => self.listing.lacks(labels.get_or_translated(label)),
-            (_, Catalog::Series(series)) => !series.contains(&labels),
-            _ => true,
-        };
-        if !is_needed && *self.listing.what == CatalogWhat::LabelNames {
-            let keys = resource.attributes.0.iter().filter(|(_, value)| !value_text(value).is_empty());
-            self.known_keys.extend(keys.map(|(key, _)| key.clone()));
-        }
-        is_needed
+    fn label(&self) -> Option<&dyn SeriesLabel> {
+        Some(self.label.as_ref()?)
     }
 
-    fn needs_key(&mut self, _: &str) -> bool {
-        false
+    fn needs_value(&self, value: &str) -> bool {
+        self.output.catalog.lacks(value)
     }
 
-    fn needs_value(&mut self, _: &str, _: &AnyValue) -> bool {
-        false
-    }
-
-    fn joins_values(&self) -> bool {
-        false
+    fn needs_resource(&self, resource: &Resource) -> bool {
+        self.labels(resource).is_some_and(|labels| self.output.catalog.lacks_series(&labels))
     }
 
     fn add(&mut self, series: &Series) -> ControlFlow<()> {
-        match (self.labels(&series.resource), self.listing.what) {
+        match (self.labels(&series.resource), self.output.what) {
             (None, _) => ControlFlow::Continue(()),
             (Some(_), CatalogWhat::Metadata(_)) => {
-                self.listing.add_metadata(TARGET_INFO, MetadataEntry::of_target_info())
+                self.output.add_metadata(TARGET_INFO, MetadataEntry::of_target_info())
             }
-            (Some(labels), _) => self.listing.add_labels(labels),
+            (Some(labels), _) => self.output.add_labels(&labels),
         }
     }
 }

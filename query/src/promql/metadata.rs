@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use foldhash::HashSet;
 use oteld_store::model::{Metric, MetricKind};
 use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::labels::{Labels, METRIC_NAME};
+use super::labels::{LabelView, Labels, METRIC_NAME};
 use super::leaf::check_limit;
 use super::translate::is_untyped_prometheus;
 use super::{CatalogWhat, LeafReply};
@@ -70,14 +71,6 @@ impl MetadataEntry {
 }
 
 impl Catalog {
-    pub(super) fn empty(what: &CatalogWhat) -> Self {
-        match what {
-            CatalogWhat::LabelNames | CatalogWhat::LabelValues(_) => Catalog::Strings(BTreeSet::new()),
-            CatalogWhat::Series => Catalog::Series(BTreeSet::new()),
-            CatalogWhat::Metadata(_) => Catalog::Metadata(BTreeMap::new()),
-        }
-    }
-
     pub(super) fn len(&self) -> usize {
         match self {
             Catalog::Strings(strings) => strings.len(),
@@ -97,6 +90,34 @@ impl Catalog {
                 .sum(),
         }
     }
+}
+
+/// Collects a [`Catalog`]. A listing tests each value of every segment, so the sets are sorted only at the end.
+#[derive(Default)]
+pub(super) struct CatalogBuilder {
+    /// Only one of these is used.
+    strings: HashSet<String>,
+    series: HashSet<Labels>,
+    families: BTreeMap<String, BTreeSet<MetadataEntry>>,
+}
+
+impl CatalogBuilder {
+    pub(super) fn len(&self) -> usize {
+        self.strings.len() + self.series.len() + self.families.len()
+    }
+
+    /// Returns whether `text` would be a new name or value.
+    pub(super) fn lacks(&self, text: &str) -> bool {
+        !text.is_empty() && !self.strings.contains(text)
+    }
+
+    pub(super) fn lacks_series(&self, labels: &Labels) -> bool {
+        !self.series.contains(labels)
+    }
+
+    pub(super) fn lacks_metadata(&self, family: &str, entry: &MetadataEntry) -> bool {
+        self.families.get(family).is_none_or(|entries| !entries.contains(entry))
+    }
 
     pub(super) fn add_metadata(
         &mut self,
@@ -104,42 +125,47 @@ impl Catalog {
         entry: MetadataEntry,
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
-        if let Catalog::Metadata(families) = self {
-            budget.reserve(entry.bytes(family))?;
-            families.entry(family.to_owned()).or_default().insert(entry);
-        }
+        budget.reserve(entry.bytes(family))?;
+        self.families.entry(family.to_owned()).or_default().insert(entry);
         Ok(())
     }
 
+    /// Adds `what` of a series. Does nothing for metadata.
     pub(super) fn add(
         &mut self,
         what: &CatalogWhat,
-        labels: Labels,
+        labels: &impl LabelView,
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
-        match (self, what) {
-            (Catalog::Strings(names), CatalogWhat::LabelNames) => {
-                labels.iter().try_for_each(|(name, _)| add_string(names, name, budget))
+        let mut bytes = 0;
+        let mut add_string = |text: &str| {
+            if self.lacks(text) {
+                bytes += 2 * SLOT_BYTES + text.len();
+                self.strings.insert(text.to_owned());
             }
-            (Catalog::Strings(values), CatalogWhat::LabelValues(label)) => {
-                add_string(values, labels.get_or_translated(label), budget)
+        };
+        match what {
+            CatalogWhat::LabelNames => labels.each(|name, _| add_string(name)),
+            CatalogWhat::LabelValues(label) => labels.with_either_name(label, add_string),
+            CatalogWhat::Series => {
+                let labels = labels.materialize();
+                let size = 2 * SLOT_BYTES + labels.bytes();
+                bytes = if self.series.insert(labels) { size } else { 0 };
             }
-            (Catalog::Series(series), _) => {
-                let bytes = SLOT_BYTES + labels.bytes();
-                if series.insert(labels) { Ok(budget.reserve(bytes)?) } else { Ok(()) }
+            CatalogWhat::Metadata(_) => {}
+        }
+        Ok(budget.reserve(bytes)?)
+    }
+
+    pub(super) fn finish(self, what: &CatalogWhat) -> Catalog {
+        match what {
+            CatalogWhat::LabelNames | CatalogWhat::LabelValues(_) => {
+                Catalog::Strings(self.strings.into_iter().collect())
             }
-            _ => Ok(()),
+            CatalogWhat::Series => Catalog::Series(self.series.into_iter().collect()),
+            CatalogWhat::Metadata(_) => Catalog::Metadata(self.families),
         }
     }
-}
-
-/// Adds `text` to the set unless it is empty.
-fn add_string(strings: &mut BTreeSet<String>, text: &str, budget: &ScanBudget) -> Result<(), QueryError> {
-    if !text.is_empty() && !strings.contains(text) {
-        budget.reserve(SLOT_BYTES + text.len())?;
-        strings.insert(text.to_owned());
-    }
-    Ok(())
 }
 
 /// Merges the catalogs of all storage nodes.
@@ -152,7 +178,7 @@ pub fn merge_catalogs(
     what: &CatalogWhat,
     limits: &Limits,
 ) -> Result<Catalog, QueryError> {
-    let mut all = Catalog::empty(what);
+    let mut all = CatalogBuilder::default().finish(what);
     for reply in replies {
         match (&mut all, reply) {
             (Catalog::Strings(all), LeafReply::Catalog(Catalog::Strings(mut more))) => all.append(&mut more),

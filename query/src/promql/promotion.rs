@@ -53,7 +53,12 @@ const TARGET_SLOTS: usize = 2;
 /// Returns whether a point attribute can contribute to `label`, either verbatim or translated. `label` can be
 /// the name as written in a query.
 pub fn attribute_contributes(key: &str, label: &str) -> bool {
-    key == label || label_name(key).is_some_and(|name| name == normalize_name(label))
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().rev().filter(u8::is_ascii_alphanumeric)
+    }
+    // Translation keeps letters and digits, but can add a prefix. Testing them first avoids allocations.
+    letters(key).zip(letters(label)).all(|(a, b)| a == b)
+        && (key == label || label_name(key).is_some_and(|name| name == normalize_name(label)))
 }
 
 /// The naming rule for the labels of a series.
@@ -149,6 +154,13 @@ impl Promotion {
     /// Returns the slot of a label, which can be the name as written in a query.
     pub(crate) fn slot_of(&self, label: &str) -> Option<usize> {
         self.slot(&normalize_name(label))
+    }
+
+    /// Returns a text that determines the sources of a label: its name and the attributes that are promoted to it.
+    pub(crate) fn label_id(&self, label: &str) -> String {
+        let slot = self.slot_of(label);
+        let keys = self.keys.iter().filter(|(_, of_key)| Some(*of_key) == slot).map(|(key, _)| key);
+        format!("{label:?} {:?}", keys.collect::<Vec<_>>())
     }
 
     /// Returns the non-empty value that `resource` contributes to a slot. A series can still have another value: point

@@ -219,7 +219,7 @@ impl<'m> LabelReader<'m> {
     }
 
     /// Visits the predicates by which the scan's indexes narrow the series that [`LabelReader::matches`] must test.
-    pub(crate) fn each_predicate(&self, parts_are_open: bool, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
+    pub(crate) fn each_predicate(&self, parts_are_open: bool, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
         each_predicate(self.matchers, self.promotion, parts_are_open, visit);
     }
 

@@ -12,11 +12,12 @@ use oteld_store::model::{
 use oteld_store::scan::ScanBudget;
 
 use super::labels::Matchers;
+use super::metadata::CatalogBuilder;
 use super::promotion::Promotion;
 use super::samples::{Names, millis, parts_of};
 use super::translate::{TARGET_INFO, target_info_labels};
 use super::{
-    Catalog, CatalogWhat, Labels, LeafReply, LeafRequest, Matcher, MetadataEntry, Selector, Windows, leaf,
+    CatalogWhat, Labels, LeafReply, LeafRequest, Matcher, MetadataEntry, Selector, Windows, leaf,
     merge_catalogs, merge_exemplars, parse_selector,
 };
 use crate::Limits;
@@ -160,15 +161,16 @@ async fn catalogs_equal_the_model() {
             let (selectors, compiled) = random_selectors(random, count);
             let (start_ms, end_ms, in_range) = random_range(random, &rows);
 
-            let mut expected = Catalog::empty(&what);
+            let mut expected = CatalogBuilder::default();
             for (labels, family, entry) in in_range.flat_map(|row| matching(row, &compiled)) {
                 match &what {
                     CatalogWhat::Metadata(Some(only)) if *only != family => {}
                     CatalogWhat::Metadata(_) => expected.add_metadata(&family, entry, &budget).unwrap(),
-                    _ => expected.add(&what, labels, &budget).unwrap(),
+                    _ => expected.add(&what, &labels, &budget).unwrap(),
                 }
             }
             non_empty += usize::from(expected.len() > 0);
+            let expected = expected.finish(&what);
 
             let request = LeafRequest::Catalog { selectors, start_ms, end_ms, what: what.clone() };
             let replies = store.on_leaves(&budget, |context| leaf(context, &request).unwrap());

@@ -219,10 +219,19 @@ pub fn has_target_info(resource: &Resource) -> bool {
 /// Returns the labels of a resource's `target_info`, if it has one. The attributes behind `job` and `instance`
 /// are included only if they are promoted, so that a matcher on a promoted label also selects `target_info`.
 pub fn target_info_labels(resource: &Resource, promotion: &Promotion) -> Option<Labels> {
+    partial_target_info_labels(resource, promotion, |_| true)
+}
+
+/// Same as [`target_info_labels`], but may omit or misstate the labels of attributes whose key fails `is_needed`.
+pub(super) fn partial_target_info_labels(
+    resource: &Resource,
+    promotion: &Promotion,
+    is_needed: impl Fn(&str) -> bool,
+) -> Option<Labels> {
     if !has_target_info(resource) {
         return None;
     }
-    let others = resource.attributes.iter().filter(|(key, _)| !IDENTIFYING.contains(key));
+    let others = resource.attributes.iter().filter(|(key, _)| !IDENTIFYING.contains(key) && is_needed(key));
     let naming = Naming::OpenTelemetry;
     let mut labels = promotion.complete(attribute_labels(others, naming), resource, naming);
     labels.set(METRIC_NAME, TARGET_INFO);

@@ -1,10 +1,10 @@
 //! Lists series, and the names and values that they have, from the inverted indexes.
 //!
 //! A dictionary alone cannot answer a listing: it is shared by tenants and shards, and spans the whole segment's time.
-//! For each resource, metric or term that the listing still needs, the scan therefore finds a *witness*: a series that
+//! For each metric, key or value that the listing still needs, the scan therefore finds a *witness*: a series that
 //! has it, matches the selector and has a point in scope. Once a few witnesses are found, further segments add nothing.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashSet;
@@ -13,27 +13,49 @@ use roaring::RoaringBitmap;
 use super::pin_source::Sources;
 use super::series_selection::{MetricSource, SeriesIndex};
 use super::{ScanError, SelectSeries};
-use crate::model::{AnyValue, Metric, Resource, Series, SeriesId, weight};
+use crate::model::{Metric, Resource, Series, SeriesId, value_text, weight};
 use crate::page::OpenPage;
 use crate::segment::open::LoadedSegment;
-use crate::series::{Dictionary, PostingKey, SeriesView};
+use crate::series::{Dictionary, LabelEntry, PostingKey, ResourceShape, SeriesLabel, SeriesView};
 
 /// If at most one in so many series of a source is a candidate, reading all candidates is cheaper than searching the
 /// posting lists for them.
 const SPARSE_CANDIDATES: usize = 16;
 
-/// Builds a set of names or values from series. The `needs_*` methods return true if a series with that part could add
-/// to the set.
+/// Builds a set of names or values from series. The `needs_*` methods return true if a series with that feature could
+/// add to the set. Once they return false, they must not return true for the same argument.
 pub trait SeriesListing {
-    fn needs_metric(&mut self, metric: &Arc<Metric>) -> bool;
-    fn needs_resource(&mut self, resource: &Resource) -> bool;
-    /// Returns false if no value of the attribute `key` is needed.
-    fn needs_key(&mut self, key: &str) -> bool;
-    fn needs_value(&mut self, key: &str, value: &AnyValue) -> bool;
-    /// Returns whether every series with several needed keys is needed, because their values are joined.
-    fn joins_values(&self) -> bool;
+    fn needs_metric(&self, _metric: &Metric) -> bool {
+        false
+    }
+
+    /// Tests an attribute key with a non-empty value.
+    fn needs_key(&self, _key: &str) -> bool {
+        false
+    }
+
+    /// Tests all resources that have the same attribute keys as `example`, and empty values for the same keys.
+    fn needs_resources_like(&self, _example: &Resource) -> bool {
+        false
+    }
+
+    /// Returns the label whose values [`SeriesListing::needs_value`] tests.
+    fn label(&self) -> Option<&dyn SeriesLabel> {
+        None
+    }
+
+    fn needs_value(&self, _value: &str) -> bool {
+        false
+    }
+
+    /// Refines the need for a shape of resources or for a value: returns false if this resource cannot satisfy it.
+    fn needs_resource(&self, _resource: &Resource) -> bool {
+        true
+    }
+
     /// Receives a matching series with a point in scope, possibly more than once.
     fn add(&mut self, series: &Series) -> ControlFlow<()>;
+
     /// Receives a matching metric with a point in scope, which saves reading its series. Returns `None` if the selector
     /// or the result depends on more than the metric.
     fn add_metric(&mut self, _metric: &Metric) -> Option<ControlFlow<()>> {
@@ -86,8 +108,9 @@ pub(super) fn list(
     for index in order {
         prefetch.next();
         let source = sources.metric_source(index)?;
-        let mut lister =
-            Lister { search: Search::new(sources, &source, select)?, select, listing, is_done: false };
+        let search = Search::new(sources, &source, select)?;
+        let groups = source.groups(sources);
+        let mut lister = Lister { search, groups, select, listing, is_done: false };
         lister.run()?;
         if lister.is_done {
             break;
@@ -164,9 +187,39 @@ impl<'a> Search<'a> {
     }
 }
 
+/// Something that series have, and for which a listing may need a witness.
+#[derive(Clone, Copy)]
+enum Feature<'a> {
+    /// An index into the dictionary.
+    Metric(u32),
+    Key(u32),
+    /// The entries of a label index for one value.
+    ResourceShape(&'a [LabelEntry]),
+    Value(&'a [LabelEntry]),
+}
+
+impl<'a> Feature<'a> {
+    /// Yields the posting lists of the series that have this feature.
+    fn lists(self, dictionary: &'a Dictionary) -> impl Iterator<Item = PostingKey> + use<'a> {
+        let (metric, terms, entries) = match self {
+            Feature::Metric(index) => (Some(PostingKey::Metric(index)), &[][..], &[][..]),
+            Feature::Key(index) => (None, &dictionary.keys[index as usize].terms[..], &[][..]),
+            Feature::ResourceShape(entries) | Feature::Value(entries) => (None, &[][..], entries),
+        };
+        let terms =
+            terms.iter().filter(|term| !value_text(&dictionary.terms[**term as usize].value).is_empty());
+        metric
+            .into_iter()
+            .chain(terms.copied().map(PostingKey::Term))
+            .chain(entries.iter().map(|(_, key)| *key))
+    }
+}
+
 /// Finds the witnesses of one source.
 struct Lister<'a, 'l> {
     search: Search<'a>,
+    /// Whether each group of the source is in scope, and its number of series.
+    groups: Vec<(bool, usize)>,
     select: &'l mut dyn SelectSeries,
     listing: &'l mut dyn SeriesListing,
     is_done: bool,
@@ -174,134 +227,173 @@ struct Lister<'a, 'l> {
 
 impl Lister<'_, '_> {
     fn run(&mut self) -> Result<(), ScanError> {
-        let Search { sources, source, index, candidates, .. } = &self.search;
-        let groups = source.groups(sources);
+        let Search { index, candidates, .. } = &self.search;
         let in_scope: usize =
-            groups.iter().filter(|(is_in_scope, _)| *is_in_scope).map(|(_, count)| count).sum();
+            self.groups.iter().filter(|(is_in_scope, _)| *is_in_scope).map(|(_, count)| count).sum();
         let count =
             candidates.as_ref().map_or(in_scope, |candidates| in_scope.min(candidates.len() as usize));
         if count == 0 {
             return Ok(());
         }
-        let dictionary = index.dictionary();
-        let keys = (0..).zip(&dictionary.keys).filter(|(_, key)| self.listing.needs_key(&key.name));
-        let keys: Vec<u32> = keys.map(|(index, _)| index).collect();
-        let terms =
-            keys.iter().flat_map(|key| &dictionary.keys[*key as usize].terms).copied().map(PostingKey::Term);
-        let lists =
-            dictionary.posting_keys().take_while(|key| !matches!(key, PostingKey::Term(_))).chain(terms);
+        let label = self.listing.label().map(|label| index.reader.label_index(label)).unwrap_or_default();
         if count * SPARSE_CANDIDATES <= index.reader.len() {
-            self.read_candidates(dictionary, lists)?;
+            self.read_candidates(label.keys())?;
         } else {
-            for key in lists {
-                self.find_witnesses(dictionary, key, &groups)?;
-            }
+            let (dictionary, shapes) = (index.dictionary(), index.reader.label_index(&ResourceShape));
+            let features = ((0..dictionary.metrics.len() as u32).map(Feature::Metric))
+                .chain((0..dictionary.keys.len() as u32).map(Feature::Key))
+                .chain(shapes.values().map(Feature::ResourceShape))
+                .chain(label.values().map(Feature::Value));
+            self.find_witnesses(features)?;
         }
-        if self.listing.joins_values() {
-            for entry in self.search.index.with_several(&keys)? {
-                self.offer(entry, None, &groups)?;
-            }
+        for entry in self.search.index.with_several(label.keys())? {
+            self.offer(entry, None)?;
         }
         Ok(())
     }
 
-    fn needs(&mut self, dictionary: &Dictionary, key: PostingKey) -> bool {
+    fn needs(&mut self, feature: Feature<'_>) -> bool {
+        let dictionary = self.search.index.dictionary();
         !self.is_done
-            && match key {
-                PostingKey::Resource(index) => {
-                    self.listing.needs_resource(&dictionary.resources[index as usize])
-                }
-                PostingKey::Scope(_) => false,
-                PostingKey::Metric(index) => {
+            && match feature {
+                Feature::Metric(index) => {
                     let metric = &dictionary.metrics[index as usize];
-                    self.select.matches_metric(metric) && self.listing.needs_metric(metric)
+                    self.listing.needs_metric(metric) && self.select.matches_metric(metric)
                 }
-                PostingKey::Term(index) => {
-                    let term = &dictionary.terms[index as usize];
-                    self.listing.needs_value(&dictionary.keys[term.key as usize].name, &term.value)
-                }
+                Feature::Key(index) => self.listing.needs_key(&dictionary.keys[index as usize].name),
+                Feature::ResourceShape(entries) => self
+                    .resource(entries[0].1)
+                    .is_some_and(|example| self.listing.needs_resources_like(example)),
+                Feature::Value(entries) => self.listing.needs_value(&entries[0].0),
             }
     }
 
-    /// Offers the series of one posting list until its key is no longer needed.
-    fn find_witnesses(
-        &mut self,
-        dictionary: &Dictionary,
-        key: PostingKey,
-        groups: &[(bool, usize)],
-    ) -> Result<(), ScanError> {
-        if !self.needs(dictionary, key) {
-            return Ok(());
-        }
-        let (mut next, count) = (0, self.search.index.reader.posting_count(key));
-        let metric = if let PostingKey::Metric(index) = key {
-            Some(&*dictionary.metrics[index as usize])
-        } else {
-            None
-        };
-        for is_whole in [false, true] {
-            let reader = &mut self.search.index.reader;
-            let entries = if is_whole { reader.postings(key) } else { reader.first_postings(key) };
-            let entries = entries.map_err(|error| self.search.index.error(error))?;
-            for entry in entries.range(next..) {
-                next = entry + 1;
-                if self.offer(entry, metric, groups)? && !self.needs(dictionary, key) {
-                    return Ok(());
-                }
+    fn resource(&self, list: PostingKey) -> Option<&Resource> {
+        let PostingKey::Resource(index) = list else { return None };
+        Some(&self.search.index.dictionary().resources[index as usize])
+    }
+
+    fn needs_list(&self, list: PostingKey) -> bool {
+        self.resource(list).is_none_or(|resource| self.listing.needs_resource(resource))
+    }
+
+    /// Offers series with each feature until it is no longer needed. The first candidate usually suffices. These are
+    /// read in storage order, so that each block of series is decoded once.
+    fn find_witnesses<'f>(&mut self, features: impl Iterator<Item = Feature<'f>>) -> Result<(), ScanError> {
+        let mut firsts = Vec::new();
+        for feature in features {
+            if self.needs(feature) {
+                firsts.extend(self.first_candidate(feature)?.map(|entry| (entry, feature)));
             }
-            if entries.len() == count {
+        }
+        firsts.sort_by_key(|(entry, _)| *entry);
+        for (entry, feature) in firsts.iter().copied() {
+            if self.needs(feature) {
+                self.offer(entry, Some(feature))?;
+            }
+        }
+        firsts.into_iter().try_for_each(|(_, feature)| self.offer_all(feature))
+    }
+
+    fn first_candidate(&mut self, feature: Feature<'_>) -> Result<Option<u32>, ScanError> {
+        for list in feature.lists(self.search.index.dictionary()) {
+            self.search.sources.budget.check()?;
+            if !self.needs_list(list) {
+                continue;
+            }
+            let Search { source, index, candidates, .. } = &mut self.search;
+            let is_in_scope = |entry: &u32| source.group_of(*entry).is_some_and(|group| self.groups[group].0);
+            let find = |mut run: Range<u32>| match candidates {
+                Some(all) if run.len() > 1 => all.range(run).find(is_in_scope),
+                Some(all) => run.find(|entry| all.contains(*entry) && is_in_scope(entry)),
+                None => run.find(is_in_scope),
+            };
+            if let Some(entry) = index.reader.find_posting(list, find).map_err(|error| index.error(error))? {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Offers the series with a feature while it is needed.
+    fn offer_all(&mut self, feature: Feature<'_>) -> Result<(), ScanError> {
+        for list in feature.lists(self.search.index.dictionary()) {
+            if !self.needs(feature) {
                 break;
             }
+            if !self.needs_list(list) {
+                continue;
+            }
+            let entries = self.search.index.reader.postings(list);
+            for entry in &*entries.map_err(|error| self.search.index.error(error))? {
+                if self.offer(entry, Some(feature))? && !(self.needs(feature) && self.needs_list(list)) {
+                    break;
+                }
+            }
         }
         Ok(())
     }
 
-    /// Offers each candidate that has a needed part among `lists`.
-    fn read_candidates(
-        &mut self,
-        dictionary: &Dictionary,
-        lists: impl Iterator<Item = PostingKey>,
-    ) -> Result<(), ScanError> {
-        // Whether each part may still be needed. The listing is only asked about parts that candidates have.
-        let mut is_open = vec![false; dictionary.posting_list_count()];
-        lists.for_each(|key| is_open[dictionary.posting_position(key)] = true);
-        let Search { sources, source, candidates, .. } = &self.search;
-        let (groups, mut parts) = (source.groups(sources), Vec::new());
+    /// Offers each candidate that has a needed feature. `label_keys` are the attribute keys of the listing's label.
+    fn read_candidates(&mut self, label_keys: &[u32]) -> Result<(), ScanError> {
+        let Search { sources, source, index, candidates, .. } = &self.search;
+        let (dictionary, mut lists) = (index.dictionary(), Vec::new());
+        // Whether the series of each posting list may still be needed.
+        let mut is_open = vec![true; dictionary.posting_list_count()];
         for entry in source.by_shard(sources, candidates.as_ref()).into_iter().flat_map(|of| of.1) {
             let SeriesView { owner, terms, .. } = self.search.index.series(entry)?;
-            parts.extend([PostingKey::Resource(owner.resource), PostingKey::Metric(owner.metric)]);
-            parts.extend(terms.iter().copied().map(PostingKey::Term));
-            let is_needed = parts.drain(..).any(|key| {
-                let is_open = &mut is_open[dictionary.posting_position(key)];
-                *is_open = *is_open && self.needs(dictionary, key);
+            lists.extend([PostingKey::Resource(owner.resource), PostingKey::Metric(owner.metric)]);
+            lists.extend(terms.iter().copied().map(PostingKey::Term));
+            let is_needed = lists.drain(..).any(|list| {
+                let is_open = &mut is_open[dictionary.posting_position(list)];
+                *is_open = *is_open && self.needs_feature_of(list, label_keys);
                 *is_open
             });
             if is_needed {
-                self.offer(entry, None, &groups)?;
+                self.offer(entry, None)?;
             }
         }
         Ok(())
     }
 
-    /// Adds an entry to the listing if it is in scope and matches. Returns whether it did. `metric` is the entry's
-    /// metric if that is known to match.
-    fn offer(
-        &mut self,
-        entry: u32,
-        metric: Option<&Metric>,
-        groups: &[(bool, usize)],
-    ) -> Result<bool, ScanError> {
+    /// Returns whether the series of a posting list have a needed feature.
+    fn needs_feature_of(&mut self, list: PostingKey, label_keys: &[u32]) -> bool {
+        let (dictionary, listing) = (self.search.index.dictionary(), &*self.listing);
+        match list {
+            PostingKey::Scope(_) => false,
+            PostingKey::Metric(index) => self.needs(Feature::Metric(index)),
+            PostingKey::Resource(index) => {
+                let resource = &dictionary.resources[index as usize];
+                let value = listing.label().and_then(|label| label.resource_value(resource));
+                (value.is_some_and(|value| listing.needs_value(&value))
+                    || listing.needs_resources_like(resource))
+                    && listing.needs_resource(resource)
+            }
+            PostingKey::Term(index) => {
+                let term = &dictionary.terms[index as usize];
+                label_keys.contains(&term.key) && listing.needs_value(&value_text(&term.value))
+                    || listing.needs_key(&dictionary.keys[term.key as usize].name)
+            }
+        }
+    }
+
+    /// Adds an entry to the listing if it is in scope and matches. Returns whether it did. `feature` is a needed feature
+    /// that the entry is known to have.
+    fn offer(&mut self, entry: u32, feature: Option<Feature<'_>>) -> Result<bool, ScanError> {
         let search = &mut self.search;
         let is_candidate = search.candidates.as_ref().is_none_or(|candidates| candidates.contains(entry))
-            && search.source.group_of(entry).is_some_and(|group| groups[group].0);
+            && search.source.group_of(entry).is_some_and(|group| self.groups[group].0);
         if self.is_done || !is_candidate || !search.has_point(entry)? {
             return Ok(false);
         }
-        if let Some(flow) = metric.and_then(|metric| self.listing.add_metric(metric)) {
+        let dictionary = search.index.dictionary();
+        if let Some(Feature::Metric(metric)) = feature
+            && let Some(flow) = self.listing.add_metric(&dictionary.metrics[metric as usize])
+        {
             self.is_done = flow.is_break();
             return Ok(true);
         }
-        let series = search.index.dictionary().series(search.index.series(entry)?);
+        let series = dictionary.series(search.index.series(entry)?);
         let is_match = self.select.matches_metric(&series.metric) && self.select.matches(&series);
         self.is_done = is_match && self.listing.add(&series).is_break();
         Ok(is_match)

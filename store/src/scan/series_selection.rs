@@ -9,10 +9,10 @@ use roaring::{MultiOps, RoaringBitmap};
 use super::pin_source::{Sources, in_segment};
 use super::{Counter, Phase, ScanError};
 use crate::memtable::{Head, HeadFilter};
-use crate::model::{AnyValue, Metric, Resource, Scope, Series, Shard};
+use crate::model::{Metric, Resource, Scope, Series, Shard};
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::{SegmentError, SeriesReader};
-use crate::series::{Dictionary, PostingKey, SeriesView};
+use crate::series::{Dictionary, LabelEntry, PostingKey, SeriesLabel, SeriesView};
 
 /// A predicate is not looked up if its posting lists have more than this many entries per remaining candidate. Reading
 /// and testing the candidates is then cheaper.
@@ -31,17 +31,20 @@ pub trait SelectSeries {
     }
 
     /// Visits predicates that every matching series satisfies. The scan looks them up in its inverted indexes.
-    fn each_predicate(&mut self, _visit: &mut dyn FnMut(&dyn SeriesPredicate)) {}
+    fn each_predicate(&mut self, _visit: &mut dyn FnMut(SeriesPredicate<'_>)) {}
 
     fn matches(&mut self, series: &Series) -> bool;
 }
 
-/// A necessary condition on one label. A series satisfies it if its resource matches, if it has an attribute whose key
-/// and value match, or if it has several attributes whose keys match: their values may be joined into one.
-pub trait SeriesPredicate {
-    fn matches_resource(&self, resource: &Resource) -> bool;
-    fn matches_key(&self, key: &str) -> bool;
-    fn matches_value(&self, value: &AnyValue) -> bool;
+/// A necessary condition on a series. A series whose label is joined from several attributes is always a candidate.
+#[derive(Clone, Copy)]
+pub enum SeriesPredicate<'a> {
+    /// A label has this non-empty value.
+    Equal(&'a dyn SeriesLabel, &'a str),
+    /// A label has a non-empty value that passes a test.
+    Matches(&'a dyn SeriesLabel, &'a dyn Fn(&str) -> bool),
+    /// The resource passes a test.
+    Resource(&'a dyn Fn(&Resource) -> bool),
 }
 
 impl<F: FnMut(&Series) -> bool> SelectSeries for F {
@@ -62,7 +65,7 @@ impl SelectSeries for OnlyScalars<'_> {
         self.0.matches_scope(scope)
     }
 
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
         self.0.each_predicate(visit);
     }
 
@@ -199,7 +202,6 @@ pub(super) struct SeriesIndex<'a> {
 }
 
 /// The posting lists whose union contains the series that satisfy one predicate.
-#[derive(Default)]
 struct Conjunct {
     lists: Vec<PostingKey>,
     /// The keys of which a series may have several.
@@ -264,7 +266,7 @@ impl<'a> SeriesIndex<'a> {
             let scopes = (0..).zip(&dictionary.scopes).filter(|(_, scope)| select.matches_scope(scope));
             let lists = scopes.map(|(index, _)| PostingKey::Scope(index)).collect();
             conjuncts.push(Conjunct { lists, keys: Vec::new() });
-            select.each_predicate(&mut |predicate| conjuncts.push(Conjunct::of(dictionary, predicate)));
+            select.each_predicate(&mut |predicate| conjuncts.push(Conjunct::of(&self.reader, predicate)));
         }
         let count =
             |conjunct: &Conjunct| conjunct.lists.iter().map(|key| self.reader.posting_count(*key)).sum();
@@ -298,18 +300,26 @@ impl<'a> SeriesIndex<'a> {
 }
 
 impl Conjunct {
-    fn of(dictionary: &Dictionary, predicate: &dyn SeriesPredicate) -> Self {
-        let resources =
-            (0..).zip(&dictionary.resources).filter(|(_, resource)| predicate.matches_resource(resource));
-        let mut conjunct = Conjunct {
-            lists: resources.map(|(index, _)| PostingKey::Resource(index)).collect(),
-            keys: Vec::new(),
-        };
-        for (index, key) in (0..).zip(&dictionary.keys).filter(|(_, key)| predicate.matches_key(&key.name)) {
-            let matches = |term: &u32| predicate.matches_value(&dictionary.terms[*term as usize].value);
-            conjunct.lists.extend(key.terms.iter().copied().filter(matches).map(PostingKey::Term));
-            conjunct.keys.push(index);
+    fn of(reader: &SeriesReader<'_>, predicate: SeriesPredicate<'_>) -> Self {
+        let list = |(_, key): &LabelEntry| *key;
+        match predicate {
+            SeriesPredicate::Equal(label, value) => {
+                let index = reader.label_index(label);
+                Conjunct { lists: index.get(value).iter().map(list).collect(), keys: index.keys().to_vec() }
+            }
+            SeriesPredicate::Matches(label, test) => {
+                let index = reader.label_index(label);
+                let matching = index.values().filter(|entries| test(&entries[0].0));
+                Conjunct { lists: matching.flatten().map(list).collect(), keys: index.keys().to_vec() }
+            }
+            SeriesPredicate::Resource(test) => {
+                let matching =
+                    (0..).zip(&reader.dictionary().resources).filter(|(_, resource)| test(resource));
+                Conjunct {
+                    lists: matching.map(|(index, _)| PostingKey::Resource(index)).collect(),
+                    keys: Vec::new(),
+                }
+            }
         }
-        conjunct
     }
 }

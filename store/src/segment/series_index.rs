@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 use oteld_env::DiskFile;
 use roaring::RoaringBitmap;
@@ -10,7 +11,10 @@ use super::directory::Section;
 use super::file::read_section;
 use super::{SegmentError, SegmentFile};
 use crate::column::{FormatError, Reader, Selection, integers};
-use crate::series::{Dictionary, PostingKey, SeriesColumns, SeriesTable, SeriesView, decode_postings};
+use crate::series::{
+    Dictionary, LabelIndex, LabelIndexCache, PostingKey, SeriesColumns, SeriesLabel, SeriesTable, SeriesView,
+    decode_postings, find_in_postings,
+};
 
 /// The resident part of a segment's series index: the dictionary, and the locations of everything else.
 #[derive(Debug)]
@@ -23,6 +27,7 @@ pub(super) struct StoredSeries {
     chunks: Vec<(u64, Section)>,
     lists: Vec<StoredList>,
     resource_times: Vec<(u64, u64)>,
+    label_indexes: LabelIndexCache,
 }
 
 #[derive(Debug)]
@@ -65,6 +70,7 @@ impl StoredSeries {
             chunks: Vec::new(),
             lists: Vec::with_capacity(lists.len()),
             resource_times,
+            label_indexes: LabelIndexCache::default(),
         };
         let mut rest = &lists[..];
         for (chunk, (count, checksum)) in chunks.into_iter().enumerate() {
@@ -81,7 +87,8 @@ impl StoredSeries {
 
     pub(super) fn memory_bytes(&self) -> usize {
         let locations = size_of_val(&*self.blocks) + size_of_val(&*self.chunks) + size_of_val(&*self.lists);
-        self.dictionary.memory_bytes() + locations + size_of_val(&*self.resource_times)
+        let dictionary = self.dictionary.memory_bytes() + LabelIndexCache::capacity_bytes(&self.dictionary);
+        dictionary + locations + size_of_val(&*self.resource_times)
     }
 
     fn list(&self, key: PostingKey) -> &StoredList {
@@ -128,13 +135,18 @@ impl StoredReader<'_> {
         Ok(self.block.as_ref().expect("read above").1.get(entry % block_series))
     }
 
-    fn postings(&mut self, key: PostingKey, blocks_max: usize) -> Result<RoaringBitmap, SegmentError> {
+    /// Passes an encoded posting list and the number of series to `decode`.
+    fn with_postings<T>(
+        &mut self,
+        key: PostingKey,
+        decode: impl FnOnce(&[u8], usize) -> Result<T, FormatError>,
+    ) -> Result<T, SegmentError> {
         let (stored, list) = (self.stored, self.stored.list(key));
         if self.chunk.as_ref().is_none_or(|(cached, _)| *cached != list.chunk) {
             self.chunk = Some((list.chunk, self.read(stored.chunks[list.chunk])?));
         }
         let bytes = &self.chunk.as_ref().expect("read above").1[list.bytes.clone()];
-        decode_postings(bytes, stored.len, blocks_max).map_err(SegmentError::corrupt(self.segment.path()))
+        decode(bytes, stored.len).map_err(SegmentError::corrupt(self.segment.path()))
     }
 }
 
@@ -188,23 +200,35 @@ impl<'a> SeriesReader<'a> {
     }
 
     pub(crate) fn postings(&mut self, key: PostingKey) -> Result<Cow<'a, RoaringBitmap>, SegmentError> {
-        self.read_postings(key, usize::MAX)
-    }
-
-    /// Returns the first entries of a posting list: as many as can be read in constant time.
-    pub(crate) fn first_postings(&mut self, key: PostingKey) -> Result<Cow<'a, RoaringBitmap>, SegmentError> {
-        self.read_postings(key, 1)
-    }
-
-    fn read_postings(
-        &mut self,
-        key: PostingKey,
-        blocks_max: usize,
-    ) -> Result<Cow<'a, RoaringBitmap>, SegmentError> {
         match &mut self.0 {
             Source::Memory(table) => Ok(table.postings().get(key).map_or_else(Cow::default, Cow::Borrowed)),
-            Source::Stored(reader) => reader.postings(key, blocks_max).map(Cow::Owned),
+            Source::Stored(reader) => reader.with_postings(key, decode_postings).map(Cow::Owned),
         }
+    }
+
+    /// Passes ascending ranges of a posting list to `find` until it returns an entry.
+    pub(crate) fn find_posting(
+        &mut self,
+        key: PostingKey,
+        mut find: impl FnMut(Range<u32>) -> Option<u32>,
+    ) -> Result<Option<u32>, SegmentError> {
+        match &mut self.0 {
+            Source::Memory(table) => {
+                Ok(table.postings().get(key).into_iter().flatten().find_map(|entry| find(entry..entry + 1)))
+            }
+            Source::Stored(reader) => {
+                reader.with_postings(key, |bytes, len| find_in_postings(bytes, len, find))
+            }
+        }
+    }
+
+    /// Returns the index of a label's values. Blocks while it is built.
+    pub(crate) fn label_index(&self, label: &dyn SeriesLabel) -> Arc<LabelIndex> {
+        let cache = match &self.0 {
+            Source::Memory(table) => table.label_indexes(),
+            Source::Stored(reader) => &reader.stored.label_indexes,
+        };
+        cache.get(self.dictionary(), label)
     }
 
     /// Returns bounds of the event times of a resource's points.

@@ -9,13 +9,16 @@
 mod columns;
 mod dictionary;
 mod builder;
+mod label_index;
 mod postings;
 mod table;
 
 pub(crate) use builder::{DictionaryBuilder, Remapping};
 pub(crate) use columns::{SeriesColumns, SeriesView};
 pub(crate) use dictionary::Dictionary;
-pub(crate) use postings::{PostingKey, Postings, decode_postings, encode_postings};
+pub use label_index::SeriesLabel;
+pub(crate) use label_index::{LabelEntry, LabelIndex, LabelIndexCache, ResourceShape};
+pub(crate) use postings::{PostingKey, Postings, decode_postings, encode_postings, find_in_postings};
 pub(crate) use table::{SeriesList, SeriesTable};
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The inverted index: for each resource, scope, metric and term, the entries of the series that have it.
 
+use std::ops::Range;
+
 use roaring::RoaringBitmap;
 
 use super::{Dictionary, SeriesView};
@@ -110,16 +112,29 @@ pub(crate) fn encode_postings(out: &mut Vec<u8>, entries: &RoaringBitmap) {
     }
 }
 
-/// Decodes at most `blocks_max` blocks of a posting list. Fails unless all entries are below `entry_count`.
-pub(crate) fn decode_postings(
+/// Decodes a posting list. Fails unless all entries are below `entry_count`.
+pub(crate) fn decode_postings(bytes: &[u8], entry_count: usize) -> Result<RoaringBitmap, FormatError> {
+    let mut entries = RoaringBitmap::new();
+    find_in_postings(bytes, entry_count, |run| {
+        match run.len() {
+            1 => drop(entries.try_push(run.start)),
+            _ => drop(entries.insert_range(run)),
+        }
+        None
+    })?;
+    Ok(entries)
+}
+
+/// Passes the runs of a posting list to `find` until it returns an entry, and decodes no further.
+#[inline]
+pub(crate) fn find_in_postings(
     bytes: &[u8],
     entry_count: usize,
-    blocks_max: usize,
-) -> Result<RoaringBitmap, FormatError> {
+    mut find: impl FnMut(Range<u32>) -> Option<u32>,
+) -> Result<Option<u32>, FormatError> {
     let mut reader = Reader::new(bytes, "posting list");
-    let runs = reader.count()?;
-    let (mut entries, mut end) = (RoaringBitmap::new(), 0);
-    for first in (0..runs).step_by(BLOCK).take(blocks_max) {
+    let (runs, mut end) = (reader.count()?, 0);
+    for first in (0..runs).step_by(BLOCK) {
         let block = Selection::all(BLOCK.min(runs - first));
         let gaps = integers::decode_indices(&mut reader, &block, entry_count)?;
         let lengths = integers::decode_indices(&mut reader, &block, entry_count + 1)?;
@@ -129,11 +144,10 @@ pub(crate) fn decode_postings(
             if end > entry_count {
                 return Err(reader.invalid());
             }
-            match length {
-                1 => drop(entries.try_push(start as u32)),
-                _ => drop(entries.insert_range(start as u32..end as u32)),
+            if let Some(entry) = find(start as u32..end as u32) {
+                return Ok(Some(entry));
             }
         }
     }
-    Ok(entries)
+    Ok(None)
 }

@@ -5,7 +5,7 @@ use std::hash::BuildHasher;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-use super::{Dictionary, DictionaryBuilder, Postings, Remapping, SeriesColumns, SeriesView};
+use super::{Dictionary, DictionaryBuilder, LabelIndexCache, Postings, Remapping, SeriesColumns, SeriesView};
 use crate::column::{Effort, FormatError, Reader, put_varint};
 use crate::model::Series;
 
@@ -16,6 +16,7 @@ pub(crate) struct SeriesTable {
     builder: DictionaryBuilder,
     entries: Entries,
     postings: Postings,
+    label_indexes: LabelIndexCache,
 }
 
 #[derive(Debug, Default)]
@@ -90,11 +91,16 @@ impl SeriesTable {
         &self.postings
     }
 
+    pub(crate) fn label_indexes(&self) -> &LabelIndexCache {
+        &self.label_indexes
+    }
+
     /// Estimates the memory usage in bytes. The builder holds a second copy of the dictionary's values.
     pub(crate) fn memory_bytes(&self) -> usize {
         2 * self.dictionary().memory_bytes()
             + self.entries.columns.memory_bytes()
             + self.postings.memory_bytes()
+            + LabelIndexCache::capacity_bytes(self.dictionary())
     }
 
     pub(crate) fn into_list(self) -> SeriesList {

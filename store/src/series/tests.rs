@@ -1,4 +1,7 @@
-//! Round trips of series lists and posting lists.
+//! Tests of series lists, posting lists and label indexes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use oteld_env::Random;
 use proptest::prelude::*;
@@ -7,7 +10,7 @@ use roaring::RoaringBitmap;
 use super::*;
 use crate::canonical::row_bytes;
 use crate::model::sample::Sample;
-use crate::model::{MetricRow, RequestId, Rows, Signal, Tenant};
+use crate::model::{MetricRow, RequestId, Resource, Rows, Signal, Tenant, value_text};
 
 fn sample_rows(seed: u64, count: usize) -> Vec<MetricRow> {
     let sample = Sample { tenant: Tenant::default(), time_unix_nano: 1..100, request: RequestId(1) };
@@ -55,10 +58,47 @@ proptest! {
         let mut bytes = Vec::new();
         encode_postings(&mut bytes, &entries);
         let count = entries.max().map_or(0, |last| last as usize + 1);
-        prop_assert_eq!(&decode_postings(&bytes, count, usize::MAX).unwrap(), &entries);
-        let first = decode_postings(&bytes, count, 1).unwrap();
-        prop_assert!(first.iter().eq(entries.iter().take(first.len() as usize)));
-        prop_assert_eq!(first.is_empty(), entries.is_empty());
-        prop_assert!(count == 0 || decode_postings(&bytes, count - 1, usize::MAX).is_err());
+        prop_assert_eq!(&decode_postings(&bytes, count).unwrap(), &entries);
+        let found = find_in_postings(&bytes, count, |mut run| run.find(|entry| *entry > 90_000)).unwrap();
+        prop_assert_eq!(found, entries.range(90_001..).next());
+        prop_assert!(count == 0 || decode_postings(&bytes, count - 1).is_err());
+    }
+
+    #[test]
+    fn a_label_index_follows_its_growing_dictionary(seed: u64, labels in prop::collection::vec(0..40_usize, 1..60)) {
+        let (mut table, rows) = (SeriesTable::default(), sample_rows(seed, labels.len()));
+        for (row, number) in rows.iter().zip(labels) {
+            table.push(&row.series);
+            let (dictionary, label) = (table.dictionary(), KeyLength(number.to_string(), number));
+            let of_resources = dictionary.resources.iter().filter_map(|resource| label.resource_value(resource));
+            let terms = dictionary.terms.iter().filter(|term| label.matches_key(&dictionary.keys[term.key as usize].name));
+            let mut expected = BTreeMap::<Arc<str>, usize>::new();
+            for value in of_resources.chain(terms.map(|term| value_text(&term.value).into())) {
+                *expected.entry(value).or_default() += 1;
+            }
+            expected.remove("");
+            let index = table.label_indexes().get(dictionary, &label);
+            let values = index.values().map(|entries| (entries[0].0.clone(), entries.len()));
+            prop_assert_eq!(values.collect::<Vec<_>>(), Vec::from_iter(expected.clone()));
+            prop_assert!(expected.iter().all(|(value, count)| index.get(value).len() == *count));
+        }
+    }
+}
+
+/// A label, with its id, of the attributes whose keys have a length that is congruent to a number.
+struct KeyLength(String, usize);
+
+impl SeriesLabel for KeyLength {
+    fn id(&self) -> &str {
+        &self.0
+    }
+
+    fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
+        let (_, value) = resource.attributes.iter().find(|(key, _)| self.matches_key(key))?;
+        Some(value_text(value).into())
+    }
+
+    fn matches_key(&self, key: &str) -> bool {
+        key.len() % 3 == self.1 % 3
     }
 }

@@ -14,8 +14,8 @@ use oteld_store::model::{
     Rows, Series, SeriesId, Shard, Signal, Temporality, Tenant, Window, value_text,
 };
 use oteld_store::scan::{
-    Counter, Exemplars, QueryMemory, RowSet, Scan, ScanBudget, ScanScope, SelectSeries, SeriesListing,
-    SeriesPoints, SeriesPredicate,
+    Counter, Exemplars, QueryMemory, RowSet, Scan, ScanBudget, ScanScope, SelectSeries, SeriesLabel,
+    SeriesListing, SeriesPoints, SeriesPredicate,
 };
 
 use crate::world::{Request, SHARDS, START, World, split};
@@ -32,28 +32,34 @@ fn label(series: &Series, name: &str) -> String {
     series.resource.attributes.get_str(name).map_or_else(|| values.join(";"), str::to_owned)
 }
 
-/// Requires a label to contain some text.
-#[derive(Clone, Debug)]
-struct Contains(&'static str, String);
+#[derive(Clone, Copy, Debug)]
+struct Label(&'static str);
 
-impl SeriesPredicate for Contains {
-    fn matches_resource(&self, resource: &Resource) -> bool {
-        resource.attributes.get_str(self.0).is_some_and(|value| value.contains(&self.1))
+impl SeriesLabel for Label {
+    fn id(&self) -> &str {
+        self.0
+    }
+
+    fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
+        resource.attributes.get_str(self.0).map(Arc::from)
     }
 
     fn matches_key(&self, key: &str) -> bool {
         key.eq_ignore_ascii_case(self.0)
     }
+}
 
-    fn matches_value(&self, value: &AnyValue) -> bool {
-        value_text(value).contains(&self.1)
-    }
+/// Requires a label to equal or contain some text.
+#[derive(Clone, Debug)]
+enum Matcher {
+    Equal(Label, &'static str),
+    Contains(Label, &'static str),
 }
 
 #[derive(Clone, Debug, Default)]
 struct Selector {
     metric: Option<String>,
-    predicates: Vec<Contains>,
+    predicates: Vec<Matcher>,
     /// The number of series that the scan materialized.
     tested: usize,
 }
@@ -63,43 +69,69 @@ impl SelectSeries for Selector {
         self.metric.as_ref().is_none_or(|name| **name == *metric.name)
     }
 
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(&dyn SeriesPredicate)) {
-        self.predicates.iter().for_each(|predicate| visit(predicate));
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
+        for predicate in &self.predicates {
+            match predicate {
+                Matcher::Equal(label, text) => visit(SeriesPredicate::Equal(label, text)),
+                Matcher::Contains(label, text) => {
+                    visit(SeriesPredicate::Matches(label, &|value| value.contains(text)))
+                }
+            }
+        }
     }
 
     fn matches(&mut self, series: &Series) -> bool {
         self.tested += 1;
-        self.predicates.iter().all(|Contains(name, text)| label(series, name).contains(text))
+        self.predicates.iter().all(|predicate| match *predicate {
+            Matcher::Equal(Label(name), text) => label(series, name) == text,
+            Matcher::Contains(Label(name), text) => label(series, name).contains(text),
+        })
     }
 }
 
-/// Lists the values of a label, or metric names. The last field is set if the selector tests only the metric.
-struct Values(Option<&'static str>, BTreeSet<String>, bool);
+#[derive(Clone, Copy, Debug)]
+enum Subject {
+    Metrics,
+    /// The attribute keys of points and resources.
+    Keys,
+    Values(Label),
+}
+
+/// The last field is set if the result depends only on the metric.
+struct Values(Subject, BTreeSet<String>, bool);
 
 impl SeriesListing for Values {
-    fn needs_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        self.0.is_none() && !self.1.contains(&*metric.name)
+    fn needs_metric(&self, metric: &Metric) -> bool {
+        matches!(self.0, Subject::Metrics) && !self.1.contains(&*metric.name)
     }
 
-    fn needs_resource(&mut self, resource: &Resource) -> bool {
-        self.0.and_then(|name| resource.attributes.get_str(name)).is_some_and(|value| !self.1.contains(value))
+    fn needs_key(&self, key: &str) -> bool {
+        matches!(self.0, Subject::Keys) && !self.1.contains(key)
     }
 
-    fn needs_key(&mut self, key: &str) -> bool {
-        self.0.is_some_and(|name| key.eq_ignore_ascii_case(name))
+    fn needs_resources_like(&self, example: &Resource) -> bool {
+        example.attributes.iter().any(|(key, _)| self.needs_key(key))
     }
 
-    fn needs_value(&mut self, _: &str, value: &AnyValue) -> bool {
-        !self.1.contains(&*value_text(value))
+    fn label(&self) -> Option<&dyn SeriesLabel> {
+        if let Subject::Values(label) = &self.0 { Some(label) } else { None }
     }
 
-    fn joins_values(&self) -> bool {
-        true
+    fn needs_value(&self, value: &str) -> bool {
+        !self.1.contains(value)
     }
 
     fn add(&mut self, series: &Series) -> ControlFlow<()> {
-        let value = self.0.map_or_else(|| series.metric.name.to_string(), |name| label(series, name));
-        self.1.extend(Some(value).filter(|value| !value.is_empty()));
+        match self.0 {
+            Subject::Metrics => self.1.extend([series.metric.name.to_string()]),
+            Subject::Keys => {
+                let attributes = series.attributes.iter().chain(series.resource.attributes.iter());
+                self.1.extend(attributes.map(|(key, _)| key.to_owned()));
+            }
+            Subject::Values(Label(name)) => {
+                self.1.extend(Some(label(series, name)).filter(|value| !value.is_empty()))
+            }
+        }
         ControlFlow::Continue(())
     }
 
@@ -180,7 +212,8 @@ fn random_query(random: &Random) -> (ScanScope, Selector) {
     };
     let predicate = |_| {
         let text = ["v1", "v2", "v", "1", "p3", "p", ";", "1;v", "none"][random.in_range(0..9) as usize];
-        Contains(["a", "b", "pod"][random.in_range(0..3) as usize], text.to_owned())
+        let label = Label(["a", "b", "pod"][random.in_range(0..3) as usize]);
+        if random.in_range(0..3) == 0 { Matcher::Equal(label, text) } else { Matcher::Contains(label, text) }
     };
     let metric = (random.in_range(0..2) == 0).then(|| format!("m{}", random.in_range(0..4)));
     (scope, Selector { metric, predicates: (0..random.in_range(0..3)).map(predicate).collect(), tested: 0 })
@@ -204,13 +237,9 @@ fn points(
     found
 }
 
-fn values(
-    scan: &dyn Scan,
-    scope: &ScanScope,
-    select: &mut Selector,
-    name: Option<&'static str>,
-) -> BTreeSet<String> {
-    let mut listing = Values(name, BTreeSet::new(), select.predicates.is_empty());
+fn values(scan: &dyn Scan, scope: &ScanScope, select: &mut Selector, subject: Subject) -> BTreeSet<String> {
+    let is_of_metrics = matches!(subject, Subject::Metrics) && select.predicates.is_empty();
+    let mut listing = Values(subject, BTreeSet::new(), is_of_metrics);
     scan.list_series(scope, &ScanBudget::unlimited(), select, &mut listing).unwrap();
     listing.1
 }
@@ -228,7 +257,9 @@ fn check(scan: &dyn Scan, model: &RowSet, random: &Random) {
         assert_eq!(points(scan, &scope, &select, &with_memory(512 << 10)), expected, "{scope:?} {select:?}");
         let series = scan.series(&scope, &unlimited, &mut select.clone()).unwrap();
         assert!(series.iter().map(|series| &series.id).eq(expected.keys()), "{scope:?} {select:?}");
-        for name in [None, Some("a"), Some("pod")] {
+        for name in
+            [Subject::Metrics, Subject::Keys, Subject::Values(Label("a")), Subject::Values(Label("pod"))]
+        {
             let expected = values(model, &scope, &mut select.clone(), name);
             assert_eq!(
                 values(scan, &scope, &mut select.clone(), name),
@@ -298,14 +329,17 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
             store.flush().await.unwrap();
         }
         let (pin, budget) = (store.pin(), ScanBudget::unlimited());
-        let predicates = vec![Contains("pod", "p07".into()), Contains("b", "r03".into())];
+        let predicates = vec![Matcher::Equal(Label("pod"), "p07"), Matcher::Contains(Label("b"), "r03")];
         let mut one = Selector { metric: Some("m4".into()), predicates, tested: 0 };
         pin.metrics(&scope, &budget, Exemplars::Skip, &mut one, &mut |_| ControlFlow::Continue(())).unwrap();
         assert_eq!(one.tested, 1);
         assert_eq!(budget.profile().count(Counter::PagesRead) > 0, is_flushed);
         assert!(budget.profile().count(Counter::PagesRead) <= 2);
 
-        for (name, count, tested) in [(None, 10, 0), (Some("pod"), 40, 40), (Some("b"), 25, 25)] {
+        let [pod, b] = ["pod", "b"].map(|name| Subject::Values(Label(name)));
+        for (name, count, tested) in
+            [(Subject::Metrics, 10, 0), (Subject::Keys, 2, 1), (pod, 40, 40), (b, 25, 25)]
+        {
             let mut all = Selector::default();
             assert_eq!((values(&pin, &scope, &mut all, name).len(), all.tested), (count, tested), "{name:?}");
         }

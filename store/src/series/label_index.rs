@@ -1,0 +1,146 @@
+//! Sorted label values with their posting lists. They are derived from a dictionary on first use, because only the
+//! query language knows which attributes form a label.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{Dictionary, PostingKey};
+use crate::model::{AnyValue, Resource, value_text};
+
+/// Maximum number of cached indexes per dictionary.
+const INDEXES_MAX: usize = 32;
+/// The cached indexes of a dictionary have at most this many entries per resource, and per term.
+const ENTRIES_PER_RESOURCE: usize = 12;
+const ENTRIES_PER_TERM: usize = 2;
+
+/// The sources of a label. A series' value is its resource's, the text of one attribute with a matching key, or
+/// is joined from several such attributes.
+pub trait SeriesLabel {
+    /// Identifies the label's index. Labels with equal ids must have equal results.
+    fn id(&self) -> &str;
+    fn resource_value(&self, resource: &Resource) -> Option<Arc<str>>;
+    fn matches_key(&self, key: &str) -> bool;
+}
+
+/// A label that is equal for resources with the same attribute keys, of which the same ones have an empty value.
+pub(crate) struct ResourceShape;
+
+impl SeriesLabel for ResourceShape {
+    fn id(&self) -> &str {
+        "resource shape"
+    }
+
+    fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
+        let mut shape = String::new();
+        for (key, value) in resource.attributes.iter() {
+            let separator = if value_text(value).is_empty() { "-" } else { "=" };
+            shape.extend([itoa::Buffer::new().format(key.len()), separator, key]);
+        }
+        Some(shape.into())
+    }
+
+    fn matches_key(&self, _: &str) -> bool {
+        false
+    }
+}
+
+/// A value, and the posting list of a resource or term that provides it.
+pub(crate) type LabelEntry = (Arc<str>, PostingKey);
+
+/// The non-empty values of one label in one dictionary.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LabelIndex {
+    /// Sorted by value. Equal values share their allocation.
+    entries: Vec<LabelEntry>,
+    /// The matching attribute keys, as indices into [`Dictionary::keys`].
+    keys: Vec<u32>,
+    /// The number of resources and terms that the dictionary had at the last update.
+    resource_count: usize,
+    term_count: usize,
+}
+
+impl LabelIndex {
+    pub(crate) fn keys(&self) -> &[u32] {
+        &self.keys
+    }
+
+    /// Yields the entries of each distinct value, in sort order.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &[LabelEntry]> {
+        self.entries.chunk_by(|a, b| Arc::ptr_eq(&a.0, &b.0))
+    }
+
+    /// Returns the entries of one value.
+    pub(crate) fn get(&self, value: &str) -> &[LabelEntry] {
+        let rest = &self.entries[self.entries.partition_point(|(other, _)| **other < *value)..];
+        &rest[..rest.partition_point(|(other, _)| **other == *value)]
+    }
+
+    fn is_current(&self, dictionary: &Dictionary) -> bool {
+        (self.resource_count, self.term_count) == (dictionary.resources.len(), dictionary.terms.len())
+    }
+
+    /// Adds the resources and terms that were appended to `dictionary` since the last update.
+    fn update(&mut self, dictionary: &Dictionary, label: &dyn SeriesLabel) {
+        let mut new: Vec<LabelEntry> = Vec::new();
+        for (index, resource) in (0..).zip(&dictionary.resources).skip(self.resource_count) {
+            new.extend(label.resource_value(resource).map(|value| (value, PostingKey::Resource(index))));
+        }
+        self.keys.clear();
+        for (index, key) in (0..).zip(&dictionary.keys).filter(|(_, key)| label.matches_key(&key.name)) {
+            self.keys.push(index);
+            let known = key.terms.partition_point(|term| (*term as usize) < self.term_count);
+            new.extend(key.terms[known..].iter().map(|term| match &dictionary.terms[*term as usize].value {
+                AnyValue::String(text) => (text.clone(), PostingKey::Term(*term)),
+                other => (value_text(other).into(), PostingKey::Term(*term)),
+            }));
+        }
+        (self.resource_count, self.term_count) = (dictionary.resources.len(), dictionary.terms.len());
+        new.retain(|(value, _)| !value.is_empty());
+        if new.is_empty() {
+            return;
+        }
+        self.entries.reserve_exact(new.len());
+        self.entries.append(&mut new);
+        // The stable sort takes linear time for the entries that are already sorted.
+        self.entries.sort_by(|a, b| a.0.cmp(&b.0));
+        for equal in self.entries.chunk_by_mut(|a, b| a.0 == b.0) {
+            let [(first, _), others @ ..] = equal else { continue };
+            others.iter_mut().for_each(|(value, _)| value.clone_from(first));
+        }
+    }
+}
+
+/// The label indexes of one dictionary, the least recently used first. The dictionary may grow.
+#[derive(Debug, Default)]
+pub(crate) struct LabelIndexCache(Mutex<VecDeque<(Box<str>, Arc<LabelIndex>)>>);
+
+impl LabelIndexCache {
+    /// Returns the index of `label`. Concurrent callers wait while it is built.
+    pub(crate) fn get(&self, dictionary: &Dictionary, label: &dyn SeriesLabel) -> Arc<LabelIndex> {
+        let mut cache = self.0.lock();
+        let cached = cache.iter().position(|(id, _)| **id == *label.id()).and_then(|at| cache.remove(at));
+        let (id, mut index) = cached.unwrap_or_else(|| (label.id().into(), Arc::default()));
+        if !index.is_current(dictionary) {
+            Arc::make_mut(&mut index).update(dictionary, label);
+        }
+        let mut entries = index.entries.len() + cache.iter().map(|(_, of)| of.entries.len()).sum::<usize>();
+        while (cache.len() >= INDEXES_MAX || entries > Self::entries_max(dictionary))
+            && let Some((_, evicted)) = cache.pop_front()
+        {
+            entries -= evicted.entries.len();
+        }
+        cache.push_back((id, index.clone()));
+        index
+    }
+
+    /// Returns the size of a full cache in bytes, without the text. Most values share it with the dictionary.
+    pub(crate) fn capacity_bytes(dictionary: &Dictionary) -> usize {
+        size_of::<LabelEntry>() * Self::entries_max(dictionary)
+    }
+
+    fn entries_max(dictionary: &Dictionary) -> usize {
+        ENTRIES_PER_RESOURCE * dictionary.resources.len() + ENTRIES_PER_TERM * dictionary.terms.len()
+    }
+}
