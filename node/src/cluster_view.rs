@@ -82,7 +82,8 @@ impl ClusterView {
             5..8 => TableFormat::ByMetric,
             8 => TableFormat::Compressed,
             9 | 10 => TableFormat::Indexed,
-            _ => TableFormat::SeriesIndexed,
+            11 => TableFormat::SeriesIndexed,
+            _ => TableFormat::ByResource,
         }
     }
 

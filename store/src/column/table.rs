@@ -34,15 +34,17 @@ pub enum TableFormat {
     /// Same as `Compressed`, plus skip indexes and separately readable attributes in log and trace segments.
     Indexed,
     /// Same as `Indexed`, plus dictionary-encoded series in batches and segments, and their inverted index.
-    #[default]
     SeriesIndexed,
+    /// Same as `SeriesIndexed`, but segments cluster the series of a metric by service and resource.
+    #[default]
+    ByResource,
 }
 
 impl TableFormat {
     /// The newest format used for batches of logs and spans. Later formats only add encodings that are too slow for ingestion.
     pub const LAST_OF_BATCHES: TableFormat = TableFormat::NamedByBlake3;
     /// All formats, the oldest first.
-    pub const ALL: [TableFormat; 8] = [
+    pub const ALL: [TableFormat; 9] = [
         TableFormat::Positional,
         TableFormat::ById,
         TableFormat::NamedByBlake3,
@@ -51,6 +53,7 @@ impl TableFormat {
         TableFormat::Compressed,
         TableFormat::Indexed,
         TableFormat::SeriesIndexed,
+        TableFormat::ByResource,
     ];
 
     /// Returns the format in which batches of `signal` are encoded if all readers support this one.

@@ -35,7 +35,8 @@ pub(crate) fn add_window(
     digests: &mut BTreeMap<Shard, ShardDigest>,
 ) -> Result<(), StoreError> {
     let inputs = read_all(inputs)?;
-    let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
+    // Any order will do, and that of the inputs needs no sorting.
+    let format = inputs.iter().map(|input| input.table_format()).max().unwrap_or_default();
     each_row(engine, format, taken, &inputs, floors, |shard, tenant, key, row| {
         if take(key.time_unix_nano)? {
             // The span kind is already hashed as part of the value. Omit it from the key, so that digests

@@ -219,8 +219,7 @@ fn series_input<'a>(
     let chunks = pages.map(move |page| {
         segment.open.check_loss(segment.series_chunk(&*file, &mut series, page)).map_err(failed)
     });
-    let is_by_metric = |format| format >= TableFormat::ByMetric;
-    if is_by_metric(segment.table_format()) == is_by_metric(format) {
+    if RowKey::has_same_order(segment.table_format(), format) {
         return Ok(MergeInput { source, dictionary, chunks: Box::new(chunks) });
     }
     let sorted = SeriesChunk::sorted(chunks.collect::<Result<_, _>>()?, dictionary, format);

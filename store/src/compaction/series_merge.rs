@@ -62,7 +62,7 @@ struct Cursor<'a> {
     chunk: SeriesChunk,
     run: usize,
     /// The key of the current run; `None` at the end.
-    key: Option<(u32, SeriesId)>,
+    key: Option<(u64, SeriesId)>,
 }
 
 impl Cursor<'_> {

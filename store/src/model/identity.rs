@@ -151,6 +151,15 @@ fn spread_of(metric_name: &str) -> u64 {
     CanonicalHash::of_string(metric_name) % SPREAD
 }
 
+/// Returns the hash by which segments order the resources of a metric. Its upper half depends only on `service.name`.
+/// Resources whose series have equal ids have equal hashes.
+pub(crate) fn resource_sort_hash(resource: &Resource) -> u32 {
+    let service = CanonicalHash::of_string(resource.attributes.get_str("service.name").unwrap_or_default());
+    let mut hash = CanonicalHash::new(b"sort/resource");
+    hash.resource(resource);
+    (service as u32) << 16 | u32::from(hash.finish_64() as u16)
+}
+
 fn series_route(tenant: &Tenant, resource: &Resource, spread: u64) -> u64 {
     let mut hash = CanonicalHash::new(b"shard/metrics");
     hash.string(&tenant.0);

@@ -16,7 +16,7 @@ use crate::model::{Shard, Signal, Tenant, Window};
 
 const MAGIC: [u8; 4] = *b"OTLS";
 /// Maps the version byte of a segment file to its table format.
-const VERSIONS: [(u8, TableFormat); 8] = [
+const VERSIONS: [(u8, TableFormat); 9] = [
     (1, TableFormat::Positional),
     (2, TableFormat::ById),
     (2, TableFormat::NamedByBlake3),
@@ -25,6 +25,7 @@ const VERSIONS: [(u8, TableFormat); 8] = [
     (5, TableFormat::Compressed),
     (6, TableFormat::Indexed),
     (7, TableFormat::SeriesIndexed),
+    (8, TableFormat::ByResource),
 ];
 pub(super) const HEADER_LEN: u64 = 8;
 pub(crate) const FOOTER_LEN: u64 = 40;

@@ -4,17 +4,18 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::column::TableFormat;
 use crate::column::canonical::RowRef;
+use crate::model::identity::resource_sort_hash;
 use crate::model::{Metric, SeriesId};
 use crate::page::{RecordChunk, RecordRef};
 use crate::series::{Dictionary, SeriesView};
 
-/// The sort key of a row: (metric hash, series id, time) for points, (stream id, effective time, request,
+/// The sort key of a row: (prefix, series id, time) for points, (stream id, effective time, request,
 /// ordinal) for log records, and (trace id, start, span id, kind) for spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey {
-    /// Hash of the metric name, which clusters the points of a metric in a few pages. 0 for other signals and
-    /// for formats older than [`TableFormat::ByMetric`].
-    pub metric: u32,
+    /// For points, the hashes of the metric name and of the resource, as far as the format sorts by them. A selector
+    /// then finds its series in few pages. 0 for other signals.
+    pub prefix: u64,
     /// Series, stream or trace id. Trace ids are interpreted as big-endian integers.
     pub id: u128,
     /// Event time.
@@ -25,25 +26,32 @@ pub struct RowKey {
     pub ordinal: u32,
 }
 
-fn metric_hash(metric: &Metric, format: TableFormat) -> u32 {
-    if format >= TableFormat::ByMetric { xxh3_64(metric.name.as_bytes()) as u32 } else { 0 }
+#[inline]
+fn prefix(metric: &Metric, resource_hash: impl FnOnce() -> u32, format: TableFormat) -> u64 {
+    let metric = if format >= TableFormat::ByMetric { xxh3_64(metric.name.as_bytes()) << 32 } else { 0 };
+    if format >= TableFormat::ByResource { metric | u64::from(resource_hash()) } else { metric }
 }
 
 impl RowKey {
-    /// Returns the prefix of the sort key that the points of a series share.
+    /// Returns whether two formats sort points in the same order.
+    pub(crate) fn has_same_order(a: TableFormat, b: TableFormat) -> bool {
+        [TableFormat::ByMetric, TableFormat::ByResource].iter().all(|since| (a >= *since) == (b >= *since))
+    }
+
+    /// Returns the part of the sort key that the points of a series share.
     #[inline]
     pub(crate) fn of_series(
         dictionary: &Dictionary,
         view: SeriesView<'_>,
         format: TableFormat,
-    ) -> (u32, SeriesId) {
-        (metric_hash(dictionary.metric_of(view), format), view.id)
+    ) -> (u64, SeriesId) {
+        (prefix(dictionary.metric_of(view), || dictionary.resource_sort_hash(view), format), view.id)
     }
 
     /// Returns the sort key of each log record or span of `chunk`, with a reference to it.
     pub(crate) fn of_records(chunk: RecordChunk) -> Vec<(Self, RecordRef)> {
         chunk.into_records(|(id, time_unix_nano, item, ordinal)| RowKey {
-            metric: 0,
+            prefix: 0,
             id,
             time_unix_nano,
             item,
@@ -55,21 +63,21 @@ impl RowKey {
     pub fn of<'r>(row: impl Into<RowRef<'r>>, format: TableFormat) -> Self {
         match row.into() {
             RowRef::Metric(row) => RowKey {
-                metric: metric_hash(&row.series.metric, format),
+                prefix: prefix(&row.series.metric, || resource_sort_hash(&row.series.resource), format),
                 id: row.series.id.0,
                 time_unix_nano: row.point.time_unix_nano,
                 item: 0,
                 ordinal: 0,
             },
             RowRef::Log(row) => RowKey {
-                metric: 0,
+                prefix: 0,
                 id: row.stream.id.0,
                 time_unix_nano: row.record.effective_time_unix_nano(),
                 item: row.request.0,
                 ordinal: row.ordinal,
             },
             RowRef::Span(row) => RowKey {
-                metric: 0,
+                prefix: 0,
                 id: u128::from_be_bytes(row.span.trace_id),
                 time_unix_nano: row.span.start_time_unix_nano,
                 item: u128::from(u64::from_be_bytes(row.span.span_id)),
@@ -77,5 +85,43 @@ impl RowKey {
                 ordinal: u32::from(row.span.kind),
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::model::{Attributes, MetricKind, Resource};
+
+    fn prefix_of(name: &str, attributes: [(&str, String); 2]) -> u64 {
+        let (unit, description, metadata) = (Arc::default(), Arc::default(), Attributes::default());
+        let metric = Metric { name: name.into(), unit, description, kind: MetricKind::Gauge, metadata };
+        let resource = Resource { attributes: attributes.into_iter().collect(), ..Resource::default() };
+        prefix(&metric, || resource_sort_hash(&resource), TableFormat::ByResource)
+    }
+
+    #[test]
+    fn the_resources_of_a_service_are_adjacent_within_a_metric() {
+        let mut keys = Vec::new();
+        for number in 0..600 {
+            let (name, service) = (["a", "b"][number % 2], number % 5);
+            let (first, second) = (("service.name", service.to_string()), ("pod", number.to_string()));
+            let prefix = prefix_of(name, [first.clone(), second.clone()]);
+            assert_eq!(prefix_of(name, [second, first]), prefix, "variants of a series must be adjacent");
+            keys.push((prefix, name, service));
+        }
+        keys.sort_unstable();
+        assert_eq!(keys.chunk_by(|a, b| a.1 == b.1).count(), 2);
+        assert_eq!(keys.chunk_by(|a, b| (a.1, a.2) == (b.1, b.2)).count(), 10);
+        assert!(keys.chunk_by(|a, b| a.0 == b.0).count() > 590, "resources rarely share a prefix");
+    }
+
+    /// Merges rely on the order of existing files.
+    #[test]
+    fn the_prefix_is_stable() {
+        let attributes = [("service.name", "cart".to_owned()), ("pod", "cart-1".to_owned())];
+        assert_eq!(prefix_of("up", attributes), 0x3252_f164_0e5d_1ce5);
     }
 }

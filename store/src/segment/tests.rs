@@ -87,7 +87,7 @@ impl SegmentWriter {
     }
 }
 
-const FORMATS: [TableFormat; 8] = TableFormat::ALL;
+const FORMATS: [TableFormat; 9] = TableFormat::ALL;
 
 /// A segment file in memory.
 struct Fixture {

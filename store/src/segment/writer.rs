@@ -225,9 +225,9 @@ impl SegmentWriter {
         }
         for run in 0..chunk.ends.len() {
             let (rows, view) = (chunk.rows(run), chunk.series.get(run));
-            let ((metric, id), times) =
+            let ((prefix, id), times) =
                 (RowKey::of_series(dictionary, view, self.format), &chunk.points.times);
-            let key = RowKey { metric, id: id.0, time_unix_nano: times[rows.start], item: 0, ordinal: 0 };
+            let key = RowKey { prefix, id: id.0, time_unix_nano: times[rows.start], item: 0, ordinal: 0 };
             self.last.take_if(|_| run > 0);
             self.advance(shard, tenant, key, times[rows.end - 1])?;
             self.add_points(SeriesInput::Encoded(dictionary, view), id.0, &mut chunk.points, rows)?;

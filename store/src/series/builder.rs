@@ -136,6 +136,7 @@ impl DictionaryBuilder {
     }
 
     fn start_series(&mut self) {
+        self.dictionary.update_sort_hashes();
         self.current.clear();
         self.added += 1;
     }

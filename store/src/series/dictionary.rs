@@ -8,6 +8,7 @@ use crate::column::{
     Effort, FormatError, Reader, Selection, TableFormat, bytes, integers, put_varint, values,
 };
 use crate::entities;
+use crate::model::identity::resource_sort_hash;
 use crate::model::{AnyValue, Attributes, Metric, Resource, Scope, Series, weight};
 
 /// The format of the dictionary's tables, whichever file or batch contains it.
@@ -24,6 +25,8 @@ pub(crate) struct Dictionary {
     pub metrics: Vec<Arc<Metric>>,
     pub keys: Vec<Key>,
     pub terms: Vec<Term>,
+    /// The [`resource_sort_hash`] of each resource.
+    sort_hashes: Vec<u32>,
 }
 
 /// An attribute key. A name that is used with values of several types has one key per type.
@@ -64,6 +67,17 @@ impl Dictionary {
 
     pub(crate) fn metric_of(&self, view: SeriesView<'_>) -> &Arc<Metric> {
         &self.metrics[view.owner.metric as usize]
+    }
+
+    pub(crate) fn resource_sort_hash(&self, view: SeriesView<'_>) -> u32 {
+        self.sort_hashes[view.owner.resource as usize]
+    }
+
+    /// Must be called after resources were added.
+    #[inline]
+    pub(super) fn update_sort_hashes(&mut self) {
+        let new = &self.resources[self.sort_hashes.len()..];
+        self.sort_hashes.extend(new.iter().map(|resource| resource_sort_hash(resource)));
     }
 
     /// Estimates the memory usage in bytes.
@@ -111,6 +125,7 @@ impl Dictionary {
             metrics: entities::decode_metrics(reader, TABLES, metrics)?,
             ..Dictionary::default()
         };
+        dictionary.update_sort_hashes();
         let names = bytes::decode_strings(reader, &Selection::all(keys))?;
         let type_codes = all_indices(reader, keys, usize::from(values::TYPES))?;
         let repeated = all_indices(reader, keys, 2)?;

@@ -349,3 +349,34 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
         assert!(points(&pin, &scope, &all, &with_memory(1 << 20)) == points(&model, &scope, &all, &budget));
     }
 }
+
+/// Stores 20 points each of 100 pods and 20 routes of one metric, all in one shard.
+async fn fill_one_shard(world: &mut World, metric: &str) -> Store {
+    (world.options.table_format, world.options.memtable_bytes_max) = (TableFormat::default(), 64 << 20);
+    let (store, tenant) = (world.open().await, Tenant::default());
+    let one = |number: u64| {
+        let resource = [("pod", format!("p{}", number % 100))].into_iter().collect();
+        let attributes = [("b", format!("r{}", number / 100 % 20))].into_iter().collect();
+        row(&tenant, resource, metric, attributes, 7 * START + MINUTE + number)
+    };
+    let parts = vec![(Shard(0), Rows::Metrics((0..40_000).map(one).collect()))];
+    let request = Request { signal: Signal::Metrics, id: RequestId(1), tenant, parts };
+    append(&store, TableFormat::default(), &request, &mut RowSet::default()).await;
+    store
+}
+
+#[tokio::test]
+async fn the_series_of_a_resource_share_pages() {
+    let store = fill_one_shard(&mut World::new(1), "m1").await;
+    store.flush().await.unwrap();
+    let scope = ScanScope {
+        tenant: Tenant::default(),
+        shards: Arc::new([Shard(0)].into()),
+        time_unix_nano: 0..u64::MAX,
+    };
+    let select = Selector { predicates: vec![Matcher::Equal(Label("pod"), "p7")], ..Selector::default() };
+    let budget = ScanBudget::unlimited();
+    assert_eq!(points(&store.pin(), &scope, &select, &budget).len(), 20);
+    let [pages, read] = [Counter::Pages, Counter::PagesRead].map(|counter| budget.profile().count(counter));
+    assert!(pages >= 10 && read <= 2, "{read} of {pages} pages");
+}
