@@ -45,7 +45,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("manifest", "model segment wal error"),
             // The engine and its operations.
             ("options", "model column"),
-            ("memtable", "model series page batch"),
+            ("memtable", "model column series page batch"),
             ("engine", "model column batch wal segment manifest memtable options error"),
             ("recovery", "model batch wal segment manifest memtable engine options error"),
             ("write", "model batch wal segment manifest memtable engine error"),

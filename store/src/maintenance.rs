@@ -43,7 +43,8 @@ pub(crate) async fn record_loss(engine: Arc<Engine>, mut stop: watch::Receiver<b
     }
 }
 
-/// Runs the background flush loop until `stop` is set or the store has failed or closed.
+/// Runs the background flush loop until `stop` is set or the store has failed or closed. Between flushes, it updates the
+/// heads.
 pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
     loop {
@@ -62,6 +63,8 @@ pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<b
             if back_off_on_error(&engine, "flush", outcome, &mut failures, &mut stop).await {
                 return;
             }
+        } else if let Err(error) = catch_panic("index memtables", engine.update_heads().map(Ok)).await {
+            tracing::warn!(%error, "background task failed; retrying");
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::engine::state::{FrozenMemtable, State};
 use crate::engine::{Engine, segments_dir, wal_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::Manifest;
+use crate::model::Signal;
 use crate::segment::SegmentMeta;
 use crate::segment::open::{OpenSegment, PendingSegments, empty_trash};
 use crate::wal::file;
@@ -31,6 +32,17 @@ impl Engine {
         let is_small = state.memtable.bytes() < self.options.memtable_bytes_max / 16;
         let is_read_often = !is_small && state.memtable.is_read_often();
         is_old || makes_room || is_read_often || !state.frozen.is_empty() || self.is_memtable_full(&state)
+    }
+
+    /// Brings the heads of the active memtable up to date, so that a query has little to catch up with. The flush would
+    /// do most of this work anyway.
+    pub(crate) async fn update_heads(&self) {
+        let mut buckets: Vec<_> = self.state.lock().memtable.pin().collect();
+        buckets.retain(|pinned| pinned.signal == Signal::Metrics && !pinned.bucket.is_indexed(pinned.len));
+        if !buckets.is_empty() {
+            let update = move || buckets.iter().for_each(|pinned| drop(pinned.bucket.head(pinned.len, true)));
+            self.env.tasks.blocking(update).await;
+        }
     }
 
     /// Flushes all memtables to segments, then deletes obsolete WAL files.

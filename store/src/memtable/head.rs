@@ -1,7 +1,7 @@
 //! The head: the points of a memtable bucket, grouped by series and indexed by label.
 //!
-//! The batches remain the source of truth. The head is derived from them when a query or the flush first needs it, and
-//! extended afterwards, so appends do not wait for it. It is append-only: a snapshot is a number of request parts.
+//! The batches remain the source of truth. The head is derived from them in the background, and catches up when a query
+//! or the flush needs it, so appends do not wait for it. Nothing is removed: a snapshot is a number of request parts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,37 +11,42 @@ use std::sync::Arc;
 use foldhash::HashMap;
 
 use super::MemPart;
+use super::distributions::Distributions;
 use crate::batch::{Batch, FormatError};
 use crate::model::{PointValue, Shard, Tenant};
-use crate::page::{PointColumns, PointRef};
+use crate::page::{Number, PointColumns, PointRef, ScalarSamples};
 use crate::series::SeriesTable;
 
 /// Estimated memory of the head per point, and per byte of a series list, in bytes.
 pub(super) const POINT_BYTES: u64 = 20;
-pub(super) const LIST_EXPANSION: u64 = 4;
+pub(super) const LIST_EXPANSION: u64 = 5;
 
-/// Marks the end of a series' list of samples, and a series without samples.
+/// Marks a series without samples, in place of its group.
 const NONE: u32 = u32::MAX;
 
-/// Number of series whose samples a read follows in lockstep: about as many cache misses as a core can have in flight.
-const CHAINS_AT_ONCE: usize = 16;
+/// A series' samples grow by half of their number, and at least by this many. Doubling would waste more memory.
+const GROWTH_MIN: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Head {
     table: SeriesTable,
-    /// Whether a query has asked for the posting lists, which are then kept up to date.
+    /// Whether the posting lists were requested. They are then kept up to date.
     is_indexed: bool,
     /// The entries of the series of each list, by definition hash.
     lists: HashMap<u128, Arc<[u32]>>,
     /// Parallel to `table`.
-    chains: Vec<Chain>,
+    series: Vec<HeadSeries>,
     groups: Vec<HeadGroup>,
     group_numbers: BTreeMap<(Shard, Tenant), u32>,
     /// The additional entries of series that have points in several shards, by first entry and group.
     aliases: HashMap<(u32, u32), u32>,
-    /// One per point, in the order of `parts` and their rows.
-    samples: Vec<Sample>,
+    sample_count: u32,
     stamps: Vec<Stamp>,
+    /// The indices into `stamps` of the current batch's stamps.
+    stamp_numbers: HashMap<Stamp, u32>,
+    distributions: Distributions,
+    /// The entries whose samples are out of order during [`Head::extend`].
+    unsorted: Vec<u32>,
     /// The added request parts, each with the number of samples up to its end.
     parts: Vec<(MemPart, u32)>,
     /// The parts that cannot be decoded, as indices into `parts`, with the reason.
@@ -56,38 +61,44 @@ pub(crate) struct HeadGroup {
     pub entries: Vec<u32>,
 }
 
-/// The samples of a series, as a linked list from the newest.
-#[derive(Clone, Copy, Debug)]
-struct Chain {
-    last: u32,
-    len: u32,
+#[derive(Clone, Debug)]
+struct HeadSeries {
+    /// Sorted by time, and then by arrival.
+    samples: Vec<Sample>,
     group: u32,
+    is_sorted: bool,
+}
+
+impl HeadSeries {
+    const EMPTY: Self = HeadSeries { samples: Vec::new(), group: NONE, is_sorted: true };
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// The bits of a scalar value.
+    /// The bits of a scalar value, or the offset of a distribution.
     bits: u64,
     stamp: u32,
-    previous: u32,
+    /// The position of the point among the rows of all parts.
+    number: u32,
 }
 
-/// The fields that consecutive points of a request usually share.
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// The fields that many points of a request share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Stamp {
     time_unix_nano: u64,
     start_time_unix_nano: u64,
     flags: u32,
     kind: ValueKind,
+    /// Exemplars are large and rarely queried, so they are read from their batch.
     has_exemplars: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum ValueKind {
     None,
     Int,
     Double,
-    /// A histogram or summary. Like exemplars, it is large and is read from its batch when needed.
+    /// A histogram or summary.
     Distribution,
 }
 
@@ -102,15 +113,21 @@ impl Head {
 
     /// Returns the index into [`Head::groups`] of an entry; `None` if it has no points.
     pub(crate) fn group_of(&self, entry: u32) -> Option<usize> {
-        Some(self.chains[entry as usize].group).filter(|group| *group != NONE).map(|group| group as usize)
+        Some(self.series[entry as usize].group).filter(|group| *group != NONE).map(|group| group as usize)
     }
 
     pub(crate) fn find_group(&self, shard: Shard, tenant: &Tenant) -> Option<&HeadGroup> {
         self.group_numbers.get(&(shard, tenant.clone())).map(|number| &self.groups[*number as usize])
     }
 
-    pub(crate) fn point_count(&self, entry: u32) -> u64 {
-        self.chains[entry as usize].len.into()
+    /// Returns an upper bound of the number of points that `filter` selects of an entry.
+    pub(crate) fn point_count(&self, entry: u32, filter: &HeadFilter) -> u64 {
+        self.in_time(entry, filter).len() as u64
+    }
+
+    /// Returns the size of the histograms and summaries in bytes.
+    pub(super) fn distribution_bytes(&self) -> u64 {
+        self.distributions.memory_bytes() as u64
     }
 
     /// Yields the undecodable parts among the first `parts`, each with the reason.
@@ -129,7 +146,6 @@ impl Head {
 
     /// Adds the next parts of the bucket, and builds the posting lists if `needs_index` is set.
     pub(super) fn extend(&mut self, parts: &[MemPart], needs_index: bool) {
-        self.samples.reserve(parts.iter().map(MemPart::row_count).sum::<u64>() as usize);
         for of_batch in parts.chunk_by(|a, b| a.batch.is(&b.batch) && a.index < b.index) {
             if self.add(of_batch).is_ok() {
                 continue;
@@ -137,9 +153,14 @@ impl Head {
             for part in of_batch {
                 if let Err(reason) = self.add(std::slice::from_ref(part)) {
                     self.failures.push((self.parts.len(), reason));
-                    self.parts.push((part.clone(), self.samples.len() as u32));
+                    self.parts.push((part.clone(), self.sample_count));
                 }
             }
+        }
+        for entry in self.unsorted.drain(..) {
+            let series = &mut self.series[entry as usize];
+            series.samples.sort_by_key(|sample| self.stamps[sample.stamp as usize].time_unix_nano);
+            series.is_sorted = true;
         }
         self.is_indexed |= needs_index;
         if self.is_indexed {
@@ -150,7 +171,8 @@ impl Head {
     /// Adds ascending parts of one batch: all of them, or none.
     fn add(&mut self, parts: &[MemPart]) -> Result<(), String> {
         let decoded = catch_unwind(AssertUnwindSafe(|| self.decode(parts)));
-        self.chains.resize(self.table.len(), Chain { last: NONE, len: 0, group: NONE });
+        self.series.resize(self.table.len(), HeadSeries::EMPTY);
+        self.stamp_numbers.clear();
         let (entries, points) =
             decoded.map_err(|_| "the decoder panicked".to_owned())?.map_err(|error| error.to_string())?;
         let mut rows = entries.into_iter().zip(points.iter());
@@ -166,7 +188,7 @@ impl Head {
                     self.groups.len() as u32 - 1
                 });
             rows.by_ref().take(header.rows.len()).for_each(|(entry, point)| self.push(entry, group, point));
-            self.parts.push((part.clone(), self.samples.len() as u32));
+            self.parts.push((part.clone(), self.sample_count));
         }
         Ok(())
     }
@@ -194,135 +216,170 @@ impl Head {
 
     #[inline]
     fn push(&mut self, mut entry: u32, group: u32, point: PointRef<'_>) {
-        if self.chains[entry as usize].group != group {
+        if self.series[entry as usize].group != group {
             entry = self.entry_in(entry, group);
         }
         let (kind, bits) = match point.value {
             PointValue::None => (ValueKind::None, 0),
             PointValue::Int(value) => (ValueKind::Int, *value as u64),
             PointValue::Double(value) => (ValueKind::Double, value.to_bits()),
-            _ => (ValueKind::Distribution, 0),
+            value => (ValueKind::Distribution, self.distributions.push(value)),
         };
         let PointRef { time_unix_nano, start_time_unix_nano, flags, exemplars, .. } = point;
         let stamp =
             Stamp { time_unix_nano, start_time_unix_nano, flags, kind, has_exemplars: !exemplars.is_empty() };
-        if self.stamps.last() != Some(&stamp) {
-            self.stamps.push(stamp);
+        let stamp = self.intern(stamp);
+        let HeadSeries { samples, is_sorted, .. } = &mut self.series[entry as usize];
+        let is_later = |last: &Sample| self.stamps[last.stamp as usize].time_unix_nano > time_unix_nano;
+        if *is_sorted && samples.last().is_some_and(is_later) {
+            *is_sorted = false;
+            self.unsorted.push(entry);
         }
-        let chain = &mut self.chains[entry as usize];
-        let previous = std::mem::replace(&mut chain.last, self.samples.len() as u32);
-        chain.len += 1;
-        self.samples.push(Sample { bits, stamp: self.stamps.len() as u32 - 1, previous });
+        if samples.len() == samples.capacity() {
+            samples.reserve_exact(GROWTH_MIN.max(samples.len() / 2));
+        }
+        samples.push(Sample { bits, stamp, number: self.sample_count });
+        self.sample_count += 1;
+    }
+
+    #[inline]
+    fn intern(&mut self, stamp: Stamp) -> u32 {
+        if self.stamps.last() == Some(&stamp) {
+            return self.stamps.len() as u32 - 1;
+        }
+        *self.stamp_numbers.entry(stamp).or_insert_with(|| {
+            self.stamps.push(stamp);
+            self.stamps.len() as u32 - 1
+        })
     }
 
     /// Returns the entry that holds the points of a series in `group`.
     fn entry_in(&mut self, mut entry: u32, group: u32) -> u32 {
-        if self.chains[entry as usize].group != NONE {
+        if self.series[entry as usize].group != NONE {
             entry = *self.aliases.entry((entry, group)).or_insert_with(|| {
-                self.chains.push(Chain { last: NONE, len: 0, group: NONE });
+                self.series.push(HeadSeries::EMPTY);
                 self.table.duplicate(entry)
             });
         }
-        if std::mem::replace(&mut self.chains[entry as usize].group, group) == NONE {
+        if std::mem::replace(&mut self.series[entry as usize].group, group) == NONE {
             self.groups[group as usize].entries.push(entry);
         }
         entry
     }
 
+    /// Returns the samples of an entry within the filter's time range, including those that its snapshot lacks.
     #[inline]
-    fn accepts(&self, filter: &HeadFilter, sample: u32) -> bool {
-        let limit = filter.parts.checked_sub(1).map_or(0, |last| self.parts[last].1);
-        let stamp = &self.stamps[self.samples[sample as usize].stamp as usize];
-        sample < limit && filter.time_unix_nano.contains(&stamp.time_unix_nano)
+    fn in_time(&self, entry: u32, filter: &HeadFilter) -> &[Sample] {
+        let (samples, Range { start, end }) =
+            (&self.series[entry as usize].samples[..], &filter.time_unix_nano);
+        let time = |sample: &Sample| self.stamps[sample.stamp as usize].time_unix_nano;
+        let samples = match samples.last() {
+            Some(last) if time(last) >= *end => {
+                &samples[..samples.partition_point(|sample| time(sample) < *end)]
+            }
+            _ => samples,
+        };
+        match samples.first() {
+            Some(first) if time(first) < *start => {
+                &samples[samples.partition_point(|sample| time(sample) < *start)..]
+            }
+            _ => samples,
+        }
+    }
+
+    #[inline]
+    fn samples(&self, entry: u32, filter: &HeadFilter) -> impl Iterator<Item = (&Sample, &Stamp)> + use<'_> {
+        let visible = filter.parts.checked_sub(1).map_or(0, |last| self.parts[last].1);
+        let samples = self.in_time(entry, filter).iter().filter(move |sample| sample.number < visible);
+        samples.map(|sample| (sample, &self.stamps[sample.stamp as usize]))
     }
 
     pub(crate) fn has_point(&self, entry: u32, filter: &HeadFilter) -> bool {
-        let link = |sample: u32| (sample != NONE).then_some(sample);
-        let previous = |sample: &u32| link(self.samples[*sample as usize].previous);
-        std::iter::successors(link(self.chains[entry as usize].last), previous)
-            .any(|sample| self.accepts(filter, sample))
+        self.samples(entry, filter).next().is_some()
     }
 
-    /// Fills `chains` with the sample numbers of the next entries, newest first, and returns how many entries it took.
-    /// Following several chains at once overlaps their cache misses.
-    fn follow_chains(
-        &self,
-        entries: &mut impl Iterator<Item = u32>,
-        chains: &mut [Vec<u32>; CHAINS_AT_ONCE],
-    ) -> usize {
-        let (mut next, mut count) = ([NONE; CHAINS_AT_ONCE], 0);
-        for entry in entries.take(CHAINS_AT_ONCE) {
-            next[count] = self.chains[entry as usize].last;
-            count += 1;
-        }
-        while next != [NONE; CHAINS_AT_ONCE] {
-            for (sample, chain) in next.iter_mut().zip(&mut *chains).filter(|(sample, _)| **sample != NONE) {
-                chain.push(*sample);
-                *sample = self.samples[*sample as usize].previous;
-            }
-        }
-        count
-    }
-
-    /// Returns the points of the first `entries` in arrival order, and where those of each entry end. Stops after the
-    /// entry that reaches `points_max`.
+    /// Returns the points of the first `entries` sorted by time, and where those of each entry end. Stops after the
+    /// entry that reaches `points_max`. A timestamp can occur more than once.
     pub(crate) fn read(
         &self,
-        mut entries: impl Iterator<Item = u32>,
+        entries: impl Iterator<Item = u32>,
         filter: &HeadFilter,
         points_max: usize,
     ) -> Result<(Vec<usize>, PointColumns), FormatError> {
-        let (mut ends, mut points) = (Vec::new(), PointColumns::default());
-        let (mut chains, mut incomplete) = (Default::default(), Vec::new());
-        'entries: while let count @ 1.. = self.follow_chains(&mut entries, &mut chains) {
-            for chain in &mut chains[..count] {
-                for number in chain.drain(..).rev().filter(|number| self.accepts(filter, *number)) {
-                    let Sample { bits, stamp, .. } = self.samples[number as usize];
-                    let Stamp { time_unix_nano, start_time_unix_nano, flags, kind, has_exemplars } =
-                        self.stamps[stamp as usize];
-                    if kind == ValueKind::Distribution || has_exemplars && filter.exemplars {
-                        incomplete.push((number, points.len()));
-                    }
-                    points.times.push(time_unix_nano);
-                    points.start_times.push(start_time_unix_nano);
-                    points.flags.push(flags);
-                    points.values.push(match kind {
-                        ValueKind::Int => PointValue::Int(bits as i64),
-                        ValueKind::Double => PointValue::Double(f64::from_bits(bits)),
-                        ValueKind::None | ValueKind::Distribution => PointValue::None,
-                    });
+        let (mut ends, mut points, mut with_exemplars) = (Vec::new(), PointColumns::default(), Vec::new());
+        for entry in entries {
+            for (sample, stamp) in self.samples(entry, filter) {
+                if stamp.has_exemplars && filter.exemplars {
+                    with_exemplars.push((sample.number, points.len()));
                 }
-                ends.push(points.len());
-                if points.len() >= points_max {
-                    break 'entries;
-                }
+                points.times.push(stamp.time_unix_nano);
+                points.start_times.push(stamp.start_time_unix_nano);
+                points.flags.push(stamp.flags);
+                points.values.push(match stamp.kind {
+                    ValueKind::None => PointValue::None,
+                    ValueKind::Int => PointValue::Int(sample.bits as i64),
+                    ValueKind::Double => PointValue::Double(f64::from_bits(sample.bits)),
+                    ValueKind::Distribution => self.distributions.get(sample.bits),
+                });
+            }
+            ends.push(points.len());
+            if points.len() >= points_max {
+                break;
             }
         }
-        self.complete(incomplete, filter.exemplars, &mut points)?;
+        self.read_exemplars(with_exemplars, &mut points)?;
         Ok((ends, points))
     }
 
-    /// Reads distributions and exemplars from the batches. `incomplete` pairs sample numbers with rows of `points`.
-    fn complete(
+    /// Same as [`Head::read`], for gauges and sums without their exemplars.
+    pub(crate) fn read_scalars(
         &self,
-        mut incomplete: Vec<(u32, usize)>,
-        exemplars: bool,
+        entries: impl Iterator<Item = u32> + Clone,
+        filter: &HeadFilter,
+        points_max: usize,
+    ) -> (Vec<usize>, ScalarSamples) {
+        let (mut count, mut capacity) = (0, 0);
+        for entry in entries.clone() {
+            (count, capacity) = (count + 1, capacity + self.in_time(entry, filter).len());
+            if capacity >= points_max {
+                break;
+            }
+        }
+        let (mut ends, mut found, mut of_entry) =
+            (Vec::new(), ScalarSamples::with_capacity(capacity), Vec::new());
+        for entry in entries.take(count) {
+            of_entry.clear();
+            of_entry.extend(self.samples(entry, filter));
+            found.times.extend(of_entry.iter().map(|(_, stamp)| stamp.time_unix_nano));
+            found.start_times.extend(of_entry.iter().map(|(_, stamp)| stamp.start_time_unix_nano));
+            found.flags.extend(of_entry.iter().map(|(_, stamp)| stamp.flags));
+            found.values.extend(of_entry.iter().map(|(sample, stamp)| match stamp.kind {
+                ValueKind::Int => Number::Int(sample.bits as i64),
+                ValueKind::Double => Number::Double(f64::from_bits(sample.bits)),
+                ValueKind::None | ValueKind::Distribution => Number::None,
+            }));
+            ends.push(found.times.len());
+        }
+        (ends, found)
+    }
+
+    /// Reads exemplars from the batches. `wanted` pairs sample numbers with rows of `points`.
+    fn read_exemplars(
+        &self,
+        mut wanted: Vec<(u32, usize)>,
         points: &mut PointColumns,
     ) -> Result<(), FormatError> {
-        incomplete.sort_unstable_by_key(|(sample, _)| *sample);
+        wanted.sort_unstable_by_key(|(sample, _)| *sample);
         let locate = |(sample, target): (u32, usize)| -> (&Batch, usize, usize) {
             let (part, end) = &self.parts[self.parts.partition_point(|(_, end)| *end <= sample)];
             (&part.batch, (part.header().rows.end - (end - sample)) as usize, target)
         };
-        let located: Vec<_> = incomplete.into_iter().map(locate).collect();
+        let located: Vec<_> = wanted.into_iter().map(locate).collect();
         for of_batch in located.chunk_by(|a, b| a.0.is(b.0) && a.1 < b.1) {
             let page = of_batch[0].0.open_rows(of_batch.iter().map(|(_, row, _)| *row..row + 1))?;
             let (_, decoded) = page.points(u32::MAX as usize)?;
             for (point, (.., target)) in decoded.into_points().zip(of_batch) {
-                points.values[*target] = point.value;
-                if exemplars && !point.exemplars.is_empty() {
-                    points.set_exemplars(*target, point.exemplars);
-                }
+                points.set_exemplars(*target, point.exemplars);
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! Memtables: request parts that are durable in the WAL but not yet flushed. They stay in their encoded
 //! batches, indexed by signal and time window. Points are also grouped by series, in a [`Head`].
 
+mod distributions;
 mod head;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -104,6 +105,8 @@ pub(crate) struct Bucket {
     parts: RwLock<BucketParts>,
     /// Empty unless the signal is metrics.
     head: RwLock<Head>,
+    /// The memtable's [`Memtable::distribution_bytes`].
+    distribution_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Default)]
@@ -167,8 +170,15 @@ impl Bucket {
         let mut head = self.head.write();
         let new = head.part_count().min(len)..len;
         let parts: Vec<MemPart> = self.parts.read().parts[new].iter().map(|(_, part)| part.clone()).collect();
+        let before = head.distribution_bytes();
         head.extend(&parts, needs_index);
+        self.distribution_bytes.fetch_add(head.distribution_bytes() - before, Ordering::Relaxed);
         RwLockWriteGuard::downgrade(head)
+    }
+
+    /// Returns whether [`Bucket::head`] would return an indexed head without work. Never blocks.
+    pub(crate) fn is_indexed(&self, len: usize) -> bool {
+        self.head.try_read().is_some_and(|head| head.part_count() >= len && head.is_indexed())
     }
 
     /// Visits the first `len` request parts.
@@ -217,6 +227,8 @@ pub(crate) struct Memtable {
     /// The series lists that the batches use, by definition hash, and their encoded size.
     list_bytes: u64,
     series_lists: HashSet<u128>,
+    /// The size of the histograms and summaries in the heads. Batch headers do not reveal it in advance.
+    distribution_bytes: Arc<AtomicU64>,
     /// The number of request parts of logs and spans.
     parts: usize,
     rows: BTreeMap<Signal, u64>,
@@ -247,7 +259,9 @@ impl Memtable {
             self.note_windows(&part);
             let PartId { signal, window, request, digest, shard } = part.id();
             self.requests.entry((signal, window, request)).or_default().insert(digest, shard);
-            let bucket = self.buckets.entry((batch.signal(), part.window())).or_default();
+            let bucket = self.buckets.entry((batch.signal(), part.window())).or_insert_with(|| {
+                Arc::new(Bucket { distribution_bytes: self.distribution_bytes.clone(), ..Bucket::default() })
+            });
             bucket.push(part);
         }
     }
@@ -279,7 +293,8 @@ impl Memtable {
     /// Approximate memory usage in bytes, once the heads are built.
     pub(crate) fn bytes(&self) -> u64 {
         let points = self.rows.get(&Signal::Metrics).unwrap_or(&0);
-        self.bytes + head::LIST_EXPANSION * self.list_bytes + head::POINT_BYTES * points
+        let distributions = self.distribution_bytes.load(Ordering::Relaxed);
+        self.bytes + head::LIST_EXPANSION * self.list_bytes + head::POINT_BYTES * points + distributions
     }
 
     /// Approximate size of the batches in bytes, which their segments do not exceed.

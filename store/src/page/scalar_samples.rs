@@ -37,6 +37,15 @@ impl ScalarSamples {
     /// Memory usage per sample in bytes.
     pub(crate) const POINT_BYTES: usize = 20 + size_of::<Number>();
 
+    pub(crate) fn with_capacity(samples: usize) -> Self {
+        ScalarSamples {
+            times: Vec::with_capacity(samples),
+            start_times: Vec::with_capacity(samples),
+            flags: Vec::with_capacity(samples),
+            values: Vec::with_capacity(samples),
+        }
+    }
+
     /// The point at `row`, without exemplars.
     pub(crate) fn point(&self, row: usize) -> Point {
         Point {

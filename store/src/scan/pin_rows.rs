@@ -8,8 +8,9 @@ use std::sync::Arc;
 use super::SeriesPoints;
 use crate::column::FormatError;
 use crate::column::canonical::{dedup_rows, point_supersedes, supersedes};
+use crate::memtable::{Head, HeadFilter};
 use crate::model::{Point, Series, SpanRow, weight};
-use crate::page::{OpenPage, PointColumns, PointFilter, SlotRanges};
+use crate::page::{OpenPage, PointFilter, SlotRanges};
 
 /// The metric points collected by a scan, with one unsorted list per selected series.
 #[derive(Default)]
@@ -23,9 +24,6 @@ pub(super) struct PointSet {
 
 /// Collects the metric points of a scan, page by page.
 pub(super) trait Gather {
-    /// Whether only gauges and sums are collected.
-    const IS_SCALAR: bool;
-
     /// Adds the matching points of a page. `placed` gives the row ranges of the selected series, if known.
     fn add_page(
         &mut self,
@@ -34,8 +32,15 @@ pub(super) trait Gather {
         choice: &PointFilter<'_>,
     ) -> Result<(), FormatError>;
 
-    /// Adds consecutive runs of `points`, each given as the slot of its series and its end.
-    fn add_runs(&mut self, runs: impl Iterator<Item = (u32, usize)>, points: PointColumns);
+    /// Adds the points of the first `slots`, which pair entries with slots, until about `points_max` are read. Returns the
+    /// numbers of entries and of points.
+    fn add_head(
+        &mut self,
+        head: &Head,
+        slots: &[(u32, u32)],
+        filter: &HeadFilter,
+        points_max: usize,
+    ) -> Result<(usize, usize), FormatError>;
 
     /// Returns the number of series with at least one point.
     fn series_count(&self) -> usize;
@@ -45,8 +50,6 @@ pub(super) trait Gather {
 }
 
 impl Gather for PointSet {
-    const IS_SCALAR: bool = false;
-
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,
@@ -56,11 +59,19 @@ impl Gather for PointSet {
         page.each_point(placed, filter, &mut |place, point| self.add(place, point))
     }
 
-    fn add_runs(&mut self, runs: impl Iterator<Item = (u32, usize)>, mut points: PointColumns) {
+    fn add_head(
+        &mut self,
+        head: &Head,
+        slots: &[(u32, u32)],
+        filter: &HeadFilter,
+        points_max: usize,
+    ) -> Result<(usize, usize), FormatError> {
+        let (ends, mut points) = head.read(slots.iter().map(|(entry, _)| *entry), filter, points_max)?;
         let mut start = 0;
-        for (slot, end) in runs {
-            (std::mem::replace(&mut start, end)..end).for_each(|row| self.add(slot, points.take(row)));
+        for ((_, slot), end) in slots.iter().zip(&ends) {
+            (std::mem::replace(&mut start, *end)..*end).for_each(|row| self.add(*slot, points.take(row)));
         }
+        Ok((ends.len(), points.len()))
     }
 
     fn series_count(&self) -> usize {

@@ -7,8 +7,9 @@ use super::pin_rows::Gather;
 use super::{ScanBudget, ScanError, SeriesPoints};
 use crate::column::FormatError;
 use crate::column::canonical::{dedup_rows, point_supersedes};
+use crate::memtable::{Head, HeadFilter};
 use crate::model::Series;
-use crate::page::{Number, OpenPage, PageSamples, PointColumns, PointFilter, ScalarSamples, SlotRanges};
+use crate::page::{Number, OpenPage, PageSamples, PointFilter, ScalarSamples, SlotRanges};
 
 /// Samples of one gauge or sum series as parallel slices, sorted and deduplicated by time, without exemplars.
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +72,6 @@ pub(super) struct ScalarSampleSet {
 }
 
 impl Gather for ScalarSampleSet {
-    const IS_SCALAR: bool = true;
-
     fn add_page(
         &mut self,
         page: &OpenPage<'_>,
@@ -89,10 +88,17 @@ impl Gather for ScalarSampleSet {
         Ok(())
     }
 
-    fn add_runs(&mut self, runs: impl Iterator<Item = (u32, usize)>, points: PointColumns) {
-        let PointColumns { times, start_times, flags, values, .. } = points;
-        let values = values.iter().map(|value| Number::of(value).unwrap_or(Number::None)).collect();
-        self.add(runs, ScalarSamples { times, start_times, flags, values });
+    fn add_head(
+        &mut self,
+        head: &Head,
+        slots: &[(u32, u32)],
+        filter: &HeadFilter,
+        points_max: usize,
+    ) -> Result<(usize, usize), FormatError> {
+        let (ends, samples) = head.read_scalars(slots.iter().map(|(entry, _)| *entry), filter, points_max);
+        let counts = (ends.len(), samples.times.len());
+        self.add(slots.iter().map(|(_, slot)| *slot).zip(ends), samples);
+        Ok(counts)
     }
 
     fn series_count(&self) -> usize {

@@ -29,7 +29,7 @@ const SOURCE_POINTS: u64 = 1 << 11;
 const SHARD_FACTOR: u64 = 4;
 /// Counts a series of one source as this many points, for its labels and row ranges.
 const SERIES_POINTS: u64 = 4;
-/// Number of points that are read from a head before they are charged to the budget. Each chunk of histograms decodes
+/// Number of points that are read from a head before they are charged to the budget. Each chunk with exemplars decodes
 /// the head's batches again.
 const HEAD_CHUNK_POINTS: usize = 1 << 17;
 
@@ -61,7 +61,7 @@ pub(super) fn scan<G: Gather + Default>(
             total += points;
             memory.add(size_of::<ShardEntries>() + 4 * entries.capacity())?;
         }
-        if !G::IS_SCALAR && matches!(source, MetricSource::Head(..)) && !selected.is_empty() {
+        if exemplars == Exemplars::Read && matches!(source, MetricSource::Head(..)) && !selected.is_empty() {
             // Every pass would decode the head's batches again.
             shared_points_max = points_max;
         }
@@ -118,10 +118,10 @@ fn plan_passes(
 }
 
 impl MetricSource<'_> {
-    /// Estimates the number of points of an entry, regardless of the scan's time range.
+    /// Estimates the number of points of an entry. For segments, it ignores the scan's time range.
     fn point_count(&self, entry: u32) -> u64 {
         match self {
-            MetricSource::Head(head, _) => head.point_count(entry),
+            MetricSource::Head(head, filter) => head.point_count(entry, filter),
             MetricSource::Segment(segment) => match segment.rows_of(entry) {
                 Some(rows) => rows.end - rows.start,
                 None => segment.info().rows / segment.dictionary_len() as u64,
@@ -255,15 +255,14 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
         let points_max =
             bound("head chunk", HEAD_CHUNK_POINTS).min(self.sources.budget.memory_bytes_max() / 8192);
         while !slots.is_empty() {
-            let read = head.read(slots.iter().map(|(entry, _)| *entry), &filter, points_max);
-            let (ends, points) = read.map_err(|error| ScanError::Corrupt {
+            let read = self.points.add_head(head, slots, &filter, points_max);
+            let (entries, points) = read.map_err(|error| ScanError::Corrupt {
                 what: "a memtable batch".to_owned(),
                 reason: error.to_string(),
             })?;
             self.sources.budget.profile().add(Counter::MemtableBatches, 1);
-            self.sources.budget.spend(points.len() as u64, 16 * points.len() as u64)?;
-            let read = slots.split_off(..ends.len()).expect("there is one end per entry");
-            self.points.add_runs(read.iter().map(|(_, slot)| *slot).zip(ends), points);
+            self.sources.budget.spend(points as u64, 16 * points as u64)?;
+            slots = &slots[entries..];
             self.charge()?;
         }
         Ok(())

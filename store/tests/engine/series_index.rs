@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use oteld_env::Random;
 use oteld_store::Store;
@@ -379,4 +380,19 @@ async fn the_series_of_a_resource_share_pages() {
     assert_eq!(points(&store.pin(), &scope, &select, &budget).len(), 20);
     let [pages, read] = [Counter::Pages, Counter::PagesRead].map(|counter| budget.profile().count(counter));
     assert!(pages >= 10 && read <= 2, "{read} of {pages} pages");
+}
+
+#[tokio::test(start_paused = true)]
+async fn heads_are_built_in_the_background_and_their_histograms_count_towards_the_memtable() {
+    let without_head = fill_one_shard(&mut World::new(1), "m0").await.status().memtable_bytes;
+    let mut world = World::new(1);
+    world.options.background = true;
+    let store = fill_one_shard(&mut world, "m0").await;
+    let growth = async {
+        while store.status().memtable_bytes < without_head + 40_000 * 10 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), growth).await.unwrap();
+    assert_eq!(store.status().flushes, 0);
 }

@@ -1,0 +1,203 @@
+//! Holds the histograms and summaries of a head in a compact form with random access. Batches store them as columns,
+//! from which a single series is expensive to read.
+
+use indexmap::IndexSet;
+
+use crate::column::{FormatError, Reader, put_signed, put_varint};
+use crate::model::{ExponentialBuckets, ExponentialHistogram, Histogram, PointValue, Quantile, Summary};
+
+const HISTOGRAM: u8 = 0;
+const EXPONENTIAL_HISTOGRAM: u8 = 1;
+const SUMMARY: u8 = 2;
+
+/// An append-only arena of values. The encoding is never stored or transmitted.
+#[derive(Debug, Default)]
+pub(super) struct Distributions {
+    bytes: Vec<u8>,
+    /// The distinct lists of bucket bounds, as bits, and their total size in bytes.
+    bounds: IndexSet<Box<[u64]>, foldhash::fast::RandomState>,
+    bounds_bytes: usize,
+    scratch: Vec<u64>,
+}
+
+impl Distributions {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes.len() + self.bounds_bytes
+    }
+
+    /// Appends a value and returns its offset.
+    ///
+    /// # Panics
+    /// If the value is a scalar.
+    pub(super) fn push(&mut self, value: &PointValue) -> u64 {
+        let offset = self.bytes.len() as u64;
+        match value {
+            PointValue::Histogram(histogram) => {
+                let Histogram { count, sum, min, max, bucket_counts, explicit_bounds } = &**histogram;
+                let (bounds, out) = (self.intern_bounds(explicit_bounds), &mut self.bytes);
+                out.push(HISTOGRAM);
+                put_totals(out, *count, [*sum, *min, *max]);
+                put_counts(out, bucket_counts);
+                put_varint(out, bounds as u64);
+            }
+            PointValue::ExponentialHistogram(histogram) => {
+                let ExponentialHistogram {
+                    count,
+                    sum,
+                    min,
+                    max,
+                    scale,
+                    zero_count,
+                    zero_threshold,
+                    positive,
+                    negative,
+                } = &**histogram;
+                let out = &mut self.bytes;
+                out.push(EXPONENTIAL_HISTOGRAM);
+                put_totals(out, *count, [*sum, *min, *max]);
+                put_signed(out, (*scale).into());
+                put_varint(out, *zero_count);
+                out.extend(zero_threshold.to_le_bytes());
+                for ExponentialBuckets { offset, bucket_counts } in [positive, negative] {
+                    put_signed(out, (*offset).into());
+                    put_counts(out, bucket_counts);
+                }
+            }
+            PointValue::Summary(summary) => {
+                let (Summary { count, sum, quantiles }, out) = (&**summary, &mut self.bytes);
+                out.push(SUMMARY);
+                put_varint(out, *count);
+                out.extend(sum.to_le_bytes());
+                put_varint(out, quantiles.len() as u64);
+                out.extend(
+                    quantiles.iter().flat_map(|one| [one.quantile, one.value]).flat_map(f64::to_le_bytes),
+                );
+            }
+            PointValue::None | PointValue::Int(_) | PointValue::Double(_) => {
+                panic!("a scalar is not a distribution")
+            }
+        }
+        offset
+    }
+
+    fn intern_bounds(&mut self, bounds: &[f64]) -> usize {
+        self.scratch.clear();
+        self.scratch.extend(bounds.iter().map(|bound| bound.to_bits()));
+        self.bounds.get_index_of(&self.scratch[..]).unwrap_or_else(|| {
+            self.bounds_bytes += 2 * size_of::<Box<[u64]>>() + size_of_val(bounds);
+            self.bounds.insert_full(self.scratch[..].into()).0
+        })
+    }
+
+    /// Returns the value at an offset that [`Distributions::push`] returned.
+    pub(super) fn get(&self, offset: u64) -> PointValue {
+        self.read(&mut Reader::new(&self.bytes[offset as usize..], "distribution"))
+            .expect("`push` wrote the value")
+    }
+
+    fn read(&self, reader: &mut Reader<'_>) -> Result<PointValue, FormatError> {
+        Ok(match reader.byte()? {
+            HISTOGRAM => {
+                let ((count, [sum, min, max]), bucket_counts) = (read_totals(reader)?, read_counts(reader)?);
+                let explicit_bounds =
+                    self.bounds[reader.varint()? as usize].iter().copied().map(f64::from_bits).collect();
+                PointValue::Histogram(Box::new(Histogram {
+                    count,
+                    sum,
+                    min,
+                    max,
+                    bucket_counts,
+                    explicit_bounds,
+                }))
+            }
+            EXPONENTIAL_HISTOGRAM => {
+                let (count, [sum, min, max]) = read_totals(reader)?;
+                let (scale, zero_count, zero_threshold) =
+                    (reader.signed()? as i32, reader.varint()?, read_float(reader)?);
+                let mut buckets = || {
+                    Ok::<_, FormatError>(ExponentialBuckets {
+                        offset: reader.signed()? as i32,
+                        bucket_counts: read_counts(reader)?,
+                    })
+                };
+                let (positive, negative) = (buckets()?, buckets()?);
+                let histogram = ExponentialHistogram {
+                    count,
+                    sum,
+                    min,
+                    max,
+                    scale,
+                    zero_count,
+                    zero_threshold,
+                    positive,
+                    negative,
+                };
+                PointValue::ExponentialHistogram(Box::new(histogram))
+            }
+            _ => {
+                let (count, sum, len) = (reader.varint()?, read_float(reader)?, reader.varint()?);
+                let quantile = |_| Ok(Quantile { quantile: read_float(reader)?, value: read_float(reader)? });
+                let quantiles = (0..len).map(quantile).collect::<Result<_, FormatError>>()?;
+                PointValue::Summary(Box::new(Summary { count, sum, quantiles }))
+            }
+        })
+    }
+}
+
+fn put_totals(out: &mut Vec<u8>, count: u64, optional: [Option<f64>; 3]) {
+    put_varint(out, count);
+    for number in optional {
+        out.push(number.is_some().into());
+        out.extend(number.iter().flat_map(|number| number.to_le_bytes()));
+    }
+}
+
+fn read_totals(reader: &mut Reader<'_>) -> Result<(u64, [Option<f64>; 3]), FormatError> {
+    let count = reader.varint()?;
+    let mut optional = || (reader.byte()? == 1).then(|| read_float(reader)).transpose();
+    Ok((count, [optional()?, optional()?, optional()?]))
+}
+
+fn read_float(reader: &mut Reader<'_>) -> Result<f64, FormatError> {
+    reader.array().map(f64::from_le_bytes)
+}
+
+fn put_counts(out: &mut Vec<u8>, counts: &[u64]) {
+    put_varint(out, counts.len() as u64);
+    counts.iter().for_each(|count| put_varint(out, *count));
+}
+
+fn read_counts(reader: &mut Reader<'_>) -> Result<Vec<u64>, FormatError> {
+    let len = reader.varint()? as usize;
+    let mut counts = Vec::with_capacity(len);
+    for _ in 0..len {
+        counts.push(reader.varint()?);
+    }
+    Ok(counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_env::Random;
+
+    use super::*;
+    use crate::column::canonical::row_bytes;
+    use crate::model::sample::Sample;
+    use crate::model::{RequestId, Rows, Signal, Tenant};
+
+    proptest::proptest! {
+        #[test]
+        fn every_field_of_a_distribution_round_trips(seed: u64) {
+            let sample = Sample { tenant: Tenant::default(), time_unix_nano: 1..100, request: RequestId(1) };
+            let Rows::Metrics(mut rows) = sample.rows(&Random::from_seed(seed), Signal::Metrics, 40) else { unreachable!() };
+            rows.retain(|row| crate::page::Number::of(&row.point.value).is_none());
+            let mut arena = Distributions::default();
+            let offsets: Vec<u64> = rows.iter().map(|row| arena.push(&row.point.value)).collect();
+            for (mut row, offset) in rows.into_iter().zip(offsets) {
+                let expected = row_bytes(&row);
+                row.point.value = arena.get(offset);
+                proptest::prop_assert_eq!(row_bytes(&row), expected);
+            }
+        }
+    }
+}
