@@ -8,5 +8,8 @@ use oteld_store::scan::Scalar;
 /// Same as [`value_text`], for a value of a vector. Null is the empty string.
 #[inline(always)]
 pub(crate) fn scalar_text(value: Option<Scalar<'_>>) -> Cow<'_, str> {
-    value.map_or(Cow::Borrowed(""), Scalar::text)
+    match value {
+        Some(value) => value.text(),
+        None => Cow::Borrowed(""),
+    }
 }
