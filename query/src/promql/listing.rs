@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use oteld_store::model::{Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{Exemplars, ScanScope, SeriesLabel, SeriesListing};
+use oteld_store::scan::{Exemplars, LabelSource, ScanScope, SeriesLabel, SeriesListing};
 
 use super::CatalogWhat;
 use super::index_selector::{IndexSelector, StoredLabel};
@@ -16,7 +16,8 @@ use super::promotion::{Naming, Promotion, attribute_contributes};
 use super::samples::{Names, PART_LABELS, Part, parts_of};
 use super::series_labels::{LabelReader, SeriesLabels};
 use super::translate::{
-    TARGET_INFO, has_target_info, is_untyped_prometheus, partial_target_info_labels, target_info_labels,
+    TARGET_INFO, has_target_info, is_untyped_prometheus, normalize_name, partial_target_info_labels,
+    target_info_labels,
 };
 use crate::{LeafContext, QueryError};
 
@@ -226,6 +227,31 @@ impl SeriesListing for StoredListing<'_, '_> {
             }
             _ => None,
         }
+    }
+
+    fn accepts_values_of(&self, source: LabelSource<'_>, metrics: &[Arc<Metric>]) -> bool {
+        let Some(written) = self.output.label().filter(|_| self.matchers.predicates().is_empty()) else {
+            return false;
+        };
+        let translated = &*normalize_name(written);
+        let provides_label = |naming: Naming| match source {
+            LabelSource::Resource => {
+                self.promotion.slot_of(written).is_some_and(|slot| slot < self.promotion.names(naming).len())
+            }
+            LabelSource::Attribute(key) => {
+                naming.label_name(key).is_some_and(|name| name == written || name == translated)
+            }
+        };
+        // `Naming::Scraped` provides every label that `Naming::RemoteWrite` does.
+        let [if_typed, if_untyped] = [Naming::OpenTelemetry, Naming::RemoteWrite].map(provides_label);
+        let is_accepted = |metric: &Arc<Metric>| {
+            !metric.name.is_empty() && if is_untyped_prometheus(metric) { if_untyped } else { if_typed }
+        };
+        translated != METRIC_NAME && !PART_LABELS.contains(&translated) && metrics.iter().all(is_accepted)
+    }
+
+    fn add_value(&mut self, value: &str) -> ControlFlow<()> {
+        self.output.update(|output| output.catalog.add_string(value, output.context.budget))
     }
 }
 

@@ -137,24 +137,35 @@ impl CatalogBuilder {
         labels: &impl LabelView,
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
-        let mut bytes = 0;
-        let mut add_string = |text: &str| {
-            if self.lacks(text) {
-                bytes += 2 * SLOT_BYTES + text.len();
-                self.strings.insert(text.to_owned());
-            }
-        };
         match what {
-            CatalogWhat::LabelNames => labels.each(|name, _| add_string(name)),
-            CatalogWhat::LabelValues(label) => labels.with_either_name(label, add_string),
+            CatalogWhat::LabelNames => {
+                let mut result = Ok(());
+                labels.each(|name, _| {
+                    if result.is_ok() {
+                        result = self.add_string(name, budget);
+                    }
+                });
+                result
+            }
+            CatalogWhat::LabelValues(label) => {
+                labels.with_either_name(label, |value| self.add_string(value, budget))
+            }
             CatalogWhat::Series => {
                 let labels = labels.materialize();
-                let size = 2 * SLOT_BYTES + labels.bytes();
-                bytes = if self.series.insert(labels) { size } else { 0 };
+                let bytes = 2 * SLOT_BYTES + labels.bytes();
+                if self.series.insert(labels) { Ok(budget.reserve(bytes)?) } else { Ok(()) }
             }
-            CatalogWhat::Metadata(_) => {}
+            CatalogWhat::Metadata(_) => Ok(()),
         }
-        Ok(budget.reserve(bytes)?)
+    }
+
+    /// Adds a name or value unless it is empty.
+    pub(super) fn add_string(&mut self, text: &str, budget: &ScanBudget) -> Result<(), QueryError> {
+        if self.lacks(text) {
+            budget.reserve(2 * SLOT_BYTES + text.len())?;
+            self.strings.insert(text.to_owned());
+        }
+        Ok(())
     }
 
     pub(super) fn finish(self, what: &CatalogWhat) -> Catalog {

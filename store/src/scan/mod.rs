@@ -39,7 +39,7 @@ pub use crate::column::{FormatError, Scalar, TextVectorBuilder, Vector, retain_b
 pub use crate::index::dictionaries::Listing;
 use crate::model::{AnyValue, Point, Series, Shard, Signal, SpanRow, Stream, Tenant};
 pub use crate::page::{ColumnBatch, Field, Number, Projection, StreamColumn};
-pub use crate::series::SeriesLabel;
+pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
 pub use pin::Pin;
 pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};

@@ -16,7 +16,9 @@ use super::{ScanError, SelectSeries};
 use crate::model::{Metric, Resource, Series, SeriesId, value_text, weight};
 use crate::page::OpenPage;
 use crate::segment::open::LoadedSegment;
-use crate::series::{Dictionary, LabelEntry, PostingKey, ResourceShape, SeriesLabel, SeriesView};
+use crate::series::{
+    Dictionary, LabelEntry, LabelSource, PostingKey, ResourceShape, SeriesLabel, SeriesView,
+};
 
 /// If at most one in so many series of a source is a candidate, reading all candidates is cheaper than searching the
 /// posting lists for them.
@@ -60,6 +62,17 @@ pub trait SeriesListing {
     /// or the result depends on more than the metric.
     fn add_metric(&mut self, _metric: &Metric) -> Option<ControlFlow<()>> {
         None
+    }
+
+    /// Returns whether all series of `metrics` match, and have the value that `source` provides if the label has no
+    /// other source. The scan then passes values to [`SeriesListing::add_value`], which saves reading their series.
+    fn accepts_values_of(&self, _source: LabelSource<'_>, _metrics: &[Arc<Metric>]) -> bool {
+        false
+    }
+
+    /// Receives a value of a series with a point in scope.
+    fn add_value(&mut self, _value: &str) -> ControlFlow<()> {
+        unreachable!("a listing that accepts values must implement this")
     }
 }
 
@@ -110,7 +123,7 @@ pub(super) fn list(
         let source = sources.metric_source(index)?;
         let search = Search::new(sources, &source, select)?;
         let groups = source.groups(sources);
-        let mut lister = Lister { search, groups, select, listing, is_done: false };
+        let mut lister = Lister { search, groups, select, listing, accepts_values: false, is_done: false };
         lister.run()?;
         if lister.is_done {
             break;
@@ -222,6 +235,8 @@ struct Lister<'a, 'l> {
     groups: Vec<(bool, usize)>,
     select: &'l mut dyn SelectSeries,
     listing: &'l mut dyn SeriesListing,
+    /// The result of [`SeriesListing::accepts_values_of`] for this source.
+    accepts_values: bool,
     is_done: bool,
 }
 
@@ -244,6 +259,9 @@ impl Lister<'_, '_> {
                 .chain((0..dictionary.keys.len() as u32).map(Feature::Key))
                 .chain(shapes.values().map(Feature::ResourceShape))
                 .chain(label.values().map(Feature::Value));
+            let source = label.only_source(dictionary);
+            self.accepts_values =
+                source.is_some_and(|of| self.listing.accepts_values_of(of, &dictionary.metrics));
             self.find_witnesses(features)?;
         }
         for entry in self.search.index.with_several(label.keys())? {
@@ -387,9 +405,14 @@ impl Lister<'_, '_> {
             return Ok(false);
         }
         let dictionary = search.index.dictionary();
-        if let Some(Feature::Metric(metric)) = feature
-            && let Some(flow) = self.listing.add_metric(&dictionary.metrics[metric as usize])
-        {
+        let without_series = match feature {
+            Some(Feature::Metric(index)) => self.listing.add_metric(&dictionary.metrics[index as usize]),
+            Some(Feature::Value(entries)) if self.accepts_values => {
+                Some(self.listing.add_value(&entries[0].0))
+            }
+            _ => None,
+        };
+        if let Some(flow) = without_series {
             self.is_done = flow.is_break();
             return Ok(true);
         }

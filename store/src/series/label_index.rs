@@ -24,6 +24,14 @@ pub trait SeriesLabel {
     fn matches_key(&self, key: &str) -> bool;
 }
 
+/// The part of a series that provides the value of a label.
+#[derive(Clone, Copy, Debug)]
+pub enum LabelSource<'a> {
+    Resource,
+    /// The attribute with this key.
+    Attribute(&'a str),
+}
+
 /// A label that is equal for resources with the same attribute keys, of which the same ones have an empty value.
 pub(crate) struct ResourceShape;
 
@@ -56,6 +64,7 @@ pub(crate) struct LabelIndex {
     entries: Vec<LabelEntry>,
     /// The matching attribute keys, as indices into [`Dictionary::keys`].
     keys: Vec<u32>,
+    has_resources: bool,
     /// The number of resources and terms that the dictionary had at the last update.
     resource_count: usize,
     term_count: usize,
@@ -64,6 +73,13 @@ pub(crate) struct LabelIndex {
 impl LabelIndex {
     pub(crate) fn keys(&self) -> &[u32] {
         &self.keys
+    }
+
+    /// Returns the source of all values; `None` if a series can have several sources.
+    pub(crate) fn only_source<'a>(&self, dictionary: &'a Dictionary) -> Option<LabelSource<'a>> {
+        let &[key] = &self.keys[..] else { return self.keys.is_empty().then_some(LabelSource::Resource) };
+        let key = &dictionary.keys[key as usize];
+        (!self.has_resources && !key.is_repeated).then_some(LabelSource::Attribute(&key.name))
     }
 
     /// Yields the entries of each distinct value, in sort order.
@@ -87,6 +103,7 @@ impl LabelIndex {
         for (index, resource) in (0..).zip(&dictionary.resources).skip(self.resource_count) {
             new.extend(label.resource_value(resource).map(|value| (value, PostingKey::Resource(index))));
         }
+        self.has_resources |= new.iter().any(|(value, _)| !value.is_empty());
         self.keys.clear();
         for (index, key) in (0..).zip(&dictionary.keys).filter(|(_, key)| label.matches_key(&key.name)) {
             self.keys.push(index);

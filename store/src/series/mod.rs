@@ -16,8 +16,8 @@ mod table;
 pub(crate) use builder::{DictionaryBuilder, Remapping};
 pub(crate) use columns::{SeriesColumns, SeriesView};
 pub(crate) use dictionary::Dictionary;
-pub use label_index::SeriesLabel;
 pub(crate) use label_index::{LabelEntry, LabelIndex, LabelIndexCache, ResourceShape};
+pub use label_index::{LabelSource, SeriesLabel};
 pub(crate) use postings::{PostingKey, Postings, decode_postings, encode_postings, find_in_postings};
 pub(crate) use table::{SeriesList, SeriesTable};
 
