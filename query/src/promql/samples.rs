@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::{Metric, MetricKind, Point, PointValue, Temporality};
+use oteld_store::model::{Histogram, Metric, MetricKind, Point, PointValue, Temporality};
 use oteld_store::scan::{MemoryReservation, Number, ScalarSeries};
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
@@ -43,6 +43,9 @@ const SAMPLE_BYTES: usize = 24;
 /// [`Parts`] keeps its buffers for the next series unless they have more series or bytes than this.
 const REUSED_PARTS_MAX: usize = 256;
 const REUSED_BYTES_MAX: usize = 256 << 10;
+
+/// Number of samples that [`Parts`] converts at once if their points have the same buckets.
+const RUN_SAMPLES: usize = 2048;
 
 /// The Prometheus series names of one metric.
 #[derive(Clone, Debug)]
@@ -276,6 +279,9 @@ pub(crate) struct Parts {
     /// Lookup cache: the derived series (buckets, `_sum`, `_count`) of the previous data point, each with its
     /// index in `series`. The next point usually yields the same series in the same order.
     last: Vec<(Part, usize)>,
+    /// The times of a run of points, and their values by point and then by part.
+    run_times: Vec<i64>,
+    run_values: Vec<f64>,
 }
 
 /// One derived series, such as a bucket.
@@ -296,7 +302,7 @@ impl Parts {
     pub(crate) fn extract(
         &mut self,
         names: &Arc<Names>,
-        points: &[Point],
+        mut points: &[Point],
         is_selected: impl Fn(&Labels) -> bool,
         windows: &Windows,
         memory: &mut MemoryReservation<'_>,
@@ -305,20 +311,10 @@ impl Parts {
         self.reset(names, delta);
         let mut uncharged_bytes = 0;
         let mut instants = Instants { windows, delta, previous_ms: None };
-        // The previous point, if `self.last` describes it.
-        let mut extracted: Option<&Point> = None;
-        for point in points {
+        while let Some(point) = points.split_off_first() {
             if uncharged_bytes > CHARGE_BATCH_BYTES {
                 memory.add(std::mem::take(&mut uncharged_bytes))?;
             }
-            if extracted.is_some_and(|previous| has_same_buckets(previous, point))
-                && let Some(time_ms) =
-                    instants.next_if_regular(point.time_unix_nano, point.start_time_unix_nano)
-            {
-                uncharged_bytes += SAMPLE_BYTES * self.append_like_previous(point, time_ms);
-                continue;
-            }
-            extracted = None;
             let Some(instant) = instants.next(point.time_unix_nano, point.start_time_unix_nano) else {
                 continue;
             };
@@ -330,7 +326,7 @@ impl Parts {
                 continue;
             }
             uncharged_bytes += self.append(names, point, &instant, &is_selected, memory)?;
-            extracted = Some(point);
+            uncharged_bytes += SAMPLE_BYTES * self.append_run(point, &mut points, &mut instants);
         }
         if memory.bytes() > REUSED_BYTES_MAX {
             self.names = None;
@@ -377,17 +373,34 @@ impl Parts {
         Ok(charged.map(|()| uncharged_bytes)?)
     }
 
-    /// Same as [`Self::append`] for a regular point with the buckets of the previous one. Returns the number of samples.
-    fn append_like_previous(&mut self, point: &Point, time_ms: i64) -> usize {
-        let (mut slots, mut count) = (self.last.iter(), 0);
-        parts_of(point, &mut |_, value| {
-            let part = &mut self.series[slots.next().expect("the previous point had this part").1];
+    /// Same as [`Self::append`] for the leading `points` that are regular and have the buckets of `previous`, which was
+    /// appended last. Removes them from `points`, and returns the number of samples.
+    fn append_run(&mut self, previous: &Point, points: &mut &[Point], instants: &mut Instants<'_>) -> usize {
+        let PointValue::Histogram(first) = &previous.value else { return 0 };
+        if !first.explicit_bounds.is_sorted_by(|lower, upper| lower < upper) {
+            return 0;
+        }
+        let Parts { series, last, run_times, run_values, .. } = self;
+        run_times.clear();
+        run_values.clear();
+        while run_values.len() < RUN_SAMPLES
+            && let Some(point) = points.first().filter(|point| has_buckets_of(first, point))
+            && let Some(time_ms) = instants.next_if_regular(point.time_unix_nano, point.start_time_unix_nano)
+        {
+            run_times.push(time_ms);
+            parts_of(point, &mut |_, value| run_values.push(value));
+            *points = &points[1..];
+        }
+        let Some(width) = run_values.len().checked_div(run_times.len()) else { return 0 };
+        let mut count = 0;
+        for (column, (_, slot)) in last[..width].iter().enumerate() {
+            let part = &mut series[*slot];
             if part.is_selected == Some(true) {
-                part.samples.times.push(time_ms);
-                part.samples.values.push(value);
-                count += 1;
+                part.samples.times.extend_from_slice(run_times);
+                part.samples.values.extend(run_values.chunks_exact(width).map(|row| row[column]));
+                count += run_times.len();
             }
-        });
+        }
         count
     }
 
@@ -430,18 +443,15 @@ impl Parts {
     }
 }
 
-/// Returns whether `point` yields the same distinct series as `previous`, in the same order.
+/// Returns whether `point` yields the same series as `first`, in the same order.
 #[inline]
-fn has_same_buckets(previous: &Point, point: &Point) -> bool {
-    let (PointValue::Histogram(a), PointValue::Histogram(b)) = (&previous.value, &point.value) else {
-        return false;
-    };
-    let (bounds, others) = (&a.explicit_bounds, &b.explicit_bounds);
+fn has_buckets_of(first: &Histogram, point: &Point) -> bool {
+    let PointValue::Histogram(other) = &point.value else { return false };
+    let (bounds, others) = (&first.explicit_bounds, &other.explicit_bounds);
     !is_stale_point(point)
-        && (bounds.len(), a.bucket_counts.len(), a.sum.is_some())
-            == (others.len(), b.bucket_counts.len(), b.sum.is_some())
-        && bounds.iter().zip(others).all(|(bound, other)| bound.to_bits() == other.to_bits())
-        && bounds.is_sorted_by(|lower, upper| lower < upper)
+        && (bounds.len(), first.bucket_counts.len(), first.sum.is_some())
+            == (others.len(), other.bucket_counts.len(), other.sum.is_some())
+        && bounds.iter().zip(others).fold(true, |is_same, (a, b)| is_same & (a.to_bits() == b.to_bits()))
 }
 
 /// Converts a point to a native histogram. Returns `None` for other point types and unsupported scales.
