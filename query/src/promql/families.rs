@@ -48,6 +48,14 @@ impl<'a> Families<'a> {
             && self.of(metric).names.is_some()
     }
 
+    /// Returns false if the name of no `_bucket` series matches.
+    pub(crate) fn may_match_buckets(&self) -> bool {
+        self.matchers.predicates().iter().all(|(label, predicate)| match predicate {
+            LabelPredicate::Equal(name) if label == METRIC_NAME => name.ends_with("_bucket"),
+            _ => true,
+        })
+    }
+
     pub(crate) fn of(&mut self, metric: &Arc<Metric>) -> &Family {
         let address = Arc::as_ptr(metric) as usize;
         if !self.by_address.contains_key(&address) {

@@ -156,6 +156,10 @@ impl SelectSeries for ScanFilter<'_, '_> {
                 batch.may_cover(families.of(&series.metric).name.get(METRIC_NAME), &labels.of(series))
             })
     }
+
+    fn needs_buckets(&self) -> bool {
+        self.matcher.borrow().families.may_match_buckets()
+    }
 }
 
 /// Accumulates the series that match one selector.

@@ -252,7 +252,7 @@ impl Output<'_> {
                 .collect();
             let inputs = heads.iter().filter_map(|(source, parts, head)| {
                 let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
-                let filter = HeadFilter { parts: *parts, time_unix_nano, exemplars: true };
+                let filter = HeadFilter { parts: *parts, time_unix_nano, exemplars: true, buckets: true };
                 Some(MergeInput::of_head(
                     *source,
                     head,

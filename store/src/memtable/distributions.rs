@@ -89,26 +89,24 @@ impl Distributions {
         })
     }
 
-    /// Returns the value at an offset that [`Distributions::push`] returned.
-    pub(super) fn get(&self, offset: u64) -> PointValue {
-        self.read(&mut Reader::new(&self.bytes[offset as usize..], "distribution"))
+    /// Returns the value at an offset that [`Distributions::push`] returned. An explicit-bucket histogram has no
+    /// buckets unless `with_buckets` is set.
+    pub(super) fn get(&self, offset: u64, with_buckets: bool) -> PointValue {
+        self.read(&mut Reader::new(&self.bytes[offset as usize..], "distribution"), with_buckets)
             .expect("`push` wrote the value")
     }
 
-    fn read(&self, reader: &mut Reader<'_>) -> Result<PointValue, FormatError> {
+    fn read(&self, reader: &mut Reader<'_>, with_buckets: bool) -> Result<PointValue, FormatError> {
         Ok(match reader.byte()? {
             HISTOGRAM => {
-                let ((count, [sum, min, max]), bucket_counts) = (read_totals(reader)?, read_counts(reader)?);
-                let explicit_bounds =
-                    self.bounds[reader.varint()? as usize].iter().copied().map(f64::from_bits).collect();
-                PointValue::Histogram(Box::new(Histogram {
-                    count,
-                    sum,
-                    min,
-                    max,
-                    bucket_counts,
-                    explicit_bounds,
-                }))
+                let (count, [sum, min, max]) = read_totals(reader)?;
+                let mut histogram = Box::new(Histogram { count, sum, min, max, ..Histogram::default() });
+                if with_buckets {
+                    histogram.bucket_counts = read_counts(reader)?;
+                    let bounds = &self.bounds[reader.varint()? as usize];
+                    histogram.explicit_bounds = bounds.iter().copied().map(f64::from_bits).collect();
+                }
+                PointValue::Histogram(histogram)
             }
             EXPONENTIAL_HISTOGRAM => {
                 let (count, [sum, min, max]) = read_totals(reader)?;
@@ -195,7 +193,7 @@ mod tests {
             let offsets: Vec<u64> = rows.iter().map(|row| arena.push(&row.point.value)).collect();
             for (mut row, offset) in rows.into_iter().zip(offsets) {
                 let expected = row_bytes(&row);
-                row.point.value = arena.get(offset);
+                row.point.value = arena.get(offset, true);
                 proptest::prop_assert_eq!(row_bytes(&row), expected);
             }
         }

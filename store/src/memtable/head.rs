@@ -319,7 +319,7 @@ impl Head {
                     ValueKind::None => PointValue::None,
                     ValueKind::Int => PointValue::Int(sample.bits as i64),
                     ValueKind::Double => PointValue::Double(f64::from_bits(sample.bits)),
-                    ValueKind::Distribution => self.distributions.get(sample.bits),
+                    ValueKind::Distribution => self.distributions.get(sample.bits, filter.buckets),
                 });
             }
             ends.push(points.len());
@@ -394,4 +394,6 @@ pub(crate) struct HeadFilter {
     pub time_unix_nano: Range<u64>,
     /// Whether to read exemplars.
     pub exemplars: bool,
+    /// Whether to read the buckets of explicit-bucket histograms.
+    pub buckets: bool,
 }

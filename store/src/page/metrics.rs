@@ -58,6 +58,8 @@ pub(crate) struct PointFilter<'a> {
     pub time_unix_nano: Range<u64>,
     /// Whether to decode exemplars. If false, points are returned without them.
     pub exemplars: bool,
+    /// Whether the buckets of explicit-bucket histograms are needed.
+    pub buckets: bool,
 }
 
 /// Marks a series that the scan does not select, in place of its index in the scan result.
@@ -84,7 +86,7 @@ impl OpenPage<'_> {
                 integers::decode_indices(reader, rows, series_count)
             })?;
             let times = table.read(TIME, &self.rows, integers::decode_u64)?;
-            let points = decode_points(table, &self.rows, times, true)?;
+            let points = decode_points(table, &self.rows, times, true, true)?;
             table.finish()?;
             Ok((references, points))
         })
@@ -119,7 +121,7 @@ impl OpenPage<'_> {
         self.table(|table| {
             let SelectedRows { rows, slots, times } = select_rows(table, &self.rows, placed, filter)?;
             if !rows.is_empty() {
-                let points = decode_points(table, &rows, times, filter.exemplars)?;
+                let points = decode_points(table, &rows, times, filter.exemplars, filter.buckets)?;
                 slots.into_iter().zip(points.into_points()).for_each(|(slot, point)| visit(slot, point));
             }
             Ok(())
@@ -208,10 +210,12 @@ fn decode_points(
     selection: &Selection,
     times: Vec<u64>,
     with_exemplars: bool,
+    with_buckets: bool,
 ) -> Result<PointColumns, FormatError> {
     let start_times = table.read(START_TIME, selection, integers::decode_u64)?;
     let flags = table.read(FLAGS, selection, integers::decode_as)?;
-    let values = table.table(VALUE, selection.count(), |table| points::decode(table, selection))?;
+    let values =
+        table.table(VALUE, selection.count(), |table| points::decode(table, selection, with_buckets))?;
     let mut exemplars = Vec::new();
     if with_exemplars {
         let (counts, of_rows) = table.counts(EXEMPLAR_COUNT, EXEMPLARS, selection)?;
@@ -251,7 +255,8 @@ fn encode_exemplars(table: &mut TableWriter<'_>, exemplars: &[&Exemplar]) {
 
 fn decode_exemplars(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<Exemplar>, FormatError> {
     let mut times = table.read(exemplar::TIME, selection, integers::decode_u64)?.into_iter();
-    let values = table.table(exemplar::VALUE, selection.count(), |table| points::decode(table, selection))?;
+    let values =
+        table.table(exemplar::VALUE, selection.count(), |table| points::decode(table, selection, true))?;
     let mut values = values.into_iter();
     let mut trace_ids = table.read(exemplar::TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
     let mut span_ids = table.read(exemplar::SPAN_ID, selection, bytes::decode_arrays)?.into_iter();

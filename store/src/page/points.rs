@@ -52,9 +52,11 @@ pub(super) fn encode<'a>(table: &mut TableWriter<'_>, values: impl Iterator<Item
     table.table(SUMMARIES, summaries.len(), |table| encode_summaries(table, &summaries));
 }
 
+/// Decodes the selected values. Explicit-bucket histograms may lack their buckets unless `with_buckets` is set.
 pub(super) fn decode(
     mut table: Table<'_, '_>,
     selection: &Selection,
+    with_buckets: bool,
 ) -> Result<Vec<PointValue>, FormatError> {
     let all = Selection::all(selection.count());
     let kinds: Vec<u8> = table.read(KIND, &all, integers::decode_as)?;
@@ -70,7 +72,12 @@ pub(super) fn decode(
     let mut doubles = doubles.into_iter();
     let (histograms, exponential, summaries) = (of_kind(3), of_kind(4), of_kind(5));
     let mut histograms = table
-        .table(HISTOGRAMS, histograms.count(), |table| decode_histograms(table, &histograms))?
+        .table(HISTOGRAMS, histograms.count(), |mut table| {
+            if !with_buckets {
+                table.exclude(&[histogram::BUCKETS, histogram::BOUNDS]);
+            }
+            decode_histograms(table, &histograms)
+        })?
         .into_iter();
     let mut exponential = table
         .table(EXPONENTIAL_HISTOGRAMS, exponential.count(), |table| decode_exponential(table, &exponential))?

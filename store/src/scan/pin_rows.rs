@@ -42,6 +42,12 @@ pub(super) trait Gather {
         points_max: usize,
     ) -> Result<(usize, usize), FormatError>;
 
+    /// Returns whether two points of a series have the same time, but different start times or flags. Histogram buckets
+    /// can decide which of them wins.
+    fn has_conflicts(&mut self) -> bool {
+        false
+    }
+
     /// Returns the number of series with at least one point.
     fn series_count(&self) -> usize;
 
@@ -72,6 +78,16 @@ impl Gather for PointSet {
             (std::mem::replace(&mut start, *end)..*end).for_each(|row| self.add(*slot, points.take(row)));
         }
         Ok((ends.len(), points.len()))
+    }
+
+    fn has_conflicts(&mut self) -> bool {
+        self.of_series.iter_mut().any(|points| {
+            sort_by_time(points);
+            points.windows(2).any(|pair| {
+                let [a, b] = [&pair[0], &pair[1]].map(|point| (point.start_time_unix_nano, point.flags));
+                pair[0].time_unix_nano == pair[1].time_unix_nano && a != b
+            })
+        })
     }
 
     fn series_count(&self) -> usize {
@@ -105,10 +121,14 @@ impl PointSet {
     }
 }
 
-fn dedup_points(mut points: Vec<Point>) -> Vec<Point> {
+fn sort_by_time(points: &mut [Point]) {
     if !points.is_sorted_by_key(|point| point.time_unix_nano) {
         points.sort_by_key(|point| point.time_unix_nano);
     }
+}
+
+fn dedup_points(mut points: Vec<Point>) -> Vec<Point> {
+    sort_by_time(&mut points);
     dedup_rows(&mut points, |point| point.time_unix_nano, point_supersedes);
     points
 }

@@ -49,7 +49,7 @@ pub(super) fn scan<G: Gather + Default>(
     let (mut selections, mut memory) = (Vec::new(), sources.budget.reservation());
     let (mut shard_points, mut total) = (BTreeMap::<Shard, u64>::new(), 0);
     // Most scans need one pass. It starts at once, so that it reads a tiered segment while that is cached.
-    let mut only_pass = Some(Pass::<G>::new(sources, exemplars, 0..=u128::MAX, 0));
+    let mut only_pass = Some(Pass::<G>::new(sources, exemplars, select.needs_buckets(), 0..=u128::MAX, 0));
     let mut prefetch = sources.start_prefetch();
     for index in 0..sources.metric_source_count() {
         prefetch.next();
@@ -72,19 +72,26 @@ pub(super) fn scan<G: Gather + Default>(
         }
         selections.push(selected);
     }
-    if let Some(pass) = only_pass {
+    if let Some(pass) = only_pass.and_then(Pass::if_exact) {
         return finish(pass.points, pass.series).map(drop);
     }
     let mut series_count = 0;
     for (shards, ids) in plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max) {
-        let mut pass = Pass::<G>::new(sources, exemplars, ids, series_count);
-        for (index, selected) in selections.iter().enumerate() {
-            let start = selected.partition_point(|(shard, _)| shard < shards.start());
-            let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
-            if !selected.is_empty() {
-                pass.read(&sources.metric_source(index)?, selected, select)?;
+        let mut buckets = select.needs_buckets();
+        let pass = loop {
+            let mut pass = Pass::<G>::new(sources, exemplars, buckets, ids.clone(), series_count);
+            for (index, selected) in selections.iter().enumerate() {
+                let start = selected.partition_point(|(shard, _)| shard < shards.start());
+                let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
+                if !selected.is_empty() {
+                    pass.read(&sources.metric_source(index)?, selected, select)?;
+                }
             }
-        }
+            match pass.if_exact() {
+                Some(pass) => break pass,
+                None => buckets = true,
+            }
+        };
         series_count += pass.points.series_count();
         if finish(pass.points, pass.series)?.is_break() {
             break;
@@ -162,6 +169,7 @@ impl MetricSource<'_> {
 struct Pass<'a, G> {
     sources: &'a Sources<'a>,
     exemplars: bool,
+    buckets: bool,
     ids: RangeInclusive<u128>,
     /// The number of series with points in earlier passes.
     earlier_series: usize,
@@ -176,12 +184,18 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
     fn new(
         sources: &'a Sources<'a>,
         exemplars: Exemplars,
+        buckets: bool,
         ids: RangeInclusive<u128>,
         earlier_series: usize,
     ) -> Self {
         let (series, slots, points) = Default::default();
         let (exemplars, memory) = (exemplars == Exemplars::Read, sources.budget.reservation());
-        Pass { sources, exemplars, ids, earlier_series, series, slots, points, memory }
+        Pass { sources, exemplars, buckets, ids, earlier_series, series, slots, points, memory }
+    }
+
+    /// Returns `None` if the pass lacks the histogram buckets that its deduplication needs.
+    fn if_exact(mut self) -> Option<Self> {
+        (self.buckets || !self.points.has_conflicts()).then_some(self)
     }
 
     fn read(
@@ -251,7 +265,7 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
         filter: &HeadFilter,
         mut slots: &[(u32, u32)],
     ) -> Result<(), ScanError> {
-        let filter = HeadFilter { exemplars: self.exemplars, ..filter.clone() };
+        let filter = HeadFilter { exemplars: self.exemplars, buckets: self.buckets, ..filter.clone() };
         let points_max =
             bound("head chunk", HEAD_CHUNK_POINTS).min(self.sources.budget.memory_bytes_max() / 8192);
         while !slots.is_empty() {
@@ -279,8 +293,8 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
         if ranges.is_none() {
             slots.iter().for_each(|(entry, slot)| of_entry[*entry as usize] = *slot);
         }
-        let (times, exemplars) = (self.sources.times(), self.exemplars);
-        let filter = PointFilter { slots: &of_entry, time_unix_nano: times.bounds().0, exemplars };
+        let (times, exemplars, buckets) = (self.sources.times(), self.exemplars, self.buckets);
+        let filter = PointFilter { slots: &of_entry, time_unix_nano: times.bounds().0, exemplars, buckets };
         let (first, last) =
             (segment.pages_of_entry(slots[0].0), segment.pages_of_entry(slots[slots.len() - 1].0));
         for index in first.start..last.end {

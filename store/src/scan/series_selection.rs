@@ -34,6 +34,11 @@ pub trait SelectSeries {
     fn each_predicate(&mut self, _visit: &mut dyn FnMut(SeriesPredicate<'_>)) {}
 
     fn matches(&mut self, series: &Series) -> bool;
+
+    /// Returns false if the scan may omit the bucket counts and bounds of explicit-bucket histograms.
+    fn needs_buckets(&self) -> bool {
+        true
+    }
 }
 
 /// A necessary condition on a series. A series whose label is joined from several attributes is always a candidate.
@@ -109,8 +114,12 @@ impl<'a> Sources<'a> {
                 });
             }
         }
-        let filter =
-            HeadFilter { parts: pinned.len, time_unix_nano: self.times().bounds().0, exemplars: false };
+        let filter = HeadFilter {
+            parts: pinned.len,
+            time_unix_nano: self.times().bounds().0,
+            exemplars: false,
+            buckets: true,
+        };
         Ok(MetricSource::Head(head, filter))
     }
 }

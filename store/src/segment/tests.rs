@@ -251,7 +251,8 @@ proptest! {
 fn read_columns(page: OpenPage<'_>) {
     let signal = page.signal;
     if signal == Signal::Metrics {
-        let filter = PointFilter { slots: &[0; 40], time_unix_nano: 0..u64::MAX, exemplars: false };
+        let filter =
+            PointFilter { slots: &[0; 40], time_unix_nano: 0..u64::MAX, exemplars: false, buckets: true };
         for placed in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
             let _ = page.each_point(placed, &filter, &mut |_, _| {});
             let _ = page.scalar_samples(placed, &filter);

@@ -396,3 +396,59 @@ async fn heads_are_built_in_the_background_and_their_histograms_count_towards_th
     tokio::time::timeout(Duration::from_secs(60), growth).await.unwrap();
     assert_eq!(store.status().flushes, 0);
 }
+
+struct WithoutBuckets;
+
+impl SelectSeries for WithoutBuckets {
+    fn matches(&mut self, _: &Series) -> bool {
+        true
+    }
+
+    fn needs_buckets(&self) -> bool {
+        false
+    }
+}
+
+#[tokio::test]
+async fn omitting_buckets_does_not_change_which_duplicate_wins() {
+    let (world, tenant) = (World::new(1), Tenant::default());
+    let store = world.open().await;
+    let write = async |bucket_counts: Vec<u64>, start_time_unix_nano: u64| {
+        let mut row = row(&tenant, Attributes::default(), "m0", Attributes::default(), START);
+        let histogram =
+            Histogram { count: 1, bucket_counts, explicit_bounds: vec![1.0], ..Histogram::default() };
+        row.point =
+            Point { start_time_unix_nano, value: PointValue::Histogram(histogram.into()), ..row.point };
+        let (id, parts) =
+            (RequestId(start_time_unix_nano.into()), vec![(Shard(0), Rows::Metrics(vec![row]))]);
+        let request = Request { signal: Signal::Metrics, id, tenant: tenant.clone(), parts };
+        append(&store, TableFormat::default(), &request, &mut RowSet::default()).await;
+    };
+    let read = || {
+        let scope = ScanScope {
+            tenant: tenant.clone(),
+            shards: Arc::new([Shard(0)].into()),
+            time_unix_nano: 0..u64::MAX,
+        };
+        let mut found = Vec::new();
+        let mut add = |series: SeriesPoints| {
+            for point in series.points {
+                let PointValue::Histogram(histogram) = point.value else { panic!("{point:?}") };
+                found.push((point.start_time_unix_nano, histogram.count, histogram.bucket_counts.len()));
+            }
+            ControlFlow::Continue(())
+        };
+        store
+            .pin()
+            .metrics(&scope, &ScanBudget::unlimited(), Exemplars::Skip, &mut WithoutBuckets, &mut add)
+            .unwrap();
+        found
+    };
+    write(vec![1, 0], 1).await;
+    assert_eq!(read(), [(1, 1, 0)]);
+    store.flush().await.unwrap();
+    assert_eq!(read(), [(1, 1, 0)]);
+    // The greater buckets win, although the start time is smaller.
+    write(vec![0, 1], 2).await;
+    assert_eq!(read(), [(1, 1, 2)]);
+}
