@@ -38,6 +38,11 @@ impl RowKey {
         [TableFormat::ByMetric, TableFormat::ByResource].iter().all(|since| (a >= *since) == (b >= *since))
     }
 
+    /// Returns false if the keys are of points that the format clusters under different metric names.
+    pub(crate) fn has_metric_of(&self, other: &RowKey) -> bool {
+        self.prefix >> 32 == other.prefix >> 32
+    }
+
     /// Returns the part of the sort key that the points of a series share.
     #[inline]
     pub(crate) fn of_series(

@@ -33,6 +33,8 @@ const LISTED_BYTES_MIN: u64 = 32 << 10;
 /// A page of spans that is within this many rows of being full ends with the current trace. Scans do extra work
 /// for traces that span pages.
 const TRACE_ROWS_SLACK: usize = 256;
+/// A page of at least this weight ends with its metric, so that queries do not decompress the points of other metrics.
+const METRIC_PAGE_BYTES_MIN: usize = 64 << 10;
 
 /// Writes a segment file. If dropped before [`SegmentWriter::finish`], it leaves an invalid file behind.
 #[derive(Debug)]
@@ -248,6 +250,11 @@ impl SegmentWriter {
         match self.groups.last().map(|group| (group.shard, &group.tenant)) {
             Some(last) if last == (shard, tenant) => {
                 assert!(self.last <= Some(key), "rows must come in order of their keys");
+                if self.page.weight >= METRIC_PAGE_BYTES_MIN
+                    && self.last.is_some_and(|last| !last.has_metric_of(&key))
+                {
+                    self.finish_page()?;
+                }
             }
             last => {
                 assert!(last < Some((shard, tenant)), "rows must come in order of shard and tenant");
