@@ -295,14 +295,19 @@ impl Lister<'_, '_> {
         self.resource(list).is_none_or(|resource| self.listing.needs_resource(resource))
     }
 
-    /// Offers series with each feature until it is no longer needed. The first candidate usually suffices. These are
-    /// read in storage order, so that each block of series is decoded once.
+    /// Offers series with each feature until it is no longer needed. The first candidate usually suffices. Posting lists and
+    /// series are read in storage order, so that each chunk and block is read once.
     fn find_witnesses<'f>(&mut self, features: impl Iterator<Item = Feature<'f>>) -> Result<(), ScanError> {
-        let mut firsts = Vec::new();
-        for feature in features {
-            if self.needs(feature) {
-                firsts.extend(self.first_candidate(feature)?.map(|entry| (entry, feature)));
-            }
+        let dictionary = self.search.index.dictionary();
+        let position =
+            |feature: Feature<'_>| feature.lists(dictionary).next().map(|of| dictionary.posting_position(of));
+        let mut needed: Vec<_> = features.filter(|of| self.needs(*of)).map(|of| (position(of), of)).collect();
+        if matches!(self.search.source, MetricSource::Segment(_)) {
+            needed.sort_by_key(|(position, _)| *position);
+        }
+        let mut firsts = Vec::with_capacity(needed.len());
+        for (_, feature) in needed {
+            firsts.extend(self.first_candidate(feature)?.map(|entry| (entry, feature)));
         }
         firsts.sort_by_key(|(entry, _)| *entry);
         for (entry, feature) in firsts.iter().copied() {
