@@ -137,9 +137,10 @@ impl Quorum<'_> {
 
 /// Returns whether `in_favour` is true for more than half of the replicas in `set`. False for an empty set.
 pub fn majority(set: &[Member], in_favour: impl Fn(ReplicaId) -> bool) -> bool {
-    let distinct: BTreeSet<ReplicaId> = set.iter().map(|member| member.replica).collect();
-    let votes = distinct.iter().filter(|replica| in_favour(**replica)).count();
-    2 * votes > distinct.len()
+    let is_first =
+        |(at, member): &(usize, &Member)| set[..*at].iter().all(|other| other.replica != member.replica);
+    let distinct = set.iter().enumerate().filter(is_first);
+    2 * distinct.clone().filter(|(_, member)| in_favour(member.replica)).count() > distinct.count()
 }
 
 /// Result of comparing a message's shard epoch or configuration with the receiver's.

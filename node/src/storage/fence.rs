@@ -104,6 +104,15 @@ impl Fence {
         self.inner.configs.read().get(&shard).cloned()
     }
 
+    /// Returns the local configurations whose epoch differs from the one in `configs`.
+    pub fn changed_since(&self, configs: &BTreeMap<Shard, ShardConfig>) -> Vec<(Shard, ShardConfig)> {
+        let own = self.inner.configs.read();
+        let changed = |(shard, config): (&Shard, &ShardConfig)| {
+            own.get(shard).filter(|own| own.epoch != config.epoch).map(|own| (*shard, own.clone()))
+        };
+        configs.iter().filter_map(changed).collect()
+    }
+
     /// Returns all shard configurations persisted on this node.
     pub fn shard_configs(&self) -> BTreeMap<Shard, ShardConfig> {
         self.inner.configs.read().clone()

@@ -155,11 +155,9 @@ impl ReadBarrier {
     /// Fails if a shard's epoch changed since the query began. The snapshot could then hold rows that a shard
     /// move does not copy to the new replicas, and a later query could miss them.
     fn check_epochs_unchanged(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), Refusal> {
-        let raised = entries.iter().filter_map(|(shard, entry)| {
-            let own = self.fence.shard_config(*shard).filter(|own| own.epoch != entry.epoch)?;
-            Some(epoch_with_config(*shard, &own))
-        });
-        let shards: Vec<ShardEpoch> = raised.collect();
+        let changed = self.fence.changed_since(entries);
+        let shards: Vec<ShardEpoch> =
+            changed.iter().map(|(shard, own)| epoch_with_config(*shard, own)).collect();
         if shards.is_empty() {
             return Ok(());
         }
