@@ -8,11 +8,11 @@ pub fn format_float(value: f64) -> String {
         "NaN".to_owned()
     } else if value.is_infinite() {
         if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned()
+    } else if (1.0..1e15).contains(&value.abs()) && value as i64 as f64 == value {
+        itoa::Buffer::new().format(value as i64).to_owned()
     } else if (1e-4..1e15).contains(&value.abs()) {
         // Several times faster than the standard library, and without an exponent in this range.
-        let mut buffer = ryu::Buffer::new();
-        let text = buffer.format_finite(value);
-        text.strip_suffix(".0").unwrap_or(text).to_owned()
+        ryu::Buffer::new().format_finite(value).to_owned()
     } else {
         value.to_string()
     }
