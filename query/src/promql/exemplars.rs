@@ -3,11 +3,10 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::iter::repeat;
 use std::ops::ControlFlow;
 
-use oteld_store::model::{Exemplar, Point, PointValue};
-use oteld_store::scan::{Exemplars, SeriesPoints};
+use oteld_store::model::{Exemplar, PointValue};
+use oteld_store::scan::{PointProjection, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::LeafReply;
@@ -65,17 +64,16 @@ pub(crate) fn leaf(
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let promotion = Promotion::new(&context.limits.promoted_attributes);
     let (scope, mut count) = (scope(context, start_ms, end_ms), 0);
-    let mut add = |found: SeriesPoints, selector: usize| {
+    let mut add = |found: SeriesSamples<'_>, selector: usize| {
         let Some(names) = Names::of(&found.series.metric) else { return Ok(()) };
-        let base = LazyCell::new(|| promotion.series_labels(&found.series));
-        let exemplars = found.points.iter().flat_map(|point| point.exemplars.iter().zip(repeat(point)));
-        for (exemplar, point) in exemplars {
+        let base = LazyCell::new(|| promotion.series_labels(found.series));
+        for (row, exemplar) in found.exemplars() {
             let time_ms = millis(exemplar.time_unix_nano);
             let Some(value) = number(&exemplar.value).filter(|_| start_ms < time_ms && time_ms <= end_ms)
             else {
                 continue;
             };
-            let labels = names.labels(&base, part_of(point, value));
+            let labels = names.labels(&base, part_of(found.value(row), value));
             // An exemplar belongs to the first selector that matches it, so that it is added once.
             let is_match = |matchers: &Matchers| matchers.for_metric(&found.series.metric).matches(&labels);
             if selectors.iter().position(is_match) != Some(selector) {
@@ -95,7 +93,7 @@ pub(crate) fn leaf(
     };
     for (index, matchers) in selectors.iter().enumerate() {
         let (mut select, mut result) = (IndexSelector::new(matchers, &promotion), Ok(()));
-        context.scan.metrics(&scope, context.budget, Exemplars::Read, &mut select, &mut |found| {
+        context.scan.samples(&scope, context.budget, PointProjection::All, &mut select, &mut |found| {
             result = add(found, index);
             if result.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -112,15 +110,15 @@ fn number(value: &PointValue) -> Option<f64> {
     }
 }
 
-fn part_of(point: &Point, value: f64) -> Part {
-    match &point.value {
-        PointValue::Histogram(histogram) => {
+fn part_of(point: ValueRef<'_>, value: f64) -> Part {
+    match point {
+        ValueRef::Histogram(histogram) => {
             let bound = histogram.explicit_bounds.iter().copied().find(|bound| value <= *bound);
             Part::Bucket { upper_bound: bound.unwrap_or(f64::INFINITY).to_bits() }
         }
-        PointValue::ExponentialHistogram(_) => Part::Native,
-        PointValue::Summary(_) => Part::Count,
-        PointValue::None | PointValue::Int(_) | PointValue::Double(_) => Part::Value,
+        ValueRef::ExponentialHistogram(_) => Part::Native,
+        ValueRef::Summary(_) => Part::Count,
+        ValueRef::None | ValueRef::Int(_) | ValueRef::Double(_) => Part::Value,
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt};
 use oteld_store::model::{Metric, MetricKind};
+use oteld_store::scan::PointProjection;
 
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
@@ -48,12 +49,18 @@ impl<'a> Families<'a> {
             && self.of(metric).names.is_some()
     }
 
-    /// Returns false if the name of no `_bucket` series matches.
-    pub(crate) fn may_match_buckets(&self) -> bool {
-        self.matchers.predicates().iter().all(|(label, predicate)| match predicate {
-            LabelPredicate::Equal(name) if label == METRIC_NAME => name.ends_with("_bucket"),
-            _ => true,
-        })
+    /// Returns the fields of histograms from which the matching series derive.
+    pub(crate) fn projection(&self) -> PointProjection {
+        let needed = self.matchers.predicates().iter().filter_map(|(label, predicate)| match predicate {
+            LabelPredicate::Equal(name) if label == METRIC_NAME && name.ends_with("_sum") => {
+                Some(PointProjection::Sum)
+            }
+            LabelPredicate::Equal(name) if label == METRIC_NAME && !name.ends_with("_bucket") => {
+                Some(PointProjection::Count)
+            }
+            _ => None,
+        });
+        needed.min().unwrap_or(PointProjection::Buckets)
     }
 
     pub(crate) fn of(&mut self, metric: &Arc<Metric>) -> &Family {

@@ -292,12 +292,7 @@ impl Matchers {
             .all(|(name, condition)| condition.matches(labels.get(name)))
     }
 
-    pub fn matches(&self, labels: &Labels) -> bool {
-        self.matches_ignoring(labels, &[])
-    }
-
-    /// Same as [`Matchers::matches`], for labels that are not materialized.
-    pub(crate) fn matches_view(&self, labels: &impl LabelView) -> bool {
+    pub(crate) fn matches(&self, labels: &impl LabelView) -> bool {
         self.predicates.iter().all(|(name, predicate)| labels.with(name, |value| predicate.matches(value)))
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use oteld_store::model::{Metric, Resource, Scope, Series, Window};
-use oteld_store::scan::{Exemplars, ScanBudget, ScanScope, SelectSeries, SeriesPoints, SeriesPredicate};
+use oteld_store::scan::{PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate};
 
 use super::families::{Families, Family};
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
@@ -156,10 +156,6 @@ impl SelectSeries for ScanFilter<'_, '_> {
                 batch.may_cover(families.of(&series.metric).name.get(METRIC_NAME), &labels.of(series))
             })
     }
-
-    fn needs_buckets(&self) -> bool {
-        self.matcher.borrow().families.may_match_buckets()
-    }
 }
 
 /// Accumulates the series that match one selector.
@@ -278,11 +274,11 @@ fn select_scalars(
     let mut result = Ok(());
     let (mut samples, mut filter) =
         (LeafSeries::default(), ScanFilter { matcher, is_for_distributions: false });
-    selected.context.scan.scalar_samples(scope, budget, &mut filter, &mut |found| {
+    selected.context.scan.samples(scope, budget, PointProjection::Values, &mut filter, &mut |found| {
         let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
         let stored = labels.of(found.series);
         samples::extract_scalars(&found, windows, &mut samples);
-        if samples::begins_with_marker(&found) {
+        if samples::is_marker(&found, 0) {
             result = selected.add_leading_marker(found.series, &stored, found.times_unix_nano[0]);
         }
         if result.is_ok() && !samples.times.is_empty() {
@@ -305,20 +301,21 @@ fn select_distributions(
 ) -> Result<(), QueryError> {
     let windows = &selected.selector.windows;
     let mut result = Ok(());
-    let mut parts = Parts::default();
-    selected.context.scan.metrics(
+    let (mut parts, projection) = (Parts::default(), matcher.borrow().families.projection());
+    selected.context.scan.samples(
         scope,
         budget,
-        Exemplars::Skip,
+        projection,
         &mut ScanFilter { matcher, is_for_distributions: true },
-        &mut |SeriesPoints { series, points }| {
+        &mut |found| {
+            let series = found.series;
             let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
             let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
                 return ControlFlow::Continue(());
             };
             // Warn only for series with data: the scan may also test metrics that have none.
             warnings.extend(without_buckets.as_deref().map(bucket_warning));
-            let stored = labels.of(&series);
+            let stored = labels.of(series);
             let is_selected = |derived: &Labels| {
                 matchers.matches_on(
                     &SeriesLabels { stored, derived },
@@ -326,12 +323,12 @@ fn select_distributions(
                 )
             };
             let mut scratch = budget.reservation();
-            result = parts.extract(names, &points, is_selected, windows, &mut scratch).and_then(|()| {
-                if let Some(marker) = points.first().filter(|point| samples::is_stale_point(point)) {
-                    selected.add_leading_marker(&series, &stored, marker.time_unix_nano)?;
+            result = parts.extract(names, &found, is_selected, windows, &mut scratch).and_then(|()| {
+                if samples::is_marker(&found, 0) {
+                    selected.add_leading_marker(series, &stored, found.times_unix_nano[0])?;
                 }
                 parts.selected().try_for_each(|(derived, samples)| {
-                    selected.add(&series, &SeriesLabels { stored, derived }, samples)
+                    selected.add(series, &SeriesLabels { stored, derived }, samples)
                 })
             });
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

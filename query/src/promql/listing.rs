@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use oteld_store::model::{Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{Exemplars, LabelSource, ScanScope, SeriesLabel, SeriesListing};
+use oteld_store::scan::{LabelSource, PointProjection, ScanScope, SeriesLabel, SeriesListing};
 
 use super::CatalogWhat;
 use super::index_selector::{IndexSelector, StoredLabel};
@@ -128,13 +128,19 @@ impl StoredListing<'_, '_> {
         }
         if needs_points {
             let mut select = IndexSelector::new(matchers, promotion).with_parts(Some(true));
-            context.scan.metrics(scope, context.budget, Exemplars::Skip, &mut select, &mut |found| {
-                let mut parts = BTreeSet::new();
-                for point in &found.points {
-                    parts_of(point, &mut |part, _| _ = parts.insert(part));
-                }
-                self.add_parts(&found.series, parts)
-            })?;
+            context.scan.samples(
+                scope,
+                context.budget,
+                PointProjection::Buckets,
+                &mut select,
+                &mut |found| {
+                    let mut parts = BTreeSet::new();
+                    for row in found.rows() {
+                        parts_of(found.value(row), &mut |part, _| _ = parts.insert(part));
+                    }
+                    self.add_parts(found.series, parts)
+                },
+            )?;
         }
         Ok(())
     }
@@ -148,7 +154,7 @@ impl StoredListing<'_, '_> {
         let (matchers, stored) = (self.matchers.for_metric(&series.metric), self.labels.of(series));
         for part in parts {
             let labels = SeriesLabels { stored, derived: &names.labels(&Labels::default(), part) };
-            if matchers.matches_view(&labels) {
+            if matchers.matches(&labels) {
                 self.output.add_labels(&labels)?;
             }
         }

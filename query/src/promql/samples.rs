@@ -1,11 +1,12 @@
 //! Turns points of one OpenTelemetry series into samples of Prometheus series.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::{Histogram, Metric, MetricKind, Point, PointValue, Temporality};
-use oteld_store::scan::{MemoryReservation, Number, ScalarSeries};
+use oteld_store::model::{Metric, MetricKind, Temporality};
+use oteld_store::scan::{HistogramRef, MemoryReservation, SeriesSamples, ValueRef};
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::native::NativeHistogram;
@@ -121,27 +122,21 @@ pub(crate) fn is_delta(kind: MetricKind) -> bool {
 }
 
 /// Returns whether a point is a stale marker, which ends its series.
-pub(crate) fn is_stale_point(point: &Point) -> bool {
-    point.flags & FLAG_NO_RECORDED_VALUE != 0 || point.value == PointValue::None
-}
-
-/// Returns whether the first point of a gauge or sum is a stale marker.
-pub(crate) fn begins_with_marker(found: &ScalarSeries<'_>) -> bool {
-    let first = found.flags.first().zip(found.values.first());
-    first.is_some_and(|(flags, value)| flags & FLAG_NO_RECORDED_VALUE != 0 || matches!(value, Number::None))
+pub(crate) fn is_marker(found: &SeriesSamples<'_>, row: usize) -> bool {
+    found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 || matches!(found.value(row), ValueRef::None)
 }
 
 /// Emits a point's value for each derived Prometheus series. Bucket counts are cumulative; a native histogram
 /// emits its count.
-#[inline]
-pub(crate) fn parts_of(point: &Point, emit: &mut impl FnMut(Part, f64)) {
-    match &point.value {
-        PointValue::None => {}
-        PointValue::Int(value) => emit(Part::Value, *value as f64),
-        PointValue::Double(value) => emit(Part::Value, *value),
-        PointValue::Histogram(histogram) => {
+#[inline(always)]
+pub(crate) fn parts_of(value: ValueRef<'_>, emit: &mut impl FnMut(Part, f64)) {
+    match value {
+        ValueRef::None => {}
+        ValueRef::Int(value) => emit(Part::Value, value as f64),
+        ValueRef::Double(value) => emit(Part::Value, value),
+        ValueRef::Histogram(histogram) => {
             let mut below = 0_u64;
-            for (bound, count) in histogram.explicit_bounds.iter().zip(&histogram.bucket_counts) {
+            for (bound, count) in histogram.explicit_bounds.iter().zip(histogram.bucket_counts) {
                 below = below.saturating_add(*count);
                 if bound.is_finite() {
                     emit(Part::Bucket { upper_bound: bound.to_bits() }, below as f64);
@@ -153,14 +148,14 @@ pub(crate) fn parts_of(point: &Point, emit: &mut impl FnMut(Part, f64)) {
                 emit(Part::Sum, sum);
             }
         }
-        PointValue::ExponentialHistogram(histogram) => {
+        ValueRef::ExponentialHistogram(histogram) => {
             emit(Part::Native, histogram.count as f64);
             emit(Part::Count, histogram.count as f64);
             if let Some(sum) = histogram.sum {
                 emit(Part::Sum, sum);
             }
         }
-        PointValue::Summary(summary) => {
+        ValueRef::Summary(summary) => {
             for quantile in &summary.quantiles {
                 emit(Part::Quantile { quantile: quantile.quantile.to_bits() }, quantile.value);
             }
@@ -232,16 +227,16 @@ impl Instants<'_> {
 }
 
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`Parts::extract`].
-pub(crate) fn extract_scalars(found: &ScalarSeries<'_>, windows: &Windows, series: &mut LeafSeries) {
+pub(crate) fn extract_scalars(found: &SeriesSamples<'_>, windows: &Windows, series: &mut LeafSeries) {
     let kind = found.series.metric.kind;
     series.reset(is_delta(kind));
     let is_counter = is_counter(kind, Part::Value);
     let mut instants = Instants { windows, delta: series.delta, previous_ms: None };
-    let value_at = |row: usize| match found.values[row] {
+    let value_at = |row: usize| match found.value(row) {
         _ if found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 => None,
-        Number::None => None,
-        Number::Int(value) => Some(value as f64),
-        Number::Double(value) => Some(value),
+        ValueRef::Int(value) => Some(value as f64),
+        ValueRef::Double(value) => Some(value),
+        _ => None,
     };
     let (times, starts) = (found.times_unix_nano, found.start_times_unix_nano);
     let mut row = 0;
@@ -302,7 +297,7 @@ impl Parts {
     pub(crate) fn extract(
         &mut self,
         names: &Arc<Names>,
-        mut points: &[Point],
+        found: &SeriesSamples<'_>,
         is_selected: impl Fn(&Labels) -> bool,
         windows: &Windows,
         memory: &mut MemoryReservation<'_>,
@@ -311,22 +306,28 @@ impl Parts {
         self.reset(names, delta);
         let mut uncharged_bytes = 0;
         let mut instants = Instants { windows, delta, previous_ms: None };
-        while let Some(point) = points.split_off_first() {
+        let mut rows = found.rows();
+        while let Some(row) = rows.next() {
             if uncharged_bytes > CHARGE_BATCH_BYTES {
                 memory.add(std::mem::take(&mut uncharged_bytes))?;
             }
-            let Some(instant) = instants.next(point.time_unix_nano, point.start_time_unix_nano) else {
+            let Some(instant) = instants.next(found.times_unix_nano[row], found.start_times_unix_nano[row])
+            else {
                 continue;
             };
-            if is_stale_point(point) {
+            if is_marker(found, row) {
                 for (_, series) in self.selected() {
                     uncharged_bytes += SAMPLE_BYTES;
                     push(series, instant.time_ms, f64::from_bits(STALE), None);
                 }
                 continue;
             }
-            uncharged_bytes += self.append(names, point, &instant, &is_selected, memory)?;
-            uncharged_bytes += SAMPLE_BYTES * self.append_run(point, &mut points, &mut instants);
+            let value = found.value(row);
+            uncharged_bytes += self.append(names, value, &instant, &is_selected, memory)?;
+            if let ValueRef::Histogram(histogram) = value {
+                uncharged_bytes +=
+                    SAMPLE_BYTES * self.append_run(&histogram, found, &mut rows, &mut instants);
+            }
         }
         if memory.bytes() > REUSED_BYTES_MAX {
             self.names = None;
@@ -338,7 +339,7 @@ impl Parts {
     fn append(
         &mut self,
         names: &Names,
-        point: &Point,
+        point: ValueRef<'_>,
         &Instant { time_ms, gap_ms, birth_ms }: &Instant,
         is_selected: impl Fn(&Labels) -> bool,
         memory: &mut MemoryReservation<'_>,
@@ -373,10 +374,15 @@ impl Parts {
         Ok(charged.map(|()| uncharged_bytes)?)
     }
 
-    /// Same as [`Self::append`] for the leading `points` that are regular and have the buckets of `previous`, which was
-    /// appended last. Removes them from `points`, and returns the number of samples.
-    fn append_run(&mut self, previous: &Point, points: &mut &[Point], instants: &mut Instants<'_>) -> usize {
-        let PointValue::Histogram(first) = &previous.value else { return 0 };
+    /// Same as [`Self::append`] for the leading `rows` that are regular and have the buckets of `first`, which was
+    /// appended last. Removes them from `rows`, and returns the number of samples.
+    fn append_run(
+        &mut self,
+        first: &HistogramRef<'_>,
+        found: &SeriesSamples<'_>,
+        rows: &mut Range<usize>,
+        instants: &mut Instants<'_>,
+    ) -> usize {
         if !first.explicit_bounds.is_sorted_by(|lower, upper| lower < upper) {
             return 0;
         }
@@ -384,12 +390,16 @@ impl Parts {
         run_times.clear();
         run_values.clear();
         while run_values.len() < RUN_SAMPLES
-            && let Some(point) = points.first().filter(|point| has_buckets_of(first, point))
-            && let Some(time_ms) = instants.next_if_regular(point.time_unix_nano, point.start_time_unix_nano)
+            && let Some(row) =
+                rows.clone().next().filter(|row| found.flags[*row] & FLAG_NO_RECORDED_VALUE == 0)
+            && let ValueRef::Histogram(histogram) = found.value(row)
+            && has_same_parts(first, &histogram)
+            && let Some(time_ms) =
+                instants.next_if_regular(found.times_unix_nano[row], found.start_times_unix_nano[row])
         {
             run_times.push(time_ms);
-            parts_of(point, &mut |_, value| run_values.push(value));
-            *points = &points[1..];
+            parts_of(ValueRef::Histogram(histogram), &mut |_, value| run_values.push(value));
+            rows.start += 1;
         }
         let Some(width) = run_values.len().checked_div(run_times.len()) else { return 0 };
         let mut count = 0;
@@ -443,21 +453,20 @@ impl Parts {
     }
 }
 
-/// Returns whether `point` yields the same series as `first`, in the same order.
-#[inline]
-fn has_buckets_of(first: &Histogram, point: &Point) -> bool {
-    let PointValue::Histogram(other) = &point.value else { return false };
-    let (bounds, others) = (&first.explicit_bounds, &other.explicit_bounds);
-    !is_stale_point(point)
-        && (bounds.len(), first.bucket_counts.len(), first.sum.is_some())
-            == (others.len(), other.bucket_counts.len(), other.sum.is_some())
-        && bounds.iter().zip(others).fold(true, |is_same, (a, b)| is_same & (a.to_bits() == b.to_bits()))
+/// Returns whether two histograms yield the same series, in the same order.
+#[inline(always)]
+fn has_same_parts(a: &HistogramRef<'_>, b: &HistogramRef<'_>) -> bool {
+    let shape = |of: &HistogramRef<'_>| (of.explicit_bounds.len(), of.bucket_counts.len(), of.sum.is_some());
+    let mut bounds = a.explicit_bounds.iter().zip(b.explicit_bounds);
+    shape(a) == shape(b)
+        && (std::ptr::eq(a.explicit_bounds, b.explicit_bounds)
+            || bounds.all(|(a, b)| a.to_bits() == b.to_bits()))
 }
 
 /// Converts a point to a native histogram. Returns `None` for other point types and unsupported scales.
-fn native(point: &Point) -> Option<Arc<NativeHistogram>> {
-    match &point.value {
-        PointValue::ExponentialHistogram(histogram) => NativeHistogram::of(histogram).map(Arc::new),
+fn native(value: ValueRef<'_>) -> Option<Arc<NativeHistogram>> {
+    match value {
+        ValueRef::ExponentialHistogram(histogram) => NativeHistogram::of(histogram).map(Arc::new),
         _ => None,
     }
 }

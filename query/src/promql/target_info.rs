@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
 
-use oteld_store::scan::{Exemplars, ScanScope};
+use oteld_store::scan::{PointProjection, ScanScope};
 
 use super::index_selector::ResourceSelector;
 use super::labels::{Labels, METRIC_NAME, Matchers};
@@ -36,10 +36,10 @@ pub(crate) fn leaf(
     let mut memory = context.budget.reservation();
     let mut stretches = 0;
     let mut failed = None;
-    context.scan.metrics(
+    context.scan.samples(
         scope,
         context.budget,
-        Exemplars::Skip,
+        PointProjection::Count,
         &mut ResourceSelector::new(&|resource| {
             target_info_labels(resource, promotion).is_some_and(|labels| taken(&labels))
         }),
@@ -53,7 +53,7 @@ pub(crate) fn leaf(
                 BTreeMap::new()
             });
             let before = times.len();
-            for time_ms in found.points.iter().map(|point| samples::millis(point.time_unix_nano)) {
+            for time_ms in found.times_unix_nano.iter().copied().map(samples::millis) {
                 if windows.contains(time_ms) {
                     let latest = times.entry(time_ms.div_euclid(STEP_MS)).or_insert(time_ms);
                     *latest = time_ms.max(*latest);

@@ -111,7 +111,7 @@ fn matching(row: &MetricRow, selectors: &[Matchers]) -> Vec<(Labels, String, Met
     let (series, promotion) = (&row.series, Promotion::new(&Limits::default().promoted_attributes));
     let (names, base) = (Names::of(&series.metric).unwrap(), promotion.series_labels(series));
     let mut all = Vec::new();
-    parts_of(&row.point, &mut |part, _| {
+    parts_of((&row.point.value).into(), &mut |part, _| {
         all.push((names.labels(&base, part), names.family.clone(), MetadataEntry::of(&series.metric)));
     });
     all.retain(|(labels, ..)| {

@@ -407,14 +407,14 @@ impl<'r, 'a> Table<'r, 'a> {
     }
 
     /// Decodes a column that contains a nested table of `rows` rows. It may be missing only if `rows` is 0.
-    pub fn table<T>(
+    pub fn table<T: Default>(
         &mut self,
         column: Column,
         rows: usize,
-        read: impl FnOnce(Table<'_, 'a>) -> Result<Vec<T>, FormatError>,
-    ) -> Result<Vec<T>, FormatError> {
+        read: impl FnOnce(Table<'_, 'a>) -> Result<T, FormatError>,
+    ) -> Result<T, FormatError> {
         match &mut self.columns {
-            _ if rows == 0 => Ok(Vec::new()),
+            _ if rows == 0 => Ok(T::default()),
             Columns::Positional(reader) => {
                 read(Table { columns: Columns::Positional(reader), rest: 0, what: self.what.clone() })
             }

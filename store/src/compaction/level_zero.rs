@@ -16,6 +16,7 @@ use crate::error::{StoreError, write_error};
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::{HeadFilter, MemPart, Memtable, PinnedBucket};
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
+use crate::page::PointProjection;
 use crate::page::RecordRef;
 use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, segment_path};
 use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
@@ -252,7 +253,7 @@ impl Output<'_> {
                 .collect();
             let inputs = heads.iter().filter_map(|(source, parts, head)| {
                 let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
-                let filter = HeadFilter { parts: *parts, time_unix_nano, exemplars: true, buckets: true };
+                let filter = HeadFilter { parts: *parts, time_unix_nano, projection: PointProjection::All };
                 Some(MergeInput::of_head(
                     *source,
                     head,

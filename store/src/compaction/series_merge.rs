@@ -42,7 +42,7 @@ impl<'a> MergeInput<'a> {
             let chunk = head.read(entries.clone(), &filter, points_max).map(|(ends, points)| {
                 let mut series = SeriesColumns::default();
                 entries.take(ends.len()).for_each(|entry| series.push(table.get(entry)));
-                SeriesChunk { series, ends, points }
+                SeriesChunk { series, ends, points: points.into_columns() }
             });
             let corrupt = |error: FormatError| StoreError::Corrupt {
                 what: "a batch in memory".to_owned(),

@@ -1,10 +1,13 @@
 //! Holds the histograms and summaries of a head in a compact form with random access. Batches store them as columns,
 //! from which a single series is expensive to read.
 
-use indexmap::IndexSet;
+use std::sync::Arc;
+
+use indexmap::IndexMap;
 
 use crate::column::{FormatError, Reader, put_signed, put_varint};
 use crate::model::{ExponentialBuckets, ExponentialHistogram, Histogram, PointValue, Quantile, Summary};
+use crate::page::{Cell, PointProjection, ValueColumn};
 
 const HISTOGRAM: u8 = 0;
 const EXPONENTIAL_HISTOGRAM: u8 = 1;
@@ -14,8 +17,8 @@ const SUMMARY: u8 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Distributions {
     bytes: Vec<u8>,
-    /// The distinct lists of bucket bounds, as bits, and their total size in bytes.
-    bounds: IndexSet<Box<[u64]>, foldhash::fast::RandomState>,
+    /// The distinct lists of bucket bounds by their bits, and their total size in bytes.
+    bounds: IndexMap<Box<[u64]>, Arc<[f64]>, foldhash::fast::RandomState>,
     bounds_bytes: usize,
     scratch: Vec<u64>,
 }
@@ -84,39 +87,50 @@ impl Distributions {
         self.scratch.clear();
         self.scratch.extend(bounds.iter().map(|bound| bound.to_bits()));
         self.bounds.get_index_of(&self.scratch[..]).unwrap_or_else(|| {
-            self.bounds_bytes += 2 * size_of::<Box<[u64]>>() + size_of_val(bounds);
-            self.bounds.insert_full(self.scratch[..].into()).0
+            self.bounds_bytes += 4 * size_of::<Box<[u64]>>() + 2 * size_of_val(bounds);
+            self.bounds.insert_full(self.scratch[..].into(), bounds.into()).0
         })
     }
 
-    /// Returns the value at an offset that [`Distributions::push`] returned. An explicit-bucket histogram has no
-    /// buckets unless `with_buckets` is set.
-    pub(super) fn get(&self, offset: u64, with_buckets: bool) -> PointValue {
-        self.read(&mut Reader::new(&self.bytes[offset as usize..], "distribution"), with_buckets)
-            .expect("`push` wrote the value")
+    /// Stores the value at an offset that [`Distributions::push`] returned in `values`, and returns its cell.
+    pub(super) fn get(&self, offset: u64, projection: PointProjection, values: &mut ValueColumn) -> Cell {
+        let reader = &mut Reader::new(&self.bytes[offset as usize..], "distribution");
+        self.read(reader, projection, values).expect("`push` wrote the value")
     }
 
-    fn read(&self, reader: &mut Reader<'_>, with_buckets: bool) -> Result<PointValue, FormatError> {
-        Ok(match reader.byte()? {
+    #[inline]
+    fn read(
+        &self,
+        reader: &mut Reader<'_>,
+        projection: PointProjection,
+        values: &mut ValueColumn,
+    ) -> Result<Cell, FormatError> {
+        let value = match reader.byte()? {
             HISTOGRAM => {
-                let (count, [sum, min, max]) = read_totals(reader)?;
-                let mut histogram = Box::new(Histogram { count, sum, min, max, ..Histogram::default() });
-                if with_buckets {
-                    histogram.bucket_counts = read_counts(reader)?;
-                    let bounds = &self.bounds[reader.varint()? as usize];
-                    histogram.explicit_bounds = bounds.iter().copied().map(f64::from_bits).collect();
+                let histograms = &mut values.histograms;
+                histograms.counts.push(reader.varint()?);
+                if projection >= PointProjection::Sum {
+                    let [sum, min, max] = read_optionals(reader)?;
+                    histograms.sums.push(sum);
+                    if projection >= PointProjection::Values {
+                        histograms.mins.push(min);
+                        histograms.maxs.push(max);
+                    }
                 }
-                PointValue::Histogram(histogram)
+                if projection >= PointProjection::Buckets {
+                    read_counts(reader, &mut histograms.bucket_counts)?;
+                    histograms.finish_buckets(&self.bounds[reader.varint()? as usize]);
+                }
+                return Ok(Cell::Histogram(histograms.counts.len() - 1));
             }
             EXPONENTIAL_HISTOGRAM => {
-                let (count, [sum, min, max]) = read_totals(reader)?;
+                let (count, [sum, min, max]) = (reader.varint()?, read_optionals(reader)?);
                 let (scale, zero_count, zero_threshold) =
                     (reader.signed()? as i32, reader.varint()?, read_float(reader)?);
                 let mut buckets = || {
-                    Ok::<_, FormatError>(ExponentialBuckets {
-                        offset: reader.signed()? as i32,
-                        bucket_counts: read_counts(reader)?,
-                    })
+                    let (offset, mut bucket_counts) = (reader.signed()? as i32, Vec::new());
+                    read_counts(reader, &mut bucket_counts)
+                        .map(|()| ExponentialBuckets { offset, bucket_counts })
                 };
                 let (positive, negative) = (buckets()?, buckets()?);
                 let histogram = ExponentialHistogram {
@@ -138,7 +152,8 @@ impl Distributions {
                 let quantiles = (0..len).map(quantile).collect::<Result<_, FormatError>>()?;
                 PointValue::Summary(Box::new(Summary { count, sum, quantiles }))
             }
-        })
+        };
+        Ok(values.add_boxed(value))
     }
 }
 
@@ -150,10 +165,10 @@ fn put_totals(out: &mut Vec<u8>, count: u64, optional: [Option<f64>; 3]) {
     }
 }
 
-fn read_totals(reader: &mut Reader<'_>) -> Result<(u64, [Option<f64>; 3]), FormatError> {
-    let count = reader.varint()?;
+#[inline]
+fn read_optionals(reader: &mut Reader<'_>) -> Result<[Option<f64>; 3], FormatError> {
     let mut optional = || (reader.byte()? == 1).then(|| read_float(reader)).transpose();
-    Ok((count, [optional()?, optional()?, optional()?]))
+    Ok([optional()?, optional()?, optional()?])
 }
 
 fn read_float(reader: &mut Reader<'_>) -> Result<f64, FormatError> {
@@ -165,13 +180,11 @@ fn put_counts(out: &mut Vec<u8>, counts: &[u64]) {
     counts.iter().for_each(|count| put_varint(out, *count));
 }
 
-fn read_counts(reader: &mut Reader<'_>) -> Result<Vec<u64>, FormatError> {
+#[inline]
+fn read_counts(reader: &mut Reader<'_>, counts: &mut Vec<u64>) -> Result<(), FormatError> {
     let len = reader.varint()? as usize;
-    let mut counts = Vec::with_capacity(len);
-    for _ in 0..len {
-        counts.push(reader.varint()?);
-    }
-    Ok(counts)
+    counts.reserve(len);
+    (0..len).try_for_each(|_| reader.varint().map(|count| counts.push(count)))
 }
 
 #[cfg(test)]
@@ -188,12 +201,14 @@ mod tests {
         fn every_field_of_a_distribution_round_trips(seed: u64) {
             let sample = Sample { tenant: Tenant::default(), time_unix_nano: 1..100, request: RequestId(1) };
             let Rows::Metrics(mut rows) = sample.rows(&Random::from_seed(seed), Signal::Metrics, 40) else { unreachable!() };
-            rows.retain(|row| crate::page::Number::of(&row.point.value).is_none());
+            rows.retain(|row| !row.series.metric.kind.is_scalar());
             let mut arena = Distributions::default();
             let offsets: Vec<u64> = rows.iter().map(|row| arena.push(&row.point.value)).collect();
             for (mut row, offset) in rows.into_iter().zip(offsets) {
                 let expected = row_bytes(&row);
-                row.point.value = arena.get(offset, true);
+                let mut values = ValueColumn::default();
+                let cell = arena.get(offset, PointProjection::All, &mut values);
+                row.point.value = values.get(cell).into();
                 proptest::prop_assert_eq!(row_bytes(&row), expected);
             }
         }

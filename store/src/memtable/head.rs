@@ -14,7 +14,7 @@ use super::MemPart;
 use super::distributions::Distributions;
 use crate::batch::{Batch, FormatError};
 use crate::model::{PointValue, Shard, Tenant};
-use crate::page::{Number, PointColumns, PointRef, ScalarSamples};
+use crate::page::{Cell, PointColumns, PointProjection, PointRef, Samples};
 use crate::series::SeriesTable;
 
 /// Estimated memory of the head per point, and per byte of a series list, in bytes.
@@ -287,15 +287,20 @@ impl Head {
         }
     }
 
+    /// Yields the `samples` that the filter's snapshot contains.
     #[inline]
-    fn samples(&self, entry: u32, filter: &HeadFilter) -> impl Iterator<Item = (&Sample, &Stamp)> + use<'_> {
+    fn visible<'a>(
+        &'a self,
+        samples: &'a [Sample],
+        filter: &HeadFilter,
+    ) -> impl Iterator<Item = (&'a Sample, &'a Stamp)> + use<'a> {
         let visible = filter.parts.checked_sub(1).map_or(0, |last| self.parts[last].1);
-        let samples = self.in_time(entry, filter).iter().filter(move |sample| sample.number < visible);
+        let samples = samples.iter().filter(move |sample| sample.number < visible);
         samples.map(|sample| (sample, &self.stamps[sample.stamp as usize]))
     }
 
     pub(crate) fn has_point(&self, entry: u32, filter: &HeadFilter) -> bool {
-        self.samples(entry, filter).next().is_some()
+        self.visible(self.in_time(entry, filter), filter).next().is_some()
     }
 
     /// Returns the points of the first `entries` sorted by time, and where those of each entry end. Stops after the
@@ -305,70 +310,45 @@ impl Head {
         entries: impl Iterator<Item = u32>,
         filter: &HeadFilter,
         points_max: usize,
-    ) -> Result<(Vec<usize>, PointColumns), FormatError> {
-        let (mut ends, mut points, mut with_exemplars) = (Vec::new(), PointColumns::default(), Vec::new());
+    ) -> Result<(Vec<usize>, Samples), FormatError> {
+        let (mut selected, mut capacity) = (Vec::new(), 0);
         for entry in entries {
-            for (sample, stamp) in self.samples(entry, filter) {
-                if stamp.has_exemplars && filter.exemplars {
-                    with_exemplars.push((sample.number, points.len()));
-                }
-                points.times.push(stamp.time_unix_nano);
-                points.start_times.push(stamp.start_time_unix_nano);
-                points.flags.push(stamp.flags);
-                points.values.push(match stamp.kind {
-                    ValueKind::None => PointValue::None,
-                    ValueKind::Int => PointValue::Int(sample.bits as i64),
-                    ValueKind::Double => PointValue::Double(f64::from_bits(sample.bits)),
-                    ValueKind::Distribution => self.distributions.get(sample.bits, filter.buckets),
-                });
-            }
-            ends.push(points.len());
-            if points.len() >= points_max {
-                break;
-            }
-        }
-        self.read_exemplars(with_exemplars, &mut points)?;
-        Ok((ends, points))
-    }
-
-    /// Same as [`Head::read`], for gauges and sums without their exemplars.
-    pub(crate) fn read_scalars(
-        &self,
-        entries: impl Iterator<Item = u32> + Clone,
-        filter: &HeadFilter,
-        points_max: usize,
-    ) -> (Vec<usize>, ScalarSamples) {
-        let (mut count, mut capacity) = (0, 0);
-        for entry in entries.clone() {
-            (count, capacity) = (count + 1, capacity + self.in_time(entry, filter).len());
+            selected.push(self.in_time(entry, filter));
+            capacity += selected[selected.len() - 1].len();
             if capacity >= points_max {
                 break;
             }
         }
-        let (mut ends, mut found, mut of_entry) =
-            (Vec::new(), ScalarSamples::with_capacity(capacity), Vec::new());
-        for entry in entries.take(count) {
+        let (mut ends, mut found) = (Vec::with_capacity(selected.len()), Samples::with_capacity(capacity));
+        let (mut of_entry, mut with_exemplars) = (Vec::new(), Vec::new());
+        for samples in selected {
             of_entry.clear();
-            of_entry.extend(self.samples(entry, filter));
+            of_entry.extend(self.visible(samples, filter));
+            if filter.projection == PointProjection::All {
+                let rows = of_entry.iter().zip(found.len()..).filter(|((_, stamp), _)| stamp.has_exemplars);
+                with_exemplars.extend(rows.map(|((sample, _), row)| (sample.number, row)));
+            }
             found.times.extend(of_entry.iter().map(|(_, stamp)| stamp.time_unix_nano));
             found.start_times.extend(of_entry.iter().map(|(_, stamp)| stamp.start_time_unix_nano));
             found.flags.extend(of_entry.iter().map(|(_, stamp)| stamp.flags));
-            found.values.extend(of_entry.iter().map(|(sample, stamp)| match stamp.kind {
-                ValueKind::Int => Number::Int(sample.bits as i64),
-                ValueKind::Double => Number::Double(f64::from_bits(sample.bits)),
-                ValueKind::None | ValueKind::Distribution => Number::None,
+            let mut cells = std::mem::take(&mut found.values.cells);
+            cells.extend(of_entry.iter().map(|(sample, stamp)| match stamp.kind {
+                ValueKind::None => Cell::None,
+                ValueKind::Int => Cell::Int(sample.bits as i64),
+                ValueKind::Double => Cell::Double(f64::from_bits(sample.bits)),
+                ValueKind::Distribution => {
+                    self.distributions.get(sample.bits, filter.projection, &mut found.values)
+                }
             }));
-            ends.push(found.times.len());
+            found.values.cells = cells;
+            ends.push(found.len());
         }
-        (ends, found)
+        self.read_exemplars(with_exemplars, &mut found)?;
+        Ok((ends, found))
     }
 
     /// Reads exemplars from the batches. `wanted` pairs sample numbers with rows of `points`.
-    fn read_exemplars(
-        &self,
-        mut wanted: Vec<(u32, usize)>,
-        points: &mut PointColumns,
-    ) -> Result<(), FormatError> {
+    fn read_exemplars(&self, mut wanted: Vec<(u32, usize)>, points: &mut Samples) -> Result<(), FormatError> {
         wanted.sort_unstable_by_key(|(sample, _)| *sample);
         let locate = |(sample, target): (u32, usize)| -> (&Batch, usize, usize) {
             let (part, end) = &self.parts[self.parts.partition_point(|(_, end)| *end <= sample)];
@@ -392,8 +372,5 @@ pub(crate) struct HeadFilter {
     /// Only the bucket's first so many request parts are visible.
     pub parts: usize,
     pub time_unix_nano: Range<u64>,
-    /// Whether to read exemplars.
-    pub exemplars: bool,
-    /// Whether to read the buckets of explicit-bucket histograms.
-    pub buckets: bool,
+    pub projection: PointProjection,
 }

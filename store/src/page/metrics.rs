@@ -1,15 +1,16 @@
 //! Page columns for metric points and their exemplars.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
-use super::scalar_samples::{PageSamples, ScalarSamples};
+use super::samples::{PointProjection, Samples};
 use super::{OpenPage, PointColumns, PointRef, REFERENCE, lists, points, put_ids, put_times, write_page};
 use crate::attributes;
 use crate::column::{
     Column, Effort, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers, retain_by_mask,
 };
 use crate::entities::collect;
-use crate::model::{Exemplar, Point};
+use crate::model::Exemplar;
 
 pub(super) const TIME: Column = Column::first(2);
 const START_TIME: Column = Column::first(3);
@@ -56,10 +57,7 @@ pub(crate) struct PointFilter<'a> {
     /// For each series in the page's dictionary, its index in the scan result, or [`UNSELECTED`] to skip it.
     pub slots: &'a [u32],
     pub time_unix_nano: Range<u64>,
-    /// Whether to decode exemplars. If false, points are returned without them.
-    pub exemplars: bool,
-    /// Whether the buckets of explicit-bucket histograms are needed.
-    pub buckets: bool,
+    pub projection: PointProjection,
 }
 
 /// Marks a series that the scan does not select, in place of its index in the scan result.
@@ -68,12 +66,8 @@ pub(crate) const UNSELECTED: u32 = u32::MAX;
 /// Sorted row ranges of the selected series, each paired with the series' index in the scan result.
 pub(crate) type SlotRanges = Vec<(Range<usize>, u32)>;
 
-/// The selected rows of a metrics page, each with its timestamp and its series' index in the scan result.
-struct SelectedRows {
-    rows: Selection,
-    slots: Vec<u32>,
-    times: Vec<u64>,
-}
+/// Runs of consecutive points: the index of each run's series in the scan result, and where the run ends.
+type SlotEnds = Vec<(u32, usize)>;
 
 impl OpenPage<'_> {
     /// Decodes the visible points, and the dictionary index of their series, which must be below `series_count`.
@@ -86,9 +80,9 @@ impl OpenPage<'_> {
                 integers::decode_indices(reader, rows, series_count)
             })?;
             let times = table.read(TIME, &self.rows, integers::decode_u64)?;
-            let points = decode_points(table, &self.rows, times, true, true)?;
+            let points = decode_samples(table, &self.rows, times, PointProjection::All)?;
             table.finish()?;
-            Ok((references, points))
+            Ok((references, points.into_columns()))
         })
     }
 
@@ -110,124 +104,93 @@ impl OpenPage<'_> {
         })
     }
 
-    /// Calls `visit` for each matching point, passing its series' index in the scan result. `placed` gives
-    /// the row ranges of the selected series, if known.
-    pub(crate) fn each_point(
+    /// Returns the matching points of a segment page. `ranges` gives the rows of the selected series, if known.
+    pub(crate) fn samples(
         &self,
-        placed: Option<&SlotRanges>,
+        ranges: Option<&SlotRanges>,
         filter: &PointFilter<'_>,
-        visit: &mut dyn FnMut(u32, Point),
-    ) -> Result<(), FormatError> {
+    ) -> Result<(SlotEnds, Samples), FormatError> {
+        // Columns are read in storage order, as legacy pages without column ids require.
         self.table(|table| {
-            let SelectedRows { rows, slots, times } = select_rows(table, &self.rows, placed, filter)?;
-            if !rows.is_empty() {
-                let points = decode_points(table, &rows, times, filter.exemplars, filter.buckets)?;
-                slots.into_iter().zip(points.into_points()).for_each(|(slot, point)| visit(slot, point));
+            let ranges = match ranges {
+                Some(ranges) => Cow::Borrowed(ranges),
+                None => Cow::Owned(find_ranges(table, self.rows.count(), filter.slots)?),
+            };
+            match ranges.last() {
+                None => return Ok(Default::default()),
+                Some((last, _)) if last.end > self.rows.count() => return Err(table.invalid()),
+                Some(_) => {}
             }
-            Ok(())
-        })
-    }
-
-    /// Returns the matching gauge and sum samples in columnar form. `placed` gives the row ranges of the
-    /// selected series, if known.
-    pub(crate) fn scalar_samples(
-        &self,
-        placed: Option<&SlotRanges>,
-        filter: &PointFilter<'_>,
-    ) -> Result<PageSamples, FormatError> {
-        self.table(|table| {
-            let SelectedRows { rows, slots, times } = select_rows(table, &self.rows, placed, filter)?;
-            if rows.is_empty() {
-                return Ok(PageSamples::default());
+            let rows = Selection::of(self.rows.count(), ranges.iter().map(|(rows, _)| rows.clone()));
+            let mut times = table.read(TIME, &rows, integers::decode_u64)?;
+            let (in_time, ends) = clip_to_time(&ranges, &mut times, &filter.time_unix_nano);
+            if times.is_empty() {
+                return Ok(Default::default());
             }
-            let start_times = table.read(START_TIME, &rows, integers::decode_u64)?;
-            let flags = table.read(FLAGS, &rows, integers::decode_as)?;
-            let values = table.table(VALUE, rows.count(), |table| points::decode_scalars(table, &rows))?;
-            let lengths = [slots.len(), times.len(), start_times.len(), flags.len(), values.len()];
-            if lengths.iter().any(|length| *length != rows.len()) {
-                return Err(table.invalid());
-            }
-            Ok(PageSamples { slots, samples: ScalarSamples { times, start_times, flags, values } })
+            Ok((
+                ends,
+                decode_samples(table, &Selection::of(rows.count(), in_time), times, filter.projection)?,
+            ))
         })
     }
 }
 
-/// Selects rows by series and time. Reads columns in storage order, as legacy pages without column ids
-/// require.
-fn select_rows(
-    table: &mut Table<'_, '_>,
-    all: &Selection,
-    placed: Option<&SlotRanges>,
-    filter: &PointFilter<'_>,
-) -> Result<SelectedRows, FormatError> {
-    let (mut rows, mut slots) = match placed {
-        Some(placed) => {
-            if placed.last().is_some_and(|(rows, _)| rows.end > all.count()) {
-                return Err(table.invalid());
-            }
-            let rows = Selection::of(all.count(), placed.iter().map(|(rows, _)| rows.clone()));
-            let mut slots = Vec::with_capacity(rows.len());
-            placed.iter().for_each(|(rows, slot)| slots.resize(slots.len() + rows.len(), *slot));
-            (rows, slots)
-        }
-        None => select_by_series(table, all, filter)?,
-    };
-    if rows.is_empty() {
-        return Ok(SelectedRows { rows, slots, times: Vec::new() });
-    }
-    let mut times = table.read(TIME, &rows, integers::decode_u64)?;
-    let (start, end) = (filter.time_unix_nano.start, filter.time_unix_nano.end);
-    let is_in_time = |time: &u64| time.wrapping_sub(start) < end.saturating_sub(start);
-    if !times.iter().all(is_in_time) {
-        let in_time: Vec<bool> = times.iter().map(is_in_time).collect();
-        rows = rows.narrow(|row| in_time[row]);
-        retain_by_mask(&mut slots, &in_time);
-        retain_by_mask(&mut times, &in_time);
-    }
-    Ok(SelectedRows { rows, slots, times })
-}
-
-/// Returns the rows that belong to a selected series and, for each, the series' index in the scan result.
-fn select_by_series(
-    table: &mut Table<'_, '_>,
-    rows: &Selection,
-    filter: &PointFilter<'_>,
-) -> Result<(Selection, Vec<u32>), FormatError> {
-    let names = table.read_required(REFERENCE, rows, |reader, rows| {
-        integers::decode_indices(reader, rows, filter.slots.len())
+/// Derives the rows of the selected series from the reference column. `slots` is [`PointFilter::slots`].
+fn find_ranges(table: &mut Table<'_, '_>, rows: usize, slots: &[u32]) -> Result<SlotRanges, FormatError> {
+    let references = table.read_required(REFERENCE, &Selection::all(rows), |reader, rows| {
+        integers::decode_indices(reader, rows, slots.len())
     })?;
-    let mut slots: Vec<u32> = names.into_iter().map(|name| filter.slots[name]).collect();
-    if !slots.contains(&UNSELECTED) {
-        return Ok((rows.clone(), slots));
-    }
-    let rows = rows.narrow(|row| slots[row] != UNSELECTED);
-    slots.retain(|slot| *slot != UNSELECTED);
-    Ok((rows, slots))
+    let mut end = 0;
+    let runs = references.chunk_by(|a, b| a == b).map(|run| {
+        end += run.len();
+        (end - run.len()..end, slots[run[0]])
+    });
+    Ok(runs.filter(|(_, slot)| *slot != UNSELECTED).collect())
 }
 
-fn decode_points(
+/// Removes the `times` of `ranges` that are outside `bounds`, and returns the remaining rows. The rows of a series are
+/// sorted by time.
+fn clip_to_time(
+    ranges: &SlotRanges,
+    times: &mut Vec<u64>,
+    bounds: &Range<u64>,
+) -> (Vec<Range<usize>>, SlotEnds) {
+    let (mut read, mut len) = (0, 0);
+    let clip = |(rows, slot): &(Range<usize>, u32)| {
+        let of_series = &times[read..read + rows.len()];
+        let first = of_series.partition_point(|time| *time < bounds.start);
+        let end = first + of_series[first..].partition_point(|time| *time < bounds.end);
+        times.copy_within(read + first..read + end, len);
+        (read, len) = (read + rows.len(), len + end - first);
+        (rows.start + first..rows.start + end, (*slot, len))
+    };
+    let clipped = ranges.iter().map(clip).unzip();
+    times.truncate(len);
+    clipped
+}
+
+fn decode_samples(
     table: &mut Table<'_, '_>,
     selection: &Selection,
     times: Vec<u64>,
-    with_exemplars: bool,
-    with_buckets: bool,
-) -> Result<PointColumns, FormatError> {
+    projection: PointProjection,
+) -> Result<Samples, FormatError> {
     let start_times = table.read(START_TIME, selection, integers::decode_u64)?;
     let flags = table.read(FLAGS, selection, integers::decode_as)?;
     let values =
-        table.table(VALUE, selection.count(), |table| points::decode(table, selection, with_buckets))?;
+        table.table(VALUE, selection.count(), |table| points::decode(table, selection, projection))?;
     let mut exemplars = Vec::new();
-    if with_exemplars {
+    if projection == PointProjection::All {
         let (counts, of_rows) = table.counts(EXEMPLAR_COUNT, EXEMPLARS, selection)?;
         let all = table.table(EXEMPLARS, of_rows.count(), |table| decode_exemplars(table, &of_rows))?;
         if !all.is_empty() {
             exemplars = lists(table.invalid(), counts, all)?.collect();
         }
     }
-    if [times.len(), start_times.len(), flags.len(), values.len()] != [selection.len(); 4] {
+    if [times.len(), start_times.len(), flags.len(), values.cells.len()] != [selection.len(); 4] {
         return Err(table.invalid());
     }
-    Ok(PointColumns { times, start_times, flags, values, exemplars })
+    Ok(Samples { times, start_times, flags, values, exemplars })
 }
 
 /// Column ids of the exemplar table.
@@ -255,9 +218,10 @@ fn encode_exemplars(table: &mut TableWriter<'_>, exemplars: &[&Exemplar]) {
 
 fn decode_exemplars(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<Exemplar>, FormatError> {
     let mut times = table.read(exemplar::TIME, selection, integers::decode_u64)?.into_iter();
-    let values =
-        table.table(exemplar::VALUE, selection.count(), |table| points::decode(table, selection, true))?;
-    let mut values = values.into_iter();
+    let values = table.table(exemplar::VALUE, selection.count(), |table| {
+        points::decode(table, selection, PointProjection::All)
+    })?;
+    let mut values = values.into_values().into_iter();
     let mut trace_ids = table.read(exemplar::TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
     let mut span_ids = table.read(exemplar::SPAN_ID, selection, bytes::decode_arrays)?.into_iter();
     let attributes = table.read(exemplar::FILTERED_ATTRIBUTES, selection, attributes::decode)?;

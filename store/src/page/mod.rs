@@ -7,6 +7,7 @@ mod body_blocks;
 mod chunk_table;
 mod column_batch;
 mod column_names;
+mod histograms;
 mod logs;
 mod metrics;
 mod point_columns;
@@ -14,7 +15,7 @@ mod points;
 mod record_chunk;
 mod record_classes;
 mod record_columns;
-mod scalar_samples;
+mod samples;
 mod spans;
 
 use std::borrow::Cow;
@@ -31,12 +32,13 @@ use crate::model::{Rows, Signal, Stream};
 pub(crate) use attribute_columns::split_attributes;
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
+pub use histograms::HistogramRef;
 pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED, encode_points};
 pub(crate) use point_columns::{PointColumns, PointRef};
 pub(crate) use record_chunk::{RecordChunk, RecordRef, RecordRuns};
 pub(crate) use record_classes::append_record_classes;
-pub use scalar_samples::Number;
-pub(crate) use scalar_samples::{PageSamples, ScalarSamples};
+pub(crate) use samples::{Cell, Samples, ValueColumn};
+pub use samples::{PointProjection, ValueRef};
 
 /// Column with the dictionary index of each row's series or stream.
 const REFERENCE: Column = Column::first(1);

@@ -69,7 +69,7 @@ impl PointColumns {
         }
     }
 
-    pub(crate) fn set_exemplars(&mut self, row: usize, exemplars: Vec<Exemplar>) {
+    fn set_exemplars(&mut self, row: usize, exemplars: Vec<Exemplar>) {
         if self.exemplars.len() <= row {
             self.exemplars.resize_with(row + 1, Vec::new);
         }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::scalar_samples::Number;
+use super::histograms::{BucketLayout, Histograms};
+use super::samples::{Cell, PointProjection, ValueColumn};
 use super::{lists, put_numbers};
 use crate::column::{
     Column, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, floats, integers,
@@ -52,75 +53,67 @@ pub(super) fn encode<'a>(table: &mut TableWriter<'_>, values: impl Iterator<Item
     table.table(SUMMARIES, summaries.len(), |table| encode_summaries(table, &summaries));
 }
 
-/// Decodes the selected values. Explicit-bucket histograms may lack their buckets unless `with_buckets` is set.
+/// Decodes the selected values.
 pub(super) fn decode(
     mut table: Table<'_, '_>,
     selection: &Selection,
-    with_buckets: bool,
-) -> Result<Vec<PointValue>, FormatError> {
-    let all = Selection::all(selection.count());
-    let kinds: Vec<u8> = table.read(KIND, &all, integers::decode_as)?;
-    if kinds.iter().any(|kind| *kind > 5) {
+    projection: PointProjection,
+) -> Result<ValueColumn, FormatError> {
+    let kinds: Vec<u8> = table.read(KIND, &Selection::all(selection.count()), integers::decode_as)?;
+    if kinds.iter().fold(0, |max, kind| max.max(*kind)) > 5 {
         return Err(table.invalid());
     }
     let of_kind = |kind: u8| selection.nested_equal(&kinds, kind);
-    let mut ints = table.read(INTEGERS, &of_kind(1), integers::decode)?.into_iter();
-    let doubles = table.read(DOUBLES, &of_kind(2), floats::decode)?;
-    if doubles.len() == selection.count() {
-        return Ok(doubles.into_iter().map(PointValue::Double).collect());
+    // Most selections have one kind. A positional table must still be read to its end.
+    let may_skip = table.has(KIND);
+    let is_only =
+        |rows: &Selection| rows.len() == selection.len() && (may_skip || rows.count() == selection.count());
+    let of_cells = |cells| Ok(ValueColumn { cells, ..ValueColumn::default() });
+    let rows = of_kind(1);
+    let ints = table.read(INTEGERS, &rows, integers::decode)?;
+    if is_only(&rows) {
+        return of_cells(ints.into_iter().map(Cell::Int).collect());
     }
-    let mut doubles = doubles.into_iter();
-    let (histograms, exponential, summaries) = (of_kind(3), of_kind(4), of_kind(5));
-    let mut histograms = table
-        .table(HISTOGRAMS, histograms.count(), |mut table| {
-            if !with_buckets {
-                table.exclude(&[histogram::BUCKETS, histogram::BOUNDS]);
-            }
-            decode_histograms(table, &histograms)
-        })?
-        .into_iter();
+    let rows = of_kind(2);
+    let doubles = table.read(DOUBLES, &rows, floats::decode)?;
+    if is_only(&rows) {
+        return of_cells(doubles.into_iter().map(Cell::Double).collect());
+    }
+    let rows = of_kind(3);
+    let histograms =
+        table.table(HISTOGRAMS, rows.count(), |table| decode_histograms(table, &rows, projection))?;
+    let rows = of_kind(4);
     let mut exponential = table
-        .table(EXPONENTIAL_HISTOGRAMS, exponential.count(), |table| decode_exponential(table, &exponential))?
+        .table(EXPONENTIAL_HISTOGRAMS, rows.count(), |table| decode_exponential(table, &rows))?
         .into_iter();
+    let rows = of_kind(5);
     let mut summaries =
-        table.table(SUMMARIES, summaries.count(), |table| decode_summaries(table, &summaries))?.into_iter();
-    let mut kinds = selection.take(kinds).into_iter();
-    collect(table.invalid(), selection.len(), || {
-        Some(match kinds.next()? {
-            0 => PointValue::None,
-            1 => PointValue::Int(ints.next()?),
-            2 => PointValue::Double(doubles.next()?),
-            3 => PointValue::Histogram(Box::new(histograms.next()?)),
-            4 => PointValue::ExponentialHistogram(Box::new(exponential.next()?)),
-            _ => PointValue::Summary(Box::new(summaries.next()?)),
-        })
-    })
-}
+        table.table(SUMMARIES, rows.count(), |table| decode_summaries(table, &rows))?.into_iter();
 
-/// Same as [`decode`], but for gauge and sum values only. Fails on histograms and summaries.
-pub(super) fn decode_scalars(
-    mut table: Table<'_, '_>,
-    selection: &Selection,
-) -> Result<Vec<Number>, FormatError> {
-    let kinds: Vec<u8> = table.read(KIND, &Selection::all(selection.count()), integers::decode_as)?;
-    let ints = table.read(INTEGERS, &selection.nested_equal(&kinds, 1), integers::decode)?;
-    if ints.len() == selection.len() {
-        return Ok(ints.into_iter().map(Number::Int).collect());
+    let (mut ints, mut doubles, mut indices) =
+        (ints.into_iter(), doubles.into_iter(), 0..histograms.counts.len());
+    let mut values =
+        ValueColumn { cells: Vec::with_capacity(selection.len()), histograms, boxed: Vec::new() };
+    for run in selection.ranges().iter().flat_map(|rows| kinds[rows.clone()].chunk_by(|a, b| a == b)) {
+        let (cells, len) = (&mut values.cells, run.len());
+        match run[0] {
+            0 => cells.resize(cells.len() + len, Cell::None),
+            1 => cells.extend(ints.by_ref().take(len).map(Cell::Int)),
+            2 => cells.extend(doubles.by_ref().take(len).map(Cell::Double)),
+            3 => cells.extend(indices.by_ref().take(len).map(Cell::Histogram)),
+            kind => {
+                let (first, boxed) = (values.boxed.len(), &mut values.boxed);
+                match kind {
+                    4 => boxed.extend(
+                        exponential.by_ref().take(len).map(Box::new).map(PointValue::ExponentialHistogram),
+                    ),
+                    _ => boxed.extend(summaries.by_ref().take(len).map(Box::new).map(PointValue::Summary)),
+                }
+                cells.extend((first..boxed.len()).map(Cell::Boxed));
+            }
+        }
     }
-    let doubles = table.read(DOUBLES, &selection.nested_equal(&kinds, 2), floats::decode)?;
-    if doubles.len() == selection.len() {
-        return Ok(doubles.into_iter().map(Number::Double).collect());
-    }
-    let (mut ints, mut doubles, mut kinds) =
-        (ints.into_iter(), doubles.into_iter(), selection.take(kinds).into_iter());
-    collect(table.invalid(), selection.len(), || {
-        Some(match kinds.next()? {
-            0 => Number::None,
-            1 => Number::Int(ints.next()?),
-            2 => Number::Double(doubles.next()?),
-            _ => return None,
-        })
-    })
+    if values.cells.len() == selection.len() { Ok(values) } else { Err(table.invalid()) }
 }
 
 /// Column ids of the explicit-bucket and exponential histogram tables.
@@ -185,47 +178,72 @@ fn encode_histograms(table: &mut TableWriter<'_>, histograms: &[&Histogram]) {
     });
 }
 
-fn decode_histograms(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<Histogram>, FormatError> {
-    let mut counts = table.read(histogram::COUNT, selection, integers::decode_u64)?.into_iter();
-    let mut sums = table.read(histogram::SUM, selection, read_optional)?.into_iter();
-    let mut mins = table.read(histogram::MIN, selection, read_optional)?.into_iter();
-    let mut maxs = table.read(histogram::MAX, selection, read_optional)?.into_iter();
-    let buckets = table.read(histogram::BUCKETS, selection, read_buckets)?;
-    let bounds = table
-        .read(histogram::BOUNDS, selection, |reader, selection| decode_bounds(reader, selection, &buckets))?;
-    let (mut buckets, mut bounds) = (buckets.into_iter(), bounds.into_iter());
-    collect(table.invalid(), selection.len(), || {
-        Some(Histogram {
-            count: counts.next()?,
-            sum: sums.next()?,
-            min: mins.next()?,
-            max: maxs.next()?,
-            bucket_counts: buckets.next()?,
-            explicit_bounds: bounds.next()?.to_vec(),
-        })
-    })
+fn decode_histograms(
+    mut table: Table<'_, '_>,
+    selection: &Selection,
+    projection: PointProjection,
+) -> Result<Histograms, FormatError> {
+    let counts = table.read(histogram::COUNT, selection, integers::decode_u64)?;
+    // A positional table cannot exclude columns, so they are decoded and then dropped.
+    let mut optional = |column, since| match projection >= since {
+        true => table.read(column, selection, read_optional),
+        false => {
+            table.exclude(&[column]);
+            table.find(column, selection, read_optional).map(|_| Vec::new())
+        }
+    };
+    let sums = optional(histogram::SUM, PointProjection::Sum)?;
+    let mins = optional(histogram::MIN, PointProjection::Values)?;
+    let maxs = optional(histogram::MAX, PointProjection::Values)?;
+    let totals = Histograms { counts, sums, mins, maxs, ..Histograms::default() };
+    if projection < PointProjection::Buckets {
+        table.exclude(&[histogram::BUCKETS, histogram::BOUNDS]);
+    }
+    let buckets = table.find(histogram::BUCKETS, selection, read_flat_buckets)?;
+    let bucket_count = buckets.as_ref().map_or(0, |(_, counts)| counts.len());
+    let bounds =
+        table.find(histogram::BOUNDS, selection, |reader, rows| decode_bounds(reader, rows, bucket_count))?;
+    if projection < PointProjection::Buckets {
+        return Ok(totals);
+    }
+    let (lengths, bucket_counts) = buckets.unwrap_or_else(|| (vec![0; selection.len()], Vec::new()));
+    let (bounds, bound_lists) = bounds.unwrap_or_else(|| (vec![0; selection.len()], vec![Arc::default()]));
+    let mut end = 0;
+    let layout = |(len, bounds): (usize, usize)| {
+        end += len;
+        BucketLayout { start: end - len, end, bounds }
+    };
+    let buckets: Vec<_> = lengths.into_iter().zip(bounds).map(layout).collect();
+    if (buckets.len(), end) != (totals.counts.len(), bucket_counts.len()) {
+        return Err(table.invalid());
+    }
+    Ok(Histograms { buckets, bucket_counts, bound_lists, ..totals })
 }
+
+/// An index per histogram into the distinct lists of bounds, and these lists.
+type Bounds = (Vec<usize>, Vec<Arc<[f64]>>);
 
 fn decode_bounds(
     reader: &mut Reader<'_>,
     selection: &Selection,
-    buckets: &[Vec<u64>],
-) -> Result<Vec<Arc<[f64]>>, FormatError> {
+    buckets: usize,
+) -> Result<Bounds, FormatError> {
     // Without a dictionary a byte is at most 255 after lz4, and so 32 bounds.
     let without_dictionary = reader.remaining().saturating_mul(32);
-    let bounds: Vec<Arc<[f64]>> = bytes::decode_with(reader, selection, |bytes| {
+    let mut lists: Vec<Arc<[f64]>> = Vec::new();
+    let indices = bytes::decode_with(reader, selection, |bytes| {
         let (bounds, rest) = bytes.as_chunks::<8>();
         if !rest.is_empty() {
             return Err(FormatError::Invalid { what: "histogram bounds" });
         }
-        Ok(bounds.iter().map(|bound| f64::from_le_bytes(*bound)).collect())
+        lists.push(bounds.iter().map(|bound| f64::from_le_bytes(*bound)).collect());
+        Ok(lists.len() - 1)
     })?;
-    let total = |lengths: &mut dyn Iterator<Item = usize>| lengths.fold(0, usize::saturating_add);
-    let buckets = total(&mut buckets.iter().map(Vec::len));
-    if total(&mut bounds.iter().map(|bounds| bounds.len())) > buckets.saturating_add(without_dictionary) {
+    let total = indices.iter().map(|index| lists[*index].len()).fold(0, usize::saturating_add);
+    if total > buckets.saturating_add(without_dictionary) {
         return Err(reader.invalid());
     }
-    Ok(bounds)
+    Ok((indices, lists))
 }
 
 fn encode_exponential(table: &mut TableWriter<'_>, histograms: &[&ExponentialHistogram]) {
@@ -342,8 +360,14 @@ fn put_optional<T>(out: &mut Vec<u8>, effort: Effort, items: &[T], number: impl 
 }
 
 fn read_optional(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Option<f64>>, FormatError> {
-    let present = integers::decode_indices(reader, &Selection::all(selection.count()), 2)?;
-    let mut numbers = floats::decode(reader, &selection.nested(present.iter().copied()))?.into_iter();
+    let present: Vec<u8> = integers::decode_as(reader, &Selection::all(selection.count()))?;
+    if present.iter().fold(0, |bits, flag| bits | flag) > 1 {
+        return Err(reader.invalid());
+    }
+    let mut numbers = floats::decode(reader, &selection.nested_equal(&present, 1))?.into_iter();
+    if numbers.len() == selection.len() {
+        return Ok(numbers.map(Some).collect());
+    }
     let present = selection.take(present).into_iter();
     Ok(present.map(|present| if present == 1 { numbers.next() } else { None }).collect())
 }
@@ -354,8 +378,16 @@ fn put_buckets<T>(out: &mut Vec<u8>, effort: Effort, items: &[T], buckets: impl 
     integers::encode_u64(out, effort, items.iter().flat_map(buckets).copied());
 }
 
-fn read_buckets(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Vec<u64>>, FormatError> {
+/// Returns the length of each selected list, and their concatenated bucket counts.
+fn read_flat_buckets(
+    reader: &mut Reader<'_>,
+    selection: &Selection,
+) -> Result<(Vec<usize>, Vec<u64>), FormatError> {
     let (lengths, items) = integers::decode_counts(reader, selection)?;
-    let counts = integers::decode_u64(reader, &items)?;
+    Ok((lengths, integers::decode_u64(reader, &items)?))
+}
+
+fn read_buckets(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Vec<u64>>, FormatError> {
+    let (lengths, counts) = read_flat_buckets(reader, selection)?;
     Ok(lists(reader.invalid(), lengths, counts)?.collect())
 }

@@ -10,10 +10,9 @@ mod batches;
 mod listing;
 mod predicate;
 mod prune;
-mod scalar_samples;
 mod overlaps;
 pub mod pin;
-mod pin_rows;
+mod span_set;
 mod pin_source;
 pub mod reference;
 mod dedup;
@@ -22,6 +21,7 @@ mod split_traces;
 mod top_logs;
 mod series_selection;
 mod series_points;
+mod series_samples;
 mod series_listing;
 mod times;
 
@@ -37,17 +37,18 @@ pub use crate::attributes::AttributeColumn;
 pub use crate::column::search::TextFilter;
 pub use crate::column::{FormatError, Scalar, TextVectorBuilder, Vector, retain_by_mask};
 pub use crate::index::dictionaries::Listing;
-use crate::model::{AnyValue, Point, Series, Shard, Signal, SpanRow, Stream, Tenant};
-pub use crate::page::{ColumnBatch, Field, Number, Projection, StreamColumn};
+use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
+pub use crate::page::{
+    ColumnBatch, Field, HistogramRef, PointProjection, Projection, StreamColumn, ValueRef,
+};
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
 pub use pin::Pin;
 pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};
 pub use profile::{Counter, Phase, PhaseTimer, Profile};
 pub use reference::RowSet;
-pub use scalar_samples::ScalarSeries;
 pub use series_listing::SeriesListing;
-use series_selection::OnlyScalars;
+pub use series_samples::SeriesSamples;
 pub use series_selection::{SelectSeries, SeriesPredicate};
 pub use top_logs::{TopLogs, read_logs};
 
@@ -192,20 +193,6 @@ pub enum ScanError {
     Column(#[from] FormatError),
 }
 
-/// Whether a scan decodes exemplars. Most queries do not need them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exemplars {
-    Read,
-    Skip,
-}
-
-/// The points of one series, sorted by time and deduplicated by timestamp.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SeriesPoints {
-    pub series: Arc<Series>,
-    pub points: Vec<Point>,
-}
-
 /// Read access to an immutable snapshot of a node's metrics, logs and traces.
 pub trait Scan: Send + Sync {
     /// Returns the series that match `select` and have a point in scope, sorted by id. `select` is called
@@ -233,29 +220,14 @@ pub trait Scan: Send + Sync {
     /// Visits the points of each series that matches `select`, in unspecified order. A series with points in several
     /// shards may be visited once per shard. `select` may be called more than once per series, and for series with no
     /// point in scope. Memory use does not grow with the number of series.
-    fn metrics(
+    fn samples(
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
-        exemplars: Exemplars,
+        projection: PointProjection,
         select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(SeriesPoints) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
-
-    /// Visits the samples of each gauge or sum series that matches `select`, in unspecified order. `select`
-    /// is called as in [`Scan::metrics`]; other metric kinds are skipped even if they match.
-    fn scalar_samples(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(ScalarSeries<'_>) -> ControlFlow<()>,
-    ) -> Result<(), ScanError> {
-        let mut select = OnlyScalars(select);
-        self.metrics(scope, budget, Exemplars::Skip, &mut select, &mut |points| {
-            ScalarSeries::visit_points(&points, &mut *visit)
-        })
-    }
 
     /// Returns the log or span streams that have a row in scope, sorted by id.
     fn streams(

@@ -8,14 +8,12 @@ use std::sync::atomic::AtomicU64;
 use oteld_ids::LogPosition;
 
 use super::listing::span_dictionary;
-use super::pin_rows::PointSet;
 use super::pin_source::Sources;
-use super::scalar_samples::{ScalarSampleSet, ScalarSeries};
 use super::split_traces::read_traces;
 use super::times::Times;
 use super::{
-    BatchVisitor, Exemplars, Flow, Listing, OnlyScalars, Predicate, Projection, Scan, ScanBudget, ScanError,
-    ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesPoints, batches, series_listing,
+    BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanError,
+    ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, batches, series_listing,
     series_points,
 };
 use crate::engine::state::State;
@@ -144,40 +142,15 @@ impl Scan for Pin {
         series_listing::list(&self.sources(Signal::Metrics, scope, budget), select, listing)
     }
 
-    fn metrics(
+    fn samples(
         &self,
         scope: &ScanScope,
         budget: &ScanBudget,
-        exemplars: Exemplars,
+        projection: PointProjection,
         select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(SeriesPoints) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let sources = self.sources(Signal::Metrics, scope, budget);
-        series_points::scan(&sources, select, exemplars, |points: PointSet, series| {
-            for series in points.into_series(series) {
-                budget.check()?;
-                if visit(series).is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
-            }
-            Ok(ControlFlow::Continue(()))
-        })
-    }
-
-    fn scalar_samples(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(ScalarSeries<'_>) -> ControlFlow<()>,
-    ) -> Result<(), ScanError> {
-        let sources = self.sources(Signal::Metrics, scope, budget);
-        series_points::scan(
-            &sources,
-            &mut OnlyScalars(select),
-            Exemplars::Skip,
-            |samples: ScalarSampleSet, series| samples.each_series(&series, budget, visit),
-        )
+        series_points::scan(&self.sources(Signal::Metrics, scope, budget), projection, select, visit)
     }
 
     fn streams(

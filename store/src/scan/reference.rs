@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use super::times::Times;
 use super::{
-    BatchVisitor, ColumnBatch, Exemplars, Projection, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
-    SelectSeries, SeriesPoints,
+    BatchVisitor, ColumnBatch, PointProjection, Projection, Scan, ScanBudget, ScanError, ScanRequest,
+    ScanScope, SelectSeries, SeriesSamples,
 };
 use crate::model::{
     LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
 };
+use crate::page::Samples;
 
 /// Unsorted in-memory rows, possibly with duplicates. Rows with equal keys must have equal values, because
 /// the store's conflict resolution is not implemented here.
@@ -94,27 +95,23 @@ impl Scan for RowSet {
             .collect())
     }
 
-    fn metrics(
+    fn samples(
         &self,
         scope: &ScanScope,
         _: &ScanBudget,
-        exemplars: Exemplars,
+        projection: PointProjection,
         select: &mut dyn SelectSeries,
-        visit: &mut dyn FnMut(SeriesPoints) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let mut all: BTreeMap<SeriesId, (Arc<Series>, BTreeMap<u64, Point>)> = BTreeMap::new();
         for row in self.points(scope) {
             let entry = all.entry(row.series.id).or_insert_with(|| (row.series.clone(), BTreeMap::new()));
-            let mut point = row.point.clone();
-            if exemplars == Exemplars::Skip {
-                point.exemplars.clear();
-            }
-            entry.1.insert(point.time_unix_nano, point);
+            entry.1.insert(row.point.time_unix_nano, projection.apply(row.point.clone()));
         }
         for (series, points) in all.into_values() {
             if select.matches_metric(&series.metric) && select.matches(&series) {
-                let points = points.into_values().collect();
-                if visit(SeriesPoints { series, points }).is_break() {
+                let samples = Samples::of_points(points.into_values());
+                if visit(SeriesSamples::new(&series, &samples, 0..samples.len())).is_break() {
                     break;
                 }
             }

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use oteld_env::bound;
 
-use super::pin_rows::Gather;
 use super::pin_source::Sources;
+use super::series_samples::{SampleSet, SeriesSamples};
 use super::series_selection::{MetricSource, ShardEntries};
-use super::{Counter, Exemplars, MemoryReservation, ScanError, SelectSeries};
+use super::{Counter, MemoryReservation, ScanError, SelectSeries};
 use crate::memtable::{Head, HeadFilter};
 use crate::model::{Series, SeriesId, Shard, weight};
-use crate::page::{PointFilter, SlotRanges, UNSELECTED};
+use crate::page::{PointFilter, PointProjection, Samples, SlotRanges, UNSELECTED};
 use crate::segment::open::LoadedSegment;
 use crate::series::{Dictionary, SeriesView};
 
@@ -33,12 +33,12 @@ const SERIES_POINTS: u64 = 4;
 /// the head's batches again.
 const HEAD_CHUNK_POINTS: usize = 1 << 17;
 
-/// Collects the points of the series that match `select`, and passes them to `finish` with these series, once per pass.
-pub(super) fn scan<G: Gather + Default>(
+/// Implements [`Scan::samples`](super::Scan::samples).
+pub(super) fn scan(
     sources: &Sources<'_>,
+    projection: PointProjection,
     select: &mut dyn SelectSeries,
-    exemplars: Exemplars,
-    mut finish: impl FnMut(G, Vec<Arc<Series>>) -> Result<ControlFlow<()>, ScanError>,
+    visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     let points_max =
         bound("pass points", PASS_POINTS).min(sources.budget.memory_bytes_max() / 256).max(1) as u64;
@@ -49,7 +49,7 @@ pub(super) fn scan<G: Gather + Default>(
     let (mut selections, mut memory) = (Vec::new(), sources.budget.reservation());
     let (mut shard_points, mut total) = (BTreeMap::<Shard, u64>::new(), 0);
     // Most scans need one pass. It starts at once, so that it reads a tiered segment while that is cached.
-    let mut only_pass = Some(Pass::<G>::new(sources, exemplars, select.needs_buckets(), 0..=u128::MAX, 0));
+    let mut only_pass = Some(Pass::new(sources, projection, 0..=u128::MAX, 0));
     let mut prefetch = sources.start_prefetch();
     for index in 0..sources.metric_source_count() {
         prefetch.next();
@@ -61,7 +61,10 @@ pub(super) fn scan<G: Gather + Default>(
             total += points;
             memory.add(size_of::<ShardEntries>() + 4 * entries.capacity())?;
         }
-        if exemplars == Exemplars::Read && matches!(source, MetricSource::Head(..)) && !selected.is_empty() {
+        if projection == PointProjection::All
+            && matches!(source, MetricSource::Head(..))
+            && !selected.is_empty()
+        {
             // Every pass would decode the head's batches again.
             shared_points_max = points_max;
         }
@@ -73,13 +76,13 @@ pub(super) fn scan<G: Gather + Default>(
         selections.push(selected);
     }
     if let Some(pass) = only_pass.and_then(Pass::if_exact) {
-        return finish(pass.points, pass.series).map(drop);
+        return pass.points.each_series(&pass.series, sources.budget, visit).map(drop);
     }
     let mut series_count = 0;
     for (shards, ids) in plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max) {
-        let mut buckets = select.needs_buckets();
+        let mut projection = projection;
         let pass = loop {
-            let mut pass = Pass::<G>::new(sources, exemplars, buckets, ids.clone(), series_count);
+            let mut pass = Pass::new(sources, projection, ids.clone(), series_count);
             for (index, selected) in selections.iter().enumerate() {
                 let start = selected.partition_point(|(shard, _)| shard < shards.start());
                 let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
@@ -89,11 +92,11 @@ pub(super) fn scan<G: Gather + Default>(
             }
             match pass.if_exact() {
                 Some(pass) => break pass,
-                None => buckets = true,
+                None => projection = PointProjection::Values,
             }
         };
         series_count += pass.points.series_count();
-        if finish(pass.points, pass.series)?.is_break() {
+        if pass.points.each_series(&pass.series, sources.budget, visit)?.is_break() {
             break;
         }
     }
@@ -166,36 +169,34 @@ impl MetricSource<'_> {
 }
 
 /// The series and points of one pass. The *slot* of a series is its index in `series`.
-struct Pass<'a, G> {
+struct Pass<'a> {
     sources: &'a Sources<'a>,
-    exemplars: bool,
-    buckets: bool,
+    projection: PointProjection,
     ids: RangeInclusive<u128>,
     /// The number of series with points in earlier passes.
     earlier_series: usize,
     series: Vec<Arc<Series>>,
     /// [`UNSELECTED`] for a series that was tested and does not match.
     slots: HashMap<SeriesId, u32>,
-    points: G,
+    points: SampleSet,
     memory: MemoryReservation<'a>,
 }
 
-impl<'a, G: Gather + Default> Pass<'a, G> {
+impl<'a> Pass<'a> {
     fn new(
         sources: &'a Sources<'a>,
-        exemplars: Exemplars,
-        buckets: bool,
+        projection: PointProjection,
         ids: RangeInclusive<u128>,
         earlier_series: usize,
     ) -> Self {
-        let (series, slots, points) = Default::default();
-        let (exemplars, memory) = (exemplars == Exemplars::Read, sources.budget.reservation());
-        Pass { sources, exemplars, buckets, ids, earlier_series, series, slots, points, memory }
+        let ((series, slots, points), memory) = (Default::default(), sources.budget.reservation());
+        Pass { sources, projection, ids, earlier_series, series, slots, points, memory }
     }
 
-    /// Returns `None` if the pass lacks the histogram buckets that its deduplication needs.
+    /// Returns `None` if the projection lacks fields that deduplication needs.
     fn if_exact(mut self) -> Option<Self> {
-        (self.buckets || !self.points.has_conflicts()).then_some(self)
+        (self.projection >= PointProjection::Values || !self.points.has_conflicting_histograms())
+            .then_some(self)
     }
 
     fn read(
@@ -252,10 +253,15 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
         self.memory.add(bytes).map(|()| slot)
     }
 
-    /// Checks the limits after points were added.
-    fn charge(&mut self) -> Result<(), ScanError> {
+    /// Adds points, and checks the limits.
+    fn add(
+        &mut self,
+        ends: impl IntoIterator<Item = (u32, usize)>,
+        samples: Samples,
+    ) -> Result<(), ScanError> {
+        let bytes = self.points.add(ends, samples);
         self.sources.budget.check_series_limit(self.earlier_series + self.points.series_count())?;
-        self.memory.add(self.points.take_grown())
+        self.memory.add(bytes)
     }
 
     /// `slots` pairs entries with their slots.
@@ -265,19 +271,19 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
         filter: &HeadFilter,
         mut slots: &[(u32, u32)],
     ) -> Result<(), ScanError> {
-        let filter = HeadFilter { exemplars: self.exemplars, buckets: self.buckets, ..filter.clone() };
+        let filter = HeadFilter { projection: self.projection, ..filter.clone() };
         let points_max =
             bound("head chunk", HEAD_CHUNK_POINTS).min(self.sources.budget.memory_bytes_max() / 8192);
         while !slots.is_empty() {
-            let read = self.points.add_head(head, slots, &filter, points_max);
-            let (entries, points) = read.map_err(|error| ScanError::Corrupt {
+            let read = head.read(slots.iter().map(|(entry, _)| *entry), &filter, points_max);
+            let (ends, samples) = read.map_err(|error| ScanError::Corrupt {
                 what: "a memtable batch".to_owned(),
                 reason: error.to_string(),
             })?;
             self.sources.budget.profile().add(Counter::MemtableBatches, 1);
-            self.sources.budget.spend(points as u64, 16 * points as u64)?;
-            slots = &slots[entries..];
-            self.charge()?;
+            self.sources.budget.spend(samples.len() as u64, 16 * samples.len() as u64)?;
+            let read = slots.split_off(..ends.len()).expect("each run is of one entry");
+            self.add(read.iter().map(|(_, slot)| *slot).zip(ends), samples)?;
         }
         Ok(())
     }
@@ -293,8 +299,8 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
         if ranges.is_none() {
             slots.iter().for_each(|(entry, slot)| of_entry[*entry as usize] = *slot);
         }
-        let (times, exemplars, buckets) = (self.sources.times(), self.exemplars, self.buckets);
-        let filter = PointFilter { slots: &of_entry, time_unix_nano: times.bounds().0, exemplars, buckets };
+        let (times, projection) = (self.sources.times(), self.projection);
+        let filter = PointFilter { slots: &of_entry, time_unix_nano: times.bounds().0, projection };
         let (first, last) =
             (segment.pages_of_entry(slots[0].0), segment.pages_of_entry(slots[slots.len() - 1].0));
         for index in first.start..last.end {
@@ -304,10 +310,9 @@ impl<'a, G: Gather + Default> Pass<'a, G> {
             if times.may_have(page.time_unix_nano.clone(), u64::MAX)
                 && !in_page.as_ref().is_some_and(Vec::is_empty)
             {
-                self.sources.with_page(segment, index, |page| {
-                    self.points.add_page(page, in_page.as_ref(), &filter)
-                })?;
-                self.charge()?;
+                let (ends, samples) =
+                    self.sources.with_page(segment, index, |page| page.samples(in_page.as_ref(), &filter))?;
+                self.add(ends, samples)?;
             }
         }
         Ok(())

@@ -10,6 +10,7 @@ use super::pin_source::{Sources, in_segment};
 use super::{Counter, Phase, ScanError};
 use crate::memtable::{Head, HeadFilter};
 use crate::model::{Metric, Resource, Scope, Series, Shard};
+use crate::page::PointProjection;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::{SegmentError, SeriesReader};
 use crate::series::{Dictionary, LabelEntry, PostingKey, SeriesLabel, SeriesView};
@@ -34,11 +35,6 @@ pub trait SelectSeries {
     fn each_predicate(&mut self, _visit: &mut dyn FnMut(SeriesPredicate<'_>)) {}
 
     fn matches(&mut self, series: &Series) -> bool;
-
-    /// Returns false if the scan may omit the bucket counts and bounds of explicit-bucket histograms.
-    fn needs_buckets(&self) -> bool {
-        true
-    }
 }
 
 /// A necessary condition on a series. A series whose label is joined from several attributes is always a candidate.
@@ -55,27 +51,6 @@ pub enum SeriesPredicate<'a> {
 impl<F: FnMut(&Series) -> bool> SelectSeries for F {
     fn matches(&mut self, series: &Series) -> bool {
         self(series)
-    }
-}
-
-/// Restricts a series selector to gauges and sums.
-pub(super) struct OnlyScalars<'a>(pub(super) &'a mut dyn SelectSeries);
-
-impl SelectSeries for OnlyScalars<'_> {
-    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        self.0.matches_metric(metric) && metric.kind.is_scalar()
-    }
-
-    fn matches_scope(&mut self, scope: &Scope) -> bool {
-        self.0.matches_scope(scope)
-    }
-
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
-        self.0.each_predicate(visit);
-    }
-
-    fn matches(&mut self, series: &Series) -> bool {
-        self.0.matches(series)
     }
 }
 
@@ -117,8 +92,7 @@ impl<'a> Sources<'a> {
         let filter = HeadFilter {
             parts: pinned.len,
             time_unix_nano: self.times().bounds().0,
-            exemplars: false,
-            buckets: true,
+            projection: PointProjection::Values,
         };
         Ok(MetricSource::Head(head, filter))
     }

@@ -3,8 +3,8 @@
 use foldhash::{HashMap, HashSet};
 use oteld_env::bound;
 
-use super::pin_rows::SpanSet;
 use super::pin_source::{ScanChunk, Sources};
+use super::span_set::SpanSet;
 use super::trace_comparison::find_split_traces;
 use super::{
     BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,

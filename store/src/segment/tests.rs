@@ -18,7 +18,9 @@ use crate::model::{
     Attributes, Exemplar, Histogram, LogRecord, Metric, MetricKind, Point, PointValue, Resource, Rows, Scope,
     Series, SeriesId, Span, SpanEvent, SpanLink, Temporality, weight,
 };
-use crate::page::{self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, Projection, RecordRef};
+use crate::page::{
+    self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, PointProjection, Projection, RecordRef,
+};
 use crate::segment::open::{OpenSegment, SegmentContext};
 use disk::OneFile;
 
@@ -251,11 +253,13 @@ proptest! {
 fn read_columns(page: OpenPage<'_>) {
     let signal = page.signal;
     if signal == Signal::Metrics {
-        let filter =
-            PointFilter { slots: &[0; 40], time_unix_nano: 0..u64::MAX, exemplars: false, buckets: true };
-        for placed in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
-            let _ = page.each_point(placed, &filter, &mut |_, _| {});
-            let _ = page.scalar_samples(placed, &filter);
+        for projection in [PointProjection::Count, PointProjection::All] {
+            let filter = PointFilter { slots: &[0; 40], time_unix_nano: 0..u64::MAX, projection };
+            for ranges in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
+                if let Ok((_, samples)) = page.samples(ranges, &filter) {
+                    samples.into_columns();
+                }
+            }
         }
     }
     let needle = Finder::new("e");

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use oteld_store::Store;
 use oteld_store::model::{Rows, Series, Signal, Tenant, Window};
 use oteld_store::scan::{
-    Counter, Deduplication, Exemplars, Flow, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
-    ScanError, ScanRequest, ScanScope, read_logs,
+    Counter, Deduplication, Flow, Order, PointProjection, Predicate, Projection, QueryMemory, Scan,
+    ScanBudget, ScanError, ScanRequest, ScanScope, SeriesSamples, read_logs,
 };
 
 use crate::reads::{self, scope};
@@ -61,7 +61,7 @@ async fn a_scan_stops_at_its_budget_and_when_it_is_cancelled() {
     let (_world, store) = filled().await;
     let pin = store.pin();
     let count = |budget: &ScanBudget| {
-        pin.metrics(&scope(), budget, Exemplars::Read, &mut |_: &Series| true, &mut |_| {
+        pin.samples(&scope(), budget, PointProjection::All, &mut |_: &Series| true, &mut |_| {
             ControlFlow::Continue(())
         })
     };
@@ -84,7 +84,7 @@ async fn queries_share_memory_until_they_end() {
     let (_world, store) = filled().await;
     let pin = store.pin();
     let metrics = |budget: &ScanBudget| {
-        pin.metrics(&scope(), budget, Exemplars::Read, &mut |_: &Series| true, &mut |_| {
+        pin.samples(&scope(), budget, PointProjection::All, &mut |_: &Series| true, &mut |_| {
             ControlFlow::Continue(())
         })
     };
@@ -131,19 +131,20 @@ async fn a_scan_of_too_many_series_stops_while_they_are_gathered() {
     let pin = store.pin();
     let budget = ScanBudget::unlimited();
     let mut series = 0;
-    let mut count = |_| {
+    let mut count = |_: SeriesSamples<'_>| {
         series += 1;
         ControlFlow::Continue(())
     };
-    pin.metrics(&scope(), &budget, Exemplars::Read, &mut |_: &Series| true, &mut count).unwrap();
+    pin.samples(&scope(), &budget, PointProjection::All, &mut |_: &Series| true, &mut count).unwrap();
     let few = budget.with_series_max(series / 4);
     let before = budget.rows();
-    let mut none = |_| panic!("shown before the limit was reached");
-    let limit = pin.metrics(&scope(), &few, Exemplars::Read, &mut |_: &Series| true, &mut none).unwrap_err();
+    let mut none = |_: SeriesSamples<'_>| panic!("shown before the limit was reached");
+    let limit =
+        pin.samples(&scope(), &few, PointProjection::All, &mut |_: &Series| true, &mut none).unwrap_err();
     assert!(matches!(limit, ScanError::Limit { what: "series", .. }), "{limit}");
     assert!(few.rows() - before < before, "all rows were read");
     let exactly = budget.with_series_max(series);
-    pin.metrics(&scope(), &exactly, Exemplars::Read, &mut |_: &Series| true, &mut |_| {
+    pin.samples(&scope(), &exactly, PointProjection::All, &mut |_: &Series| true, &mut |_| {
         ControlFlow::Continue(())
     })
     .unwrap();

@@ -15,8 +15,8 @@ use oteld_store::model::{
     Rows, Series, SeriesId, Shard, Signal, Temporality, Tenant, Window, value_text,
 };
 use oteld_store::scan::{
-    Counter, Exemplars, QueryMemory, RowSet, Scan, ScanBudget, ScanScope, SelectSeries, SeriesLabel,
-    SeriesListing, SeriesPoints, SeriesPredicate,
+    Counter, PointProjection, QueryMemory, RowSet, Scan, ScanBudget, ScanScope, SelectSeries, SeriesLabel,
+    SeriesListing, SeriesPredicate, SeriesSamples,
 };
 
 use crate::world::{Request, SHARDS, START, World, split};
@@ -227,14 +227,14 @@ fn points(
     budget: &ScanBudget,
 ) -> BTreeMap<SeriesId, Vec<Point>> {
     let mut found = BTreeMap::new();
-    let mut add = |series: SeriesPoints| {
+    let mut add = |series: SeriesSamples<'_>| {
         assert!(
-            found.insert(series.series.id, series.points).is_none(),
+            found.insert(series.series.id, series.points().collect()).is_none(),
             "a series is visited once per shard"
         );
         ControlFlow::Continue(())
     };
-    scan.metrics(scope, budget, Exemplars::Read, &mut select.clone(), &mut add).unwrap();
+    scan.samples(scope, budget, PointProjection::All, &mut select.clone(), &mut add).unwrap();
     found
 }
 
@@ -332,7 +332,8 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
         let (pin, budget) = (store.pin(), ScanBudget::unlimited());
         let predicates = vec![Matcher::Equal(Label("pod"), "p07"), Matcher::Contains(Label("b"), "r03")];
         let mut one = Selector { metric: Some("m4".into()), predicates, tested: 0 };
-        pin.metrics(&scope, &budget, Exemplars::Skip, &mut one, &mut |_| ControlFlow::Continue(())).unwrap();
+        pin.samples(&scope, &budget, PointProjection::Count, &mut one, &mut |_| ControlFlow::Continue(()))
+            .unwrap();
         assert_eq!(one.tested, 1);
         assert_eq!(budget.profile().count(Counter::PagesRead) > 0, is_flushed);
         assert!(budget.profile().count(Counter::PagesRead) <= 2);
@@ -397,18 +398,6 @@ async fn heads_are_built_in_the_background_and_their_histograms_count_towards_th
     assert_eq!(store.status().flushes, 0);
 }
 
-struct WithoutBuckets;
-
-impl SelectSeries for WithoutBuckets {
-    fn matches(&mut self, _: &Series) -> bool {
-        true
-    }
-
-    fn needs_buckets(&self) -> bool {
-        false
-    }
-}
-
 #[tokio::test]
 async fn omitting_buckets_does_not_change_which_duplicate_wins() {
     let (world, tenant) = (World::new(1), Tenant::default());
@@ -431,8 +420,8 @@ async fn omitting_buckets_does_not_change_which_duplicate_wins() {
             time_unix_nano: 0..u64::MAX,
         };
         let mut found = Vec::new();
-        let mut add = |series: SeriesPoints| {
-            for point in series.points {
+        let mut add = |series: SeriesSamples<'_>| {
+            for point in series.points() {
                 let PointValue::Histogram(histogram) = point.value else { panic!("{point:?}") };
                 found.push((point.start_time_unix_nano, histogram.count, histogram.bucket_counts.len()));
             }
@@ -440,7 +429,13 @@ async fn omitting_buckets_does_not_change_which_duplicate_wins() {
         };
         store
             .pin()
-            .metrics(&scope, &ScanBudget::unlimited(), Exemplars::Skip, &mut WithoutBuckets, &mut add)
+            .samples(
+                &scope,
+                &ScanBudget::unlimited(),
+                PointProjection::Count,
+                &mut |_: &Series| true,
+                &mut add,
+            )
             .unwrap();
         found
     };

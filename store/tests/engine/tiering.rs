@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use oteld_env::{Disk, Object, Objects, Random, SimObjects};
 use oteld_store::model::{Series, Shard, Signal, Tenant, Window};
-use oteld_store::scan::{Exemplars, Scan, ScanBudget, ScanScope};
+use oteld_store::scan::{PointProjection, Scan, ScanBudget, ScanScope};
 use oteld_store::{AppendOutcome, Floors, ObjectFault, OpenError, Pin, Store, Tiering};
 
 use crate::snapshots::{all, catch_up, catch_up_by, copy};
@@ -186,8 +186,8 @@ async fn a_lost_object_hides_its_own_rows_and_no_others() {
     let scope = ScanScope { tenant: Tenant::default(), shards: Arc::new(all()), time_unix_nano: 0..u64::MAX };
     let count = |pin: &Pin| {
         let (mut count, budget) = (0, ScanBudget::unlimited());
-        let read = pin.metrics(&scope, &budget, Exemplars::Read, &mut |_: &Series| true, &mut |found| {
-            count += found.points.len();
+        let read = pin.samples(&scope, &budget, PointProjection::All, &mut |_: &Series| true, &mut |found| {
+            count += found.rows().len();
             ControlFlow::Continue(())
         });
         read.map(|()| count)

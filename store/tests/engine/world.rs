@@ -16,7 +16,7 @@ use oteld_store::model::{
     AnyValue, LogRow, MetricRow, RequestId, Rows, Series, Shard, Signal, SpanRow, Stream, Tenant, Window,
 };
 use oteld_store::scan::{
-    Deduplication, Exemplars, Flow, KeyPattern, Order, Predicate, Projection, RowSet, Scan, ScanBudget,
+    Deduplication, Flow, KeyPattern, Order, PointProjection, Predicate, Projection, RowSet, Scan, ScanBudget,
     ScanRequest, ScanScope, TextFilter, TopLogs, ValueTest,
 };
 use oteld_store::{AppendError, AppendOutcome, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
@@ -304,28 +304,24 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
     let some = |id: u128| !id.is_multiple_of(4);
     let series = scan.series(scope, &budget, &mut |series: &Series| some(series.id.0)).unwrap();
     answers.push(("series", series.iter().map(|series| series.id.0.to_be_bytes().to_vec()).collect()));
-    let mut points = Vec::new();
-    scan.metrics(scope, &budget, Exemplars::Read, &mut |series: &Series| some(series.id.0), &mut |found| {
-        points.extend(
-            found
-                .points
-                .into_iter()
-                .map(|point| row_bytes(&MetricRow { series: found.series.clone(), point })),
-        );
-        ControlFlow::Continue(())
-    })
-    .unwrap();
-    answers.push(("metrics", points));
-    let mut numbers = Vec::new();
-    scan.scalar_samples(scope, &budget, &mut |series: &Series| some(series.id.0), &mut |found| {
-        let times = found.times_unix_nano.iter().zip(found.start_times_unix_nano);
-        let rows = times.zip(found.flags.iter().zip(found.values));
-        numbers.extend(rows.map(|row| format!("{:?} {row:?}", found.series.id).into_bytes()));
-        ControlFlow::Continue(())
-    })
-    .unwrap();
-    numbers.sort();
-    answers.push(("numbers", numbers));
+    for (name, projection) in [
+        ("counts", PointProjection::Count),
+        ("sums", PointProjection::Sum),
+        ("buckets", PointProjection::Buckets),
+        ("values", PointProjection::Values),
+        ("metrics", PointProjection::All),
+    ] {
+        let mut points = BTreeMap::<_, Vec<_>>::new();
+        scan.samples(scope, &budget, projection, &mut |series: &Series| some(series.id.0), &mut |found| {
+            let row = |point| {
+                row_bytes(&MetricRow { series: found.series.clone(), point: projection.apply(point) })
+            };
+            points.entry(found.series.id).or_default().extend(found.points().map(row));
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        answers.push((name, points.into_values().flatten().collect()));
+    }
     for signal in [Signal::Logs, Signal::Traces] {
         let streams = scan.streams(signal, scope, &budget).unwrap();
         let name = if signal == Signal::Logs { "log streams" } else { "span streams" };

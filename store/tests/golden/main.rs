@@ -23,8 +23,8 @@ use oteld_store::canonical::row_bytes;
 use oteld_store::model::sample::Sample;
 use oteld_store::model::{AnyValue, MetricRow, RequestId, Rows, Series, Shard, Signal, Tenant, Window};
 use oteld_store::scan::{
-    Deduplication, Exemplars, Flow, Order, Predicate, Projection, Scan, ScanBudget, ScanRequest, ScanScope,
-    read_logs,
+    Deduplication, Flow, Order, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanRequest,
+    ScanScope, read_logs,
 };
 use oteld_store::{AppendOutcome, FenceEntry, Store, StoreOptions};
 
@@ -78,13 +78,15 @@ fn rows_of(scan: &dyn Scan) -> String {
     };
     let budget = ScanBudget::unlimited();
     let mut rows: BTreeMap<&str, Vec<Vec<u8>>> = BTreeMap::new();
-    let metrics = rows.entry("metrics").or_default();
-    scan.metrics(&scope, &budget, Exemplars::Read, &mut |_: &Series| true, &mut |found| {
+    // The scan visits series in an unspecified order.
+    let mut by_series = BTreeMap::<_, Vec<_>>::new();
+    scan.samples(&scope, &budget, PointProjection::All, &mut |_: &Series| true, &mut |found| {
         let row = |point| row_bytes(&MetricRow { series: found.series.clone(), point });
-        metrics.extend(found.points.into_iter().map(row));
+        by_series.entry(found.series.id).or_default().extend(found.points().map(row));
         ControlFlow::Continue(())
     })
     .unwrap();
+    rows.insert("metrics", by_series.into_values().flatten().collect());
     let logs = read_logs(scan, &scope, &budget, Order::OldestFirst, usize::MAX).unwrap();
     rows.insert("logs", logs.iter().map(row_bytes).collect());
     let request = ScanRequest {
