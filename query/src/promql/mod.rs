@@ -55,7 +55,7 @@ pub use labels::{Labels, MatchOp, Matcher};
 pub use leaf::leaf;
 pub use metadata::{Catalog, MetadataEntry, merge_catalogs};
 pub use native::{NativeBucket, NativeHistogram};
-pub use parse::{format_query, parse_selector};
+pub use parse::{format_query, is_quick_to_plan, parse_selector};
 pub use plan::{LOOKBACK_MS, Plan, Timeline};
 pub use push_down::PushedDown;
 pub use streaming::PartialAggregate;

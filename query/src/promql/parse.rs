@@ -17,7 +17,14 @@ const OPERATORS_MAX: usize = 256;
 /// Maximum nesting depth of parentheses, brackets and braces.
 const NESTING_MAX: usize = 64;
 
-/// Parses a PromQL expression. Can take milliseconds, so do not call it on an async runtime thread.
+/// Returns whether parsing and planning `query` is too quick to be worth a thread switch: it is short, and has no
+/// regular expression.
+pub fn is_quick_to_plan(query: &str) -> bool {
+    query.len() <= 256 && !query.contains('~') && !query.contains("label_replace")
+}
+
+/// Parses a PromQL expression. Can take milliseconds, so do not call it on an async runtime thread unless
+/// [`is_quick_to_plan`].
 pub(crate) fn parse(query: &str, limits: &Limits) -> Result<Expr, QueryError> {
     let over = |what: &str, limit: usize| {
         Err(QueryError::new(QueryErrorKind::Limit, format!("the query has more than {limit} {what}")))

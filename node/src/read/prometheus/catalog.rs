@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Path, State};
 use oteld_query::QueryError;
-use oteld_query::promql::{Catalog, CatalogWhat, LeafRequest, Matcher, merge_catalogs};
+use oteld_query::promql::{Catalog, CatalogWhat, LeafRequest, is_quick_to_plan, merge_catalogs};
 use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
@@ -49,10 +49,10 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
     }
     let limit = Limit { entries: params.limit("limit")?, per_metric: params.limit("limit_per_metric")? };
     let options = params.leaf_options(&state.limits)?;
-    let selectors: Vec<Vec<Matcher>> = {
-        let limits = state.limits.clone();
-        let texts = params.matches();
-        state.env.tasks.blocking(move || parse_selectors(&texts, &limits)).await?
+    let (texts, limits) = (params.matches(), state.limits.clone());
+    let selectors = match is_quick_to_plan(&texts.concat()) {
+        true => parse_selectors(&texts, &limits)?,
+        false => state.env.tasks.blocking(move || parse_selectors(&texts, &limits)).await?,
     };
     if what == CatalogWhat::Series && selectors.is_empty() {
         return Err(ApiError::bad_data("no match[] parameter provided"));

@@ -83,8 +83,8 @@ pub(super) fn now_ms(state: &ReadState) -> i64 {
     (state.env.clock.now_unix_nanos() / 1_000_000) as i64
 }
 
-/// Plans a query, fetches its data from the storage nodes and evaluates it. Planning and evaluation run on
-/// the blocking pool.
+/// Plans a query, fetches its data from the storage nodes and evaluates it. Evaluation runs on the blocking
+/// pool.
 async fn evaluate(
     state: &ReadState,
     params: &Params,
@@ -95,9 +95,12 @@ async fn evaluate(
     with_timeout(options, async {
         let limits = state.limits.clone();
         let planning = time_stage(&state.env.stages, Stage::Plan);
-        let plan = state.env.tasks.blocking(move || plan(&limits)).await.map_err(ApiError::planning)?;
+        let plan = match promql::is_quick_to_plan(&params.query()) {
+            true => plan(&limits),
+            false => state.env.tasks.blocking(move || plan(&limits)).await,
+        };
         drop(planning);
-        let mut execution = Execution::new(plan);
+        let mut execution = Execution::new(plan.map_err(ApiError::planning)?);
         let mut incomplete = BTreeSet::new();
         loop {
             // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
