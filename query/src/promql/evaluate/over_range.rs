@@ -29,7 +29,7 @@ impl Evaluator<'_> {
         let mut scratch = self.budget.reservation();
         let call = RangeCall { function, shift: range.shift(), range_ms: range.range_ms(), params: &param };
         let (mut columns, mut values) = (Vec::new(), Vec::new());
-        for series in self.range_series(range, when)? {
+        for series in self.range_series(range, when)?.map(|series| series.for_function(function)) {
             check_counter_name(function, &series, &mut self.notes);
             call.evaluate(&series, when, &mut values, &mut self.notes, &mut scratch)?;
             scratch.resize(0)?;

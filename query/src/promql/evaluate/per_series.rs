@@ -133,7 +133,8 @@ impl<'a> SeriesEvaluator<'a> {
         let samples = Samples { labels, delta, times, values, histograms, births };
         let PushedDown { function, shift, timeline, .. } = self.pushed;
         if let Some(function) = *function {
-            let (series, name) = (select::without_stale(samples), labels.get(METRIC_NAME));
+            let (series, name) =
+                (select::without_stale(samples).for_function(function), labels.get(METRIC_NAME));
             if series.histograms.is_empty() && name != self.checked_name {
                 over_range::check_counter_name(function, &series, notes);
                 name.clone_into(&mut self.checked_name);

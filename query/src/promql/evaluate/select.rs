@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::super::ast::{Range, Shift};
+use super::super::ast::{Range, RangeFunction, Shift};
 use super::super::merge::Samples;
 use super::super::native::NativeHistogram;
 use super::{Column, Data, Evaluator, MatrixSeries, Sample, Timeline, is_stale};
@@ -101,7 +101,8 @@ pub(super) struct RangeSeries<'a> {
     pub(super) delta: bool,
     /// Sorted times at which the counter started from zero.
     pub(super) births: Cow<'a, [i64]>,
-    /// Sorted indexes of the samples that follow a counter reset. Precomputed because windows overlap.
+    /// Sorted indexes of the samples that follow a counter reset. Precomputed because windows overlap, but only
+    /// by [`RangeSeries::for_function`].
     restarts: Vec<usize>,
 }
 
@@ -199,8 +200,15 @@ impl<'a> RangeSeries<'a> {
         delta: bool,
         births: Cow<'a, [i64]>,
     ) -> Self {
-        let restarts = restarts(&times, &values, &births);
-        RangeSeries { labels, times, values, histograms, delta, births, restarts }
+        RangeSeries { labels, times, values, histograms, delta, births, restarts: Vec::new() }
+    }
+
+    /// Finds the counter resets if `function` needs them. Half of a gauge's samples can look like one.
+    pub(super) fn for_function(mut self, function: RangeFunction) -> Self {
+        if matches!(function, RangeFunction::Rate | RangeFunction::Increase | RangeFunction::Irate) {
+            self.restarts = restarts(&self.times, &self.values, &self.births);
+        }
+        self
     }
 
     /// Returns the window of each step; `None` if it has no samples.
