@@ -56,6 +56,23 @@ pub(super) fn sum(values: impl Iterator<Item = f64>) -> f64 {
 /// Computes the mean from the sum, switching to an incremental mean if the sum overflows (`funcAvgOverTime`
 /// in Prometheus' `promql/functions.go`).
 pub(super) fn mean(values: &[f64]) -> f64 {
+    let (Sum { sum, compensation }, count) = (finite_sum(values), values.len() as f64);
+    if compensation.is_finite() { sum / count + compensation / count } else { guarded_mean(values) }
+}
+
+/// Same as repeated [`Sum::add`] without its unpredictable branches (Knuth's TwoSum). The compensation is not finite if
+/// a value or an intermediate result is not.
+#[inline]
+fn finite_sum(values: &[f64]) -> Sum {
+    values.iter().fold(Sum::default(), |Sum { sum: before, compensation }, value| {
+        let sum = before + value;
+        let added = sum - before;
+        Sum { sum, compensation: compensation + ((before - (sum - added)) + (value - added)) }
+    })
+}
+
+#[cold]
+fn guarded_mean(values: &[f64]) -> f64 {
     let mut sum = Sum::default();
     for (before, value) in values.iter().enumerate() {
         let mut next = sum;
@@ -113,6 +130,14 @@ pub(super) fn max(a: f64, b: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn the_branch_free_mean_equals_the_guarded_one(values in proptest::collection::vec(proptest::num::f64::ANY, 1..12)) {
+            let (fast, guarded) = (mean(&values), guarded_mean(&values));
+            proptest::prop_assert!(fast == guarded || fast.is_nan() && guarded.is_nan());
+        }
+    }
 
     #[test]
     fn a_mean_survives_the_overflow_of_its_sum() {
