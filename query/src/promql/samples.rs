@@ -226,22 +226,27 @@ impl Instants<'_> {
     }
 }
 
+/// Returns the value of a gauge or sum at `row`; `None` for a stale marker.
+#[inline(always)]
+fn scalar(found: &SeriesSamples<'_>, row: usize) -> Option<f64> {
+    match found.value(row) {
+        _ if found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 => None,
+        ValueRef::Int(value) => Some(value as f64),
+        ValueRef::Double(value) => Some(value),
+        _ => None,
+    }
+}
+
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`Parts::extract`].
 pub(crate) fn extract_scalars(found: &SeriesSamples<'_>, windows: &Windows, series: &mut LeafSeries) {
     let kind = found.series.metric.kind;
     series.reset(is_delta(kind));
     let is_counter = is_counter(kind, Part::Value);
     let mut instants = Instants { windows, delta: series.delta, previous_ms: None };
-    let value_at = |row: usize| match found.value(row) {
-        _ if found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 => None,
-        ValueRef::Int(value) => Some(value as f64),
-        ValueRef::Double(value) => Some(value),
-        _ => None,
-    };
     let (times, starts) = (found.times_unix_nano, found.start_times_unix_nano);
     let mut row = 0;
     while row < times.len() {
-        let (instant, value) = (instants.next(times[row], starts[row]), value_at(row));
+        let (instant, value) = (instants.next(times[row], starts[row]), scalar(found, row));
         row += 1;
         let Some(Instant { time_ms, gap_ms, birth_ms }) = instant else { continue };
         if let Some(value) = value {
@@ -250,7 +255,8 @@ pub(crate) fn extract_scalars(found: &SeriesSamples<'_>, windows: &Windows, seri
             }
             series.births.extend(birth_ms.filter(|_| is_counter));
             push(series, time_ms, value, None);
-            while let Some(value) = (row < times.len()).then(|| value_at(row)).flatten()
+            while row < times.len()
+                && let Some(value) = scalar(found, row)
                 && let Some(time_ms) = instants.next_if_regular(times[row], starts[row])
             {
                 series.times.push(time_ms);
