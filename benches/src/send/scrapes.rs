@@ -124,6 +124,9 @@ async fn post(
         if status != StatusCode::TOO_MANY_REQUESTS && status != StatusCode::SERVICE_UNAVAILABLE {
             return Err(format!("{status}: {}", String::from_utf8_lossy(&response)).into());
         }
+        if refusals == 0 {
+            eprintln!("retrying after {status}: {}", String::from_utf8_lossy(&response));
+        }
         refusals += 1;
         tokio::time::sleep(BACKOFF).await;
     }
