@@ -5,7 +5,7 @@ mod distributions;
 mod head;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -186,18 +186,18 @@ impl Bucket {
         self.parts.read().parts[..len].iter().for_each(|(_, part)| visit(part));
     }
 
-    /// Selects from the bucket's first `len` request parts. Returns the parts of `tenant` whose shard and
+    /// Selects from the bucket's request parts at `indices`. Returns the parts of `tenant` whose shard and
     /// time range `take` accepts, grouped by batch.
     pub(crate) fn select(
         &self,
-        len: usize,
+        indices: Range<usize>,
         tenant: &Tenant,
         take: impl Fn(Shard, RangeInclusive<u64>) -> bool,
     ) -> Vec<MemParts> {
         let mut selected: Vec<MemParts> = Vec::new();
         let BucketParts { parts, tenants, .. } = &*self.parts.read();
         let Some(tenant) = tenants.get(tenant) else { return selected };
-        let taken = parts[..len].iter().filter(|(key, _)| {
+        let taken = parts[indices].iter().filter(|(key, _)| {
             key.tenant == *tenant && take(key.shard, key.min_time_unix_nano..=key.max_time_unix_nano)
         });
         for (_, part) in taken {

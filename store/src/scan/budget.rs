@@ -199,7 +199,7 @@ impl ScanBudget {
     }
 
     /// The size of the memory pool that this query shares with others, in bytes.
-    pub(super) fn memory_bytes_max(&self) -> usize {
+    pub fn memory_bytes_max(&self) -> usize {
         usize::try_from(self.used.memory.bytes_max).unwrap_or(usize::MAX)
     }
 

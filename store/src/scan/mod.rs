@@ -7,6 +7,7 @@
 pub mod budget;
 mod profile;
 mod batches;
+mod incremental;
 mod listing;
 mod predicate;
 mod prune;
@@ -43,6 +44,7 @@ pub use crate::page::{
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
+pub use incremental::ScanCheckpoint;
 pub use pin::Pin;
 pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};
 pub use profile::{Counter, Phase, PhaseTimer, Profile};
@@ -245,6 +247,19 @@ pub trait Scan: Send + Sync {
         budget: &ScanBudget,
         visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError>;
+
+    /// Same as [`Scan::scan`], but may omit the rows that the scans up to `checkpoint` have delivered, and may deliver rows
+    /// outside the time range. Flushes and compactions cause rows to be delivered again. The returned checkpoint is valid
+    /// only if the request had no predicate and the visitor did not end the scan early.
+    fn scan_since(
+        &self,
+        _checkpoint: &ScanCheckpoint,
+        request: &ScanRequest<'_>,
+        budget: &ScanBudget,
+        visit: BatchVisitor<'_>,
+    ) -> Result<ScanCheckpoint, ScanError> {
+        self.scan(request, budget, visit).map(|()| ScanCheckpoint::default())
+    }
 
     /// Visits the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are visited in
     /// id order, and omitted if they have no such span. Memory use does not grow with the number of traces.

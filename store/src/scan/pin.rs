@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 
 use oteld_ids::LogPosition;
 
+use super::incremental::{ScanCheckpoint, scan_since};
 use super::listing::span_dictionary;
 use super::pin_source::Sources;
 use super::split_traces::read_traces;
@@ -116,7 +117,12 @@ impl Pin {
     }
 
     /// Returns the memtable batches and segments to scan for `signal` and `scope`, excluding expired rows.
-    fn sources<'a>(&'a self, signal: Signal, scope: &'a ScanScope, budget: &'a ScanBudget) -> Sources<'a> {
+    pub(super) fn sources<'a>(
+        &'a self,
+        signal: Signal,
+        scope: &'a ScanScope,
+        budget: &'a ScanBudget,
+    ) -> Sources<'a> {
         let floor = floor_of(&self.floors, signal, &scope.tenant);
         Sources::new(self, signal, scope, Times::new(signal, &scope.time_unix_nano, floor), budget)
     }
@@ -173,6 +179,16 @@ impl Scan for Pin {
             sources.partition(index, count);
         }
         batches::scan(&sources, request, visit)
+    }
+
+    fn scan_since(
+        &self,
+        checkpoint: &ScanCheckpoint,
+        request: &ScanRequest<'_>,
+        budget: &ScanBudget,
+        visit: BatchVisitor<'_>,
+    ) -> Result<ScanCheckpoint, ScanError> {
+        scan_since(self, checkpoint, request, budget, visit)
     }
 
     fn traces_by_id(

@@ -127,7 +127,7 @@ impl<'a> Sources<'a> {
             .collect();
         let select = |pinned: &PinnedBucket| {
             let take = |shard, between| scope.shards.contains(&shard) && may_have(between);
-            pinned.bucket.select(pinned.len, &scope.tenant, take)
+            pinned.bucket.select(0..pinned.len, &scope.tenant, take)
         };
         let parts =
             if signal == Signal::Metrics { Vec::new() } else { buckets.drain(..).flat_map(select).collect() };
