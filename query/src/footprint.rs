@@ -45,6 +45,7 @@ impl LeafReply {
             LeafReply::Trace(traceql::LeafReply::Metrics(reply)) => trace_metrics_bytes(reply),
             // These replies consist of structs with named fields, and their item counts are limited.
             LeafReply::Trace(_) => 2 * wire_bytes,
+            LeafReply::Analysis(reply) => reply.decoded_bytes(wire_bytes),
         }
     }
 }

@@ -38,6 +38,7 @@
 //! # Ok::<(), oteld_query::QueryError>(())
 //! ```
 
+pub mod analysis;
 pub mod duration;
 pub mod error;
 pub mod footprint;
@@ -62,12 +63,13 @@ use serde::{Deserialize, Serialize};
 pub use error::{QueryError, QueryErrorKind};
 pub use limits::Limits;
 
-/// The part of a query that runs on a storage node (a leaf), with one variant per query language.
+/// The part of a query that runs on a storage node (a leaf), with one variant per query engine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeafRequest {
     Prom(promql::LeafRequest),
     Log(logql::LeafRequest),
     Trace(traceql::LeafRequest),
+    Analysis(analysis::LeafRequest),
 }
 
 impl LeafRequest {
@@ -84,6 +86,7 @@ impl LeafRequest {
             LeafRequest::Trace(Names(request)) if !request.of.has_filter() => Partitioning::None,
             LeafRequest::Trace(Traces(request)) if request.trace_ids.len() == 1 => Partitioning::None,
             LeafRequest::Trace(_) => Partitioning::ByShard,
+            LeafRequest::Analysis(request) => request.partitioning(),
         }
     }
 }
@@ -104,6 +107,7 @@ pub enum LeafReply {
     Prom(promql::LeafReply),
     Log(logql::LeafReply),
     Trace(traceql::LeafReply),
+    Analysis(analysis::LeafReply),
 }
 
 /// Execution context of a storage node request: the data to scan and the limits to enforce.
@@ -115,14 +119,30 @@ pub struct LeafContext<'a> {
     pub limits: &'a Limits,
 }
 
-/// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
+/// Data that the queries of one store derive from its rows and keep for later queries.
+#[derive(Debug, Default)]
+pub struct LeafCaches {
+    trace_vectors: analysis::VectorCache,
+}
+
+impl LeafCaches {
+    /// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
+    pub fn execute(&self, context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
+        Ok(match request {
+            LeafRequest::Prom(request) => {
+                promql::describe(request, context.budget.profile());
+                LeafReply::Prom(promql::leaf(context, request)?)
+            }
+            LeafRequest::Log(request) => LeafReply::Log(logql::leaf(context, request)?),
+            LeafRequest::Trace(request) => LeafReply::Trace(traceql::leaf(context, request)?),
+            LeafRequest::Analysis(request) => {
+                LeafReply::Analysis(analysis::leaf(context, request, &self.trace_vectors)?)
+            }
+        })
+    }
+}
+
+/// Same as [`LeafCaches::execute`], without keeping anything.
 pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
-    Ok(match request {
-        LeafRequest::Prom(request) => {
-            promql::describe(request, context.budget.profile());
-            LeafReply::Prom(promql::leaf(context, request)?)
-        }
-        LeafRequest::Log(request) => LeafReply::Log(logql::leaf(context, request)?),
-        LeafRequest::Trace(request) => LeafReply::Trace(traceql::leaf(context, request)?),
-    })
+    LeafCaches::default().execute(context, request)
 }

@@ -20,7 +20,7 @@ pub(crate) const SHARDS: u32 = 24;
 pub(crate) const UNSPLIT_SHARDS: u32 = 4;
 
 pub(crate) struct TestStore {
-    store: Store,
+    pub(crate) store: Store,
     _dir: tempfile::TempDir,
 }
 

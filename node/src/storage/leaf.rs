@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use oteld_env::{Env, Stage};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{LeafRequest, Refusal};
-use oteld_query::{LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
+use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
 use oteld_store::Pin;
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::ScanBudget;
@@ -26,6 +26,7 @@ use crate::storage::read_barrier::ReadBarrier;
 pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
+    caches: Arc<LeafCaches>,
     /// Permits that limit the number of concurrent scans.
     scans: Arc<Semaphore>,
     /// Permits for the extra cores that a query may use to scan in parallel.
@@ -63,7 +64,13 @@ impl Leaf {
     pub fn new(env: Env, barrier: ReadBarrier) -> Self {
         let cores = env.tasks.parallelism();
         let (scans, idle_cores) = (Semaphore::new(cores * SCANS_PER_CORE), Semaphore::new(cores - 1));
-        Leaf { env, barrier, scans: Arc::new(scans), idle_cores: Arc::new(idle_cores) }
+        Leaf {
+            env,
+            barrier,
+            caches: Arc::default(),
+            scans: Arc::new(scans),
+            idle_cores: Arc::new(idle_cores),
+        }
     }
 
     /// Executes this storage node's share of a query. The result covers all acknowledged writes unless the
@@ -117,13 +124,13 @@ impl Leaf {
         let (parts, _cores) = self.partition(&pin, &shards, partitioning);
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
-            let (shared, budget) = (shared.clone(), budget.clone());
+            let (shared, budget, caches) = (shared.clone(), budget.clone(), self.caches.clone());
             self.env.tasks.blocking(move || {
                 let (tenant, query, limits, _) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
                     let (tenant, shards) = (tenant.clone(), shards.clone());
-                    oteld_query::leaf(&LeafContext { scan, tenant, shards, budget, limits }, query)
+                    caches.execute(&LeafContext { scan, tenant, shards, budget, limits }, query)
                 };
                 let answered = match may_lack {
                     true => execute_on_readable_data(&pin, &budget, answer),

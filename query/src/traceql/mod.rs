@@ -11,7 +11,7 @@ pub mod parser;
 
 mod batch_filter;
 mod candidates;
-mod columns;
+pub(crate) mod columns;
 mod display;
 mod fields;
 mod filter;
@@ -19,10 +19,10 @@ mod item;
 mod pipeline;
 mod predicate;
 mod projection;
-mod stream_fields;
+pub(crate) mod stream_fields;
 mod summary;
 pub mod trace;
-mod tree;
+pub(crate) mod tree;
 mod whole_traces;
 
 pub mod by_id;

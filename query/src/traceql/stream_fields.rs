@@ -17,7 +17,7 @@ const ENTRIES_MAX: usize = 1 << 15;
 
 /// A value that depends only on a span's stream.
 #[derive(Debug, PartialEq)]
-pub(super) enum StreamField {
+pub(crate) enum StreamField {
     /// The service name, or an empty string.
     Service,
     ResourceAttribute(String),
@@ -55,11 +55,11 @@ struct Dictionary {
 
 /// The stream fields that a query has evaluated.
 #[derive(Debug, Default)]
-pub(super) struct StreamFields(RefCell<Vec<(StreamField, Dictionary)>>);
+pub(crate) struct StreamFields(RefCell<Vec<(StreamField, Dictionary)>>);
 
 impl StreamFields {
     /// Returns the value of `field` for each span.
-    pub(super) fn read(&self, batch: &ColumnBatch<'_>, field: StreamField) -> Result<Vector, FormatError> {
+    pub(crate) fn read(&self, batch: &ColumnBatch<'_>, field: StreamField) -> Result<Vector, FormatError> {
         let (mut fields, column) = (self.0.borrow_mut(), batch.streams()?);
         if fields.iter().map(|(_, dictionary)| dictionary.by_stream.len()).sum::<usize>() > ENTRIES_MAX {
             fields.clear();

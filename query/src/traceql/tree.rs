@@ -145,11 +145,11 @@ impl Tree {
 }
 
 /// The fields of a span that determine its parent. `S` identifies a service.
-pub(super) struct TreeNode<S> {
-    pub(super) span_id: [u8; 8],
-    pub(super) parent_id: [u8; 8],
-    pub(super) kind: u8,
-    pub(super) service: S,
+pub(crate) struct TreeNode<S> {
+    pub(crate) span_id: [u8; 8],
+    pub(crate) parent_id: [u8; 8],
+    pub(crate) kind: u8,
+    pub(crate) service: S,
 }
 
 /// Finds each span's parent. If a client and a server span share an id, as in Zipkin, the client is the server's
@@ -179,7 +179,7 @@ fn parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
 }
 
 /// Same as [`parents`], with cycles broken as in a [`Tree`].
-pub(super) fn acyclic_parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
+pub(crate) fn acyclic_parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
     let mut parents = parents(spans);
     // A cycle needs a parent that starts after its child.
     if parents.iter().enumerate().any(|(index, parent)| *parent > Some(index)) {

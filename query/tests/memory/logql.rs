@@ -69,7 +69,7 @@ fn vector_queries(input: &str) -> Vec<String> {
 }
 
 /// Builds `count` records in `streams` streams, each with a unique attribute `n`.
-fn logs(count: u32, streams: u32, line: impl Fn(u32) -> String) -> [Rows; 1] {
+pub(crate) fn logs(count: u32, streams: u32, line: impl Fn(u32) -> String) -> [Rows; 1] {
     let stream = |number: u32| {
         let attributes = [("service.name", format!("service-{number}").as_str())].into_iter().collect();
         let (resource, scope) =

@@ -6,5 +6,6 @@
 mod harness;
 mod promql;
 mod coverage;
+mod analysis;
 mod logql;
 mod traceql;

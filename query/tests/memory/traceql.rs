@@ -59,7 +59,7 @@ const METRICS: &[&str] = &[
 
 /// Builds `count` spans in binary trees of `per_trace` spans. Each span has a unique name and unique
 /// attributes `n` and `text`.
-fn spans(count: u64, per_trace: u64, text_bytes: usize) -> impl Iterator<Item = Rows> {
+pub(crate) fn spans(count: u64, per_trace: u64, text_bytes: usize) -> impl Iterator<Item = Rows> {
     let streams = ["front", "back"].map(|name| {
         let attributes = [("service.name", name)].into_iter().collect();
         let (resource, scope) =

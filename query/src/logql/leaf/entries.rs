@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_store::model::{LogRow, RequestId, Signal};
-use oteld_store::scan::{Deduplication, Order, Phase, ScanBudget, ScanError, ScanRequest, TopLogs};
+use oteld_store::scan::{Deduplication, Order, Phase, Predicate, ScanBudget, ScanRequest, TopLogs};
 use serde::{Deserialize, Serialize};
 
-use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline, PipelineOutput};
+use super::super::pipeline::{Pipeline, PipelineOutput};
 use super::super::request::{Direction, EntriesRequest};
 use super::super::selector::StreamSelector;
 use super::super::view::Labels;
-use super::{row_projection, scope};
+use super::lines::LineSelection;
+use super::scope;
 use crate::footprint::log_labels_bytes;
-use crate::{LeafContext, QueryError, QueryErrorKind, vectorized};
+use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Maximum bytes of lines and labels per reply. Bounded because the front node buffers all storage nodes'
 /// replies at once.
@@ -51,42 +52,24 @@ pub(super) fn entries(
     context: &LeafContext<'_>,
     request: &EntriesRequest,
 ) -> Result<EntriesReply, QueryError> {
-    let (budget, stages) = (context.budget, &request.query.stages);
-    let (selector, pipeline) =
-        (StreamSelector::new(&request.query.selector, budget)?, Pipeline::new(stages)?);
-    let (plan, projection) = (BatchPlan::new(&pipeline, Some(Demand::default())), row_projection(stages, []));
+    let budget = context.budget;
+    let filter = LineSelection::new(&request.query, budget)?;
     let order = match request.direction {
         Direction::Forward => Order::OldestFirst,
         Direction::Backward => Order::NewestFirst,
     };
     let scope = scope(context, request.time_unix_nano.clone());
-    let predicate = pipeline.predicate(&selector, None);
+    let limit = request.limit.min(context.limits.entries_max);
+    let mut top = TopLogs::new(order, limit, budget);
     let scan = ScanRequest {
         order,
         // The heap deduplicates.
         deduplication: Deduplication::Off,
-        ..ScanRequest::new(Signal::Logs, &scope, &predicate)
+        ..ScanRequest::new(Signal::Logs, &scope, &Predicate::True)
     };
-    let limit = request.limit.min(context.limits.entries_max);
-    let mut top = TopLogs::new(order, limit, budget);
-    budget.profile().describe(|| format!("{plan} | limit {limit}"));
-    vectorized::scan(context, &scan, &mut |batch| {
-        let timer = budget.profile().time(Phase::Filter);
-        let mut frame = Frame::new(batch, &selector, budget)?;
-        frame.run(&plan)?;
-        if !plan.is_complete {
-            let passes = |(row, view)| {
-                budget.check().map(|()| pipeline.run(&row, view, projection.as_ref()).is_some())
-            };
-            let mask: Vec<bool> =
-                frame.rows(projection.as_deref(), true)?.map(passes).collect::<Result<_, ScanError>>()?;
-            frame.retain(&mask);
-        }
-        drop(timer);
-        Ok(top.add(frame.batch)?)
-    })?;
+    filter.scan(context, scan, &format!("limit {limit}"), &mut |frame| Ok(top.add(frame.batch)?))?;
     let _timer = budget.profile().time(Phase::Materialize);
-    reply(top.into_rows(), &selector, &pipeline, budget)
+    reply(top.into_rows(), &filter.selector, &filter.pipeline, budget)
 }
 
 /// Builds the lines and all labels of the selected rows.

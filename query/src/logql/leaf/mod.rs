@@ -1,6 +1,7 @@
 //! Executes LogQL requests on one storage node's rows.
 
 mod entries;
+mod lines;
 mod samples;
 mod streams;
 mod windows;
@@ -22,6 +23,7 @@ pub use entries::{EntriesReply, LeafEntry};
 pub use streams::StreamVolume;
 pub use windows::{PackedValues, Partial, SeriesPartials};
 
+pub(crate) use lines::scan_lines;
 pub(super) use windows::too_many_samples;
 
 /// A storage node's reply to a LogQL request. The variant matches the request's variant.

@@ -1,0 +1,285 @@
+//! Compares a time window with a baseline, and ranks the services that may have caused the difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::errors::ErrorGroups;
+use super::operations::{OperationProfile, SpanStatistics};
+use super::trace::Operation;
+
+/// Added to both self times of a ratio, so that changes of very short operations do not count.
+const LATENCY_FLOOR_MS: f64 = 5.0;
+/// An operation needs this many spans in both windows to be ranked, and to be an anomaly.
+const RANKED_SPANS_MIN: u64 = 2;
+const ANOMALOUS_SPANS_MIN: u64 = 5;
+/// A change by this binary logarithm is shown as evidence, and is an anomaly.
+const EVIDENCE_SCORE_MIN: f64 = 0.5;
+const ANOMALY_SCORE_MIN: f64 = 2.0;
+/// A count is shown as evidence, and is an anomaly, at this many standard deviations of a Poisson distribution.
+const EVIDENCE_DEVIATIONS_MIN: f64 = 3.0;
+const ANOMALY_DEVIATIONS_MIN: f64 = 10.0;
+/// Callers often log the failures of the services that they call, so error logs count less than failed spans.
+const LOG_WEIGHT: f64 = 0.25;
+/// A call can be missing only if at least this share of its parents made it in the baseline.
+const USUAL_SHARE_MIN: f64 = 0.9;
+/// Added to the number of edges in their mean, so that several slow edges outweigh a single one.
+const EDGE_SMOOTHING: f64 = 0.25;
+const EVIDENCE_MAX: usize = 5;
+
+/// The telemetry of one time window.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    pub duration_nanos: u64,
+    pub profile: OperationProfile,
+    pub error_logs: ErrorGroups,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvidenceKind {
+    /// The mean self time of an operation in milliseconds.
+    LocalLatency,
+    /// The mean time in milliseconds that a call takes in addition to the callee's span: network and queueing.
+    CallLatency,
+    /// The number of failed spans without a failed child.
+    Failures,
+    /// The number of error logs of one group.
+    ErrorLogs,
+    /// The number of spans that make a call that nearly all of them made in the baseline.
+    MissingCalls,
+}
+
+/// A value that differs from the baseline.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Evidence {
+    pub kind: EvidenceKind,
+    /// The operation, call or error pattern.
+    pub subject: String,
+    /// The baseline's value. Counts are scaled to the window's traffic.
+    pub expected: f64,
+    pub observed: f64,
+    /// The size of the change, as the binary logarithm of a smoothed ratio.
+    pub score: f64,
+    pub is_anomaly: bool,
+    pub example_trace_id: Option<[u8; 16]>,
+}
+
+/// A service that differs from the baseline.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Suspect {
+    pub service: String,
+    pub score: f64,
+    /// The anomalies first, and then by descending score.
+    pub evidence: Vec<Evidence>,
+}
+
+/// A pair of operations of which the parent often calls the child many times.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RepeatedCalls {
+    pub parent: Operation,
+    pub child: Operation,
+    /// The number of parent spans that repeat the call.
+    pub parents: u64,
+    pub calls: u64,
+    pub calls_max: u64,
+    pub total_ms: f64,
+    /// Whether no parent repeated the call in the baseline.
+    pub is_new: bool,
+    pub example_trace_id: [u8; 16],
+}
+
+/// The scores of one service.
+#[derive(Default)]
+struct Scores<'a> {
+    local: f64,
+    /// The greatest score of the calls from one service to another, for those that include this service.
+    edges: BTreeMap<(&'a str, &'a str), f64>,
+    errors: f64,
+    evidence: Vec<Evidence>,
+}
+
+type Services<'a> = BTreeMap<&'a str, Scores<'a>>;
+
+/// Returns the services that have evidence, the most likely cause first.
+///
+/// A service scores the greatest slowdown of its own operations, plus the mean slowdown of its incoming and outgoing calls,
+/// plus the greatest increase of its errors. A delay in a service's network slows all its calls, but only one of each
+/// neighbour's. If a neighbour has no other calls, the service with more slow calls wins.
+pub fn rank_services(window: &Observation, baseline: &Observation) -> Vec<Suspect> {
+    let mut services = Services::new();
+    compare_latencies(&window.profile, &baseline.profile, &mut services);
+    compare_failures(&window.profile, &baseline.profile, &mut services);
+    compare_error_logs(window, baseline, &mut services);
+    compare_calls(&window.profile, &baseline.profile, &mut services);
+    let suspect = |(service, Scores { local, edges, errors, mut evidence }): (&str, Scores<'_>)| {
+        evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
+        evidence.truncate(EVIDENCE_MAX);
+        let calls = edges.values().sum::<f64>() / (edges.len() as f64 + EDGE_SMOOTHING);
+        Suspect { service: service.to_owned(), score: local + calls + errors, evidence }
+    };
+    let mut suspects: Vec<_> =
+        services.into_iter().map(suspect).filter(|of| !of.evidence.is_empty()).collect();
+    suspects.sort_by(|a, b| b.score.total_cmp(&a.score));
+    suspects
+}
+
+/// Returns the repeated calls of a window, by descending total duration.
+pub fn repeated_calls(window: &OperationProfile, baseline: &OperationProfile) -> Vec<RepeatedCalls> {
+    let repeated = window.children.iter().filter(|(_, calls)| calls.repeating_parents > 0);
+    let mut all: Vec<_> = repeated
+        .map(|(key, calls)| RepeatedCalls {
+            parent: key.0.clone(),
+            child: key.1.clone(),
+            parents: calls.repeating_parents,
+            calls: calls.repeated_calls,
+            calls_max: calls.most_calls.0,
+            total_ms: calls.repeated_ms,
+            is_new: baseline.traces > 0
+                && baseline.children.get(key).is_none_or(|before| before.repeating_parents == 0),
+            example_trace_id: calls.most_calls.1,
+        })
+        .collect();
+    all.sort_by(|a, b| b.total_ms.total_cmp(&a.total_ms));
+    all
+}
+
+fn growth(observed: f64, expected: f64, floor: f64) -> f64 {
+    ((observed + floor) / (expected + floor)).log2().max(0.0)
+}
+
+fn compare_latencies<'a>(
+    window: &'a OperationProfile,
+    baseline: &OperationProfile,
+    services: &mut Services<'a>,
+) {
+    let mean = |of: &SpanStatistics| of.self_ms / of.count as f64;
+    // Unlike the mean, it ignores a few outliers, which every healthy window has.
+    let geometric_mean = |of: &SpanStatistics| (of.log_self_ms / of.count as f64).exp_m1();
+    for (key @ (operation, callee), now) in &window.spans {
+        let Some(before) =
+            baseline.spans.get(key).filter(|before| before.count.min(now.count) >= RANKED_SPANS_MIN)
+        else {
+            continue;
+        };
+        let score = growth(mean(now), mean(before), LATENCY_FLOOR_MS);
+        let is_anomaly = now.count.min(before.count) >= ANOMALOUS_SPANS_MIN
+            && growth(geometric_mean(now), geometric_mean(before), LATENCY_FLOOR_MS) >= ANOMALY_SCORE_MIN;
+        let evidence = (score >= EVIDENCE_SCORE_MIN || is_anomaly).then(|| Evidence {
+            kind: if callee.is_some() { EvidenceKind::CallLatency } else { EvidenceKind::LocalLatency },
+            subject: match callee {
+                Some(callee) => format!("{operation} -> {callee}"),
+                None => operation.name.clone(),
+            },
+            expected: mean(before),
+            observed: mean(now),
+            score,
+            is_anomaly,
+            example_trace_id: Some(now.slowest.1),
+        });
+        for service in [&operation.service].into_iter().chain(callee) {
+            let scores = services.entry(service).or_default();
+            let greatest = match callee {
+                Some(callee) => scores.edges.entry((&operation.service, callee)).or_default(),
+                None => &mut scores.local,
+            };
+            *greatest = greatest.max(score);
+            scores.evidence.extend(evidence.clone());
+        }
+    }
+}
+
+/// Returns evidence if `observed` errors are significantly more than `expected`.
+fn excess(
+    kind: EvidenceKind,
+    subject: &str,
+    observed: u64,
+    expected: f64,
+    example: Option<[u8; 16]>,
+) -> Option<Evidence> {
+    let observed = observed as f64;
+    let (deviations, score) =
+        ((observed - expected) / (expected + 1.0).sqrt(), growth(observed, expected, 1.0));
+    (deviations >= EVIDENCE_DEVIATIONS_MIN && score >= EVIDENCE_SCORE_MIN).then(|| Evidence {
+        kind,
+        subject: subject.to_owned(),
+        expected,
+        observed,
+        score,
+        is_anomaly: deviations >= ANOMALY_DEVIATIONS_MIN && score >= ANOMALY_SCORE_MIN,
+        example_trace_id: example,
+    })
+}
+
+/// Adds up the calls and the other spans of each operation.
+fn by_operation(profile: &OperationProfile) -> BTreeMap<&Operation, SpanStatistics> {
+    let mut totals = BTreeMap::<_, SpanStatistics>::new();
+    for ((operation, _), statistics) in &profile.spans {
+        super::Merge::merge(totals.entry(operation).or_default(), *statistics);
+    }
+    totals
+}
+
+fn compare_failures<'a>(
+    window: &'a OperationProfile,
+    baseline: &OperationProfile,
+    services: &mut Services<'a>,
+) {
+    let before = by_operation(baseline);
+    for (operation, now) in by_operation(window).into_iter().filter(|_| baseline.traces > 0) {
+        let rate = before.get(operation).map_or(0.0, |before| before.failures as f64 / before.count as f64);
+        let (expected, example) = (rate * now.count as f64, Some(now.last_failure.1));
+        if let Some(evidence) =
+            excess(EvidenceKind::Failures, &operation.name, now.failures, expected, example)
+        {
+            let scores = services.entry(&operation.service).or_default();
+            scores.errors = scores.errors.max(evidence.score);
+            scores.evidence.push(evidence);
+        }
+    }
+}
+
+fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, services: &mut Services<'a>) {
+    let traffic = match (window.profile.traces, baseline.profile.traces) {
+        (0, _) | (_, 0) => window.duration_nanos as f64 / baseline.duration_nanos.max(1) as f64,
+        (now, before) => now as f64 / before as f64,
+    };
+    for (id, group) in &window.error_logs.groups {
+        let expected = baseline.error_logs.groups.get(id).map_or(0.0, |before| before.count as f64 * traffic);
+        let example = group.examples.first().map(|(_, trace_id)| *trace_id);
+        if let Some(evidence) =
+            excess(EvidenceKind::ErrorLogs, &group.pattern, group.count, expected, example)
+        {
+            let scores = services.entry(&group.service).or_default();
+            scores.errors = scores.errors.max(LOG_WEIGHT * evidence.score);
+            scores.evidence.push(evidence);
+        }
+    }
+}
+
+/// Finds calls that went missing. They are evidence against the caller, and against a callee that has no spans at all.
+fn compare_calls<'a>(window: &OperationProfile, baseline: &'a OperationProfile, services: &mut Services<'a>) {
+    let (parents_now, parents_before) = (by_operation(window), by_operation(baseline));
+    let active: BTreeSet<&str> = parents_now.keys().map(|operation| operation.service.as_str()).collect();
+    for (key @ (parent, child), before) in &baseline.children {
+        let (Some(now), Some(all_before)) = (parents_now.get(parent), parents_before.get(parent)) else {
+            continue;
+        };
+        let share = before.parents as f64 / all_before.count as f64;
+        let (expected, observed) =
+            (share * now.count as f64, window.children.get(key).map_or(0, |now| now.parents) as f64);
+        let (deviations, score) =
+            ((expected - observed) / (expected + 1.0).sqrt(), growth(expected, observed, 1.0));
+        let is_usual = share >= USUAL_SHARE_MIN && all_before.count >= ANOMALOUS_SPANS_MIN;
+        if !is_usual || deviations < EVIDENCE_DEVIATIONS_MIN || score < EVIDENCE_SCORE_MIN {
+            continue;
+        }
+        let is_anomaly = deviations >= ANOMALY_DEVIATIONS_MIN && score >= ANOMALY_SCORE_MIN;
+        let (kind, subject) = (EvidenceKind::MissingCalls, format!("{parent} -> {child}"));
+        let evidence =
+            Evidence { kind, subject, expected, observed, score, is_anomaly, example_trace_id: None };
+        if !active.contains(child.service.as_str()) {
+            let scores = services.entry(&child.service).or_default();
+            scores.errors = scores.errors.max(score);
+            scores.evidence.push(evidence.clone());
+        }
+        services.entry(&parent.service).or_default().evidence.push(evidence);
+    }
+}

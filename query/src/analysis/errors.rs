@@ -1,0 +1,265 @@
+//! Groups error logs and failed spans by service, exception type and masked message. Groups are not clustered further,
+//! so their ids are stable.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
+
+use oteld_store::model::{Signal, Span};
+use oteld_store::scan::{Field, Flow, Predicate, Projection, Scalar, ScanBudget, ScanError, ScanRequest};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::mask::mask;
+use super::{Merge, scope};
+use crate::logql::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Stage};
+use crate::logql::leaf::scan_lines;
+use crate::text::scalar_text;
+use crate::traceql::trace::service_name;
+use crate::{LeafContext, QueryError, vectorized};
+
+/// Maximum number of groups in one reply. Errors of further groups are only counted in total.
+const GROUPS_MAX: usize = 10_000;
+/// Maximum number of example traces per group.
+const EXAMPLES_MAX: usize = 5;
+/// Messages, types and service names are truncated to this length in bytes.
+const TEXT_BYTES_MAX: usize = 2048;
+
+/// OpenTelemetry's semantic conventions for exceptions, and its status code of failed spans.
+const EXCEPTION_EVENT: &str = "exception";
+const EXCEPTION_MESSAGE: &str = "exception.message";
+const EXCEPTION_TYPE: &str = "exception.type";
+const ERROR_TYPE: &str = "error.type";
+pub(super) const STATUS_ERROR: u8 = 2;
+
+/// The signal that reported an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ErrorSource {
+    /// A log record whose detected level is `error`, `critical` or `fatal`.
+    Log,
+    /// A span with the error status.
+    Span,
+}
+
+/// A request for error groups. An absent filter selects everything.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ErrorsRequest {
+    /// Selects by a record's time or a span's start.
+    pub time_unix_nano: Range<u64>,
+    pub source: Option<ErrorSource>,
+    pub service: Option<String>,
+    /// Text that the message or the exception type contains, ignoring case.
+    pub text: Option<String>,
+}
+
+/// Errors with the same source, service, exception type and masked message.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ErrorGroup {
+    pub source: ErrorSource,
+    pub service: String,
+    /// Empty if it is unknown.
+    pub exception_type: String,
+    pub pattern: String,
+    /// The message of the latest error.
+    pub message: String,
+    pub count: u64,
+    pub first_unix_nano: u64,
+    pub last_unix_nano: u64,
+    /// The latest distinct traces, each with the time of its error, newest first.
+    pub examples: Vec<(u64, [u8; 16])>,
+}
+
+impl ErrorGroup {
+    /// Adds `count` errors within `first..=last`, of which the latest has `message`.
+    fn add(&mut self, count: u64, (first, last): (u64, u64), message: &str) {
+        self.count += count;
+        self.first_unix_nano = self.first_unix_nano.min(first);
+        if (last, message) > (self.last_unix_nano, &self.message) {
+            self.last_unix_nano = last;
+            message.clone_into(&mut self.message);
+        }
+    }
+
+    fn add_example(&mut self, example: (u64, [u8; 16])) {
+        match self.examples.iter_mut().find(|(_, id)| *id == example.1) {
+            Some(known) => *known = example.max(*known),
+            None => self.examples.push(example),
+        }
+        self.examples.sort_unstable_by(|a, b| b.cmp(a));
+        self.examples.truncate(EXAMPLES_MAX);
+    }
+}
+
+/// The errors of some shards.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ErrorGroups {
+    /// The groups by id, which is a hash of their source, service, exception type and pattern.
+    pub groups: BTreeMap<u64, ErrorGroup>,
+    /// The number of errors that exceeded the limit on groups.
+    pub ungrouped: u64,
+}
+
+impl Merge for ErrorGroups {
+    fn merge(&mut self, other: Self) {
+        self.ungrouped += other.ungrouped;
+        for (id, group) in other.groups {
+            let Some(known) = self.groups.get_mut(&id) else {
+                self.groups.insert(id, group);
+                continue;
+            };
+            known.add(group.count, (group.first_unix_nano, group.last_unix_nano), &group.message);
+            group.examples.into_iter().for_each(|example| known.add_example(example));
+        }
+    }
+}
+
+/// One error log or failed span.
+struct Occurrence<'a> {
+    source: ErrorSource,
+    service: &'a str,
+    exception_type: &'a str,
+    message: &'a str,
+    time_unix_nano: u64,
+    trace_id: [u8; 16],
+}
+
+struct Collector<'a> {
+    request: &'a ErrorsRequest,
+    budget: &'a ScanBudget,
+    /// The request's text in lower case.
+    needle: Option<String>,
+    pattern: String,
+    reply: ErrorGroups,
+}
+
+fn truncated(text: &str) -> &str {
+    let is_boundary = |end: &usize| text.is_char_boundary(*end);
+    &text[..(0..=TEXT_BYTES_MAX.min(text.len())).rfind(is_boundary).unwrap_or_default()]
+}
+
+impl Collector<'_> {
+    fn add(&mut self, error: Occurrence<'_>) -> Result<(), ScanError> {
+        let Occurrence { source, service, exception_type, message, time_unix_nano: time, trace_id } = error;
+        let is_found = |needle: &String| {
+            [message, exception_type].iter().any(|text| text.to_lowercase().contains(needle))
+        };
+        if self.request.service.as_ref().is_some_and(|only| only != service)
+            || !self.needle.as_ref().is_none_or(is_found)
+        {
+            return Ok(());
+        }
+        // A stack trace does not change the group.
+        mask(message.trim().lines().next().unwrap_or_default(), &mut self.pattern);
+        let [service, exception_type, message] = [service, exception_type, message].map(truncated);
+        let key = [service, exception_type, &self.pattern];
+        let id = key.iter().fold(source as u64, |hash, field| xxh3_64_with_seed(field.as_bytes(), hash));
+        let is_full = self.reply.groups.len() >= GROUPS_MAX;
+        let group = match self.reply.groups.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(_) if is_full => {
+                self.reply.ungrouped += 1;
+                return Ok(());
+            }
+            Entry::Vacant(vacant) => {
+                self.budget.reserve(4 * size_of::<ErrorGroup>() + key.map(str::len).iter().sum::<usize>())?;
+                let [service, exception_type, pattern] = key.map(str::to_owned);
+                let (message, examples) = Default::default();
+                let (first_unix_nano, last_unix_nano) = (time, time);
+                vacant.insert(ErrorGroup {
+                    source,
+                    service,
+                    exception_type,
+                    pattern,
+                    message,
+                    count: 0,
+                    first_unix_nano,
+                    last_unix_nano,
+                    examples,
+                })
+            }
+        };
+        let capacity = group.message.capacity();
+        group.add(1, (time, time), message);
+        if trace_id != [0; 16] {
+            group.add_example((time, trace_id));
+        }
+        match group.message.capacity().saturating_sub(capacity) {
+            0 => Ok(()),
+            growth => self.budget.reserve(growth),
+        }
+    }
+
+    fn add_logs(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
+        let (name, value) = ("detected_level".to_owned(), "error|critical|fatal".to_owned());
+        let stages = vec![Stage::Filter(LabelFilter::Matches(Matcher { name, op: MatchOp::Regex, value }))];
+        let (query, time) = (LogQuery { selector: Vec::new(), stages }, self.request.time_unix_nano.clone());
+        scan_lines(context, &query, time, "group errors", &mut |batch, _| {
+            let messages = batch.bodies()?.null_if(|body| body.text().is_empty());
+            let messages = messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?);
+            let types = batch.attribute(EXCEPTION_TYPE)?.coalesce(batch.attribute(ERROR_TYPE)?);
+            let streams = batch.streams()?;
+            for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
+                self.add(Occurrence {
+                    source: ErrorSource::Log,
+                    service: service_name(&streams.streams[streams.indices[row] as usize].resource),
+                    exception_type: &scalar_text(types.get(row)),
+                    message: &scalar_text(messages.get(row)),
+                    time_unix_nano: *time,
+                    trace_id,
+                })?;
+            }
+            Ok(())
+        })
+    }
+
+    fn add_spans(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
+        let time = &self.request.time_unix_nano;
+        let (scope, predicate) =
+            (scope(context, time.clone()), Predicate::Level(STATUS_ERROR..=STATUS_ERROR));
+        let is_read = |key: &str| [EXCEPTION_MESSAGE, EXCEPTION_TYPE, ERROR_TYPE].contains(&key);
+        let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
+        let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
+        vectorized::scan(context, &request, &mut |mut batch| {
+            batch.retain(
+                &batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))),
+            );
+            for row in
+                batch.spans(&projection)?.iter().filter(|row| time.contains(&row.span.start_time_unix_nano))
+            {
+                let (exception_type, message) = describe_failure(&row.span);
+                self.add(Occurrence {
+                    source: ErrorSource::Span,
+                    service: service_name(&row.stream.resource),
+                    exception_type,
+                    message,
+                    time_unix_nano: row.span.start_time_unix_nano,
+                    trace_id: row.span.trace_id,
+                })?;
+            }
+            Ok(Flow::Continue)
+        })
+    }
+}
+
+/// Returns the exception type and message of a failed span. Without either an exception or a status message, the
+/// message is the span's name.
+fn describe_failure(span: &Span) -> (&str, &str) {
+    let event = span.events.iter().rfind(|event| &*event.name == EXCEPTION_EVENT);
+    let attribute =
+        |key| event.and_then(|event| event.attributes.get_str(key)).or_else(|| span.attributes.get_str(key));
+    let messages = [attribute(EXCEPTION_MESSAGE).unwrap_or_default(), &span.status_message];
+    let message = messages.into_iter().find(|message| !message.is_empty()).unwrap_or(&span.name);
+    (attribute(EXCEPTION_TYPE).or_else(|| attribute(ERROR_TYPE)).unwrap_or_default(), message)
+}
+
+pub(super) fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {
+    let (needle, (pattern, reply)) = (request.text.as_deref().map(str::to_lowercase), Default::default());
+    let mut collector = Collector { request, budget: context.budget, needle, pattern, reply };
+    if request.source != Some(ErrorSource::Span) {
+        collector.add_logs(context)?;
+    }
+    if request.source != Some(ErrorSource::Log) {
+        collector.add_spans(context)?;
+    }
+    Ok(collector.reply)
+}

@@ -1,0 +1,174 @@
+//! Summarizes where the traces of a time range spend their time, where they fail and which calls they make.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use foldhash::HashMap;
+use serde::{Deserialize, Serialize};
+
+use super::Merge;
+use super::breakdown::REPETITIONS_MIN;
+use super::trace::{MARGIN_NANOS, Operation, Operations, Trace, scan_traces};
+use crate::{LeafContext, QueryError, QueryErrorKind};
+
+/// A request for the profile of the traces that start in a time range.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OperationsRequest {
+    pub time_unix_nano: Range<u64>,
+}
+
+/// Statistics of the traces of some shards. Its size depends only on the number of operations.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OperationProfile {
+    pub traces: u64,
+    /// By operation and, for calls, by the service that is called.
+    pub(super) spans: BTreeMap<(Operation, Option<String>), SpanStatistics>,
+    /// By the operations of a parent and its child.
+    pub(super) children: BTreeMap<(Operation, Operation), ChildStatistics>,
+}
+
+/// The greatest value seen, and its trace.
+pub(super) type Example = (u64, [u8; 16]);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct SpanStatistics {
+    pub count: u64,
+    /// The sums of the self times in milliseconds, and of their `ln(1 + ms)`.
+    pub self_ms: f64,
+    pub log_self_ms: f64,
+    /// By self time in nanoseconds.
+    pub slowest: Example,
+    /// The number of failed spans without a failed child. Other failures are probably propagated.
+    pub failures: u64,
+    /// By start time.
+    pub last_failure: Example,
+}
+
+impl Merge for SpanStatistics {
+    fn merge(&mut self, other: Self) {
+        self.count += other.count;
+        self.self_ms += other.self_ms;
+        self.log_self_ms += other.log_self_ms;
+        self.slowest = self.slowest.max(other.slowest);
+        self.failures += other.failures;
+        self.last_failure = self.last_failure.max(other.last_failure);
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct ChildStatistics {
+    /// The number of parent spans with such a child.
+    pub parents: u64,
+    /// The number of parents with at least [`REPETITIONS_MIN`] of them, and the number and duration of their children.
+    pub repeating_parents: u64,
+    pub repeated_calls: u64,
+    pub repeated_ms: f64,
+    /// By number of children.
+    pub most_calls: Example,
+}
+
+impl Merge for ChildStatistics {
+    fn merge(&mut self, other: Self) {
+        self.parents += other.parents;
+        self.repeating_parents += other.repeating_parents;
+        self.repeated_calls += other.repeated_calls;
+        self.repeated_ms += other.repeated_ms;
+        self.most_calls = self.most_calls.max(other.most_calls);
+    }
+}
+
+impl Merge for OperationProfile {
+    fn merge(&mut self, other: Self) {
+        self.traces += other.traces;
+        other.spans.into_iter().for_each(|(key, more)| self.spans.entry(key).or_default().merge(more));
+        other.children.into_iter().for_each(|(key, more)| self.children.entry(key).or_default().merge(more));
+    }
+}
+
+/// An [`OperationProfile`] by operation number. The callee is the number of its operation.
+#[derive(Default)]
+struct Collector {
+    traces: u64,
+    spans: HashMap<(u32, Option<u32>), SpanStatistics>,
+    children: HashMap<(u32, u32), ChildStatistics>,
+    scratch: Vec<usize>,
+}
+
+impl Collector {
+    fn add(&mut self, trace: &Trace) {
+        self.traces += 1;
+        for (index, span) in trace.spans.iter().enumerate() {
+            let (operation, nanos) = (span.operation.number, trace.self_time(index));
+            let is_origin =
+                span.has_failed && !trace.children(index).iter().any(|child| trace.spans[*child].has_failed);
+            let callee = trace.callee(index).map(|callee| callee.operation.number);
+            self.spans.entry((operation, callee)).or_default().merge(SpanStatistics {
+                count: 1,
+                self_ms: nanos as f64 / 1e6,
+                log_self_ms: (nanos as f64 / 1e6).ln_1p(),
+                slowest: (nanos, trace.id),
+                failures: is_origin.into(),
+                last_failure: if is_origin { (span.start, trace.id) } else { Example::default() },
+            });
+            trace.each_child_group(index, &mut self.scratch, |group| {
+                let repeated = if group.len() >= REPETITIONS_MIN { group } else { &[] };
+                let child = trace.spans[group[0]].operation.number;
+                self.children.entry((operation, child)).or_default().merge(ChildStatistics {
+                    parents: 1,
+                    repeating_parents: (!repeated.is_empty()).into(),
+                    repeated_calls: repeated.len() as u64,
+                    repeated_ms: repeated
+                        .iter()
+                        .map(|child| trace.spans[*child].duration() as f64 / 1e6)
+                        .sum(),
+                    most_calls: (group.len() as u64, trace.id),
+                });
+            });
+        }
+    }
+}
+
+pub(super) fn leaf(
+    context: &LeafContext<'_>,
+    request: &OperationsRequest,
+) -> Result<OperationProfile, QueryError> {
+    const KEY_BYTES: usize = 4 * size_of::<((Operation, Operation), SpanStatistics)>();
+    let (budget, time, limit) = (context.budget, &request.time_unix_nano, context.limits.series_max);
+    let (mut operations, mut collector, mut memory) =
+        (Operations::new(budget), Collector::default(), budget.reservation());
+    scan_traces(
+        context,
+        time.start..time.end.saturating_add(MARGIN_NANOS),
+        None,
+        &mut operations,
+        &mut |trace| {
+            if time.contains(&trace.start()) {
+                collector.add(trace);
+            }
+            let keys = collector.spans.len() + collector.children.len();
+            if keys > limit {
+                let message = format!(
+                    "the traces exceed the limit of {limit} distinct operations and calls: keep ids out of span names, or \
+                 raise `query.series_max`"
+                );
+                return Err(QueryError::new(QueryErrorKind::Limit, message));
+            }
+            Ok(memory.resize(keys * KEY_BYTES)?)
+        },
+    )?;
+    memory.keep();
+    let mut name = |number: u32| {
+        let operation = operations.get(number);
+        budget.reserve(operation.service.len() + operation.name.len()).map(|()| operation)
+    };
+    let mut profile = OperationProfile { traces: collector.traces, ..OperationProfile::default() };
+    // Sorted, so that sums do not depend on the order of the hash table.
+    for ((operation, callee), statistics) in BTreeMap::from_iter(collector.spans) {
+        let key = (name(operation)?, callee.map(&mut name).transpose()?.map(|callee| callee.service));
+        profile.spans.entry(key).or_default().merge(statistics);
+    }
+    for ((parent, child), statistics) in collector.children {
+        profile.children.insert((name(parent)?, name(child)?), statistics);
+    }
+    Ok(profile)
+}

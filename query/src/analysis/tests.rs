@@ -1,0 +1,330 @@
+//! Tests the analyses against simple models, on real stores and on rows in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use oteld_env::Random;
+use oteld_store::batch::{Batch, PartRows};
+use oteld_store::model::identity::stream_id;
+use oteld_store::model::{
+    LogRecord, LogRow, RequestId, Resource, Rows, Scope, Shard, Signal, Span, SpanEvent, SpanRow, Stream,
+    Tenant,
+};
+use oteld_store::scan::{QueryMemory, RowSet, Scan, ScanBudget};
+use proptest::prelude::*;
+
+use super::breakdown::Breakdown;
+use super::diagnosis::{EvidenceKind, Observation, Suspect, rank_services, repeated_calls};
+use super::errors::{ErrorSource, ErrorsRequest};
+use super::operations::OperationsRequest;
+use super::patterns::{Pattern, PatternsRequest};
+use super::similar::{SimilarRequest, embed};
+use super::trace::{Operations, Trace};
+use super::{Request, merge};
+use crate::test_store::{SHARDS, START, TestStore, pick};
+use crate::{LeafCaches, LeafContext, LeafReply, LeafRequest, Limits};
+
+const MS: u64 = 1_000_000;
+const HOUR: std::ops::Range<u64> = START..START + 3_600_000 * MS;
+
+fn stream(service: &str) -> Arc<Stream> {
+    let resource =
+        Resource { attributes: [("service.name", service)].into_iter().collect(), ..Resource::default() };
+    let (resource, scope) = (Arc::new(resource), Arc::<Scope>::default());
+    Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope })
+}
+
+/// Builds a trace from (parent, "service name", start, duration). Spans are numbered from 1, and times are in
+/// milliseconds after `id` seconds.
+fn trace(id: u64, spans: &[(u64, &str, u64, u64)]) -> Vec<SpanRow> {
+    let row = |(&(parent, operation, start, duration), number): (&(u64, &str, u64, u64), u64)| {
+        let ((service, name), start) = (operation.split_once(' ').unwrap(), START + (1000 * id + start) * MS);
+        let span = Span {
+            trace_id: u128::from(id).to_be_bytes(),
+            span_id: number.to_be_bytes(),
+            parent_span_id: parent.to_be_bytes(),
+            name: name.into(),
+            start_time_unix_nano: start,
+            end_time_unix_nano: start + duration * MS,
+            ..Span::default()
+        };
+        SpanRow { stream: stream(service), span }
+    };
+    let mut rows: Vec<SpanRow> = spans.iter().zip(1..).map(row).collect();
+    rows.sort_by_key(|row| row.span.start_time_unix_nano);
+    rows
+}
+
+fn random_trace(random: &Random, id: u64) -> Vec<SpanRow> {
+    let span = |number| {
+        let operation = pick(random, &["a x", "a y", "b x", "c z"]);
+        (random.in_range(0..number), operation, random.in_range(0..50), random.in_range(0..200))
+    };
+    trace(id, &(1..random.in_range(2..9)).map(span).collect::<Vec<_>>())
+}
+
+fn log(service: &str, ordinal: u32, severity_number: u8, line: &str) -> LogRow {
+    let (time_unix_nano, trace_id) =
+        (START + u64::from(ordinal) * 1000 * MS, u128::from(ordinal).to_be_bytes());
+    let record =
+        LogRecord { time_unix_nano, severity_number, body: line.into(), trace_id, ..LogRecord::default() };
+    LogRow { stream: stream(service), request: RequestId(7), ordinal, record }
+}
+
+fn in_memory(rows: impl IntoIterator<Item = Rows>) -> RowSet {
+    let mut set = RowSet::default();
+    rows.into_iter().for_each(|rows| set.add(&Tenant::default(), Shard(0), rows));
+    set
+}
+
+fn execute<R: Request>(scan: &dyn Scan, caches: &LeafCaches, budget: &ScanBudget, request: R) -> R::Reply {
+    let (tenant, shards) = (Tenant::default(), Arc::new((0..SHARDS).map(Shard).collect()));
+    let context = LeafContext { scan, tenant, shards, budget, limits: &Limits::default() };
+    let reply = caches.execute(&context, &LeafRequest::Analysis(request.into())).unwrap();
+    merge::<R>(vec![rmp_serde::from_slice::<LeafReply>(&rmp_serde::to_vec_named(&reply).unwrap()).unwrap()])
+        .unwrap()
+}
+
+fn run<R: Request>(scan: &dyn Scan, request: R) -> R::Reply {
+    execute(scan, &LeafCaches::default(), &ScanBudget::unlimited(), request)
+}
+
+proptest! {
+    #[test]
+    fn self_time_is_the_time_that_no_child_covers(seed: u64) {
+        let (rows, budget) = (random_trace(&Random::from_seed(seed), 1), ScanBudget::unlimited());
+        let trace = Trace::of_rows(&rows, &mut Operations::new(&budget), &budget).unwrap();
+        for (index, span) in trace.spans.iter().enumerate().filter(|(index, _)| trace.callee(*index).is_none()) {
+            let children = || rows.iter().map(|row| &row.span).filter(|child| child.parent_span_id == span.span_id);
+            let is_free = |time: &u64| !children().any(|of| (of.start_time_unix_nano..of.end_time_unix_nano).contains(time));
+            let free_ms = (span.start..span.end).step_by(MS as usize).filter(is_free).count() as u64;
+            prop_assert_eq!(trace.self_time(index), free_ms * MS);
+        }
+    }
+
+    #[test]
+    fn the_critical_path_partitions_the_root_even_with_cycles(seed: u64, parent in 0..9_u64) {
+        let mut rows = random_trace(&Random::from_seed(seed), 1);
+        rows[0].span.parent_span_id = parent.to_be_bytes();
+        let path = Breakdown::of(&rows, &ScanBudget::unlimited()).unwrap().critical_path;
+        prop_assert_eq!(path.iter().map(|span| span.critical_nanos).sum::<u64>(), path[0].duration_nanos);
+        prop_assert!(path.iter().all(|span| span.critical_nanos <= span.duration_nanos));
+    }
+}
+
+#[test]
+fn the_critical_path_skips_parallel_work_and_ignores_clock_skew() {
+    let mut spans = vec![
+        (0, "web GET", 0, 100),
+        (1, "web short", 5, 10),
+        (1, "web call", 5, 50),
+        // The callee's clock is 300 ms ahead.
+        (3, "db query", 310, 40),
+    ];
+    spans.extend((0..5).map(|index| (1, "web item", 60 + 6 * index, 6)));
+    let breakdown = Breakdown::of(&trace(1, &spans), &ScanBudget::unlimited()).unwrap();
+    let path: Vec<_> = breakdown
+        .critical_path
+        .iter()
+        .map(|of| (&*of.operation.name, of.depth, of.critical_nanos / MS))
+        .collect();
+    assert_eq!(path[..4], [("GET", 0, 20), ("call", 1, 10), ("query", 2, 40), ("item", 1, 6)]);
+    let [repeated] = &breakdown.repeated_calls[..] else { panic!("{breakdown:?}") };
+    assert_eq!((&*repeated.child.name, repeated.calls, repeated.total_nanos), ("item", 5, 30 * MS));
+}
+
+fn similar_to(rows: &[SpanRow], threshold: f64, limit: usize) -> SimilarRequest {
+    let (vector, overview) = embed(rows, &ScanBudget::unlimited()).unwrap();
+    SimilarRequest { trace_id: overview.trace_id, vector, time_unix_nano: HOUR, threshold, limit }
+}
+
+#[test]
+fn traces_that_are_slow_in_the_same_place_are_the_most_similar() {
+    let shop = |id, db_ms: u64, pay_ms: u64| {
+        trace(
+            id,
+            &[
+                (0, "web GET", 0, db_ms + pay_ms + 5),
+                (1, "db query", 1, db_ms),
+                (1, "pay charge", db_ms + 2, pay_ms),
+            ],
+        )
+    };
+    let traces = [
+        shop(1, 500, 5),
+        shop(2, 5, 500),
+        shop(3, 420, 6),
+        shop(4, 5, 5),
+        trace(5, &[(0, "cron run", 0, 500)]),
+    ];
+    let found = run(&in_memory(traces.clone().map(Rows::Traces)), similar_to(&traces[0], 0.25, 9)).0;
+    let ids: Vec<u8> = found.iter().map(|(_, trace)| trace.trace_id[15]).collect();
+    assert_eq!((ids[0], ids.len()), (3, 3), "{found:?}");
+    assert!(found[0].0 > 0.95 && found[1].0 < 0.8, "{found:?}");
+}
+
+#[tokio::test]
+async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
+    let random = Random::from_seed(38);
+    let traces: Vec<_> = (1..300).map(|id| random_trace(&random, id)).collect();
+    let shard = |rows: &[SpanRow]| Shard(u32::from(rows[0].span.trace_id[15]) % SHARDS);
+    let first_spans = traces.iter().map(|rows| (shard(rows), Rows::Traces(rows[..1].to_vec())));
+    let (stored, caches) = (TestStore::new(&random, first_spans).await, LeafCaches::default());
+    let mut model = in_memory(traces.iter().map(|rows| Rows::Traces(rows[..1].to_vec())));
+    let check = |model: &RowSet| {
+        let (request, budget) = (similar_to(&pick(&random, &traces), 0.1, 7), ScanBudget::unlimited());
+        let expected = run(model, request.clone());
+        assert_eq!(execute(&stored.store.pin(), &caches, &budget, request.clone()), expected);
+        let small = ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 400_000)));
+        assert_eq!(
+            execute(model, &LeafCaches::default(), &small, request),
+            expected,
+            "without room for an index"
+        );
+    };
+    for (round, late) in traces.chunks(60).enumerate() {
+        check(&model);
+        for rows in late.iter().filter(|rows| rows.len() > 1) {
+            let (request, tenant) =
+                (RequestId(100 + u128::from_be_bytes(rows[0].span.trace_id)), Tenant::default());
+            let (shard, rows) = (shard(rows), Rows::Traces(rows[1..].to_vec()));
+            model.add(&tenant, shard, rows.clone());
+            let part = PartRows { request, digest: 1, tenant, shard, epoch: 0, rows };
+            stored.store.append(&Batch::encode(Signal::Traces, vec![part]), &[0]).await.unwrap();
+        }
+        check(&model);
+        if round % 2 == 1 {
+            stored.store.flush().await.unwrap();
+        }
+    }
+    let budget = ScanBudget::unlimited();
+    execute(&stored.store.pin(), &caches, &budget, similar_to(&traces[0], 2.0, 7));
+    assert_eq!(budget.rows(), 0, "an unchanged store is not read again");
+    let (remaining, request) =
+        (in_memory(traces[..20].iter().cloned().map(Rows::Traces)), similar_to(&traces[0], -1.0, 7));
+    assert_eq!(execute(&remaining, &caches, &budget, request.clone()), run(&remaining, request));
+}
+
+#[tokio::test]
+async fn patterns_do_not_depend_on_the_storage_and_match_their_lines() {
+    let random = Random::from_seed(6);
+    let line = |ordinal: u32| {
+        let (user, space) = (pick(&random, &["ann", "bob", "<nil>"]), pick(&random, &[" ", "  "]));
+        let lines = [
+            format!("session opened for the user {user} after{space}login {ordinal}"),
+            format!("GET /items/{ordinal} took={ordinal}ms"),
+            format!("panic: {user}\n  at line {ordinal}"),
+        ];
+        log("shop", ordinal, 9, &pick(&random, &lines))
+    };
+    let rows: Vec<LogRow> = (0..600).map(line).collect();
+    let chunks =
+        rows.chunks(5).zip(0..).map(|(rows, index)| (Shard(index % SHARDS), Rows::Logs(rows.to_vec())));
+    let (stored, model) = (TestStore::new(&random, chunks).await, in_memory([Rows::Logs(rows)]));
+    let (limits, budget) = (Limits::default(), ScanBudget::unlimited());
+    let request = |query: &str| PatternsRequest::new(query, HOUR, 60_000 * MS, &limits).unwrap();
+    let all = request(r#"{service_name="shop"}"#);
+    let replies = stored.on_log_partitions(&budget, |context| {
+        crate::leaf(context, &LeafRequest::Analysis(all.clone().into())).unwrap()
+    });
+    let patterns = merge::<PatternsRequest>(replies).unwrap().into_patterns(&budget).unwrap();
+    assert_eq!(patterns, run(&model, all).into_patterns(&budget).unwrap());
+
+    let count = |patterns: &[Pattern]| patterns.iter().flat_map(|of| of.counts.values()).sum::<u64>();
+    assert_eq!(count(&patterns), 600);
+    assert!(
+        patterns.iter().any(|of| of.pattern == "session opened for the user <_> after<_>login <_>"),
+        "{patterns:?}"
+    );
+    for pattern in &patterns {
+        let filtered = run(&model, request(&format!("{{service_name=\"shop\"}} |> `{}`", pattern.pattern)));
+        assert!(
+            count(&filtered.into_patterns(&budget).unwrap()) >= pattern.counts.values().sum(),
+            "{pattern:?}"
+        );
+    }
+    assert!(PatternsRequest::new("{a=\"b\"}", HOUR, 1, &limits).is_err(), "too many steps");
+}
+
+#[test]
+fn errors_of_logs_and_spans_are_grouped_and_searched() {
+    let mut logs: Vec<_> =
+        (1..=8).map(|ordinal| log("cart", ordinal, 17, &format!("item {ordinal} is Missing"))).collect();
+    logs.extend([log("cart", 9, 9, "item 9 is Missing"), log("pay", 10, 0, "ERROR declined\n  at 5")]);
+    let mut spans = trace(20, &[(0, "pay charge", 0, 5), (1, "db query", 1, 2), (1, "db commit", 3, 1)]);
+    let attributes = [("exception.type", "Timeout"), ("exception.message", "after 5s")].into_iter().collect();
+    spans[1].span.events.push(SpanEvent { name: "exception".into(), attributes, ..SpanEvent::default() });
+    spans[..2].iter_mut().for_each(|row| row.span.status_code = 2);
+    let model = in_memory([Rows::Logs(logs), Rows::Traces(spans)]);
+    let search = |request: ErrorsRequest| {
+        let groups = run(&model, ErrorsRequest { time_unix_nano: HOUR, ..request }).groups.into_values();
+        groups
+            .map(|group| (format!("{}|{}|{}", group.service, group.exception_type, group.pattern), group))
+            .collect::<BTreeMap<_, _>>()
+    };
+    let all = search(ErrorsRequest::default());
+    assert_eq!(
+        Vec::from_iter(all.keys()),
+        ["cart||item <_> is Missing", "db|Timeout|after <_>", "pay||ERROR declined", "pay||charge"]
+    );
+    let group = &all["cart||item <_> is Missing"];
+    assert_eq!((group.count, &*group.message), (8, "item 8 is Missing"));
+    assert_eq!((group.first_unix_nano, group.last_unix_nano), (START + 1000 * MS, START + 8000 * MS));
+    assert_eq!(Vec::from_iter(group.examples.iter().map(|(_, id)| id[15])), [8, 7, 6, 5, 4]);
+    let text = |text: &str| search(ErrorsRequest { text: Some(text.to_owned()), ..ErrorsRequest::default() });
+    assert_eq!((text("3 IS miss")["cart||item <_> is Missing"].count, text("timeout").len()), (1, 1));
+    let (source, service) = (Some(ErrorSource::Span), Some("pay".to_owned()));
+    assert_eq!(
+        Vec::from_iter(search(ErrorsRequest { source, service, ..ErrorsRequest::default() }).keys()),
+        ["pay||charge"]
+    );
+}
+
+/// Observes 150 requests in which `web` calls `cart`, which calls `db`. The delays are those of `cart`'s own work and of
+/// its network.
+fn observe(work_ms: u64, network_ms: u64, change: impl Fn(&mut Vec<SpanRow>)) -> Observation {
+    let request = |id| {
+        let (query, cart) = (3 + network_ms, 5 + network_ms + work_ms);
+        let spans = [
+            (0, "web GET", 0, cart + network_ms + 3),
+            (1, "web call", 1, cart + network_ms + 1),
+            (2, "cart get", 2, cart),
+            (3, "cart call", 3, query),
+            (4, "db query", 4, 2),
+        ];
+        let mut rows = trace(id, &spans);
+        change(&mut rows);
+        Rows::Traces(rows)
+    };
+    let profile = run(&in_memory((1..=150).map(request)), OperationsRequest { time_unix_nano: HOUR });
+    Observation { duration_nanos: 1, profile, ..Observation::default() }
+}
+
+#[test]
+fn the_faulty_service_ranks_first_and_a_healthy_window_has_no_suspect() {
+    let baseline = observe(0, 0, |_| ());
+    let first = |window: Observation| {
+        let Suspect { service, evidence, .. } = rank_services(&window, &baseline).swap_remove(0);
+        assert!(evidence[0].is_anomaly, "{evidence:?}");
+        (service, evidence[0].kind)
+    };
+    assert_eq!(rank_services(&observe(1, 1, |_| ()), &baseline), []);
+    assert_eq!(first(observe(200, 0, |_| ())), ("cart".to_owned(), EvidenceKind::LocalLatency));
+    assert_eq!(first(observe(0, 200, |_| ())), ("cart".to_owned(), EvidenceKind::CallLatency));
+    let fail_from_cart =
+        |rows: &mut Vec<SpanRow>| rows[..3].iter_mut().for_each(|row| row.span.status_code = 2);
+    assert_eq!(first(observe(0, 0, fail_from_cart)), ("cart".to_owned(), EvidenceKind::Failures));
+    assert_eq!(first(observe(0, 0, |rows| rows.truncate(4))), ("db".to_owned(), EvidenceKind::MissingCalls));
+
+    let repeat = |rows: &mut Vec<SpanRow>| {
+        let copy = |number: u64| SpanRow {
+            span: Span { span_id: number.to_be_bytes(), ..rows[3].span.clone() },
+            ..rows[3].clone()
+        };
+        rows.extend((10..15).map(copy).collect::<Vec<_>>());
+    };
+    let [calls] = &repeated_calls(&observe(0, 0, repeat).profile, &baseline.profile)[..] else {
+        panic!("one call repeats")
+    };
+    assert_eq!((&*calls.child.name, calls.parents, calls.calls_max, calls.is_new), ("call", 150, 6, true));
+}

@@ -1,0 +1,300 @@
+//! The form in which analyses see a trace: a tree of timed operations, without attributes.
+
+use std::fmt;
+use std::ops::Range;
+
+use foldhash::HashSet;
+use oteld_store::model::{Signal, SpanRow};
+use oteld_store::scan::{
+    ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, Scalar, ScanBudget, ScanError,
+    ScanRequest,
+};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::errors::STATUS_ERROR;
+use super::scope;
+use crate::text::scalar_text;
+use crate::traceql::columns::trace_rows;
+use crate::traceql::stream_fields::{StreamField, StreamFields};
+use crate::traceql::trace::{duration_nanos, service_name};
+use crate::traceql::tree::{TreeNode, acyclic_parents};
+use crate::vectorized::{self, Distinct, Groups};
+use crate::{LeafContext, QueryError};
+
+/// Spans that start more than this long outside a scan's time range are missing from their trace.
+pub(super) const MARGIN_NANOS: u64 = 60_000_000_000;
+
+/// Memory for analyzing one span, in bytes.
+const SPAN_BYTES: usize = 320;
+
+/// Spans without their attributes and events.
+pub(super) const BARE_SPANS: Projection<'static> =
+    Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
+
+/// A span name within a service. The service is empty if the resource has no `service.name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Operation {
+    pub service: String,
+    pub name: String,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.service, self.name)
+    }
+}
+
+/// The root and the totals of a trace.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TraceOverview {
+    pub trace_id: [u8; 16],
+    pub root: Operation,
+    pub start_unix_nano: u64,
+    pub duration_nanos: u64,
+    pub spans: u64,
+    pub failed_spans: u64,
+}
+
+/// An operation's number within one query, and hashes that are equal in all queries and on all nodes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OperationId {
+    pub number: u32,
+    pub hash: u64,
+    pub service_hash: u64,
+}
+
+/// Numbers the operations of one query.
+pub(super) struct Operations<'a> {
+    names: Groups<'a>,
+    ids: Vec<OperationId>,
+}
+
+impl<'a> Operations<'a> {
+    pub(super) fn new(budget: &'a ScanBudget) -> Self {
+        Operations { names: Groups::new(budget), ids: Vec::new() }
+    }
+
+    fn intern(&mut self, service: &str, name: &str) -> Result<OperationId, ScanError> {
+        let number = self.names.id(|key| [service, name].into_iter().for_each(|field| key.push(field)))?;
+        if number as usize == self.ids.len() {
+            let service_hash = xxh3_64(service.as_bytes());
+            self.ids.push(OperationId {
+                number,
+                hash: xxh3_64_with_seed(name.as_bytes(), service_hash),
+                service_hash,
+            });
+        }
+        Ok(self.ids[number as usize])
+    }
+
+    pub(super) fn get(&self, number: u32) -> Operation {
+        let (service, name) = self.names.pairs(number).next().expect("a key has two fields");
+        Operation { service: service.to_owned(), name: name.to_owned() }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimedSpan {
+    pub span_id: [u8; 8],
+    parent_id: [u8; 8],
+    kind: u8,
+    pub operation: OperationId,
+    /// Unix nanoseconds. The end is not before the start.
+    pub start: u64,
+    pub end: u64,
+    pub has_failed: bool,
+}
+
+impl TimedSpan {
+    pub(super) fn duration(&self) -> u64 {
+        self.end - self.start
+    }
+}
+
+/// The spans of a trace, sorted by start, and their tree. Spans are identified by their index. There is at least one.
+#[derive(Debug, Default)]
+pub(super) struct Trace {
+    pub id: [u8; 16],
+    pub spans: Vec<TimedSpan>,
+    pub parents: Vec<Option<usize>>,
+    /// The children of span `i` are `children[child_starts[i]..child_starts[i + 1]]`.
+    children: Vec<usize>,
+    child_starts: Vec<usize>,
+}
+
+impl Trace {
+    /// Converts the spans of one trace, which must be sorted by start and not empty.
+    pub(super) fn of_rows(
+        rows: &[SpanRow],
+        operations: &mut Operations<'_>,
+        budget: &ScanBudget,
+    ) -> Result<Self, ScanError> {
+        budget.reserve(rows.len() * SPAN_BYTES)?;
+        let convert = |row: &SpanRow| {
+            let span = &row.span;
+            Ok(TimedSpan {
+                span_id: span.span_id,
+                parent_id: span.parent_span_id,
+                kind: span.kind,
+                operation: operations.intern(service_name(&row.stream.resource), &span.name)?,
+                start: span.start_time_unix_nano,
+                end: span.start_time_unix_nano + duration_nanos(row),
+                has_failed: span.status_code == STATUS_ERROR,
+            })
+        };
+        let spans: Vec<TimedSpan> = rows.iter().map(convert).collect::<Result<_, ScanError>>()?;
+        let mut trace = Trace::default();
+        trace.reset(rows[0].span.trace_id, &spans);
+        Ok(trace)
+    }
+
+    fn reset(&mut self, id: [u8; 16], spans: &[TimedSpan]) {
+        let node = |span: &TimedSpan| {
+            let TimedSpan { span_id, parent_id, kind, operation, .. } = *span;
+            TreeNode { span_id, parent_id, kind, service: operation.service_hash }
+        };
+        (self.id, self.parents) = (id, acyclic_parents(&spans.iter().map(node).collect::<Vec<_>>()));
+        spans.clone_into(&mut self.spans);
+        // A counting sort by parent. Filling each range from its end leaves `child_starts` at the starts.
+        self.child_starts.clear();
+        self.child_starts.resize(spans.len() + 1, 0);
+        self.parents.iter().flatten().for_each(|parent| self.child_starts[*parent] += 1);
+        (1..=spans.len()).for_each(|index| self.child_starts[index] += self.child_starts[index - 1]);
+        self.children.resize(self.child_starts[spans.len()], 0);
+        for (child, parent) in self.parents.iter().enumerate().rev() {
+            if let Some(parent) = *parent {
+                self.child_starts[parent] -= 1;
+                self.children[self.child_starts[parent]] = child;
+            }
+        }
+    }
+
+    pub(super) fn start(&self) -> u64 {
+        self.spans[0].start
+    }
+
+    /// Returns the children of a span, sorted by start.
+    pub(super) fn children(&self, span: usize) -> &[usize] {
+        &self.children[self.child_starts[span]..self.child_starts[span + 1]]
+    }
+
+    /// Yields the spans whose parent is absent.
+    pub(super) fn roots(&self) -> impl Iterator<Item = usize> {
+        (0..self.spans.len()).filter(|span| self.parents[*span].is_none())
+    }
+
+    /// Returns the real root if it is stored, and otherwise the longest span without a stored parent.
+    pub(super) fn main_root(&self) -> usize {
+        let rank = |span: &usize| (self.spans[*span].parent_id == [0; 8], self.spans[*span].duration());
+        self.roots().max_by_key(rank).expect("an acyclic trace has a root")
+    }
+
+    /// Returns the only child of a span if it is in another service. Such a span is a *call*.
+    pub(super) fn callee(&self, span: usize) -> Option<&TimedSpan> {
+        let &[child] = self.children(span) else { return None };
+        Some(&self.spans[child])
+            .filter(|child| child.operation.service_hash != self.spans[span].operation.service_hash)
+    }
+
+    /// Returns the part of a span's duration that no child covers, in nanoseconds. For a call it is the difference of the
+    /// two durations, which clock skew between the services cannot change.
+    pub(super) fn self_time(&self, index: usize) -> u64 {
+        let span = &self.spans[index];
+        if let Some(callee) = self.callee(index) {
+            return span.duration().saturating_sub(callee.duration());
+        }
+        let (mut covered, mut cursor) = (0, span.start);
+        for child in self.children(index).iter().map(|child| &self.spans[*child]) {
+            let end = child.end.min(span.end);
+            covered += end.saturating_sub(child.start.max(cursor));
+            cursor = cursor.max(end);
+        }
+        span.duration() - covered
+    }
+
+    /// Visits each group of a span's children that have the same operation. `scratch` is a reusable buffer.
+    pub(super) fn each_child_group(
+        &self,
+        span: usize,
+        scratch: &mut Vec<usize>,
+        mut visit: impl FnMut(&[usize]),
+    ) {
+        let operation = |child: &usize| self.spans[*child].operation.number;
+        self.children(span).clone_into(scratch);
+        scratch.sort_by_key(operation);
+        scratch.chunk_by(|a, b| operation(a) == operation(b)).for_each(&mut visit);
+    }
+
+    pub(super) fn overview(&self, operations: &Operations<'_>) -> TraceOverview {
+        TraceOverview {
+            trace_id: self.id,
+            root: operations.get(self.spans[self.main_root()].operation.number),
+            start_unix_nano: self.start(),
+            duration_nanos: self.spans.iter().map(|span| span.end).fold(self.start(), u64::max)
+                - self.start(),
+            spans: self.spans.len() as u64,
+            failed_spans: self.spans.iter().filter(|span| span.has_failed).count() as u64,
+        }
+    }
+}
+
+/// Extends a time range by [`MARGIN_NANOS`] on both sides.
+pub(super) fn with_margin(time: &Range<u64>) -> Range<u64> {
+    time.start.saturating_sub(MARGIN_NANOS)..time.end.saturating_add(MARGIN_NANOS)
+}
+
+/// Visits the traces with a span that overlaps `time_unix_nano`, each with only such spans. If `only` is set, other
+/// traces may be omitted.
+pub(super) fn scan_traces(
+    context: &LeafContext<'_>,
+    time_unix_nano: Range<u64>,
+    only: Option<&HashSet<[u8; 16]>>,
+    operations: &mut Operations<'_>,
+    visit: &mut dyn FnMut(&Trace) -> Result<(), QueryError>,
+) -> Result<(), QueryError> {
+    let scope = scope(context, time_unix_nano);
+    let request = ScanRequest {
+        projection: BARE_SPANS,
+        deduplication: Deduplication::WholeTraces,
+        traces: only,
+        ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
+    };
+    let (streams, mut trace, mut memory) =
+        (StreamFields::default(), Trace::default(), context.budget.reservation());
+    vectorized::scan(context, &request, &mut |batch| {
+        let _timer = context.budget.profile().time(Phase::Aggregate);
+        memory.resize(memory.bytes().max(batch.len() * SPAN_BYTES))?;
+        let (spans, ids) = (read_spans(&batch, &streams, operations)?, batch.trace_ids()?);
+        for rows in trace_rows(&batch)? {
+            trace.reset(ids[rows.start], &spans[rows]);
+            visit(&trace)?;
+        }
+        Ok(Flow::Continue)
+    })
+}
+
+fn read_spans(
+    batch: &ColumnBatch<'_>,
+    streams: &StreamFields,
+    operations: &mut Operations<'_>,
+) -> Result<Vec<TimedSpan>, ScanError> {
+    let (services, names) = (streams.read(batch, StreamField::Service)?, batch.field(Field::SpanName)?);
+    let distinct = Distinct::new(batch.len(), [&services, &names]);
+    let intern =
+        |row: &usize| operations.intern(&scalar_text(services.get(*row)), &scalar_text(names.get(*row)));
+    let ids: Vec<OperationId> = distinct.rows.iter().map(intern).collect::<Result<_, _>>()?;
+    let failed = batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into())));
+    let (span_ids, parent_ids, kinds) = (batch.span_ids()?, batch.parent_ids()?, batch.kinds()?);
+    let (starts, durations) = (batch.times()?, batch.durations()?);
+    let span = |(row, index): (usize, u32)| TimedSpan {
+        span_id: span_ids[row],
+        parent_id: parent_ids[row],
+        kind: kinds[row],
+        operation: ids[index as usize],
+        start: starts[row],
+        end: starts[row].saturating_add(durations[row]),
+        has_failed: failed[row],
+    };
+    Ok(distinct.indices.into_vec().into_iter().enumerate().map(span).collect())
+}

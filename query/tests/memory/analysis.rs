@@ -1,0 +1,60 @@
+//! Memory of the analyses, on data in which every message and span name is distinct.
+
+use std::ops::Range;
+
+use oteld_query::analysis::errors::ErrorsRequest;
+use oteld_query::analysis::operations::OperationsRequest;
+use oteld_query::analysis::patterns::PatternsRequest;
+use oteld_query::analysis::similar::{SimilarRequest, embed};
+use oteld_query::analysis::{Request, merge};
+use oteld_query::{LeafRequest, Limits, QueryError};
+use oteld_store::model::Rows;
+use oteld_store::scan::ScanBudget;
+
+use crate::harness::{Harness, SECOND, START};
+use crate::logql::logs;
+use crate::traceql::spans;
+
+const TIME: Range<u64> = START..START + 1000 * SECOND;
+
+fn run<R: Request, T>(
+    harness: &mut Harness,
+    request: R,
+    finish: impl FnOnce(R::Reply, &ScanBudget) -> Result<T, QueryError>,
+) {
+    let request = Some(LeafRequest::Analysis(request.into()));
+    harness.run(std::any::type_name::<R>(), request, |reply, budget| {
+        finish(merge::<R>(Vec::from_iter(reply))?, budget)
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patterns_and_error_groups_are_charged() {
+    let word = |number: u32| {
+        number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect::<String>()
+    };
+    for (lines, words) in [(3000, 4), (40_000, 4), (1000, 150)] {
+        let mut harness =
+            Harness::new(logs(lines, 3, |number| format!("error {}", (word(number) + " ").repeat(words))))
+                .await;
+        let request =
+            PatternsRequest::new(r#"{service_name=~".+"}"#, TIME, SECOND, &Limits::default()).unwrap();
+        run(&mut harness, request, |counts, budget| counts.into_patterns(budget));
+        run(&mut harness, ErrorsRequest { time_unix_nano: TIME, ..ErrorsRequest::default() }, |groups, _| {
+            Ok(groups)
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn profiles_and_similar_traces_are_charged() {
+    for (count, per_trace) in [(2000, 8), (30_000, 8), (30_000, 1), (50_000, 50_000)] {
+        let mut harness = Harness::new(spans(count, per_trace, 8)).await;
+        run(&mut harness, OperationsRequest { time_unix_nano: TIME }, |profile, _| Ok(profile));
+        let Some(Rows::Traces(rows)) = spans(8, 8, 8).next() else { unreachable!() };
+        let (vector, _) = embed(&rows, &ScanBudget::unlimited()).unwrap();
+        let request =
+            SimilarRequest { trace_id: [0; 16], vector, time_unix_nano: TIME, threshold: -1.0, limit: 5000 };
+        run(&mut harness, request, |traces, _| Ok(traces));
+    }
+}
