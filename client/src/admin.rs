@@ -29,15 +29,13 @@
 //!
 //! For the backup endpoints, see [`backup`]; for tiered objects, see [`objects`].
 //!
-//! A comparison takes parameters: `shards=0,7` selects shards; `before_unix_nano` excludes rows with later event
-//! times (default: one minute ago).
-//!
 //! Each node responds from its own view; unknown values are `null` or absent. Errors have a non-200 status and
 //! an [`ErrorBody`]. Fields are only ever added; readers ignore unknown fields.
 
 pub mod backup;
 pub mod objects;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub const CLUSTER_STATUS_PATH: &str = "/api/v1/admin/cluster/status";
@@ -54,8 +52,17 @@ pub const CONFIRM_TIME_PATH: &str = "/api/v1/admin/retention/time";
 pub const LOSSES_PATH: &str = "/api/v1/admin/losses";
 pub const RECOVERY_PATH: &str = "/api/v1/admin/cluster/recovery";
 
+/// Parameters of a replica comparison.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CompareParameters {
+    /// Comma-separated shard numbers, such as `0,7`. The default is all shards.
+    pub shards: Option<String>,
+    /// Excludes rows with later event times. The default is one minute ago.
+    pub before_unix_nano: Option<u64>,
+}
+
 /// Status of the whole cluster, as seen by the responding node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// Cluster id as 32 hexadecimal digits; absent until the cluster is bootstrapped.
     pub cluster_id: Option<String>,
@@ -76,7 +83,7 @@ pub struct ClusterStatus {
 }
 
 /// Retention of one signal: a tenant's override, or the cluster default if `tenant` is absent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RetentionStatus {
     /// `metrics`, `logs` or `traces`.
     pub signal: String,
@@ -89,7 +96,7 @@ pub struct RetentionStatus {
 }
 
 /// Overall health of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     /// All replicas are available, and the meta group has a leader and all of its members. Shards may be moving.
@@ -101,7 +108,7 @@ pub enum Verdict {
 }
 
 /// Status of the Raft group that stores the cluster metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MetaStatus {
     /// Name of the Raft member that reported this status: the leader if reachable, otherwise any member.
     /// During a network partition, other members may report a different status.
@@ -120,7 +127,7 @@ impl MetaStatus {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MetaMember {
     /// Name of the node that runs this member.
     pub node: String,
@@ -131,7 +138,7 @@ pub struct MetaMember {
     pub role: MetaRole,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MetaRole {
     Leader,
@@ -142,7 +149,7 @@ pub enum MetaRole {
     Unreachable,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
     pub id: u64,
     pub name: String,
@@ -167,7 +174,7 @@ pub struct NodeStatus {
     pub last_heartbeat_ms: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     Front,
@@ -175,7 +182,7 @@ pub enum Role {
     Meta,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
     /// Registered, not yet given shards.
@@ -191,7 +198,7 @@ pub enum NodeState {
     Removed,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardTotals {
     pub total: u32,
     /// Shards with a replica that is missing, unreachable or still catching up. The target of a move does not count.
@@ -200,7 +207,7 @@ pub struct ShardTotals {
     pub moving: u32,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardStatus {
     pub shard: u32,
     pub epoch: u64,
@@ -215,7 +222,7 @@ pub struct ShardStatus {
 }
 
 /// Current phase of a shard move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveStep {
     /// The old replicas stop accepting writes that use the shard's previous configuration, and report their
@@ -225,14 +232,14 @@ pub enum MoveStep {
     Copying,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaStatus {
     /// Name of the node that holds the replica.
     pub node: String,
     pub state: ReplicaState,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaState {
     Active,
@@ -245,7 +252,7 @@ pub enum ReplicaState {
 }
 
 /// Hashes of the rows that each replica of a shard holds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardComparison {
     pub shard: u32,
     pub epoch: u64,
@@ -254,7 +261,7 @@ pub struct ShardComparison {
     pub replicas: Vec<ReplicaDigest>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaDigest {
     /// Name of the node that holds the replica.
     pub node: String,
@@ -267,7 +274,7 @@ pub struct ReplicaDigest {
 }
 
 /// A node state change requested by an operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeChange {
     /// Moves the node's shards to other nodes and assigns it no new ones.
@@ -280,20 +287,20 @@ pub enum NodeChange {
     Lost,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeNode {
     pub change: NodeChange,
 }
 
 /// Request to move one replica of a shard between two nodes, identified by name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MoveShard {
     pub from: String,
     pub to: String,
 }
 
 /// Storage used by one signal and tenant, on disk and in the object store, summed over all replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StorageStatus {
     /// `metrics`, `logs` or `traces`.
     pub signal: String,
@@ -310,7 +317,7 @@ pub struct StorageStatus {
 }
 
 /// Count and size of the objects that a removed or lost replica left in the object store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OrphanedObjects {
     /// Replica id, which also names the replica's folder in the object store.
     pub replica: String,
@@ -319,7 +326,7 @@ pub struct OrphanedObjects {
 }
 
 /// The range of shards that stores rows from a given event time onward, until the next shard count change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardLayout {
     /// First event time covered by the layout, aligned to a two-hour window.
     pub from_unix_nano: u64,
@@ -329,13 +336,13 @@ pub struct ShardLayout {
 }
 
 /// Request to change the number of shards for future data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeShardCount {
     pub shards: u32,
 }
 
 /// Request to change the replication factor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeReplicas {
     pub replicas: u32,
     /// Confirms that the change may delete replicas. Required to lower the replication factor.
@@ -344,7 +351,7 @@ pub struct ChangeReplicas {
 }
 
 /// Request to change a signal's retention, for one tenant or as the cluster default.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeRetention {
     /// `metrics`, `logs` or `traces`.
     pub signal: String,
@@ -359,7 +366,7 @@ pub struct ChangeRetention {
 }
 
 /// Request to resume retention after a long downtime, by confirming the current time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfirmTime {
     /// The current time according to the operator. The nodes' clocks must agree with it.
     pub unix_nano: u64,
@@ -368,7 +375,7 @@ pub struct ConfirmTime {
     pub may_delete: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RebalanceChange {
     /// Starts rebalancing, or resumes it after a pause.
@@ -379,20 +386,20 @@ pub enum RebalanceChange {
     Cancel,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeRebalance {
     pub change: RebalanceChange,
 }
 
 /// Response to a successful admin change, including a no-op.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeResponse {
     /// Human-readable description of the outcome.
     pub message: String,
 }
 
 /// State and remaining moves of shard rebalancing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceStatus {
     pub state: RebalanceState,
     /// Running moves, followed by the planned moves that would balance the cluster.
@@ -402,7 +409,7 @@ pub struct RebalanceStatus {
     pub seconds: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RebalanceState {
     Idle,
@@ -411,7 +418,7 @@ pub enum RebalanceState {
     Cancelled,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedMove {
     pub shard: u32,
     /// Names of the nodes that hold the shard before the move.
@@ -424,7 +431,7 @@ pub struct PlannedMove {
 
 /// A shard that permanently lost a majority of its replicas. It has no quorum until an operator accepts the
 /// loss.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LostShard {
     pub shard: u32,
     /// Names of the nodes whose replicas are lost.
@@ -438,13 +445,13 @@ pub struct LostShard {
 }
 
 /// Request to accept data loss on the given shards, so that they become available again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AcceptLoss {
     pub shards: Vec<u32>,
 }
 
 /// Request to force a new meta Raft group after the old one permanently lost its majority.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RecoverMeta {
     /// Node that starts the new group, by name or inter-node `host:port`; absent to use any reachable meta
@@ -457,7 +464,7 @@ pub struct RecoverMeta {
 }
 
 /// Body of every error response of the admin API.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {
     pub error: String,
 }

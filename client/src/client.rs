@@ -21,6 +21,7 @@
 //! # }
 //! ```
 
+pub mod analysis;
 mod backup;
 pub mod cardinality;
 

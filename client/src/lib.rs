@@ -1,6 +1,9 @@
-//! Client library for a cluster: the admin API's types, and (feature `http`) a client over HTTP.
+//! Client library for a cluster: the types of oteld's own API, and (feature `http`) a client over HTTP.
 
 pub mod admin;
+pub mod analysis;
+pub mod data;
+pub mod openapi;
 pub mod profile;
 #[cfg(feature = "http")]
 pub mod client;

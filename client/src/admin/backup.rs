@@ -12,6 +12,7 @@
 //! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
 //! in the query string and respond with 422 if the file is corrupt.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{RetentionStatus, ShardLayout};
@@ -27,8 +28,16 @@ pub const SEGMENT_TYPE: &str = "application/vnd.oteld.segment";
 /// Length of the segment footer, which the file checksum excludes.
 pub const SEGMENT_FOOTER_BYTES: u64 = 40;
 
+/// Parameters of a request for [`BackupSources`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SourcesParameters {
+    /// Comma-separated names of nodes to avoid.
+    #[serde(default)]
+    pub avoid: String,
+}
+
 /// Backup plan: cluster settings and a small set of stores that together cover all shards.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupSources {
     /// Cluster id as 32 hexadecimal digits.
     pub cluster_id: String,
@@ -55,7 +64,7 @@ pub struct BackupSources {
 }
 
 /// The event time before which a tenant's rows have expired; the default for all tenants if `tenant` is absent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RetentionFloor {
     pub signal: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,7 +95,7 @@ impl BackupSources {
 /// A store and the shards to back up from it.
 ///
 /// The nodes in the request's comma-separated `avoid` parameter are selected only if no other replica is reachable.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStore {
     pub node: String,
     /// Id of the store as 32 hexadecimal digits.
@@ -95,7 +104,7 @@ pub struct BackupStore {
 }
 
 /// Request for a node's snapshot that contains all previously acknowledged rows of the given shards.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TakeSnapshot {
     pub node: String,
     pub shards: Vec<u32>,
@@ -105,14 +114,14 @@ pub struct TakeSnapshot {
 }
 
 /// Request for files that hold the unexpired rows of `shards` in some segments of a snapshot, each row once.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExportSegments {
     pub segments: Vec<u64>,
     pub shards: Vec<u32>,
 }
 
 /// The result of an export: original segments, and temporary ones that last until the snapshot's next export.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExportedSegments {
     pub segments: Vec<SegmentFile>,
     /// Set if the export failed. The response status is sent before that is known.
@@ -121,14 +130,14 @@ pub struct ExportedSegments {
 }
 
 /// Reports a complete backup, whose time the nodes then export as a metric.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CompletedBackup {
     /// [`BackupSources::unix_nano`] at the start of the backup.
     pub unix_nano: u64,
 }
 
 /// A point-in-time list of a store's segments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoreSnapshot {
     /// Snapshot id, used to download the segment files.
     pub id: String,
@@ -138,7 +147,7 @@ pub struct StoreSnapshot {
 }
 
 /// Metadata of an immutable segment file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SegmentFile {
     pub segment: u64,
     /// `metrics`, `logs` or `traces`.
@@ -164,7 +173,7 @@ pub struct SegmentFile {
 }
 
 /// Selects the rows to restore from an uploaded segment file. An absent filter selects everything.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreParameters {
     /// Identifies this run of the restore. Uploading a file again within a run is idempotent; another run writes the
     /// rows again, which repairs lost ones.
@@ -192,7 +201,7 @@ pub struct RestoreParameters {
 }
 
 /// Progress of restoring one segment file, streamed as JSON lines. The last line sets `done` or `error`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreProgress {
     /// The signal of the file.
     pub signal: String,

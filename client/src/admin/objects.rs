@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub const OBJECTS_PATH: &str = "/api/v1/admin/storage/objects";
@@ -15,7 +16,7 @@ pub const VERIFY_PATH: &str = "/api/v1/admin/storage/objects/verify";
 pub const FORGET_PATH: &str = "/api/v1/admin/storage/objects/forget";
 
 /// The cluster's objects, according to the storage nodes and a listing of the object store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ObjectInventory {
     /// The objects from which a node reads rows, sorted by name.
     pub objects: Vec<TieredObject>,
@@ -26,7 +27,7 @@ pub struct ObjectInventory {
 }
 
 /// An object that holds rows of one signal and two-hour window.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TieredObject {
     /// The path below `object_store.url`.
     pub name: String,
@@ -44,7 +45,7 @@ pub struct TieredObject {
 }
 
 /// Whether an object can be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ObjectState {
     /// No fault is known.
@@ -55,27 +56,27 @@ pub enum ObjectState {
 }
 
 /// An object that no responding node references.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnreferencedObject {
     pub name: String,
     pub bytes: u64,
 }
 
 /// Request that `node` download an object that it references, verify it and record the result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VerifyObject {
     pub node: String,
     pub name: String,
 }
 
 /// The result of a [`VerifyObject`] request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VerifiedObject {
     pub state: ObjectState,
 }
 
 /// Request to permanently remove all references to objects that every referencing node has found faulty.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ForgetObjects {
     pub names: Vec<String>,
     /// Proceed even if an object has [`TieredObject::other_copies`].

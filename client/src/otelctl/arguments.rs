@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
 use crate::cardinality::CardinalityArguments;
+use crate::diagnose::DiagnoseArguments;
 use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand};
 use crate::time;
 
@@ -94,6 +96,14 @@ Examples:
         #[arg(long, global = true)]
         explain: bool,
     },
+    /// Find traces with the same calls, latency profile and failures as a given trace.
+    Similar(SimilarArguments),
+    /// Search error logs and failed spans, and group them by message.
+    Errors(ErrorsArguments),
+    /// Summarize log lines as patterns.
+    Patterns(PatternsArguments),
+    /// Rank the services that changed from a baseline, or explain the latency of one trace.
+    Diagnose(DiagnoseArguments),
 }
 
 #[derive(Subcommand)]

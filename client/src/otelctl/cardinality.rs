@@ -43,7 +43,7 @@ pub(crate) async fn show(
     };
     let response = client.cardinality(&request).await?;
     crate::print(output, &response, || render(&response.data));
-    response.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    crate::warn(&response.warnings);
     Ok(())
 }
 

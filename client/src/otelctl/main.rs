@@ -1,8 +1,10 @@
 //! `otelctl`: inspects, administers and queries an oteld cluster.
 
+mod analysis;
 mod arguments;
 mod backup;
 mod cardinality;
+mod diagnose;
 mod explain;
 mod objects;
 mod query_table;
@@ -158,6 +160,10 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
         Command::Cardinality(selection) => cardinality::show(&client, selection, output).await?,
+        Command::Similar(arguments) => analysis::similar(&client, arguments, output).await?,
+        Command::Errors(arguments) => analysis::errors(&client, arguments, output).await?,
+        Command::Patterns(arguments) => analysis::patterns(&client, arguments, output).await?,
+        Command::Diagnose(arguments) => diagnose::run(&client, arguments, output).await?,
         Command::Query { command, explain } => return query(&client, command, *explain, output).await,
     }
     Ok(ExitCode::SUCCESS)
@@ -188,10 +194,12 @@ async fn query(
         print(output, &answer, || query_table::render(&answer));
         query_table::warnings(&answer)
     };
-    for warning in warnings {
-        eprintln!("warning: {warning}");
-    }
+    warn(&warnings);
     Ok(ExitCode::SUCCESS)
+}
+
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
 }
 
 /// Returns true if an entry passes the `--tenant` filter. Entries without a tenant always pass.

@@ -10,20 +10,20 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use oteld_client::admin::backup::{
     BackupSources, COMPLETED_PATH, CompletedBackup, ExportSegments, SNAPSHOTS_PATH, SOURCES_PATH,
-    StoreSnapshot, TakeSnapshot,
+    SourcesParameters, StoreSnapshot, TakeSnapshot,
 };
 use oteld_client::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
 use oteld_client::admin::{
     AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, CONFIRM_TIME_PATH, ChangeNode, ChangeRebalance,
-    ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, ConfirmTime, ErrorBody,
-    LAYOUTS_PATH, LOSSES_PATH, LostShard, MoveShard, NODES_PATH, NodeStatus, ORPHANS_PATH, OrphanedObjects,
-    REBALANCE_PATH, RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH, RebalanceStatus, RecoverMeta,
-    RetentionStatus, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
+    ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, CompareParameters,
+    ConfirmTime, ErrorBody, LAYOUTS_PATH, LOSSES_PATH, LostShard, MoveShard, NODES_PATH, NodeStatus,
+    ORPHANS_PATH, OrphanedObjects, REBALANCE_PATH, RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH,
+    RebalanceStatus, RecoverMeta, RetentionStatus, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardLayout,
+    ShardStatus, StorageStatus,
 };
 use oteld_ids::Shard;
-use serde::Deserialize;
 
 use super::gather::Gatherer;
 use super::topology::{self, AdminError};
@@ -198,15 +198,9 @@ async fn recover_meta(
     respond(gatherer.recover_meta(requested).await)
 }
 
-#[derive(Deserialize)]
-struct SourcesParams {
-    #[serde(default)]
-    avoid: String,
-}
-
 async fn backup_sources(
     State(gatherer): State<Gatherer>,
-    Query(SourcesParams { avoid }): Query<SourcesParams>,
+    Query(SourcesParameters { avoid }): Query<SourcesParameters>,
 ) -> ApiResult<BackupSources> {
     respond(gatherer.backup_sources(&avoid.split(',').collect()).await)
 }
@@ -242,15 +236,9 @@ async fn segment_file(
     Ok(file)
 }
 
-#[derive(Deserialize)]
-struct CompareParams {
-    shards: Option<String>,
-    before_unix_nano: Option<u64>,
-}
-
 async fn compare(
     State(gatherer): State<Gatherer>,
-    Query(compared): Query<CompareParams>,
+    Query(compared): Query<CompareParameters>,
 ) -> ApiResult<Vec<ShardComparison>> {
     let shards = compared.shards.map(|shards| shards.split(',').map(str::parse).collect());
     let shards: Option<BTreeSet<u32>> = shards.transpose().map_err(|error| {

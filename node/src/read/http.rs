@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{jaeger, loki, prometheus, tempo};
+use super::{api, jaeger, loki, prometheus, tempo};
 use crate::read::explain::profiled;
 use crate::read::leaf_client::ReadState;
 use crate::read::profile::StageTimer;
@@ -31,6 +31,7 @@ pub fn router(state: ReadState, slow_log: Arc<SlowLog>) -> Router {
         .merge(loki::router())
         .merge(jaeger::router())
         .merge(tempo::router())
+        .merge(api::router())
         .with_state(state)
         .layer(from_fn_with_state(permits, limit_concurrency))
         .route_layer(from_fn_with_state(slow_log, profiled));

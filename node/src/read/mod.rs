@@ -8,6 +8,8 @@ pub mod prometheus;
 pub mod loki;
 pub mod jaeger;
 pub mod tempo;
+pub mod api;
+mod analysis;
 mod traces;
 mod json_body;
 pub mod leaf_client;

@@ -1,11 +1,12 @@
-//! Health checks of a node: `/healthz`, `/readyz`, the gRPC health service, and the client behind `oteld health`.
+//! Health checks of a node: `/healthz`, `/readyz`, `/health`, the gRPC health service, and the client behind `oteld health`.
 
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use axum::{Json, Router};
+use oteld_client::data::{HEALTH_PATH, Health};
 use oteld_env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -15,13 +16,24 @@ use tonic_health::ServingStatus;
 /// Readiness of a node: `Ok` if it is ready to serve, otherwise the reason why not.
 pub type Readiness = Result<(), String>;
 
-/// Returns the probe routes. `/healthz` always succeeds; `/readyz` returns 503 and a reason while the node is
-/// not ready.
+/// Returns the probe routes. `/healthz` always succeeds; `/readyz` and its JSON form `/health` return 503
+/// and a reason while the node is not ready.
 pub fn router(readiness: watch::Receiver<Readiness>) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
+        .route(HEALTH_PATH, get(health))
         .with_state(readiness)
+}
+
+async fn health(State(readiness): State<watch::Receiver<Readiness>>) -> (StatusCode, Json<Health>) {
+    let reason = readiness.borrow().clone().err();
+    let (code, status) = if reason.is_none() {
+        (StatusCode::OK, "ok")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+    };
+    (code, Json(Health { status: status.to_owned(), reason, version: env!("CARGO_PKG_VERSION").to_owned() }))
 }
 
 async fn ready(State(readiness): State<watch::Receiver<Readiness>>) -> (StatusCode, String) {

@@ -16,9 +16,10 @@ const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n  /loki/api/v1/...         LogQL, for its Loki data source (URL http://HOST:PORT)\
     \n  /tempo/api/...           TraceQL and traces, for its Tempo data source (URL http://HOST:PORT/tempo)\
     \n  /jaeger/api/...          traces, for its Jaeger data source (URL http://HOST:PORT/jaeger)\
+    \n  /api/v1/{traces,logs,metrics,errors,anomalies}  /spans   plain JSON, described in /api/v1/openapi.json\
     \n  /api/v1/write            Prometheus remote write\
     \n  /api/v1/admin/...        admin API, used by otelctl\
-    \n  /healthz  /readyz  /metrics\
+    \n  /health  /healthz  /readyz  /metrics\
     \n\nThe query APIs and remote write are on nodes with the front role. OTLP goes to ports 4317 (gRPC) and 4318 (HTTP).\n";
 
 const OTLP_PATHS: &str = "This is oteld's OTLP/HTTP port. It accepts POST /v1/metrics, /v1/logs and /v1/traces, without \

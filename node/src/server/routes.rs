@@ -2,8 +2,11 @@
 
 use std::net::SocketAddr;
 
-use axum::Router;
 use axum::middleware::from_fn;
+use axum::routing::get;
+use axum::{Json, Router};
+use oteld_client::data::OPENAPI_PATH;
+use oteld_client::openapi;
 use oteld_env::Env;
 
 use super::connections::{self, Connections};
@@ -31,6 +34,7 @@ impl Node {
         self.addresses.node =
             self.serve(env, "other nodes", "listen.node", &listen.node, between_nodes).await?;
         let mut queries = health::router(self.readiness.clone())
+            .route(OPENAPI_PATH, get(async || Json(openapi::document())))
             .merge(self.metrics.router())
             .merge(crate::admin::http::router(gatherer));
         if let Some(front) = front {

@@ -1,7 +1,8 @@
-//! Tests the Jaeger and Tempo API routers against in-memory rows.
+//! Tests the trace endpoints of the Jaeger, Tempo and oteld APIs against in-memory rows.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod api;
 mod jaeger;
 mod shop;
 mod tempo;

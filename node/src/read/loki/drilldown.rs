@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use crate::read::leaf_client::ReadState;
 
-/// Returns the query limits under Loki's `limits_config` names. Reports patterns as disabled, so that Grafana
-/// does not request them.
+/// Returns the query limits under Loki's `limits_config` names.
 pub(super) async fn limits(State(state): State<ReadState>) -> Json<Value> {
     Json(json!({
         "limits": {
@@ -18,7 +17,7 @@ pub(super) async fn limits(State(state): State<ReadState>) -> Json<Value> {
             "query_timeout": format!("{}ms", state.limits.timeout_ms),
             "volume_enabled": true,
         },
-        "pattern_ingester_enabled": false,
+        "pattern_ingester_enabled": true,
         "version": env!("CARGO_PKG_VERSION"),
     }))
 }

@@ -4,13 +4,14 @@
 //! has top-level `warnings` and must not be cached. Loki 3 has that field only for queries; its clients
 //! ignore it elsewhere. Errors are JSON with `code`, `status` and `message`.
 
-mod time;
+pub(super) mod time;
 mod parameters;
 mod query;
 mod tail;
 mod labels;
 mod fields;
 mod index;
+mod patterns;
 mod drilldown;
 mod respond;
 mod error;
@@ -31,11 +32,10 @@ use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
 const PREFIX: &str = "/loki/api/v1";
 
 /// Unsupported Loki endpoints. They return an explicit error, because an empty result would be misleading.
-const UNSUPPORTED: [&str; 7] = [
+const UNSUPPORTED: [&str; 6] = [
     "format_query",
     "index/shards",
     "index/volume_range",
-    "patterns",
     "rules",
     "rules/{namespace}",
     "rules/{namespace}/{group}",
@@ -44,7 +44,7 @@ const UNSUPPORTED: [&str; 7] = [
 /// Routes of all of Loki's query paths.
 pub fn router() -> Router<ReadState> {
     let mut router = Router::new();
-    let built: [(&str, MethodRouter<ReadState>); 13] = [
+    let built: [(&str, MethodRouter<ReadState>); 14] = [
         ("query", get(query::instant).post(query::instant)),
         ("query_range", get(query::range).post(query::range)),
         ("tail", tail::route()),
@@ -57,6 +57,7 @@ pub fn router() -> Router<ReadState> {
         ("detected_field/{name}/values", get(fields::values).post(fields::values)),
         ("index/stats", get(index::stats).post(index::stats)),
         ("index/volume", get(index::volume).post(index::volume)),
+        ("patterns", get(patterns::patterns).post(patterns::patterns)),
         ("drilldown-limits", get(drilldown::limits)),
     ];
     for (path, methods) in built {

@@ -233,7 +233,7 @@ async fn grafanas_health_check_is_answered() {
 #[tokio::test]
 async fn the_drilldown_app_is_told_what_there_is() {
     let limits = json("drilldown-limits", &[]).await;
-    assert_eq!(limits["pattern_ingester_enabled"], false);
+    assert_eq!(limits["pattern_ingester_enabled"], true);
     assert_eq!(limits["limits"]["volume_enabled"], true);
     assert_eq!(limits["limits"]["max_entries_limit_per_query"], Limits::default().entries_max);
     assert!(limits["version"].is_string());
@@ -344,7 +344,8 @@ async fn errors_have_lokis_codes_and_a_message() {
         ("query_range", vec![("query", selector), ("interval", "5s")], 501, "interval"),
         ("query_range", vec![("query", r#"{a="b"} | distinct x"#)], 501, "distinct"),
         ("tail", vec![("query", selector)], 400, "WebSocket"),
-        ("patterns", vec![], 501, "patterns"),
+        ("index/shards", vec![], 501, "index/shards"),
+        ("patterns", vec![("query", "rate({a=\"b\"}[1m])")], 400, "log query"),
         ("detected_fields", vec![("query", "vector(1)")], 400, "log queries only"),
     ] {
         let (found, body) = send(leaves(), get_of(path, &pairs)).await;
@@ -409,4 +410,14 @@ async fn a_tenant_sees_only_its_own() {
     let mut request = get_of("labels", &[]);
     request.headers_mut().insert("X-Scope-OrgID", "a/b".parse().expect("a header value"));
     assert_eq!(send(leaves(), request).await.0, StatusCode::BAD_REQUEST);
+}
+
+#[tokio::test]
+async fn patterns_are_counted_per_level_and_step() {
+    let (start, end) = (BASE.to_string(), (BASE + 60).to_string());
+    let pairs =
+        [("query", r#"{service_name="cart"} != "one""#), ("start", &start), ("end", &end), ("step", "1s")];
+    let expected =
+        serde_json::json!([{ "pattern": "error two", "level": "error", "samples": [[BASE + 10, 1]] }]);
+    assert_eq!(json("patterns", &pairs).await["data"], expected);
 }

@@ -49,7 +49,7 @@ pub(super) async fn status_tsdb(State(state): State<ReadState>, params: Params) 
         let request = LeafRequest::Cardinality { selectors, start_ms: start_ms - 1, end_ms };
         let responses = query_leaves(&state, &params, request, options).await?;
         let budget = responses.budget.clone();
-        let (replies, mut warnings) = prom_replies(responses)?;
+        let (replies, mut warnings) = prom_replies(responses).map_err(ApiError::execution)?;
         warnings.extend((start_ms > requested_start_ms).then(|| SHORTENED.to_owned()));
         let merged = state.env.tasks.blocking(move || {
             let data = render(&Cardinality::merge(replies)?.summary(limit), start_ms, end_ms);

@@ -61,7 +61,7 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
         let request = LeafRequest::Catalog { selectors, start_ms: start_ms - 1, end_ms, what: what.clone() };
         let responses = query_leaves(state, params, request, options).await?;
         let budget = responses.budget.clone();
-        let (replies, warnings) = prom_replies(responses)?;
+        let (replies, warnings) = prom_replies(responses).map_err(ApiError::execution)?;
         let limits = state.limits.clone();
         let merged = state.env.tasks.blocking(move || {
             let catalog = merge_catalogs(replies, &what, &limits)?;

@@ -30,10 +30,6 @@ impl ApiError {
         ApiError { kind: "timeout", status: 503, message }
     }
 
-    pub(super) fn internal(message: impl Into<String>) -> Self {
-        ApiError { kind: "internal", status: 500, message: message.into() }
-    }
-
     /// Converts an error from parsing or planning a query.
     pub(super) fn planning(error: QueryError) -> Self {
         match error.kind {

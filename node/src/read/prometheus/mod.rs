@@ -8,7 +8,7 @@ mod cardinality;
 mod catalog;
 mod error;
 mod params;
-mod query;
+pub(super) mod query;
 mod respond;
 mod status;
 

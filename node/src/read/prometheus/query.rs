@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use oteld_env::Stage;
-use oteld_query::promql::{self, Data, Execution, LOOKBACK_MS, Plan, Timeline};
-use oteld_query::{LeafReply, LeafRequest, Limits, QueryError};
+use oteld_query::promql::{self, Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
+use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
+use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
@@ -56,7 +57,7 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
             answer = query_leaves(&state, &params, request, options).await?;
         }
         let budget = answer.budget.clone();
-        let (replies, incomplete) = prom_replies(answer)?;
+        let (replies, incomplete) = prom_replies(answer).map_err(ApiError::execution)?;
         let limits = state.limits.clone();
         let merged = state.env.tasks.blocking(move || {
             let merged = promql::merge_exemplars(replies, &limits)?;
@@ -100,39 +101,54 @@ async fn evaluate(
             false => state.env.tasks.blocking(move || plan(&limits)).await,
         };
         drop(planning);
-        let mut execution = Execution::new(plan.map_err(ApiError::planning)?);
-        let mut incomplete = BTreeSet::new();
-        loop {
-            // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
-            let waiting = state.leaf_client.budget();
-            waiting.reserve(execution.bytes()).map_err(|error| ApiError::execution(error.into()))?;
-            let answer = match execution.request() {
-                Some(request) => query_leaves(state, params, request, options).await?,
-                None => LeafResponses { budget: state.leaf_client.budget(), ..LeafResponses::default() },
-            };
-            drop(waiting);
-            let _merging = time_stage(&state.env.stages, Stage::Merge);
-            let budget = CancelledOnDrop(answer.budget.clone());
-            let (replies, warnings) = prom_replies(answer)?;
-            incomplete.extend(warnings);
-            let (limits, for_work, incomplete) = (state.limits.clone(), budget.0.clone(), incomplete.clone());
-            let work = state.env.tasks.blocking(move || {
-                let Some(mut answer) = execution.advance(replies, &limits, &for_work)? else {
-                    return Ok(ControlFlow::Continue(execution));
-                };
-                answer.warnings.extend(incomplete);
-                if truncate(&mut answer.data, limit) {
-                    answer.warnings.insert(TRUNCATED.to_owned());
-                }
-                Ok::<_, QueryError>(ControlFlow::Break(Success::of_query(answer, for_work)))
-            });
-            execution = match work.await.map_err(ApiError::execution)? {
-                ControlFlow::Continue(execution) => execution,
-                ControlFlow::Break(response) => return Ok(response),
-            };
-        }
+        let respond = move |mut output: QueryOutput, budget| {
+            if truncate(&mut output.data, limit) {
+                output.warnings.insert(TRUNCATED.to_owned());
+            }
+            Ok(Success::of_query(output, budget))
+        };
+        let plan = plan.map_err(ApiError::planning)?;
+        execute(state, &params.tenant, options, plan, respond).await.map_err(ApiError::execution)
     })
     .await
+}
+
+/// Fetches the data of a plan in as many rounds as it needs, and passes the result to `respond` on the blocking pool,
+/// together with the budget to which it is charged.
+pub(in crate::read) async fn execute<T: Send + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    plan: Plan,
+    respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Copy + Send + 'static,
+) -> Result<T, QueryError> {
+    let (mut execution, mut incomplete) = (Execution::new(plan), BTreeSet::new());
+    loop {
+        // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
+        let waiting = state.leaf_client.budget();
+        waiting.reserve(execution.bytes())?;
+        let answer = match execution.request() {
+            Some(request) => state.leaf_client.query(tenant, LeafRequest::Prom(request), options).await?,
+            None => LeafResponses { budget: state.leaf_client.budget(), ..LeafResponses::default() },
+        };
+        drop(waiting);
+        let _merging = time_stage(&state.env.stages, Stage::Merge);
+        let budget = CancelledOnDrop(answer.budget.clone());
+        let (replies, warnings) = prom_replies(answer)?;
+        incomplete.extend(warnings);
+        let (limits, for_work, incomplete) = (state.limits.clone(), budget.0.clone(), incomplete.clone());
+        let work = state.env.tasks.blocking(move || {
+            let Some(mut output) = execution.advance(replies, &limits, &for_work)? else {
+                return Ok(ControlFlow::Continue(execution));
+            };
+            output.warnings.extend(incomplete);
+            respond(output, for_work).map(ControlFlow::Break)
+        });
+        execution = match work.await? {
+            ControlFlow::Continue(execution) => execution,
+            ControlFlow::Break(response) => return Ok(response),
+        };
+    }
 }
 
 /// Truncates the result to `series_max` series. Returns true if any were dropped.
@@ -187,14 +203,15 @@ pub(super) async fn query_leaves(
 }
 
 /// Extracts the PromQL replies and the partial-result warnings from the storage nodes' responses.
-pub(super) fn prom_replies(
+pub(in crate::read) fn prom_replies(
     answer: LeafResponses,
-) -> Result<(Vec<promql::LeafReply>, BTreeSet<String>), ApiError> {
+) -> Result<(Vec<promql::LeafReply>, BTreeSet<String>), QueryError> {
     let replies = answer.replies.into_iter().map(|reply| match reply {
         LeafReply::Prom(reply) => Ok(reply),
-        LeafReply::Log(_) | LeafReply::Trace(_) => {
-            Err(ApiError::internal("a storage node returned the wrong reply type for a PromQL request"))
-        }
+        _ => Err(QueryError::new(
+            QueryErrorKind::Internal,
+            "a storage node returned the wrong reply type for a PromQL request",
+        )),
     });
     Ok((replies.collect::<Result<_, _>>()?, answer.incomplete.into_iter().collect()))
 }

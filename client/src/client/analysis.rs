@@ -1,0 +1,72 @@
+//! Requests similar traces, trace breakdowns, error groups, log patterns and anomalies.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Client, ClientError};
+use crate::analysis::{
+    ANOMALIES_PATH, Anomalies, AnomalyParameters, BREAKDOWN_PATH, Breakdown, ERRORS_PATH, ErrorParameters,
+    Errors, SIMILAR_PATH, SimilarParameters, SimilarTraces,
+};
+use crate::data::{NoParameters, Time};
+
+/// Parameters of Loki's `patterns` endpoint. The times must be absolute.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PatternParameters {
+    /// A LogQL log query.
+    pub query: String,
+    pub start: Option<Time>,
+    pub end: Option<Time>,
+    pub limit: Option<usize>,
+}
+
+/// The response of Loki's `patterns` endpoint, the most frequent pattern first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Patterns {
+    pub data: Vec<Pattern>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pattern {
+    pub pattern: String,
+    pub level: String,
+    /// The start of each interval in Unix seconds, and its number of lines.
+    pub samples: Vec<(u64, u64)>,
+}
+
+impl Client {
+    pub async fn similar_traces(
+        &self,
+        trace_id: &str,
+        parameters: &SimilarParameters,
+    ) -> Result<SimilarTraces, ClientError> {
+        self.get_with(&SIMILAR_PATH.replace("{trace_id}", trace_id), parameters).await
+    }
+
+    pub async fn trace_breakdown(&self, trace_id: &str) -> Result<Breakdown, ClientError> {
+        self.get_with(&BREAKDOWN_PATH.replace("{trace_id}", trace_id), &NoParameters {}).await
+    }
+
+    pub async fn errors(&self, parameters: &ErrorParameters) -> Result<Errors, ClientError> {
+        self.get_with(ERRORS_PATH, parameters).await
+    }
+
+    pub async fn anomalies(&self, parameters: &AnomalyParameters) -> Result<Anomalies, ClientError> {
+        self.get_with(ANOMALIES_PATH, parameters).await
+    }
+
+    pub async fn log_patterns(&self, parameters: &PatternParameters) -> Result<Patterns, ClientError> {
+        self.get_with("/loki/api/v1/patterns", parameters).await
+    }
+
+    async fn get_with<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        parameters: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        let url = self.url(path);
+        self.send(self.http.get(url.clone()).query(parameters), &url).await
+    }
+}

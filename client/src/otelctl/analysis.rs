@@ -1,0 +1,239 @@
+//! `otelctl similar`, `otelctl errors` and `otelctl patterns`.
+
+use clap::{Args, ValueEnum};
+use oteld_client::analysis::{
+    ErrorParameters, ErrorSource, Errors, SimilarParameters, SimilarTraces, TraceOverview,
+};
+use oteld_client::client::analysis::{PatternParameters, Patterns};
+use oteld_client::client::{Client, ClientError};
+use oteld_client::data::Time;
+
+use crate::arguments::{Output, parse_time};
+use crate::status_table::table;
+
+/// Longer text is cut in tables. JSON output has all of it.
+const CELL_CHARACTERS_MAX: usize = 100;
+
+pub(crate) fn time_argument(text: &str) -> Result<Time, String> {
+    parse_time(text).map(Time::from_unix_nano)
+}
+
+pub(crate) fn trace_id_argument(text: &str) -> Result<String, String> {
+    let is_valid = (1..=32).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected 1 to 32 hexadecimal digits".to_owned())
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+By default, searches one day before and after the trace.
+
+Example:
+  otelctl similar 4bf92f3577b34da6a3ce929d0e0e4736 --threshold 0.9 --start 7d")]
+pub(crate) struct SimilarArguments {
+    #[arg(value_parser = trace_id_argument)]
+    trace_id: String,
+    /// Require this cosine similarity, from -1 to 1 (default: 0.5).
+    #[arg(long, allow_negative_numbers = true)]
+    threshold: Option<f64>,
+    /// Show this many traces (default: 10).
+    #[arg(long)]
+    limit: Option<usize>,
+    #[command(flatten)]
+    range: RangeArguments,
+}
+
+#[derive(Args)]
+struct RangeArguments {
+    /// Start the range at this time: an age like 15m, a time like 2026-01-31T12:00:00Z, or unix seconds.
+    #[arg(long, value_name = "TIME", value_parser = time_argument)]
+    start: Option<Time>,
+    /// End the range at this time, in the same formats as --start.
+    #[arg(long, value_name = "TIME", value_parser = time_argument)]
+    end: Option<Time>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Source {
+    Log,
+    Span,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+By default, searches the last hour.
+
+Examples:
+  otelctl errors
+  otelctl errors 'connection refused' --service checkout --start 1d")]
+pub(crate) struct ErrorsArguments {
+    /// Select the errors whose message or exception type contains this text, ignoring case.
+    text: Option<String>,
+    /// Select the errors of this service.
+    #[arg(long)]
+    service: Option<String>,
+    /// Select only error logs, or only failed spans.
+    #[arg(long, value_enum)]
+    source: Option<Source>,
+    /// Show this many groups.
+    #[arg(long, default_value = "20")]
+    limit: usize,
+    #[command(flatten)]
+    range: RangeArguments,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+By default, summarizes the last hour. To see the lines of a pattern, add |> \"PATTERN\" to the query.
+
+Example:
+  otelctl patterns '{service_name=\"checkout\"}' --start 6h")]
+pub(crate) struct PatternsArguments {
+    /// Summarize the lines that pass this LogQL log query.
+    query: String,
+    /// Show this many patterns.
+    #[arg(long, default_value = "20")]
+    limit: usize,
+    #[command(flatten)]
+    range: RangeArguments,
+}
+
+pub(crate) async fn similar(
+    client: &Client,
+    arguments: &SimilarArguments,
+    output: Output,
+) -> Result<(), ClientError> {
+    let SimilarArguments { trace_id, threshold, limit, range: RangeArguments { start, end } } = arguments;
+    let parameters =
+        SimilarParameters { threshold: *threshold, limit: *limit, start: start.clone(), end: end.clone() };
+    let response = client.similar_traces(trace_id, &parameters).await?;
+    crate::print(output, &response, || render_similar(&response));
+    crate::warn(&response.warnings);
+    Ok(())
+}
+
+pub(crate) async fn errors(
+    client: &Client,
+    arguments: &ErrorsArguments,
+    output: Output,
+) -> Result<(), ClientError> {
+    let parameters = ErrorParameters {
+        q: arguments.text.clone(),
+        service: arguments.service.clone(),
+        source: arguments.source.map(|source| match source {
+            Source::Log => ErrorSource::Log,
+            Source::Span => ErrorSource::Span,
+        }),
+        start: arguments.range.start.clone(),
+        end: arguments.range.end.clone(),
+        limit: Some(arguments.limit),
+    };
+    let response = client.errors(&parameters).await?;
+    crate::print(output, &response, || render_errors(&response));
+    crate::warn(&response.warnings);
+    Ok(())
+}
+
+pub(crate) async fn patterns(
+    client: &Client,
+    arguments: &PatternsArguments,
+    output: Output,
+) -> Result<(), ClientError> {
+    let PatternsArguments { query, limit, range: RangeArguments { start, end } } = arguments;
+    let parameters = PatternParameters {
+        query: query.clone(),
+        start: start.clone(),
+        end: end.clone(),
+        limit: Some(*limit),
+    };
+    let response = client.log_patterns(&parameters).await?;
+    crate::print(output, &response, || render_patterns(&response));
+    crate::warn(&response.warnings);
+    Ok(())
+}
+
+/// Shortens text from telemetry, and replaces the control characters with which it could disturb a terminal.
+pub(crate) fn cell(text: &str) -> String {
+    let mut characters = text.chars().map(|character| if character.is_control() { ' ' } else { character });
+    let shown: String = characters.by_ref().take(CELL_CHARACTERS_MAX).collect();
+    if characters.next().is_some() { shown + "…" } else { shown }
+}
+
+pub(crate) fn milliseconds(ms: f64) -> String {
+    format!("{ms:.1} ms")
+}
+
+/// Drops the fraction of an RFC 3339 timestamp in UTC.
+pub(crate) fn whole_seconds(time: &str) -> String {
+    time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
+}
+
+pub(crate) fn describe_trace(TraceOverview { trace, spans, failed_spans }: &TraceOverview) -> String {
+    let (root, duration) =
+        (cell(&format!("{}: {}", trace.service, trace.operation)), milliseconds(trace.duration_ms));
+    format!(
+        "{root} at {} took {duration}, with {spans} spans, of which {failed_spans} failed",
+        whole_seconds(&trace.start)
+    )
+}
+
+fn render_similar(response: &SimilarTraces) -> String {
+    let heading = describe_trace(&response.trace);
+    if response.similar.is_empty() {
+        return format!(
+            "{heading}\n\nNo similar traces. Lower --threshold, or widen the range with --start."
+        );
+    }
+    let mut rows =
+        table(&["SIMILARITY", "TRACE ID", "START", "DURATION", "SPANS", "FAILED", "ROOT"], &[0, 3, 4, 5]);
+    for similar in &response.similar {
+        let TraceOverview { trace, spans, failed_spans } = &similar.overview;
+        rows.add_row([
+            format!("{:.3}", similar.similarity),
+            trace.trace_id.clone(),
+            whole_seconds(&trace.start),
+            milliseconds(trace.duration_ms),
+            spans.to_string(),
+            failed_spans.to_string(),
+            cell(&format!("{}: {}", trace.service, trace.operation)),
+        ]);
+    }
+    format!("{heading}\n\n{}", rows.trim_fmt())
+}
+
+fn render_errors(response: &Errors) -> String {
+    let heading = format!("{} errors in {} groups", response.total, response.total_groups);
+    if response.groups.is_empty() {
+        return heading;
+    }
+    let mut rows =
+        table(&["COUNT", "SERVICE", "SOURCE", "FIRST SEEN", "LAST SEEN", "EXAMPLE TRACE", "ERROR"], &[0]);
+    for group in &response.groups {
+        let prefix = group.exception_type.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+        rows.add_row([
+            group.count.to_string(),
+            cell(&group.service),
+            if group.source == ErrorSource::Log { "log" } else { "span" }.to_owned(),
+            whole_seconds(&group.first_seen),
+            whole_seconds(&group.last_seen),
+            group.example_trace_ids.first().map_or("-", String::as_str).to_owned(),
+            cell(&(prefix + &group.pattern)),
+        ]);
+    }
+    format!("{heading}\n\n{}", rows.trim_fmt())
+}
+
+fn render_patterns(response: &Patterns) -> String {
+    if response.data.is_empty() {
+        return "No lines.".to_owned();
+    }
+    let mut rows = table(&["LINES", "LEVEL", "PATTERN"], &[0]);
+    for pattern in &response.data {
+        let lines: u64 = pattern.samples.iter().map(|(_, count)| count).sum();
+        rows.add_row([
+            lines.to_string(),
+            cell(&pattern.level),
+            pattern.pattern.replace(char::is_control, " "),
+        ]);
+    }
+    rows.trim_fmt()
+}

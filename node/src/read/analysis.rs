@@ -1,0 +1,25 @@
+//! Runs an analysis on all shards, for oteld's own API and for Loki's `patterns` endpoint.
+
+use oteld_env::Stage;
+use oteld_query::analysis::{self, Request};
+use oteld_query::{LeafRequest, QueryError};
+use oteld_store::model::Tenant;
+
+use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
+use crate::read::profile::time_stage;
+use crate::read::traces::MergedResult;
+
+/// Sends `request` to the storage nodes and merges their replies.
+pub(super) async fn run<R: Request<Reply: Send + 'static> + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    request: R,
+) -> Result<MergedResult<R::Reply>, QueryError> {
+    let responses =
+        state.leaf_client.query(tenant, LeafRequest::Analysis(request.into()), LeafOptions::default());
+    let LeafResponses { replies, incomplete, bytes_scanned, budget, .. } = responses.await?;
+    let _merging = time_stage(&state.env.stages, Stage::Merge);
+    let merge =
+        move || Ok(MergedResult { value: analysis::merge::<R>(replies)?, incomplete, bytes_scanned, budget });
+    state.env.tasks.blocking(merge).await
+}

@@ -1,0 +1,241 @@
+//! The endpoints for similar traces, trace breakdowns, error groups and anomalies.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use axum::extract::Path;
+use oteld_client::analysis::{self as api, AnomalyParameters, ErrorParameters, SimilarParameters};
+use oteld_client::data::{self, NoParameters};
+use oteld_query::QueryError;
+use oteld_query::analysis::breakdown::Breakdown;
+use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation};
+use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, ErrorsRequest};
+use oteld_query::analysis::operations::OperationsRequest;
+use oteld_query::analysis::similar::{SimilarRequest, embed};
+use oteld_query::analysis::{Operation, TraceOverview};
+
+use super::render::{milliseconds, respond, timestamp};
+use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid, ordered};
+use super::spans::fetch;
+use crate::read::analysis;
+use crate::read::traces::MergedResult;
+
+const DEFAULT_THRESHOLD: f64 = 0.5;
+/// By default, the search for similar traces extends this far before and after the given trace.
+const SIMILAR_RADIUS_NANOS: u64 = 24 * HOUR_NANOS;
+const DEFAULT_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
+
+pub(super) async fn similar(
+    Path(id): Path<String>,
+    ApiRequest(context, parameters): ApiRequest<SimilarParameters>,
+) -> ApiResult {
+    let (threshold, limit) =
+        (parameters.threshold.unwrap_or(DEFAULT_THRESHOLD), context.limit(parameters.limit, 10)?);
+    if !(-1.0..=1.0).contains(&threshold) {
+        return Err(invalid("threshold", format!("{threshold} is not between -1 and 1")).into());
+    }
+    let (start, end) = (context.time("start", &parameters.start)?, context.time("end", &parameters.end)?);
+    let MergedResult { value: rows, incomplete: mut warnings, budget, .. } = fetch(&context, &id).await?;
+    let (vector, trace) = context.state.env.tasks.blocking(move || embed(&rows, &budget)).await?;
+    // If only one bound is given, the other is a day beyond both it and the trace.
+    let at = trace.start_unix_nano;
+    let time = start.unwrap_or(at.min(end.unwrap_or(at)).saturating_sub(SIMILAR_RADIUS_NANOS))
+        ..end.unwrap_or(at.max(start.unwrap_or(at)).saturating_add(SIMILAR_RADIUS_NANOS));
+    let time_unix_nano = ordered(["start", "end"], time)?;
+    let request = SimilarRequest { trace_id: trace.trace_id, vector, time_unix_nano, threshold, limit };
+    let found = analysis::run(&context.state, &context.tenant, request).await?;
+    warnings.extend(found.incomplete);
+    warnings.dedup();
+    let similar = found.value.0.into_iter().take(limit);
+    let similar = similar
+        .map(|(similarity, trace)| api::SimilarTrace { similarity, overview: overview(trace) })
+        .collect();
+    let body = api::SimilarTraces { trace: overview(trace), similar, warnings };
+    Ok(respond(&body, &body.warnings, found.budget)?)
+}
+
+fn overview(of: TraceOverview) -> api::TraceOverview {
+    let trace = data::Trace {
+        trace_id: hex::encode(of.trace_id),
+        service: of.root.service,
+        operation: of.root.name,
+        start: timestamp(of.start_unix_nano),
+        duration_ms: milliseconds(of.duration_nanos),
+    };
+    api::TraceOverview { trace, spans: of.spans, failed_spans: of.failed_spans }
+}
+
+fn call(parent: Operation, child: Operation) -> api::Call {
+    api::Call {
+        parent_service: parent.service,
+        parent_operation: parent.name,
+        service: child.service,
+        operation: child.name,
+    }
+}
+
+pub(super) async fn breakdown(
+    Path(id): Path<String>,
+    ApiRequest(context, _): ApiRequest<NoParameters>,
+) -> ApiResult {
+    let MergedResult { value: rows, incomplete: warnings, budget, .. } = fetch(&context, &id).await?;
+    let render = move || {
+        let breakdown = Breakdown::of(&rows, &budget)?;
+        let critical_path = breakdown.critical_path.into_iter().map(|span| api::CriticalSpan {
+            span_id: hex::encode(span.span_id),
+            service: span.operation.service,
+            operation: span.operation.name,
+            depth: span.depth,
+            critical_ms: milliseconds(span.critical_nanos),
+            duration_ms: milliseconds(span.duration_nanos),
+        });
+        let repeated_calls = breakdown.repeated_calls.into_iter().map(|repeated| api::RepeatedCall {
+            parent_span_id: hex::encode(repeated.parent_span_id),
+            call: call(repeated.parent, repeated.child),
+            calls: repeated.calls,
+            total_ms: milliseconds(repeated.total_nanos),
+        });
+        let (critical_path, repeated_calls) = (critical_path.collect(), repeated_calls.collect());
+        let body =
+            api::Breakdown { trace: overview(breakdown.overview), critical_path, repeated_calls, warnings };
+        respond(&body, &body.warnings, budget)
+    };
+    Ok(context.state.env.tasks.blocking(render).await?)
+}
+
+pub(super) async fn errors(ApiRequest(context, parameters): ApiRequest<ErrorParameters>) -> ApiResult {
+    let limit = context.limit(parameters.limit, 100)?;
+    let request = ErrorsRequest {
+        time_unix_nano: context.range(&parameters.start, &parameters.end)?,
+        source: parameters.source.map(|source| match source {
+            api::ErrorSource::Log => ErrorSource::Log,
+            api::ErrorSource::Span => ErrorSource::Span,
+        }),
+        service: parameters.service,
+        text: parameters.q,
+    };
+    let MergedResult { value, incomplete: warnings, budget, .. } = group_errors(&context, request).await?;
+    let render = move || {
+        let mut groups = Vec::from_iter(value.groups);
+        groups.sort_by_key(|(_, group)| Reverse(group.count));
+        let (total, total_groups) =
+            (value.ungrouped + groups.iter().map(|(_, of)| of.count).sum::<u64>(), groups.len());
+        let groups = groups.into_iter().take(limit).map(error_group).collect();
+        let body = api::Errors { total, total_groups, groups, warnings };
+        respond(&body, &body.warnings, budget)
+    };
+    Ok(context.state.env.tasks.blocking(render).await?)
+}
+
+async fn group_errors(
+    context: &Context,
+    request: ErrorsRequest,
+) -> Result<MergedResult<ErrorGroups>, QueryError> {
+    let mut found = analysis::run(&context.state, &context.tenant, request).await?;
+    if let count @ 1.. = found.value.ungrouped {
+        found.incomplete.push(format!("{count} errors are in no group, because the messages are too varied"));
+    }
+    Ok(found)
+}
+
+fn error_group((id, group): (u64, ErrorGroup)) -> api::ErrorGroup {
+    api::ErrorGroup {
+        id: format!("{id:016x}"),
+        source: match group.source {
+            ErrorSource::Log => api::ErrorSource::Log,
+            ErrorSource::Span => api::ErrorSource::Span,
+        },
+        service: group.service,
+        exception_type: Some(group.exception_type).filter(|name| !name.is_empty()),
+        pattern: group.pattern,
+        message: group.message,
+        count: group.count,
+        first_seen: timestamp(group.first_unix_nano),
+        last_seen: timestamp(group.last_unix_nano),
+        example_trace_ids: group.examples.iter().map(|(_, id)| hex::encode(id)).collect(),
+    }
+}
+
+pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<AnomalyParameters>) -> ApiResult {
+    let AnomalyParameters { start, end, baseline_start, baseline_end, limit } = &parameters;
+    let (limit, names) = (context.limit(*limit, 10)?, ["baseline_start", "baseline_end"]);
+    let now = context.named_range(["start", "end"], [start, end], DEFAULT_WINDOW_NANOS, None)?;
+    let before = context.named_range(names, [baseline_start, baseline_end], HOUR_NANOS, Some(now.start))?;
+    let (window, baseline) = tokio::try_join!(observe(&context, &now), observe(&context, &before))?;
+    let render = move || {
+        let mut warnings = [window.incomplete, baseline.incomplete].concat();
+        warnings.dedup();
+        let (now_observed, before_observed) = (&window.value, &baseline.value);
+        let mut period = |name: &str, time: Range<u64>, traces| {
+            warnings.extend(
+                (traces == 0).then(|| format!("the {name} has no traces, so only error logs were compared")),
+            );
+            api::Period { start: timestamp(time.start), end: timestamp(time.end), traces }
+        };
+        let suspects = diagnosis::rank_services(now_observed, before_observed);
+        let repeated = diagnosis::repeated_calls(&now_observed.profile, &before_observed.profile);
+        let body = api::Anomalies {
+            is_anomalous: suspects
+                .iter()
+                .flat_map(|suspect| &suspect.evidence)
+                .any(|evidence| evidence.is_anomaly),
+            window: period("window", now, now_observed.profile.traces),
+            baseline: period("baseline", before, before_observed.profile.traces),
+            services: suspects.into_iter().take(limit).map(suspect).collect(),
+            repeated_calls: repeated.into_iter().take(limit).map(repeated_calls).collect(),
+            warnings,
+        };
+        respond(&body, &body.warnings, window.budget)
+    };
+    Ok(context.state.env.tasks.blocking(render).await?)
+}
+
+async fn observe(context: &Context, time: &Range<u64>) -> Result<MergedResult<Observation>, QueryError> {
+    let request = OperationsRequest { time_unix_nano: time.clone() };
+    let mut profile = analysis::run(&context.state, &context.tenant, request).await?;
+    let request = ErrorsRequest {
+        time_unix_nano: time.clone(),
+        source: Some(ErrorSource::Log),
+        ..ErrorsRequest::default()
+    };
+    let MergedResult { value: error_logs, incomplete, budget, .. } = group_errors(context, request).await?;
+    profile.budget.reserve(budget.peak_memory_bytes() as usize)?;
+    profile.incomplete.extend(incomplete);
+    Ok(profile.map(|profile| Observation { duration_nanos: time.end - time.start, profile, error_logs }))
+}
+
+fn suspect(diagnosis::Suspect { service, score, evidence }: diagnosis::Suspect) -> api::Suspect {
+    let convert = |Evidence { kind, subject, expected, observed, is_anomaly, example_trace_id, .. }| {
+        let kind = match kind {
+            EvidenceKind::LocalLatency => api::EvidenceKind::LocalLatency,
+            EvidenceKind::CallLatency => api::EvidenceKind::CallLatency,
+            EvidenceKind::Failures => api::EvidenceKind::Failures,
+            EvidenceKind::ErrorLogs => api::EvidenceKind::ErrorLogs,
+            EvidenceKind::MissingCalls => api::EvidenceKind::MissingCalls,
+        };
+        api::Evidence {
+            kind,
+            subject,
+            expected,
+            observed,
+            is_anomaly,
+            example_trace_id: example_trace_id.map(hex::encode),
+        }
+    };
+    api::Suspect { service, score, evidence: evidence.into_iter().map(convert).collect() }
+}
+
+fn repeated_calls(of: diagnosis::RepeatedCalls) -> api::RepeatedCalls {
+    let diagnosis::RepeatedCalls {
+        parent,
+        child,
+        parents,
+        calls,
+        calls_max,
+        total_ms,
+        is_new,
+        example_trace_id,
+    } = of;
+    let (call, example_trace_id) = (call(parent, child), hex::encode(example_trace_id));
+    api::RepeatedCalls { call, parents, calls, calls_max, total_ms, is_new, example_trace_id }
+}

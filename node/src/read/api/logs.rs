@@ -1,0 +1,74 @@
+//! The endpoint for log records, on top of a LogQL log query.
+
+use oteld_client::data::{LogParameters, LogRecord, Logs};
+use oteld_query::logql::{self, Direction, Entry, QueryParameters, QueryResult, QueryTime};
+use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
+
+use super::render::{respond, timestamp};
+use super::request::{ApiRequest, ApiResult, invalid, quoted};
+use crate::read::leaf_client::{LeafOptions, LeafResponses};
+use crate::read::traces::trace_id;
+
+const DEFAULT_LIMIT: usize = 100;
+
+pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<LogParameters>) -> ApiResult {
+    let (state, time) = (&context.state, context.range(&parameters.start, &parameters.end)?);
+    let kind = QueryTime::Range { start_unix_nano: time.start, end_unix_nano: time.end, step_nanos: 1 };
+    let query = QueryParameters {
+        kind,
+        limit: context.limit(parameters.limit, DEFAULT_LIMIT)?,
+        direction: Direction::Backward,
+    };
+    let (text, limits) = (query_text(&parameters)?, state.limits.clone());
+    let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
+    let request = LeafRequest::Log(plan.request().expect("a log query reads rows"));
+    let LeafResponses { replies, incomplete, budget, .. } =
+        state.leaf_client.query(&context.tenant, request, LeafOptions::default()).await?;
+    let limits = state.limits.clone();
+    let render = move || {
+        let wrong = || {
+            QueryError::new(QueryErrorKind::Internal, "a storage node returned the wrong reply type for logs")
+        };
+        let unwrap = |reply| if let LeafReply::Log(reply) = reply { Ok(reply) } else { Err(wrong()) };
+        let replies = replies.into_iter().map(unwrap).collect::<Result<_, _>>()?;
+        let QueryResult::Entries(entries) = plan.finish(replies, &limits, &budget)? else {
+            return Err(wrong());
+        };
+        let body = Logs { logs: entries.into_iter().map(convert).collect(), warnings: incomplete };
+        respond(&body, &body.warnings, budget)
+    };
+    Ok(state.env.tasks.blocking(render).await?)
+}
+
+fn query_text(parameters: &LogParameters) -> Result<String, QueryError> {
+    // Every stream has a service name, if only `unknown_service`.
+    let mut text = match &parameters.service {
+        Some(service) if service.is_empty() => return Err(invalid("service", "it is empty")),
+        Some(service) => format!("{{service_name={}}}", quoted(service)),
+        None => r#"{service_name=~".+"}"#.to_owned(),
+    };
+    if let Some(level) = &parameters.level {
+        text += &format!(" | detected_level={}", quoted(&level.to_lowercase()));
+    }
+    if let Some(id) = &parameters.trace_id {
+        let id = trace_id(id).map_err(|error| invalid("trace_id", error))?;
+        text += &format!(" | trace_id=\"{}\"", hex::encode(id));
+    }
+    if let Some(part) = &parameters.q {
+        let escape = |c: char| if r"\.+*?()|[]{}^$".contains(c) { format!("\\{c}") } else { c.to_string() };
+        text += &format!(" |~ {}", quoted(&format!("(?i){}", part.chars().map(escape).collect::<String>())));
+    }
+    Ok(text)
+}
+
+fn convert(Entry { time_unix_nano, line, stream, metadata: mut labels, .. }: Entry) -> LogRecord {
+    labels.extend(stream.iter().map(|(name, value)| (name.clone(), value.clone())));
+    LogRecord {
+        time: timestamp(time_unix_nano),
+        service: labels.remove("service_name").unwrap_or_default(),
+        level: labels.remove("detected_level").unwrap_or_default(),
+        body: line,
+        trace_id: labels.remove("trace_id"),
+        labels,
+    }
+}

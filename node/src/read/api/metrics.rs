@@ -1,0 +1,96 @@
+//! The endpoint for metrics, on top of a PromQL range query and the metric catalog.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use oteld_client::data::{Metric, MetricParameters, Metrics, Point, Series};
+use oteld_query::promql::{
+    self, Catalog, CatalogWhat, Data, LOOKBACK_MS, MatrixSeries, MetadataEntry, Plan, QueryOutput, Timeline,
+    merge_catalogs,
+};
+use oteld_query::{LeafRequest, QueryError, QueryErrorKind};
+use oteld_store::scan::ScanBudget;
+use tokio::time::timeout;
+
+use super::render::{respond, timestamp};
+use super::request::{ApiRequest, ApiResult, Context, duration_nanos, invalid};
+use crate::read::leaf_client::LeafOptions;
+use crate::read::prometheus::query::{execute, prom_replies};
+
+const NANOS_PER_MS: u64 = 1_000_000;
+const DEFAULT_STEPS: i64 = 100;
+/// Memory per point of the response before it is serialized, in bytes.
+const POINT_BYTES: usize = size_of::<Point>() + 40;
+
+pub(super) async fn list_or_query(
+    ApiRequest(context, parameters): ApiRequest<MetricParameters>,
+) -> ApiResult {
+    let time = context.range(&parameters.start, &parameters.end)?;
+    let time_ms = (time.start / NANOS_PER_MS) as i64..(time.end / NANOS_PER_MS) as i64;
+    let step_ms = match parameters.step.map(|text| duration_nanos("step", &text)).transpose()? {
+        Some(..NANOS_PER_MS) => return Err(invalid("step", "it must be at least 1ms").into()),
+        Some(nanos) => (nanos / NANOS_PER_MS) as i64,
+        None => ((time_ms.end - time_ms.start) / DEFAULT_STEPS).max(1000),
+    };
+    let Some(text) = parameters.query else { return Ok(list(&context, time_ms).await?) };
+    // The steps end with the range, so that the last point has the newest sample.
+    let start_ms = time_ms.start + (time_ms.end - time_ms.start) % step_ms;
+    let (state, timeline) = (&context.state, Timeline { start_ms, end_ms: time_ms.end, step_ms });
+    let limits = state.limits.clone();
+    let plan = state.env.tasks.blocking(move || Plan::range(&text, timeline, LOOKBACK_MS, &limits)).await?;
+    let (timeout_ms, work) =
+        (state.limits.timeout_ms, execute(state, &context.tenant, LeafOptions::default(), plan, render));
+    let timed_out =
+        |_| QueryError::new(QueryErrorKind::Timeout, format!("query timed out after {timeout_ms} ms"));
+    Ok(timeout(Duration::from_millis(timeout_ms), work).await.map_err(timed_out)??)
+}
+
+async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> Result<Response, QueryError> {
+    let what = CatalogWhat::Metadata(None);
+    let (start_ms, end_ms) = (time_ms.start - 1, time_ms.end);
+    let request =
+        promql::LeafRequest::Catalog { selectors: Vec::new(), start_ms, end_ms, what: what.clone() };
+    let responses =
+        state.leaf_client.query(tenant, LeafRequest::Prom(request), LeafOptions::default()).await?;
+    let (budget, limits) = (responses.budget.clone(), state.limits.clone());
+    let (replies, warnings) = prom_replies(responses)?;
+    let render = move || {
+        let mut metrics = Vec::new();
+        if let Catalog::Metadata(families) = merge_catalogs(replies, &what, &limits)? {
+            for (name, entries) in families {
+                let metric = |MetadataEntry { kind, help, unit }| Metric { name, kind, unit, help };
+                metrics.extend(entries.into_iter().next_back().map(metric));
+            }
+        }
+        let body = Metrics { metrics, series: Vec::new(), warnings: warnings.into_iter().collect() };
+        respond(&body, &body.warnings, budget)
+    };
+    state.env.tasks.blocking(render).await
+}
+
+fn render(
+    QueryOutput { data, mut warnings, .. }: QueryOutput,
+    budget: Arc<ScanBudget>,
+) -> Result<Response, QueryError> {
+    let Data::Matrix(matrix) = data else { unreachable!("a range query returns a matrix") };
+    if matrix.iter().any(|series| !series.histograms.is_empty()) {
+        warnings.insert(
+            "native histograms are omitted: apply histogram_quantile, histogram_count or histogram_sum"
+                .to_owned(),
+        );
+    }
+    budget.reserve(matrix.iter().map(|series| series.samples.len() * POINT_BYTES).sum())?;
+    let point = |(time_ms, value): (i64, f64)| Point {
+        time: timestamp(time_ms.unsigned_abs() * NANOS_PER_MS),
+        value: value.is_finite().then_some(value),
+    };
+    let convert = |MatrixSeries { labels, samples, .. }| Series {
+        labels: labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        points: samples.into_iter().map(point).collect(),
+    };
+    let series = matrix.into_iter().map(convert).collect();
+    let body = Metrics { metrics: Vec::new(), series, warnings: warnings.into_iter().collect() };
+    respond(&body, &body.warnings, budget)
+}

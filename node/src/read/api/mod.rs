@@ -1,0 +1,29 @@
+//! oteld's own query API: plain JSON endpoints for scripts, and analyses. `oteld_client` defines the parameters and
+//! responses.
+
+mod request;
+mod render;
+mod spans;
+mod logs;
+mod metrics;
+mod analyses;
+
+use axum::Router;
+use axum::routing::get;
+use oteld_client::{analysis, data};
+
+use crate::read::leaf_client::ReadState;
+
+/// Returns the routes that read data. `/health` and the OpenAPI document are served by nodes of every role.
+pub fn router() -> Router<ReadState> {
+    Router::new()
+        .route(data::SPANS_PATH, get(spans::newest))
+        .route(data::TRACES_PATH, get(spans::search))
+        .route(data::TRACE_PATH, get(spans::of_trace))
+        .route(data::LOGS_PATH, get(logs::search))
+        .route(data::METRICS_PATH, get(metrics::list_or_query))
+        .route(analysis::SIMILAR_PATH, get(analyses::similar))
+        .route(analysis::BREAKDOWN_PATH, get(analyses::breakdown))
+        .route(analysis::ERRORS_PATH, get(analyses::errors))
+        .route(analysis::ANOMALIES_PATH, get(analyses::anomalies))
+}
