@@ -333,7 +333,13 @@ fn a_node_of_another_cluster_is_refused() {
     first.wait(|state| !state.shards.is_empty());
     let second = Process::start(&there[0], &single(&there));
     let stranger = Process::start(&there[1], &single(&there));
-    stranger.wait(|state| !state.shards.is_empty());
+    // The copy of the metadata is saved in the background. Without it, the node would restart as a new one.
+    let saved = || super::follow::load(&*Env::real().disk, there[1].dir.path());
+    stranger.run(async {
+        while saved().is_none_or(|state| state.shards.is_empty()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    });
     drop((second, stranger));
     let stranger = Process::start(&there[1], &single(&here));
     let command = Command::SetSetting { name: "x".into(), expect: None, to: Some("1".into()) };
