@@ -186,8 +186,8 @@ fn compare_latencies<'a>(
     }
 }
 
-/// Returns evidence if `observed` errors are significantly more than `expected`.
-fn excess(
+/// Returns evidence if a count is significantly above `expected` or, for missing calls, below it.
+fn count_change(
     kind: EvidenceKind,
     subject: &str,
     observed: u64,
@@ -195,8 +195,9 @@ fn excess(
     example: Option<[u8; 16]>,
 ) -> Option<Evidence> {
     let observed = observed as f64;
-    let (deviations, score) =
-        ((observed - expected) / (expected + 1.0).sqrt(), growth(observed, expected, 1.0));
+    let (high, low) =
+        if kind == EvidenceKind::MissingCalls { (expected, observed) } else { (observed, expected) };
+    let (deviations, score) = ((high - low) / (expected + 1.0).sqrt(), growth(high, low, 1.0));
     (deviations >= EVIDENCE_DEVIATIONS_MIN && score >= EVIDENCE_SCORE_MIN).then(|| Evidence {
         kind,
         subject: subject.to_owned(),
@@ -227,7 +228,7 @@ fn compare_failures<'a>(
         let rate = before.get(operation).map_or(0.0, |before| before.failures as f64 / before.count as f64);
         let (expected, example) = (rate * now.count as f64, Some(now.last_failure.1));
         if let Some(evidence) =
-            excess(EvidenceKind::Failures, &operation.name, now.failures, expected, example)
+            count_change(EvidenceKind::Failures, &operation.name, now.failures, expected, example)
         {
             let scores = services.entry(&operation.service).or_default();
             scores.errors = scores.errors.max(evidence.score);
@@ -245,7 +246,7 @@ fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, servi
         let expected = baseline.error_logs.groups.get(id).map_or(0.0, |before| before.count as f64 * traffic);
         let example = group.examples.first().map(|(_, trace_id)| *trace_id);
         if let Some(evidence) =
-            excess(EvidenceKind::ErrorLogs, &group.pattern, group.count, expected, example)
+            count_change(EvidenceKind::ErrorLogs, &group.pattern, group.count, expected, example)
         {
             let scores = services.entry(&group.service).or_default();
             scores.errors = scores.errors.max(LOG_WEIGHT * evidence.score);
@@ -263,21 +264,19 @@ fn compare_calls<'a>(window: &OperationProfile, baseline: &'a OperationProfile, 
             continue;
         };
         let share = before.parents as f64 / all_before.count as f64;
-        let (expected, observed) =
-            (share * now.count as f64, window.children.get(key).map_or(0, |now| now.parents) as f64);
-        let (deviations, score) =
-            ((expected - observed) / (expected + 1.0).sqrt(), growth(expected, observed, 1.0));
-        let is_usual = share >= USUAL_SHARE_MIN && all_before.count >= ANOMALOUS_SPANS_MIN;
-        if !is_usual || deviations < EVIDENCE_DEVIATIONS_MIN || score < EVIDENCE_SCORE_MIN {
+        if share < USUAL_SHARE_MIN || all_before.count < ANOMALOUS_SPANS_MIN {
             continue;
         }
-        let is_anomaly = deviations >= ANOMALY_DEVIATIONS_MIN && score >= ANOMALY_SCORE_MIN;
-        let (kind, subject) = (EvidenceKind::MissingCalls, format!("{parent} -> {child}"));
-        let evidence =
-            Evidence { kind, subject, expected, observed, score, is_anomaly, example_trace_id: None };
+        let (expected, observed) =
+            (share * now.count as f64, window.children.get(key).map_or(0, |now| now.parents));
+        let subject = format!("{parent} -> {child}");
+        let Some(evidence) = count_change(EvidenceKind::MissingCalls, &subject, observed, expected, None)
+        else {
+            continue;
+        };
         if !active.contains(child.service.as_str()) {
             let scores = services.entry(&child.service).or_default();
-            scores.errors = scores.errors.max(score);
+            scores.errors = scores.errors.max(evidence.score);
             scores.evidence.push(evidence.clone());
         }
         services.entry(&parent.service).or_default().evidence.push(evidence);

@@ -6,15 +6,18 @@ use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use oteld_store::model::{Signal, Span};
-use oteld_store::scan::{Field, Flow, Predicate, Projection, Scalar, ScanBudget, ScanError, ScanRequest};
+use oteld_store::scan::{
+    ColumnBatch, Field, Flow, FormatError, Predicate, Projection, Scalar, ScanBudget, ScanError, ScanRequest,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Merge;
 use super::mask::mask;
-use super::{Merge, scope};
 use crate::logql::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Stage};
 use crate::logql::leaf::scan_lines;
 use crate::text::scalar_text;
+use crate::traceql::scope_of;
 use crate::traceql::trace::service_name;
 use crate::{LeafContext, QueryError, vectorized};
 
@@ -133,8 +136,7 @@ struct Collector<'a> {
 }
 
 fn truncated(text: &str) -> &str {
-    let is_boundary = |end: &usize| text.is_char_boundary(*end);
-    &text[..(0..=TEXT_BYTES_MAX.min(text.len())).rfind(is_boundary).unwrap_or_default()]
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
 impl Collector<'_> {
@@ -214,15 +216,12 @@ impl Collector<'_> {
 
     fn add_spans(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
         let time = &self.request.time_unix_nano;
-        let (scope, predicate) =
-            (scope(context, time.clone()), Predicate::Level(STATUS_ERROR..=STATUS_ERROR));
+        let (scope, predicate) = (scope_of(context, time), Predicate::Level(STATUS_ERROR..=STATUS_ERROR));
         let is_read = |key: &str| [EXCEPTION_MESSAGE, EXCEPTION_TYPE, ERROR_TYPE].contains(&key);
         let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
         let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
         vectorized::scan(context, &request, &mut |mut batch| {
-            batch.retain(
-                &batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))),
-            );
+            batch.retain(&failed_spans(&batch)?);
             for row in
                 batch.spans(&projection)?.iter().filter(|row| time.contains(&row.span.start_time_unix_nano))
             {
@@ -239,6 +238,11 @@ impl Collector<'_> {
             Ok(Flow::Continue)
         })
     }
+}
+
+/// Returns whether each span of a batch has the error status.
+pub(super) fn failed_spans(batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
+    Ok(batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))))
 }
 
 /// Returns the exception type and message of a failed span. Without either an exception or a status message, the

@@ -18,9 +18,6 @@ pub mod diagnosis;
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
-
-use oteld_store::scan::ScanScope;
 use serde::{Deserialize, Serialize};
 
 use crate::{LeafContext, Partitioning, QueryError, QueryErrorKind};
@@ -132,8 +129,4 @@ fn wrong_reply() -> QueryError {
         QueryErrorKind::Internal,
         "a storage node sent the wrong reply type to an analysis request",
     )
-}
-
-fn scope(context: &LeafContext<'_>, time_unix_nano: Range<u64>) -> ScanScope {
-    ScanScope { tenant: context.tenant.clone(), shards: context.shards.clone(), time_unix_nano }
 }

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::trace::{BARE_SPANS, Operations, Trace, TraceOverview, scan_traces, with_margin};
 use super::vector::TraceVector;
-use super::{Merge, VectorCache, scope};
+use super::{Merge, VectorCache};
+use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 
 /// Similarities are rounded to multiples of the inverse of this, so that they order totally.
@@ -131,7 +132,7 @@ fn look_up(context: &LeafContext<'_>, candidates: &[Candidate]) -> Result<Simila
         candidates.iter().map(|(Reverse(score), id)| (*id, *score)).collect();
     let (budget, mut found, mut result) = (context.budget, Vec::new(), Ok(()));
     if !scores.is_empty() {
-        let (scope, ids) = (scope(context, 0..u64::MAX), scores.keys().copied().collect());
+        let (scope, ids) = (scope_of(context, &(0..u64::MAX)), scores.keys().copied().collect());
         context.scan.traces_by_id(&scope, budget, &ids, &BARE_SPANS, &mut |rows| {
             // The temporary budget releases the memory of each trace.
             let temporary = budget.unspent();

@@ -6,16 +6,14 @@ use std::ops::Range;
 use foldhash::HashSet;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{
-    ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, Scalar, ScanBudget, ScanError,
-    ScanRequest,
+    ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, ScanBudget, ScanError, ScanRequest,
 };
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::errors::STATUS_ERROR;
-use super::scope;
+use super::errors::{STATUS_ERROR, failed_spans};
 use crate::text::scalar_text;
-use crate::traceql::columns::trace_rows;
+use crate::traceql::scope_of;
 use crate::traceql::stream_fields::{StreamField, StreamFields};
 use crate::traceql::trace::{duration_nanos, service_name};
 use crate::traceql::tree::{TreeNode, acyclic_parents};
@@ -253,7 +251,7 @@ pub(super) fn scan_traces(
     operations: &mut Operations<'_>,
     visit: &mut dyn FnMut(&Trace) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
-    let scope = scope(context, time_unix_nano);
+    let scope = scope_of(context, &time_unix_nano);
     let request = ScanRequest {
         projection: BARE_SPANS,
         deduplication: Deduplication::WholeTraces,
@@ -266,8 +264,9 @@ pub(super) fn scan_traces(
         let _timer = context.budget.profile().time(Phase::Aggregate);
         memory.resize(memory.bytes().max(batch.len() * SPAN_BYTES))?;
         let (spans, ids) = (read_spans(&batch, &streams, operations)?, batch.trace_ids()?);
-        for rows in trace_rows(&batch)? {
-            trace.reset(ids[rows.start], &spans[rows]);
+        let mut rest = &spans[..];
+        for of_trace in ids.chunk_by(|a, b| a == b) {
+            trace.reset(of_trace[0], rest.split_off(..of_trace.len()).expect("each span has a trace id"));
             visit(&trace)?;
         }
         Ok(Flow::Continue)
@@ -284,7 +283,7 @@ fn read_spans(
     let intern =
         |row: &usize| operations.intern(&scalar_text(services.get(*row)), &scalar_text(names.get(*row)));
     let ids: Vec<OperationId> = distinct.rows.iter().map(intern).collect::<Result<_, _>>()?;
-    let failed = batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into())));
+    let failed = failed_spans(batch)?;
     let (span_ids, parent_ids, kinds) = (batch.span_ids()?, batch.parent_ids()?, batch.kinds()?);
     let (starts, durations) = (batch.times()?, batch.durations()?);
     let span = |(row, index): (usize, u32)| TimedSpan {

@@ -10,9 +10,9 @@ use indexmap::IndexMap;
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::{Deduplication, Flow, Predicate, ScanCheckpoint, ScanRequest};
 
-use super::scope;
 use super::trace::{BARE_SPANS, Operations, scan_traces, with_margin};
 use super::vector::TraceVector;
+use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 
 /// The indexes of a store use at most this fraction of its query memory, in addition to that memory.
@@ -109,7 +109,7 @@ impl VectorIndex {
         time: &Range<u64>,
         traces_max: usize,
     ) -> Result<bool, QueryError> {
-        let (budget, scope) = (context.budget, scope(context, with_margin(time)));
+        let (budget, scope) = (context.budget, scope_of(context, &with_margin(time)));
         let request = ScanRequest {
             projection: BARE_SPANS,
             deduplication: Deduplication::Off,

@@ -195,7 +195,7 @@ pub(super) fn may_have(batch: &ColumnBatch<'_>, field: &Field) -> Result<Vec<boo
 }
 
 /// Returns the rows of each trace in a batch of whole traces.
-pub(crate) fn trace_rows(batch: &ColumnBatch<'_>) -> Result<Vec<Range<usize>>, FormatError> {
+pub(super) fn trace_rows(batch: &ColumnBatch<'_>) -> Result<Vec<Range<usize>>, FormatError> {
     let mut end = 0;
     let rows = |run: &[[u8; 16]]| {
         end += run.len();

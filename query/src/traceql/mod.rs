@@ -11,7 +11,7 @@ pub mod parser;
 
 mod batch_filter;
 mod candidates;
-pub(crate) mod columns;
+mod columns;
 mod display;
 mod fields;
 mod filter;
@@ -129,7 +129,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafRepl
     })
 }
 
-fn scope_of(context: &LeafContext<'_>, time_unix_nano: &Range<u64>) -> ScanScope {
+pub(crate) fn scope_of(context: &LeafContext<'_>, time_unix_nano: &Range<u64>) -> ScanScope {
     ScanScope {
         tenant: context.tenant.clone(),
         shards: context.shards.clone(),
