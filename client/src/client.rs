@@ -325,6 +325,15 @@ impl Client {
         path: &str,
         parameters: &[(&str, String)],
     ) -> Result<T, ClientError> {
+        self.get_with(path, &parameters).await
+    }
+
+    /// Same as [`Client::get`], for parameters in any form that serializes to a query string.
+    async fn get_with<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        parameters: &impl Serialize,
+    ) -> Result<T, ClientError> {
         let url = self.url(path);
         self.send(self.http.get(url.clone()).query(parameters), &url).await
     }

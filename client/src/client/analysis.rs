@@ -1,6 +1,5 @@
 //! Requests similar traces, trace breakdowns, error groups, log patterns and anomalies.
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Client, ClientError};
@@ -59,14 +58,5 @@ impl Client {
 
     pub async fn log_patterns(&self, parameters: &PatternParameters) -> Result<Patterns, ClientError> {
         self.get_with("/loki/api/v1/patterns", parameters).await
-    }
-
-    async fn get_with<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        parameters: &impl Serialize,
-    ) -> Result<T, ClientError> {
-        let url = self.url(path);
-        self.send(self.http.get(url.clone()).query(parameters), &url).await
     }
 }
