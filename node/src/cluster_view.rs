@@ -83,7 +83,8 @@ impl ClusterView {
             8 => TableFormat::Compressed,
             9 | 10 => TableFormat::Indexed,
             11 => TableFormat::SeriesIndexed,
-            _ => TableFormat::ByResource,
+            12 => TableFormat::ByResource,
+            _ => TableFormat::HistogramColumns,
         }
     }
 

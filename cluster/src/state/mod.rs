@@ -41,8 +41,9 @@ pub use types::{
 /// - 9: skip indexes and separate attribute columns in segments;
 /// - 10: purged copies of shared objects; the record of a removed stateless front is deleted;
 /// - 11: dictionary-encoded series in batches and segments, and their inverted index;
-/// - 12: series sorted by resource in segments.
-pub const FEATURE_LEVEL: u32 = 12;
+/// - 12: series sorted by resource in segments;
+/// - 13: separate histogram columns in segments.
+pub const FEATURE_LEVEL: u32 = 13;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

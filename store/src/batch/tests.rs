@@ -8,7 +8,7 @@ use crate::column::canonical::row_bytes;
 use crate::model::sample::Sample;
 use crate::model::{AnyValue, LogRecord, LogRow, Resource, Scope, Stream, StreamId};
 
-const FORMATS: [TableFormat; 9] = TableFormat::ALL;
+const FORMATS: [TableFormat; TableFormat::ALL.len()] = TableFormat::ALL;
 
 fn parts(seed: u64, signal: Signal, sizes: &[usize]) -> Vec<PartRows> {
     let random = Random::from_seed(seed);

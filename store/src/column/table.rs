@@ -36,15 +36,18 @@ pub enum TableFormat {
     /// Same as `Indexed`, plus dictionary-encoded series in batches and segments, and their inverted index.
     SeriesIndexed,
     /// Same as `SeriesIndexed`, but segments cluster the series of a metric by service and resource.
-    #[default]
     ByResource,
+    /// Same as `ByResource`, but the fields of explicit-bucket histograms are separately readable in segments, and their
+    /// bucket counts are transposed.
+    #[default]
+    HistogramColumns,
 }
 
 impl TableFormat {
     /// The newest format used for batches of logs and spans. Later formats only add encodings that are too slow for ingestion.
     pub const LAST_OF_BATCHES: TableFormat = TableFormat::NamedByBlake3;
     /// All formats, the oldest first.
-    pub const ALL: [TableFormat; 9] = [
+    pub const ALL: [TableFormat; 10] = [
         TableFormat::Positional,
         TableFormat::ById,
         TableFormat::NamedByBlake3,
@@ -54,6 +57,7 @@ impl TableFormat {
         TableFormat::Indexed,
         TableFormat::SeriesIndexed,
         TableFormat::ByResource,
+        TableFormat::HistogramColumns,
     ];
 
     /// Returns the format in which batches of `signal` are encoded if all readers support this one.

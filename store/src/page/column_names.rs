@@ -3,7 +3,21 @@
 use crate::model::Signal;
 
 /// Display names of the columns of a metrics page, indexed by column id minus one.
-const METRICS: [&str; 7] = ["series", "time", "start time", "flags", "value", "exemplar counts", "exemplars"];
+const METRICS: [&str; 13] = [
+    "series",
+    "time",
+    "start time",
+    "flags",
+    "value",
+    "exemplar counts",
+    "exemplars",
+    "histogram count",
+    "histogram sum",
+    "histogram min",
+    "histogram max",
+    "histogram buckets",
+    "histogram bounds",
+];
 const LOGS: [&str; 16] = [
     "stream",
     "request",

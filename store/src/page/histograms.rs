@@ -1,5 +1,6 @@
 //! Explicit-bucket histograms in columnar form, so that a scan allocates nothing per point.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::model::Histogram;
@@ -27,6 +28,17 @@ impl From<HistogramRef<'_>> for Histogram {
         let (bucket_counts, explicit_bounds) = (bucket_counts.to_vec(), explicit_bounds.to_vec());
         Histogram { count, sum, min, max, bucket_counts, explicit_bounds }
     }
+}
+
+/// Consecutive histograms of one series that have the same bounds and the same number of buckets. Either all or none of
+/// them have a sum. The columns outside the scan's projection are empty.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HistogramRun<'a> {
+    pub counts: &'a [u64],
+    pub sums: &'a [Option<f64>],
+    /// The bucket counts of all histograms, concatenated.
+    pub bucket_counts: &'a [u64],
+    pub explicit_bounds: &'a [f64],
 }
 
 /// Parallel columns of histograms. A column outside the projection is empty.
@@ -74,18 +86,41 @@ impl Histograms {
         self.buckets.push(BucketLayout { start, end, bounds: self.bound_lists.len() - 1 });
     }
 
-    /// Appends a histogram of `from`, which must have the same projection. Returns its new index.
-    #[inline]
-    pub(crate) fn push_from(&mut self, from: &Histograms, index: usize) -> usize {
-        self.counts.push(from.counts[index]);
-        self.sums.extend(from.sums.get(index));
-        self.mins.extend(from.mins.get(index));
-        self.maxs.extend(from.maxs.get(index));
-        if let Some(of) = from.buckets.get(index) {
+    /// Returns the longest run at the start of `indices`, which must not be empty.
+    pub(crate) fn run(&self, Range { start, mut end }: Range<usize>) -> HistogramRun<'_> {
+        let HistogramRef { sum, bucket_counts, explicit_bounds, .. } = self.get(start);
+        let (mut all_counts, mut sums): (&[u64], &[Option<f64>]) = (&[], &[]);
+        if let Some(layouts) = self.buckets.get(start..end) {
+            let bits = |of: &BucketLayout| self.bound_lists[of.bounds].iter().map(|bound| bound.to_bits());
+            let is_same = |of: &&BucketLayout| {
+                of.end - of.start == bucket_counts.len()
+                    && (of.bounds == layouts[0].bounds || bits(of).eq(bits(&layouts[0])))
+            };
+            end = start + layouts.iter().take_while(is_same).count();
+            all_counts = &self.bucket_counts[layouts[0].start..];
+        }
+        if let Some(all) = self.sums.get(start..end) {
+            sums = &all[..all.iter().take_while(|other| other.is_some() == sum.is_some()).count()];
+            end = start + sums.len();
+        }
+        let bucket_counts = &all_counts[..(end - start) * bucket_counts.len()];
+        HistogramRun { counts: &self.counts[start..end], sums, bucket_counts, explicit_bounds }
+    }
+
+    /// Appends the histograms at `indices` of `from`, which must have the same projection. Returns their new indices.
+    pub(crate) fn append(&mut self, from: &Histograms, indices: Range<usize>) -> Range<usize> {
+        let first = self.counts.len();
+        self.counts.extend_from_slice(&from.counts[indices.clone()]);
+        for (to, from) in
+            [(&mut self.sums, &from.sums), (&mut self.mins, &from.mins), (&mut self.maxs, &from.maxs)]
+        {
+            to.extend_from_slice(from.get(indices.clone()).unwrap_or_default());
+        }
+        for of in from.buckets.get(indices).unwrap_or_default() {
             self.bucket_counts.extend_from_slice(&from.bucket_counts[of.start..of.end]);
             self.finish_buckets(&from.bound_lists[of.bounds]);
         }
-        self.counts.len() - 1
+        first..self.counts.len()
     }
 
     pub(crate) fn clear(&mut self) {

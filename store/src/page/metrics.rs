@@ -18,6 +18,7 @@ const FLAGS: Column = Column::first(4);
 const VALUE: Column = Column::first(5);
 const EXEMPLAR_COUNT: Column = Column::first(6);
 const EXEMPLARS: Column = Column::first(7);
+// Ids 8 to 13 are the histogram columns in `points`.
 
 /// Encodes `points` as a page. `references` has the dictionary index of each point's series.
 pub(crate) fn encode_points<'a>(
@@ -44,7 +45,7 @@ pub(super) fn encode<'a>(table: &mut TableWriter<'_>, points: impl Iterator<Item
     });
     table
         .column(FLAGS, |out, effort| integers::encode(out, effort, points().map(|point| point.flags.into())));
-    table.table(VALUE, count, |table| points::encode(table, points().map(|point| point.value)));
+    points::encode_page(table, VALUE, count, points().map(|point| point.value));
     table.column(EXEMPLAR_COUNT, |out, effort| {
         integers::encode(out, effort, points().map(|point| point.exemplars.len() as i64));
     });
@@ -177,8 +178,7 @@ fn decode_samples(
 ) -> Result<Samples, FormatError> {
     let start_times = table.read(START_TIME, selection, integers::decode_u64)?;
     let flags = table.read(FLAGS, selection, integers::decode_as)?;
-    let values =
-        table.table(VALUE, selection.count(), |table| points::decode(table, selection, projection))?;
+    let values = points::decode_page(table, VALUE, selection, projection)?;
     let mut exemplars = Vec::new();
     if projection == PointProjection::All {
         let (counts, of_rows) = table.counts(EXEMPLAR_COUNT, EXEMPLARS, selection)?;
@@ -218,10 +218,8 @@ fn encode_exemplars(table: &mut TableWriter<'_>, exemplars: &[&Exemplar]) {
 
 fn decode_exemplars(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<Exemplar>, FormatError> {
     let mut times = table.read(exemplar::TIME, selection, integers::decode_u64)?.into_iter();
-    let values = table.table(exemplar::VALUE, selection.count(), |table| {
-        points::decode(table, selection, PointProjection::All)
-    })?;
-    let mut values = values.into_values().into_iter();
+    let values = table.table(exemplar::VALUE, selection.count(), |table| points::decode(table, selection))?;
+    let mut values = values.into_iter();
     let mut trace_ids = table.read(exemplar::TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
     let mut span_ids = table.read(exemplar::SPAN_ID, selection, bytes::decode_arrays)?.into_iter();
     let attributes = table.read(exemplar::FILTERED_ATTRIBUTES, selection, attributes::decode)?;

@@ -4,6 +4,7 @@
 
 mod attribute_columns;
 mod body_blocks;
+mod buckets;
 mod chunk_table;
 mod column_batch;
 mod column_names;
@@ -32,7 +33,7 @@ use crate::model::{Rows, Signal, Stream};
 pub(crate) use attribute_columns::split_attributes;
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
-pub use histograms::HistogramRef;
+pub use histograms::{HistogramRef, HistogramRun};
 pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED, encode_points};
 pub(crate) use point_columns::{PointColumns, PointRef};
 pub(crate) use record_chunk::{RecordChunk, RecordRef, RecordRuns};

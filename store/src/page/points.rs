@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use super::buckets::BucketOrder;
 use super::histograms::{BucketLayout, Histograms};
 use super::samples::{Cell, PointProjection, ValueColumn};
 use super::{lists, put_numbers};
 use crate::column::{
-    Column, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, floats, integers,
+    Column, Effort, FormatError, Reader, Selection, Table, TableFormat, TableWriter, bytes, floats, integers,
 };
 use crate::entities::collect;
 use crate::model::{ExponentialBuckets, ExponentialHistogram, Histogram, PointValue, Quantile, Summary};
@@ -19,7 +20,86 @@ const HISTOGRAMS: Column = Column::first(4);
 const EXPONENTIAL_HISTOGRAMS: Column = Column::first(5);
 const SUMMARIES: Column = Column::first(6);
 
+/// The columns of explicit-bucket histograms.
+struct HistogramColumns {
+    /// The count, sum, minimum and maximum.
+    totals: [Column; 4],
+    buckets: Column,
+    order: BucketOrder,
+    /// Bucket bounds, eight bytes each.
+    ///
+    /// To limit memory, the decoder rejects a dictionary that expands to far more bounds than buckets. The
+    /// encoder therefore uses no dictionary if any histogram has more bounds than buckets.
+    bounds: Column,
+}
+
+/// In the table [`HISTOGRAMS`].
+const NESTED: HistogramColumns = HistogramColumns {
+    totals: [histogram::COUNT, histogram::SUM, histogram::MIN, histogram::MAX],
+    buckets: Column::first(5),
+    order: BucketOrder::PointMajor,
+    bounds: Column::first(6),
+};
+
+/// In the page itself, so that a scan reads and decompresses only the columns of its projection.
+const IN_PAGE: HistogramColumns = HistogramColumns {
+    totals: [page_column(8), page_column(9), page_column(10), page_column(11)],
+    buckets: page_column(12),
+    order: BucketOrder::BucketMajor,
+    bounds: page_column(13),
+};
+
+const fn page_column(id: u32) -> Column {
+    Column::added(id, TableFormat::HistogramColumns)
+}
+
+/// Adds the `rows` values of a page of points, as the table `column`.
+pub(super) fn encode_page<'a>(
+    page: &mut TableWriter<'_>,
+    column: Column,
+    rows: usize,
+    values: impl Iterator<Item = &'a PointValue> + Clone,
+) {
+    let (is_split, mut histograms) = (page.format() >= TableFormat::HistogramColumns, Vec::new());
+    page.table(column, rows, |table| encode_values(table, values, is_split.then_some(&mut histograms)));
+    if !histograms.is_empty() {
+        encode_histograms(page, &IN_PAGE, &histograms);
+    }
+}
+
+/// Decodes the selected values that [`encode_page`] added.
+pub(super) fn decode_page(
+    page: &mut Table<'_, '_>,
+    column: Column,
+    selection: &Selection,
+    projection: PointProjection,
+) -> Result<ValueColumn, FormatError> {
+    let (is_split, mut rows) = (page.has(IN_PAGE.totals[0]), Selection::all(0));
+    let mut values = page.table(column, selection.count(), |table| {
+        decode_values(table, selection, projection, is_split.then_some(&mut rows))
+    })?;
+    if !rows.is_empty() {
+        values.histograms = decode_histograms(page, &IN_PAGE, &rows, projection)?;
+    }
+    Ok(values)
+}
+
+/// Encodes the values of exemplars.
 pub(super) fn encode<'a>(table: &mut TableWriter<'_>, values: impl Iterator<Item = &'a PointValue> + Clone) {
+    encode_values(table, values, None);
+}
+
+/// Decodes the selected values that [`encode`] wrote.
+pub(super) fn decode(table: Table<'_, '_>, selection: &Selection) -> Result<Vec<PointValue>, FormatError> {
+    decode_values(table, selection, PointProjection::All, None).map(ValueColumn::into_values)
+}
+
+/// If `split` is set, it receives the explicit-bucket histograms instead of `table`.
+fn encode_values<'a>(
+    table: &mut TableWriter<'_>,
+    values: impl Iterator<Item = &'a PointValue> + Clone,
+    split: Option<&mut Vec<&'a Histogram>>,
+) {
     let kind = |value: &PointValue| match value {
         PointValue::None => 0,
         PointValue::Int(_) => 1,
@@ -48,16 +128,22 @@ pub(super) fn encode<'a>(table: &mut TableWriter<'_>, values: impl Iterator<Item
             PointValue::None | PointValue::Int(_) | PointValue::Double(_) => {}
         }
     }
-    table.table(HISTOGRAMS, histograms.len(), |table| encode_histograms(table, &histograms));
+    match split {
+        Some(split) => *split = histograms,
+        None => {
+            table.table(HISTOGRAMS, histograms.len(), |table| encode_histograms(table, &NESTED, &histograms))
+        }
+    }
     table.table(EXPONENTIAL_HISTOGRAMS, exponential.len(), |table| encode_exponential(table, &exponential));
     table.table(SUMMARIES, summaries.len(), |table| encode_summaries(table, &summaries));
 }
 
-/// Decodes the selected values.
-pub(super) fn decode(
+/// If `split` is set, it receives the rows of the selected explicit-bucket histograms, which the caller must decode.
+fn decode_values(
     mut table: Table<'_, '_>,
     selection: &Selection,
     projection: PointProjection,
+    split: Option<&mut Selection>,
 ) -> Result<ValueColumn, FormatError> {
     let kinds: Vec<u8> = table.read(KIND, &Selection::all(selection.count()), integers::decode_as)?;
     if kinds.iter().fold(0, |max, kind| max.max(*kind)) > 5 {
@@ -80,8 +166,14 @@ pub(super) fn decode(
         return of_cells(doubles.into_iter().map(Cell::Double).collect());
     }
     let rows = of_kind(3);
-    let histograms =
-        table.table(HISTOGRAMS, rows.count(), |table| decode_histograms(table, &rows, projection))?;
+    let (mut histograms, mut indices) = (Histograms::default(), 0..rows.len());
+    match split {
+        Some(split) => *split = rows,
+        None => {
+            let decode = |mut table: Table<'_, '_>| decode_histograms(&mut table, &NESTED, &rows, projection);
+            histograms = table.table(HISTOGRAMS, rows.count(), decode)?;
+        }
+    }
     let rows = of_kind(4);
     let mut exponential = table
         .table(EXPONENTIAL_HISTOGRAMS, rows.count(), |table| decode_exponential(table, &rows))?
@@ -90,8 +182,7 @@ pub(super) fn decode(
     let mut summaries =
         table.table(SUMMARIES, rows.count(), |table| decode_summaries(table, &rows))?.into_iter();
 
-    let (mut ints, mut doubles, mut indices) =
-        (ints.into_iter(), doubles.into_iter(), 0..histograms.counts.len());
+    let (mut ints, mut doubles) = (ints.into_iter(), doubles.into_iter());
     let mut values =
         ValueColumn { cells: Vec::with_capacity(selection.len()), histograms, boxed: Vec::new() };
     for run in selection.ranges().iter().flat_map(|rows| kinds[rows.clone()].chunk_by(|a, b| a == b)) {
@@ -124,12 +215,6 @@ mod histogram {
     pub(super) const SUM: Column = Column::first(2);
     pub(super) const MIN: Column = Column::first(3);
     pub(super) const MAX: Column = Column::first(4);
-    pub(super) const BUCKETS: Column = Column::first(5);
-    /// Column of histogram bucket bounds, eight bytes each.
-    ///
-    /// To limit memory, the decoder rejects a dictionary that expands to far more bounds than buckets. The
-    /// encoder therefore uses no dictionary if any histogram has more bounds than buckets.
-    pub(super) const BOUNDS: Column = Column::first(6);
 
     // Columns of exponential histograms only.
     pub(super) const SCALE: Column = Column::first(7);
@@ -145,25 +230,26 @@ mod histogram {
 /// and max.
 fn encode_totals<T>(
     table: &mut TableWriter<'_>,
+    [count, optional @ ..]: [Column; 4],
     histograms: &[T],
     totals: fn(&T) -> (u64, [Option<f64>; 3]),
 ) {
-    table.column(histogram::COUNT, |out, effort| {
+    table.column(count, |out, effort| {
         integers::encode_u64(out, effort, histograms.iter().map(|histogram| totals(histogram).0));
     });
-    for (index, column) in [histogram::SUM, histogram::MIN, histogram::MAX].into_iter().enumerate() {
+    for (index, column) in optional.into_iter().enumerate() {
         table.column(column, |out, effort| {
             put_optional(out, effort, histograms, |histogram| totals(histogram).1[index]);
         });
     }
 }
 
-fn encode_histograms(table: &mut TableWriter<'_>, histograms: &[&Histogram]) {
-    encode_totals(table, histograms, |histogram| {
+fn encode_histograms(table: &mut TableWriter<'_>, columns: &HistogramColumns, histograms: &[&Histogram]) {
+    encode_totals(table, columns.totals, histograms, |histogram| {
         (histogram.count, [histogram.sum, histogram.min, histogram.max])
     });
-    table.column(histogram::BUCKETS, |out, effort| {
-        put_buckets(out, effort, histograms, |histogram| &histogram.bucket_counts);
+    table.column(columns.buckets, |out, effort| {
+        columns.order.encode(out, effort, histograms, |histogram| &histogram.bucket_counts);
     });
     let bounds: Vec<Vec<u8>> = histograms
         .iter()
@@ -172,18 +258,20 @@ fn encode_histograms(table: &mut TableWriter<'_>, histograms: &[&Histogram]) {
     let slices: Vec<&[u8]> = bounds.iter().map(Vec::as_slice).collect();
     let has_buckets =
         |histogram: &&Histogram| histogram.explicit_bounds.len() <= histogram.bucket_counts.len();
-    table.column(histogram::BOUNDS, |out, effort| match histograms.iter().all(has_buckets) {
+    table.column(columns.bounds, |out, effort| match histograms.iter().all(has_buckets) {
         true => bytes::encode(out, effort, &slices),
         false => bytes::encode_plain(out, effort, &slices),
     });
 }
 
 fn decode_histograms(
-    mut table: Table<'_, '_>,
+    table: &mut Table<'_, '_>,
+    columns: &HistogramColumns,
     selection: &Selection,
     projection: PointProjection,
 ) -> Result<Histograms, FormatError> {
-    let counts = table.read(histogram::COUNT, selection, integers::decode_u64)?;
+    let [count, sum, min, max] = columns.totals;
+    let counts = table.read(count, selection, integers::decode_u64)?;
     // A positional table cannot exclude columns, so they are decoded and then dropped.
     let mut optional = |column, since| match projection >= since {
         true => table.read(column, selection, read_optional),
@@ -192,17 +280,18 @@ fn decode_histograms(
             table.find(column, selection, read_optional).map(|_| Vec::new())
         }
     };
-    let sums = optional(histogram::SUM, PointProjection::Sum)?;
-    let mins = optional(histogram::MIN, PointProjection::Values)?;
-    let maxs = optional(histogram::MAX, PointProjection::Values)?;
+    let sums = optional(sum, PointProjection::Sum)?;
+    let mins = optional(min, PointProjection::Values)?;
+    let maxs = optional(max, PointProjection::Values)?;
     let totals = Histograms { counts, sums, mins, maxs, ..Histograms::default() };
     if projection < PointProjection::Buckets {
-        table.exclude(&[histogram::BUCKETS, histogram::BOUNDS]);
+        table.exclude(&[columns.buckets, columns.bounds]);
     }
-    let buckets = table.find(histogram::BUCKETS, selection, read_flat_buckets)?;
+    let buckets =
+        table.find(columns.buckets, selection, |reader, rows| columns.order.decode(reader, rows))?;
     let bucket_count = buckets.as_ref().map_or(0, |(_, counts)| counts.len());
     let bounds =
-        table.find(histogram::BOUNDS, selection, |reader, rows| decode_bounds(reader, rows, bucket_count))?;
+        table.find(columns.bounds, selection, |reader, rows| decode_bounds(reader, rows, bucket_count))?;
     if projection < PointProjection::Buckets {
         return Ok(totals);
     }
@@ -247,7 +336,7 @@ fn decode_bounds(
 }
 
 fn encode_exponential(table: &mut TableWriter<'_>, histograms: &[&ExponentialHistogram]) {
-    encode_totals(table, histograms, |histogram| {
+    encode_totals(table, NESTED.totals, histograms, |histogram| {
         (histogram.count, [histogram.sum, histogram.min, histogram.max])
     });
     table.column(histogram::SCALE, |out, effort| {
@@ -263,13 +352,15 @@ fn encode_exponential(table: &mut TableWriter<'_>, histograms: &[&ExponentialHis
         put_numbers(out, effort, histograms, |histogram| histogram.positive.offset);
     });
     table.column(histogram::POSITIVE_BUCKETS, |out, effort| {
-        put_buckets(out, effort, histograms, |histogram| &histogram.positive.bucket_counts);
+        BucketOrder::PointMajor
+            .encode(out, effort, histograms, |histogram| &histogram.positive.bucket_counts);
     });
     table.column(histogram::NEGATIVE_OFFSET, |out, effort| {
         put_numbers(out, effort, histograms, |histogram| histogram.negative.offset);
     });
     table.column(histogram::NEGATIVE_BUCKETS, |out, effort| {
-        put_buckets(out, effort, histograms, |histogram| &histogram.negative.bucket_counts);
+        BucketOrder::PointMajor
+            .encode(out, effort, histograms, |histogram| &histogram.negative.bucket_counts);
     });
 }
 
@@ -372,22 +463,7 @@ fn read_optional(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<O
     Ok(present.map(|present| if present == 1 { numbers.next() } else { None }).collect())
 }
 
-/// Appends bucket lists: the length of each list (integers), then all bucket counts (integers).
-fn put_buckets<T>(out: &mut Vec<u8>, effort: Effort, items: &[T], buckets: impl Fn(&T) -> &Vec<u64>) {
-    put_numbers(out, effort, items, |item| buckets(item).len() as i64);
-    integers::encode_u64(out, effort, items.iter().flat_map(buckets).copied());
-}
-
-/// Returns the length of each selected list, and their concatenated bucket counts.
-fn read_flat_buckets(
-    reader: &mut Reader<'_>,
-    selection: &Selection,
-) -> Result<(Vec<usize>, Vec<u64>), FormatError> {
-    let (lengths, items) = integers::decode_counts(reader, selection)?;
-    Ok((lengths, integers::decode_u64(reader, &items)?))
-}
-
 fn read_buckets(reader: &mut Reader<'_>, selection: &Selection) -> Result<Vec<Vec<u64>>, FormatError> {
-    let (lengths, counts) = read_flat_buckets(reader, selection)?;
+    let (lengths, counts) = BucketOrder::PointMajor.decode(reader, selection)?;
     Ok(lists(reader.invalid(), lengths, counts)?.collect())
 }

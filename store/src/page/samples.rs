@@ -83,7 +83,7 @@ pub(crate) enum Cell {
     None,
     Int(i64),
     Double(f64),
-    /// An index into [`ValueColumn::histograms`].
+    /// An index into [`ValueColumn::histograms`]. Consecutive cells of this kind have consecutive indices.
     Histogram(usize),
     /// An index into [`ValueColumn::boxed`].
     Boxed(usize),
@@ -122,9 +122,15 @@ impl ValueColumn {
             return self.cells.extend_from_slice(&from.cells[rows]);
         }
         self.cells.reserve(rows.len());
-        for cell in &from.cells[rows] {
-            let cell = match *cell {
-                Cell::Histogram(index) => Cell::Histogram(self.histograms.push_from(&from.histograms, index)),
+        for run in
+            from.cells[rows].chunk_by(|a, b| matches!((a, b), (Cell::Histogram(_), Cell::Histogram(_))))
+        {
+            let cell = match run[0] {
+                Cell::Histogram(first) => {
+                    let indices = self.histograms.append(&from.histograms, first..first + run.len());
+                    self.cells.extend(indices.map(Cell::Histogram));
+                    continue;
+                }
                 Cell::Boxed(index) => self.add_boxed(mem::replace(&mut from.boxed[index], PointValue::None)),
                 scalar => scalar,
             };

@@ -40,7 +40,7 @@ pub use crate::column::{FormatError, Scalar, TextVectorBuilder, Vector, retain_b
 pub use crate::index::dictionaries::Listing;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 pub use crate::page::{
-    ColumnBatch, Field, HistogramRef, PointProjection, Projection, StreamColumn, ValueRef,
+    ColumnBatch, Field, HistogramRef, HistogramRun, PointProjection, Projection, StreamColumn, ValueRef,
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{ScanBudget, ScanError};
 use crate::column::canonical::{dedup_rows, point_supersedes};
 use crate::model::{Exemplar, Point, Series};
-use crate::page::{Cell, Samples, ValueRef};
+use crate::page::{Cell, HistogramRun, Samples, ValueRef};
 
 /// The points of one series as parallel columns, sorted and deduplicated by time. Never empty.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +48,27 @@ impl<'a> SeriesSamples<'a> {
         self.samples.values.get(self.cells[row])
     }
 
+    /// Appends the values of the leading `rows` that are integers or doubles to `values`, and returns their number.
+    pub fn append_scalars(&self, rows: Range<usize>, values: &mut Vec<f64>) -> usize {
+        let cells = &self.cells[rows];
+        let len = cells.iter().take_while(|cell| matches!(cell, Cell::Int(_) | Cell::Double(_))).count();
+        values.extend(cells[..len].iter().map(|cell| match *cell {
+            Cell::Int(value) => value as f64,
+            Cell::Double(value) => value,
+            _ => f64::NAN,
+        }));
+        len
+    }
+
+    /// Returns a run of explicit-bucket histograms at the start of `rows`. It is empty if the first row has another kind
+    /// of value, or is not held as columns; [`SeriesSamples::value`] works for every row.
+    pub fn histogram_run(&self, rows: Range<usize>) -> HistogramRun<'a> {
+        let cells = &self.cells[rows];
+        let Some(&Cell::Histogram(first)) = cells.first() else { return HistogramRun::default() };
+        let len = cells.iter().take_while(|cell| matches!(cell, Cell::Histogram(_))).count();
+        self.samples.values.histograms.run(first..first + len)
+    }
+
     /// Yields the exemplars, each with the row of its point.
     pub fn exemplars(&self) -> impl Iterator<Item = (usize, &'a Exemplar)> + use<'a> {
         let of_rows = self.samples.exemplars.iter().skip(self.first).take(self.cells.len());
@@ -66,6 +87,8 @@ struct Run {
     slot: u32,
     chunk: u32,
     rows: Range<u32>,
+    /// Whether the times increase strictly.
+    is_ascending: bool,
 }
 
 impl Run {
@@ -100,7 +123,9 @@ impl SampleSet {
             if rows.is_empty() {
                 continue;
             }
-            self.runs.push(Run { slot, chunk, rows });
+            let times = &samples.times[rows.start as usize..end];
+            let is_ascending = times.iter().zip(&times[1..]).fold(true, |all, (a, b)| all & (a < b));
+            self.runs.push(Run { slot, chunk, rows, is_ascending });
             bytes += 2 * size_of::<Run>();
             let slot = slot as usize;
             if self.has_points.len() <= slot {
@@ -178,8 +203,7 @@ impl SampleSet {
 
 /// Returns whether the concatenated times of `runs` increase strictly.
 fn is_ascending(chunks: &[Samples], runs: &[Run]) -> bool {
-    let increases = |times: &[u64]| times.iter().zip(&times[1..]).fold(true, |all, (a, b)| all & (a < b));
-    runs.iter().all(|run| increases(run.times(chunks)))
+    runs.iter().all(|run| run.is_ascending)
         && runs.windows(2).all(|pair| pair[0].times(chunks).last() < pair[1].times(chunks).first())
 }
 

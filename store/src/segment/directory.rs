@@ -16,7 +16,7 @@ use crate::model::{Shard, Signal, Tenant, Window};
 
 const MAGIC: [u8; 4] = *b"OTLS";
 /// Maps the version byte of a segment file to its table format.
-const VERSIONS: [(u8, TableFormat); 9] = [
+const VERSIONS: [(u8, TableFormat); 10] = [
     (1, TableFormat::Positional),
     (2, TableFormat::ById),
     (2, TableFormat::NamedByBlake3),
@@ -26,6 +26,7 @@ const VERSIONS: [(u8, TableFormat); 9] = [
     (6, TableFormat::Indexed),
     (7, TableFormat::SeriesIndexed),
     (8, TableFormat::ByResource),
+    (9, TableFormat::HistogramColumns),
 ];
 pub(super) const HEADER_LEN: u64 = 8;
 pub(crate) const FOOTER_LEN: u64 = 40;

@@ -89,7 +89,7 @@ impl SegmentWriter {
     }
 }
 
-const FORMATS: [TableFormat; 9] = TableFormat::ALL;
+const FORMATS: [TableFormat; TableFormat::ALL.len()] = TableFormat::ALL;
 
 /// A segment file in memory.
 struct Fixture {

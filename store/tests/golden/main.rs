@@ -40,7 +40,7 @@ fn folder() -> PathBuf {
 fn versions() -> Vec<PathBuf> {
     let entries = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let mut versions: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
-    versions.sort();
+    versions.sort_by_key(|path| path.file_name().unwrap().to_str().unwrap().parse::<u32>().unwrap());
     versions
 }
 
@@ -196,7 +196,7 @@ async fn write_version(version: &Path) {
                 rows,
             };
             // All rows of a key are in one shard.
-            let mut rows = sample.rows(&random, signal, if signal == Signal::Logs { 80 } else { 12 });
+            let mut rows = sample.rows(&random, signal, if signal == Signal::Traces { 12 } else { 80 });
             if let Rows::Logs(rows) = &mut rows {
                 // Enough lines of one format for a column with templates.
                 for (number, row) in rows.iter_mut().enumerate() {
