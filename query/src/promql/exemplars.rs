@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::LeafReply;
 use super::index_selector::IndexSelector;
+use super::instants::millis;
 use super::labels::{Labels, Matcher, Matchers};
 use super::leaf::{check_limit, scope};
 use super::promotion::Promotion;
-use super::samples::{Names, Part, millis};
+use super::samples::{Names, Part};
 use crate::text::value_text;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 

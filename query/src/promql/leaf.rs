@@ -11,6 +11,7 @@ use oteld_store::model::{Metric, Resource, Scope, Series, Window};
 use oteld_store::scan::{PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate};
 
 use super::families::{Families, Family};
+use super::instants::millis;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
 use super::promotion::Promotion;
 use super::samples::{PART_LABELS, Parts};
@@ -180,9 +181,9 @@ impl SeriesCollector<'_> {
         labels: &StoredLabels<'_>,
         time_unix_nano: u64,
     ) -> Result<(), QueryError> {
-        if samples::millis(Window::of(time_unix_nano).start_unix_nano()) > self.selector.windows.start_ms() {
+        if millis(Window::of(time_unix_nano).start_unix_nano()) > self.selector.windows.start_ms() {
             grow(self.ended, 1, self.context.budget)?;
-            self.ended.push((stream_of(found), samples::millis(time_unix_nano)));
+            self.ended.push((stream_of(found), millis(time_unix_nano)));
             self.aggregation.iter_mut().try_for_each(|aggregation| aggregation.add_leading_marker(labels))?;
         }
         Ok(())

@@ -20,6 +20,7 @@ mod exemplars;
 mod families;
 mod identity;
 mod index_selector;
+mod instants;
 pub mod labels;
 mod leaf;
 mod listing;

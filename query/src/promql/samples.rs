@@ -1,13 +1,13 @@
 //! Turns points of one OpenTelemetry series into samples of Prometheus series.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::model::{Metric, MetricKind, Temporality};
-use oteld_store::scan::{HistogramRef, MemoryReservation, SeriesSamples, ValueRef};
+use oteld_store::scan::{HistogramRun, MemoryReservation, SeriesSamples, ValueRef};
 
+use super::instants::{Instant, Instants};
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::native::NativeHistogram;
 use super::number::format_float;
@@ -45,8 +45,9 @@ const SAMPLE_BYTES: usize = 24;
 const REUSED_PARTS_MAX: usize = 256;
 const REUSED_BYTES_MAX: usize = 256 << 10;
 
-/// Number of samples that [`Parts`] converts at once if their points have the same buckets.
-const RUN_SAMPLES: usize = 2048;
+/// Maximum number of points that are converted at once, and of the samples that they yield before these are charged.
+const RUN_POINTS: usize = 256;
+const RUN_SAMPLES: usize = 4096;
 
 /// The Prometheus series names of one metric.
 #[derive(Clone, Debug)]
@@ -165,11 +166,6 @@ pub(crate) fn parts_of(value: ValueRef<'_>, emit: &mut impl FnMut(Part, f64)) {
     }
 }
 
-/// Truncates a nanosecond timestamp to milliseconds, as Prometheus does.
-pub(crate) fn millis(time_unix_nano: u64) -> i64 {
-    (time_unix_nano / 1_000_000) as i64
-}
-
 /// Returns whether a derived series is a counter: monotonic, and zero at its points' start time.
 fn is_counter(kind: MetricKind, part: Part) -> bool {
     match kind {
@@ -180,91 +176,32 @@ fn is_counter(kind: MetricKind, part: Part) -> bool {
     }
 }
 
-/// Converts the timestamps of a series' points in order, skipping points outside the query's windows.
-struct Instants<'a> {
-    windows: &'a Windows,
-    delta: bool,
-    previous_ms: Option<i64>,
-}
-
-/// The timestamps of a point that the query needs.
-struct Instant {
-    time_ms: i64,
-    /// The start time of a delta point, if it is later than the previous point.
-    gap_ms: Option<i64>,
-    /// The time at which the counter started from zero, if it is later than the previous point.
-    birth_ms: Option<i64>,
-}
-
-impl Instants<'_> {
-    /// Processes the next point's timestamps. Returns `None` if the query does not need the point.
-    fn next(&mut self, time_unix_nano: u64, start_time_unix_nano: u64) -> Option<Instant> {
-        let Instants { windows, delta, .. } = *self;
-        let (time_ms, start_ms) = (millis(time_unix_nano), millis(start_time_unix_nano));
-        let previous_ms = self.previous_ms.replace(time_ms);
-        // Deltas accumulate, so the points between windows are needed too.
-        let wanted = if delta { time_ms <= windows.last_ms } else { windows.contains(time_ms) };
-        if !wanted || time_ms <= windows.start_ms() {
-            return None;
-        }
-        // A start time equal to the point's time means that the start is unknown.
-        let began = start_ms > 0 && start_ms < time_ms && previous_ms.is_none_or(|before| start_ms > before);
-        let gap_ms = (delta && began).then_some(start_ms);
-        let birth_ms = (!delta && began && start_ms >= windows.start_ms()).then_some(start_ms);
-        Some(Instant { time_ms, gap_ms, birth_ms })
-    }
-
-    /// Same as [`Self::next`] after a needed point, if the next one is needed, in a later millisecond, and has neither a
-    /// gap nor a birth. Otherwise changes nothing and returns `None`.
-    #[inline]
-    fn next_if_regular(&mut self, time_unix_nano: u64, start_time_unix_nano: u64) -> Option<i64> {
-        let (windows, previous_ms, time_ms) = (self.windows, self.previous_ms?, millis(time_unix_nano));
-        let is_regular = (previous_ms + 1..=windows.last_ms).contains(&time_ms)
-            && windows.range_ms >= windows.step_ms
-            && start_time_unix_nano / 1_000_000 <= previous_ms as u64;
-        is_regular.then(|| *self.previous_ms.insert(time_ms))
-    }
-}
-
-/// Returns the value of a gauge or sum at `row`; `None` for a stale marker.
-#[inline(always)]
-fn scalar(found: &SeriesSamples<'_>, row: usize) -> Option<f64> {
-    match found.value(row) {
-        _ if found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 => None,
-        ValueRef::Int(value) => Some(value as f64),
-        ValueRef::Double(value) => Some(value),
-        _ => None,
-    }
-}
-
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`Parts::extract`].
 pub(crate) fn extract_scalars(found: &SeriesSamples<'_>, windows: &Windows, series: &mut LeafSeries) {
     let kind = found.series.metric.kind;
     series.reset(is_delta(kind));
     let is_counter = is_counter(kind, Part::Value);
-    let mut instants = Instants { windows, delta: series.delta, previous_ms: None };
-    let (times, starts) = (found.times_unix_nano, found.start_times_unix_nano);
-    let mut row = 0;
-    while row < times.len() {
-        let (instant, value) = (instants.next(times[row], starts[row]), scalar(found, row));
-        row += 1;
-        let Some(Instant { time_ms, gap_ms, birth_ms }) = instant else { continue };
-        if let Some(value) = value {
-            if let Some(start_ms) = gap_ms {
-                push(series, start_ms, 0.0, None);
+    let (mut instants, mut rows) = (Instants::new(*found, windows, series.delta), found.rows());
+    while let Some(row) = rows.next() {
+        let Some(Instant { time_ms, gap_ms, birth_ms }) = instants.at(row) else { continue };
+        let value = match found.value(row) {
+            ValueRef::Int(value) if !is_marker(found, row) => value as f64,
+            ValueRef::Double(value) if !is_marker(found, row) => value,
+            _ if series.times.is_empty() => continue,
+            _ => {
+                push(series, time_ms, f64::from_bits(STALE), None);
+                continue;
             }
-            series.births.extend(birth_ms.filter(|_| is_counter));
-            push(series, time_ms, value, None);
-            while row < times.len()
-                && let Some(value) = scalar(found, row)
-                && let Some(time_ms) = instants.next_if_regular(times[row], starts[row])
-            {
-                series.times.push(time_ms);
-                series.values.push(value);
-                row += 1;
-            }
-        } else if !series.times.is_empty() {
-            push(series, time_ms, f64::from_bits(STALE), None);
+        };
+        if let Some(start_ms) = gap_ms {
+            push(series, start_ms, 0.0, None);
+        }
+        series.births.extend(birth_ms.filter(|_| is_counter));
+        push(series, time_ms, value, None);
+        let regular = instants.regular_after(row);
+        if !regular.is_empty() {
+            rows.start += found.append_scalars(regular, &mut series.values);
+            series.times.extend(instants.times_ms(row + 1..rows.start));
         }
     }
 }
@@ -280,9 +217,9 @@ pub(crate) struct Parts {
     /// Lookup cache: the derived series (buckets, `_sum`, `_count`) of the previous data point, each with its
     /// index in `series`. The next point usually yields the same series in the same order.
     last: Vec<(Part, usize)>,
-    /// The times of a run of points, and their values by point and then by part.
+    /// The times of a run of points, and the cumulative count of each point up to the current bucket.
     run_times: Vec<i64>,
-    run_values: Vec<f64>,
+    run_counts: Vec<u64>,
 }
 
 /// One derived series, such as a bucket.
@@ -311,16 +248,13 @@ impl Parts {
         let delta = is_delta(names.kind);
         self.reset(names, delta);
         let mut uncharged_bytes = 0;
-        let mut instants = Instants { windows, delta, previous_ms: None };
+        let mut instants = Instants::new(*found, windows, delta);
         let mut rows = found.rows();
         while let Some(row) = rows.next() {
             if uncharged_bytes > CHARGE_BATCH_BYTES {
                 memory.add(std::mem::take(&mut uncharged_bytes))?;
             }
-            let Some(instant) = instants.next(found.times_unix_nano[row], found.start_times_unix_nano[row])
-            else {
-                continue;
-            };
+            let Some(instant) = instants.at(row) else { continue };
             if is_marker(found, row) {
                 for (_, series) in self.selected() {
                     uncharged_bytes += SAMPLE_BYTES;
@@ -330,9 +264,15 @@ impl Parts {
             }
             let value = found.value(row);
             uncharged_bytes += self.append(names, value, &instant, &is_selected, memory)?;
-            if let ValueRef::Histogram(histogram) = value {
-                uncharged_bytes +=
-                    SAMPLE_BYTES * self.append_run(&histogram, found, &mut rows, &mut instants);
+            let regular = instants.regular_after(row);
+            if let (ValueRef::Histogram(histogram), false) = (value, regular.is_empty()) {
+                let len_max = RUN_POINTS.min(RUN_SAMPLES / (3 + histogram.bucket_counts.len()));
+                let run = found.histogram_run(row..regular.end.min(regular.start + len_max));
+                if run.counts.len() > 1 && run.explicit_bounds.is_sorted_by(|lower, upper| lower < upper) {
+                    rows.start = row + run.counts.len();
+                    uncharged_bytes +=
+                        SAMPLE_BYTES * self.append_run(&run, instants.times_ms(row + 1..rows.start));
+                }
             }
         }
         if memory.bytes() > REUSED_BYTES_MAX {
@@ -380,44 +320,40 @@ impl Parts {
         Ok(charged.map(|()| uncharged_bytes)?)
     }
 
-    /// Same as [`Self::append`] for the leading `rows` that are regular and have the buckets of `first`, which was
-    /// appended last. Removes them from `rows`, and returns the number of samples.
-    fn append_run(
-        &mut self,
-        first: &HistogramRef<'_>,
-        found: &SeriesSamples<'_>,
-        rows: &mut Range<usize>,
-        instants: &mut Instants<'_>,
-    ) -> usize {
-        if !first.explicit_bounds.is_sorted_by(|lower, upper| lower < upper) {
-            return 0;
-        }
-        let Parts { series, last, run_times, run_values, .. } = self;
+    /// Same as [`Self::append`] for the regular points of a run after the first one, which was appended last. Follows
+    /// the order of [`parts_of`]. Returns the number of samples.
+    fn append_run(&mut self, run: &HistogramRun<'_>, times_ms: impl Iterator<Item = i64>) -> usize {
+        let Parts { series, last, run_times, run_counts, .. } = self;
         run_times.clear();
-        run_values.clear();
-        while run_values.len() < RUN_SAMPLES
-            && let Some(row) =
-                rows.clone().next().filter(|row| found.flags[*row] & FLAG_NO_RECORDED_VALUE == 0)
-            && let ValueRef::Histogram(histogram) = found.value(row)
-            && has_same_parts(first, &histogram)
-            && let Some(time_ms) =
-                instants.next_if_regular(found.times_unix_nano[row], found.start_times_unix_nano[row])
-        {
-            run_times.push(time_ms);
-            parts_of(ValueRef::Histogram(histogram), &mut |_, value| run_values.push(value));
-            rows.start += 1;
-        }
-        let Some(width) = run_values.len().checked_div(run_times.len()) else { return 0 };
-        let mut count = 0;
-        for (column, (_, slot)) in last[..width].iter().enumerate() {
-            let part = &mut series[*slot];
+        run_times.extend(times_ms);
+        let (mut slots, mut samples) = (last.iter().map(|(_, slot)| *slot), 0);
+        let mut append_next = |append_values: &dyn Fn(&mut Vec<f64>)| {
+            let part = &mut series[slots.next().expect("the first point has the same parts")];
             if part.is_selected == Some(true) {
                 part.samples.times.extend_from_slice(run_times);
-                part.samples.values.extend(run_values.chunks_exact(width).map(|row| row[column]));
-                count += run_times.len();
+                append_values(&mut part.samples.values);
+                samples += run_times.len();
+            }
+        };
+        let as_floats =
+            |values: &mut Vec<f64>, counts: &[u64]| values.extend(counts.iter().map(|count| *count as f64));
+        let width = run.bucket_counts.len() / run.counts.len();
+        run_counts.clear();
+        run_counts.resize(run.counts.len() - 1, 0);
+        for (bucket, bound) in run.explicit_bounds.iter().take(width).enumerate() {
+            for (below, counts) in run_counts.iter_mut().zip(run.bucket_counts[width..].chunks_exact(width)) {
+                *below = below.saturating_add(counts[bucket]);
+            }
+            if bound.is_finite() {
+                append_next(&|values| as_floats(values, run_counts));
             }
         }
-        count
+        // The `+Inf` bucket and `_count`.
+        (0..2).for_each(|_| append_next(&|values| as_floats(values, &run.counts[1..])));
+        if let [Some(_), sums @ ..] = run.sums {
+            append_next(&|values| values.extend(sums.iter().map(|sum| sum.unwrap_or_default())));
+        }
+        samples
     }
 
     /// Returns the extracted series that have samples, each with its name and any `le` or `quantile`.
@@ -457,16 +393,6 @@ impl Parts {
         *nth += 1;
         &mut self.series[slot]
     }
-}
-
-/// Returns whether two histograms yield the same series, in the same order.
-#[inline(always)]
-fn has_same_parts(a: &HistogramRef<'_>, b: &HistogramRef<'_>) -> bool {
-    let shape = |of: &HistogramRef<'_>| (of.explicit_bounds.len(), of.bucket_counts.len(), of.sum.is_some());
-    let mut bounds = a.explicit_bounds.iter().zip(b.explicit_bounds);
-    shape(a) == shape(b)
-        && (std::ptr::eq(a.explicit_bounds, b.explicit_bounds)
-            || bounds.all(|(a, b)| a.to_bits() == b.to_bits()))
 }
 
 /// Converts a point to a native histogram. Returns `None` for other point types and unsupported scales.

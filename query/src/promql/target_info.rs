@@ -11,7 +11,7 @@ use super::leaf::check_limit;
 use super::merge::Series;
 use super::promotion::Promotion;
 use super::translate::{INSTANCE, JOB, target_info_labels};
-use super::{LeafSeries, STALE, Selector, samples};
+use super::{LeafSeries, STALE, Selector, instants};
 use crate::footprint::btree_bytes;
 use crate::{LeafContext, QueryError};
 
@@ -53,7 +53,7 @@ pub(crate) fn leaf(
                 BTreeMap::new()
             });
             let before = times.len();
-            for time_ms in found.times_unix_nano.iter().copied().map(samples::millis) {
+            for time_ms in found.times_unix_nano.iter().copied().map(instants::millis) {
                 if windows.contains(time_ms) {
                     let latest = times.entry(time_ms.div_euclid(STEP_MS)).or_insert(time_ms);
                     *latest = time_ms.max(*latest);

@@ -11,10 +11,11 @@ use oteld_store::model::{
 };
 use oteld_store::scan::ScanBudget;
 
+use super::instants::millis;
 use super::labels::Matchers;
 use super::metadata::CatalogBuilder;
 use super::promotion::Promotion;
-use super::samples::{Names, millis, parts_of};
+use super::samples::{Names, parts_of};
 use super::translate::{TARGET_INFO, target_info_labels};
 use super::{
     CatalogWhat, Labels, LeafReply, LeafRequest, Matcher, MetadataEntry, Selector, Windows, leaf,

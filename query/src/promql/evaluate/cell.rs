@@ -43,6 +43,9 @@ pub(super) fn add_all(op: Aggregation, cells: &mut [f64], values: impl Iterator<
     match op {
         Aggregation::Sum => add_each(Aggregation::Sum, cells, values),
         Aggregation::Avg => add_each(Aggregation::Avg, cells, values),
+        Aggregation::Min => add_each(Aggregation::Min, cells, values),
+        Aggregation::Max => add_each(Aggregation::Max, cells, values),
+        Aggregation::Count => add_each(Aggregation::Count, cells, values),
         op => add_each(op, cells, values),
     }
 }

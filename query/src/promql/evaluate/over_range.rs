@@ -91,13 +91,16 @@ impl RangeCall<'_> {
     ) -> Result<(), QueryError> {
         values.reserve_exact(when.steps());
         if series.histograms.is_empty() {
-            // Counter functions cost less than passing them a window, so they are inlined into loops of their own.
+            // These functions cost less than passing them a window, so they are inlined into loops of their own.
             match self.function {
                 RangeFunction::Rate => {
                     self.map_windows(series, when, values, |window| change(window, Change::Rate))
                 }
                 RangeFunction::Increase => {
                     self.map_windows(series, when, values, |window| change(window, Change::Increase))
+                }
+                RangeFunction::Avg => {
+                    self.map_windows(series, when, values, |window| Some(sum::mean(window.values)))
                 }
                 _ => self.map_windows(series, when, values, |window| self.apply(window, when)),
             }

@@ -55,6 +55,7 @@ pub(super) fn sum(values: impl Iterator<Item = f64>) -> f64 {
 
 /// Computes the mean from the sum, switching to an incremental mean if the sum overflows (`funcAvgOverTime`
 /// in Prometheus' `promql/functions.go`).
+#[inline]
 pub(super) fn mean(values: &[f64]) -> f64 {
     let (Sum { sum, compensation }, count) = (finite_sum(values), values.len() as f64);
     if compensation.is_finite() { sum / count + compensation / count } else { guarded_mean(values) }
