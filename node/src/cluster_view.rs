@@ -1,7 +1,7 @@
 //! A node's cached cluster metadata: the state from the metadata Raft group, plus newer shard configurations
 //! received from peers. It never reverts to an older version (PROTOCOL, failure 12).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,9 +103,9 @@ impl ClusterView {
         splits(&self.state.borrow())
     }
 
-    /// All shards that are assigned to nodes.
-    pub fn shards(&self) -> BTreeSet<Shard> {
-        self.map.read().iter().map(|(shard, _)| shard).collect()
+    /// Passes the shard map to `read`, which blocks updates while it runs.
+    pub fn with_shard_map<T>(&self, read: impl FnOnce(&ShardMap) -> T) -> T {
+        read(&self.map.read())
     }
 
     /// Whether the shard count changed and this node does not know the new shards yet. This shows as an old

@@ -10,11 +10,11 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_cluster::shard_map::{Member, ShardMap};
 use oteld_env::{Stage, Stages};
 use oteld_ids::{NodeId, ReplicaId};
 use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{LeafRequest as WireRequest, Refusal};
+use oteld_proto::node::{LeafRequest as WireRequest, Refusal, ShardEpoch};
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, traceql};
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::{QueryMemory, ScanBudget};
@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
-use crate::peers::envelope::{envelope, needed_configs, shard_epochs};
+use crate::peers::envelope::{envelope, epoch_only, epoch_with_config, needed_configs};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
 use crate::read::profile::{LeafTimer, record_warnings, time_stage};
 use crate::storage::service::{StorageParts, leaf_replies};
@@ -59,13 +59,14 @@ enum Suspicion {
     CannotBeReached,
 }
 
-/// The shards to query on each replica.
-type Leaves = BTreeMap<Member, Vec<(Shard, ShardConfig)>>;
+/// The shards to query on each replica, as they appear in the request's envelope.
+type Leaves = BTreeMap<Member, Vec<ShardEpoch>>;
 
 /// Retry state of a query: the outstanding shards and the replicas already tried.
 #[derive(Default)]
 struct RetryState {
-    shards: BTreeSet<Shard>,
+    /// Sorted.
+    shards: Vec<Shard>,
     tried: BTreeMap<Shard, BTreeSet<ReplicaId>>,
     /// Shards whose full configuration must be attached to requests, because a replica lacked it.
     carried: BTreeSet<Shard>,
@@ -75,6 +76,14 @@ struct RetryState {
     /// How long a storage node may spend syncing with its peers before scanning, in the next round of
     /// requests.
     complete_wait: Duration,
+}
+
+impl RetryState {
+    /// Removes shards, which must be sorted, from the outstanding ones.
+    fn remove(&mut self, shards: impl IntoIterator<Item = Shard>) {
+        let mut shards = shards.into_iter().peekable();
+        self.shards.retain(|shard| shards.next_if_eq(shard).is_none());
+    }
 }
 
 /// Errors from the storage nodes during one query: each distinct message, with the names of the nodes that
@@ -116,14 +125,14 @@ impl FanOut {
 
     /// Assigns each pending shard to an untried replica, preferring nodes without recent failures. Also
     /// returns the shards that have no replica left.
-    fn assign(&self, pending: &RetryState) -> (Leaves, Vec<Shard>) {
+    fn assign(&self, map: &ShardMap, pending: &RetryState) -> (Leaves, Vec<Shard>) {
         let now = Instant::now();
         let mut suspects = self.suspects.lock();
         suspects.retain(|_, (_, until)| *until > now);
         let mut leaves = Leaves::new();
         let mut exhausted = Vec::new();
         for shard in &pending.shards {
-            let Some(entry) = self.view.shard_config(*shard) else {
+            let Some(entry) = map.entry(*shard) else {
                 exhausted.push(*shard);
                 continue;
             };
@@ -131,34 +140,41 @@ impl FanOut {
             let candidates = entry.old.iter().filter(|m| !tried.is_some_and(|t| t.contains(&m.replica)));
             let doubt = |member: &&Member| suspects.get(&member.node).map(|(doubt, _)| *doubt);
             match candidates.min_by_key(doubt).copied() {
-                Some(member) => leaves.entry(member).or_default().push((*shard, entry)),
+                Some(member) => {
+                    let encode = if pending.carried.contains(shard) { epoch_with_config } else { epoch_only };
+                    let of_member =
+                        leaves.entry(member).or_insert_with(|| Vec::with_capacity(pending.shards.len()));
+                    of_member.push(encode(*shard, entry));
+                }
                 None => exhausted.push(*shard),
             }
         }
         (leaves, exhausted)
     }
 
-    /// For a lookup by trace id, returns the shards that may hold the traces; `None` for other requests.
-    fn shards_of_traces(&self, tenant: &Tenant, request: &LeafRequest) -> Option<BTreeSet<Shard>> {
-        let LeafRequest::Trace(traceql::LeafRequest::Traces(request)) = request else { return None };
-        let splits = self.view.splits()?;
-        // The traces' timestamps are unknown, so check every layout.
-        let shards = |id| splits.all().map(move |split| split.shard_of_trace(tenant, id));
-        Some(request.trace_ids.iter().flat_map(shards).collect())
+    /// Returns the sorted shards that a request must read. A lookup by trace id needs only those that may hold the
+    /// traces.
+    fn shards_of(&self, tenant: &Tenant, request: &LeafRequest) -> Vec<Shard> {
+        if let LeafRequest::Trace(traceql::LeafRequest::Traces(request)) = request
+            && let Some(splits) = self.view.splits()
+        {
+            // The traces' timestamps are unknown, so check every layout.
+            let shards = |id| splits.all().map(move |split| split.shard_of_trace(tenant, id));
+            return BTreeSet::from_iter(request.trace_ids.iter().flat_map(shards)).into_iter().collect();
+        }
+        self.view.with_shard_map(|map| map.iter().map(|(shard, _)| shard).collect())
     }
 
     /// Queries one storage node and records the call in the request's profile.
     async fn query_leaf(
         &self,
         member: Member,
-        shards: &[(Shard, ShardConfig)],
+        shards: Vec<ShardEpoch>,
         request: &WireRequest,
-        carried: &BTreeSet<Shard>,
         deadline: Instant,
         budget: &ScanBudget,
     ) -> Result<LeafPart, LeafError> {
         let mut timer = LeafTimer::start(self.view.name_of(member.replica), shards.len());
-        let shards = shard_epochs(shards.iter().map(|(shard, entry)| (shard, entry)), carried);
         let cluster = self.view.cluster_id().unwrap_or_default();
         let envelope = envelope(cluster, None, member.replica, shards);
         let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
@@ -228,18 +244,16 @@ impl FanOut {
         &'a self,
         leaves: Leaves,
         request: &'a WireRequest,
-        carried: &'a BTreeSet<Shard>,
         deadline: Instant,
         budget: &'a ScanBudget,
     ) -> FuturesUnordered<BoxFuture<'a, LeafOutcome>> {
-        let ask = |(member, shards): (Member, Vec<(Shard, ShardConfig)>)| {
-            let ask = async move {
-                let part = self.query_leaf(member, &shards, request, carried, deadline, budget).await;
-                (member, shards, part)
-            };
-            ask.boxed()
+        let query = |(member, epochs): (Member, Vec<ShardEpoch>)| {
+            let shards = epochs.iter().map(|epoch| Shard(epoch.shard)).collect();
+            self.query_leaf(member, epochs, request, deadline, budget)
+                .map(move |part| (member, shards, part))
+                .boxed()
         };
-        leaves.into_iter().map(ask).collect()
+        leaves.into_iter().map(query).collect()
     }
 
     /// Fetches partial results for shards that no replica could serve completely, and adds a warning to the
@@ -257,14 +271,15 @@ impl FanOut {
         let mut missing = Vec::new();
         for shard in exhausted {
             match (pending.incomplete.get(shard), self.view.shard_config(*shard)) {
-                (Some(member), Some(entry)) => leaves.entry(*member).or_default().push((*shard, entry)),
+                (Some(member), Some(entry)) => {
+                    leaves.entry(*member).or_default().push(epoch_with_config(*shard, &entry))
+                }
                 _ => missing.push(*shard),
             }
         }
         let request = WireRequest { eventual: true, may_lack: true, ..request.clone() };
-        let carried = exhausted.iter().copied().collect();
         let budget = answer.budget.clone();
-        let mut requested = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
+        let mut requested = self.query_leaves(leaves, &request, time.deadline, &budget);
         let mut partial = 0;
         while let Some((member, shards, part)) = time.wait(requested.next()).await? {
             match part {
@@ -274,7 +289,7 @@ impl FanOut {
                 }
                 Err(error) => {
                     self.record_failure(member, &shards, error, pending)?;
-                    missing.extend(shards.iter().map(|(shard, _)| *shard));
+                    missing.extend(shards);
                 }
             }
         }
@@ -301,7 +316,7 @@ impl FanOut {
     fn record_failure(
         &self,
         member: Member,
-        shards: &[(Shard, ShardConfig)],
+        shards: &[Shard],
         error: LeafError,
         pending: &mut RetryState,
     ) -> Result<(), QueryError> {
@@ -338,7 +353,7 @@ impl FanOut {
                     if reason == Reason::Internal {
                         // The replica may still return a partial result, for example during an object store
                         // outage.
-                        for (shard, _) in shards {
+                        for shard in shards {
                             pending.incomplete.entry(*shard).or_insert(member);
                         }
                     }
@@ -349,7 +364,7 @@ impl FanOut {
                 pending.failures.add(&name, &text);
             }
         }
-        for (shard, _) in shards {
+        for shard in shards {
             pending.tried.entry(*shard).or_default().insert(member.replica);
         }
         Ok(())
@@ -384,10 +399,6 @@ impl LeafClient for FanOut {
                 format!("cannot serialize the storage node query: {error}"),
             )
         };
-        let shards = || match self.shards_of_traces(tenant, &request) {
-            Some(shards) => shards,
-            None => self.view.shards(),
-        };
         let wire = WireRequest {
             envelope: None,
             tenant: tenant.0.to_string(),
@@ -401,7 +412,7 @@ impl LeafClient for FanOut {
         };
         let timeout_ms = options.timeout_ms.unwrap_or(self.limits.timeout_ms).min(self.limits.timeout_ms);
         let time = QueryDeadline { timeout_ms, deadline: Instant::now() + Duration::from_millis(timeout_ms) };
-        let mut known: BTreeSet<Shard> = shards();
+        let mut known = self.shards_of(tenant, &request);
         if known.is_empty() {
             let reason = "the cluster has not placed its shards yet: not enough storage nodes have joined";
             return Err(QueryError::new(QueryErrorKind::Unavailable, reason));
@@ -415,25 +426,20 @@ impl LeafClient for FanOut {
         let mut answer = LeafResponses { budget: budget.clone(), ..LeafResponses::default() };
         let mut exhausted = Vec::new();
         while !pending.shards.is_empty() {
-            let (leaves, without) = self.assign(&pending);
-            for shard in without {
-                pending.shards.remove(&shard);
-                exhausted.push(shard);
-            }
-            let carried = pending.carried.clone();
+            let (leaves, without) = self.view.with_shard_map(|map| self.assign(map, &pending));
+            pending.remove(without.iter().copied());
+            exhausted.extend(without);
             let complete_ms_max = pending.complete_wait.as_millis() as u64;
-            let request = WireRequest { complete_ms_max, ..wire.clone() };
-            let mut requested = self.query_leaves(leaves, &request, &carried, time.deadline, &budget);
+            let round = WireRequest { complete_ms_max, ..wire.clone() };
+            let mut requested = self.query_leaves(leaves, &round, time.deadline, &budget);
             while let Some((member, shards, part)) = time.wait(requested.next()).await? {
                 match part {
                     Ok(part) => {
-                        shards.iter().for_each(|(shard, _)| {
-                            pending.shards.remove(shard);
-                        });
+                        pending.remove(shards);
                         part.add_to(&mut answer);
                     }
                     Err(LeafError::Failed(_)) if oteld_env::mutant("failed-leaf-counted-as-empty") => {
-                        pending.shards.retain(|shard| !shards.iter().any(|(answered, _)| answered == shard));
+                        pending.remove(shards);
                     }
                     Err(error) => self.record_failure(member, &shards, error, &mut pending)?,
                 }
@@ -441,8 +447,10 @@ impl LeafClient for FanOut {
             if pending.shards.is_empty() {
                 // A response may have revealed a new shard layout (PROTOCOL, LAYOUTS).
                 self.view.until_complete(LAYOUT_TIMEOUT).await;
-                pending.shards = shards().difference(&known).copied().collect();
+                pending.shards = self.shards_of(tenant, &request);
+                pending.shards.retain(|shard| known.binary_search(shard).is_err());
                 known.extend(&pending.shards);
+                known.sort_unstable();
             }
         }
         if !exhausted.is_empty() {
@@ -476,7 +484,7 @@ impl QueryDeadline {
 }
 
 /// Outcome of querying one storage node: the replica, its assigned shards and the result.
-type LeafOutcome = (Member, Vec<(Shard, ShardConfig)>, Result<LeafPart, LeafError>);
+type LeafOutcome = (Member, Vec<Shard>, Result<LeafPart, LeafError>);
 
 #[derive(Default)]
 struct LeafPart {

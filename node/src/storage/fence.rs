@@ -52,7 +52,8 @@ pub struct Fence {
 
 struct Inner {
     store: Store,
-    configs: RwLock<BTreeMap<Shard, ShardConfig>>,
+    /// Copied on write, because every query holds a snapshot.
+    configs: RwLock<Arc<BTreeMap<Shard, ShardConfig>>>,
     /// Incremented whenever a shard configuration changes, to wake subscribers.
     version: watch::Sender<u64>,
     /// Shard configurations waiting to be persisted. The next writer commits them together, because each
@@ -83,7 +84,7 @@ impl Fence {
         let me = store.replica();
         let inner = Inner {
             store,
-            configs: RwLock::new(entries),
+            configs: RwLock::new(Arc::new(entries)),
             version: watch::Sender::new(0),
             waiting: Mutex::default(),
             raising: tokio::sync::Mutex::default(),
@@ -105,16 +106,16 @@ impl Fence {
     }
 
     /// Returns the local configurations whose epoch differs from the one in `configs`.
-    pub fn changed_since(&self, configs: &BTreeMap<Shard, ShardConfig>) -> Vec<(Shard, ShardConfig)> {
+    pub fn changed_since(&self, configs: &[(&Shard, &ShardConfig)]) -> Vec<(Shard, ShardConfig)> {
         let own = self.inner.configs.read();
-        let changed = |(shard, config): (&Shard, &ShardConfig)| {
+        let changed = |&(shard, config): &(&Shard, &ShardConfig)| {
             own.get(shard).filter(|own| own.epoch != config.epoch).map(|own| (*shard, own.clone()))
         };
         configs.iter().filter_map(changed).collect()
     }
 
     /// Returns all shard configurations persisted on this node.
-    pub fn shard_configs(&self) -> BTreeMap<Shard, ShardConfig> {
+    pub fn shard_configs(&self) -> Arc<BTreeMap<Shard, ShardConfig>> {
         self.inner.configs.read().clone()
     }
 
@@ -216,7 +217,8 @@ impl Fence {
     pub async fn admit_all(&self, envelope: &Envelope) -> Result<Vec<Shard>, Refusal> {
         self.admit(envelope).await?;
         let sender = replica_of(&envelope.from_replica);
-        let (mut shards, mut stale, mut need, mut strangers) = (vec![], vec![], vec![], vec![]);
+        let mut shards = Vec::with_capacity(envelope.shards.len());
+        let (mut stale, mut need, mut strangers) = (vec![], vec![], vec![]);
         for message in &envelope.shards {
             let shard = Shard(message.shard);
             match self.check(shard, Epoch(message.epoch)) {
@@ -274,7 +276,7 @@ impl Inner {
                 self.store.raise_entries(raised).await?;
             }
             let _nothing_in_flight = self.gate.write().await;
-            self.configs.write().extend(newer);
+            Arc::make_mut(&mut self.configs.write()).extend(newer);
             self.version.send_modify(|version| *version += 1);
         }
         self.newer(entries).map(drop)

@@ -2,7 +2,7 @@
 //! pinned snapshot contains every write acknowledged before the query, and that every row in it is durable on
 //! a quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +58,9 @@ enum Step {
     WrittenBack(usize, Member, Result<(), StepError>),
 }
 
+/// The shards of a query, with their configurations at its start.
+type Configs<'a> = &'a [(&'a Shard, &'a ShardConfig)];
+
 /// The read barrier's in-flight operations on peer replicas.
 type Steps<'a> = FuturesUnordered<BoxFuture<'a, Step>>;
 
@@ -74,15 +77,15 @@ impl ReadBarrier {
     ///   (PROTOCOL, R4).
     pub async fn complete(&self, shards: &[Shard], deadline: Instant) -> Result<Pin, Refusal> {
         let deadline = deadline.min(Instant::now() + READ_BARRIER_TIMEOUT);
-        let entries: BTreeMap<Shard, ShardConfig> =
-            shards.iter().filter_map(|shard| Some((*shard, self.fence.shard_config(*shard)?))).collect();
-        let members: BTreeSet<Member> = (entries.values())
-            .flat_map(ShardConfig::members)
-            .filter(|member| member.replica != self.fence.me())
-            .collect();
+        let (configs, mut entries) = (self.fence.shard_configs(), Vec::with_capacity(shards.len()));
+        entries.extend(shards.iter().filter_map(|shard| configs.get_key_value(shard)));
+        let (entries, mut members) = (&entries[..], BTreeSet::new());
+        for same in entries.chunk_by(|(_, a), (_, b)| (&a.old, &a.new) == (&b.old, &b.new)) {
+            members
+                .extend(same[0].1.members().into_iter().filter(|member| member.replica != self.fence.me()));
+        }
         let mut steps = Steps::new();
-        for member in &members {
-            let (member, entries) = (*member, &entries);
+        for member in members {
             let check = self.check_and_pull(member, entries, deadline);
             steps.push(check.map(move |result| Step::Checked(member, result)).boxed());
         }
@@ -95,14 +98,14 @@ impl ReadBarrier {
             let is_stuck =
                 steps.is_empty() || patience <= Instant::now() || last.is_some_and(|r| r.has_failed);
             let is_due = match last {
-                None => self.is_quorum(&entries, &checked) || is_stuck && !checked.is_empty(),
+                None => self.is_quorum(entries, &checked) || is_stuck && !checked.is_empty(),
                 Some(round) => is_stuck && round.asked != checked,
             };
             if is_due {
                 patience = Instant::now() + HEDGE;
-                self.start_round(&entries, &checked, &mut rounds, &mut steps, deadline)?;
+                self.start_round(entries, &checked, &mut rounds, &mut steps, deadline)?;
             }
-            let done = rounds.iter().position(|round| missing(&entries, &round.agreed).is_empty());
+            let done = rounds.iter().position(|round| missing(entries, &round.agreed).is_empty());
             if let Some(done) = done {
                 return Ok(rounds.swap_remove(done).pin);
             }
@@ -119,10 +122,10 @@ impl ReadBarrier {
                 }
             }
         }
-        Err(self.incomplete(&entries, &rounds, failures))
+        Err(self.incomplete(entries, &rounds, failures))
     }
 
-    fn is_quorum(&self, entries: &BTreeMap<Shard, ShardConfig>, checked: &BTreeSet<Member>) -> bool {
+    fn is_quorum(&self, entries: Configs<'_>, checked: &BTreeSet<Member>) -> bool {
         let replicas = checked.iter().map(|member| member.replica).chain([self.fence.me()]).collect();
         missing(entries, &replicas).is_empty()
     }
@@ -130,7 +133,7 @@ impl ReadBarrier {
     /// Pins a snapshot and asks every replica in `checked` to replicate up to its position.
     fn start_round<'a>(
         &'a self,
-        entries: &'a BTreeMap<Shard, ShardConfig>,
+        entries: Configs<'a>,
         checked: &BTreeSet<Member>,
         rounds: &mut Vec<Round>,
         steps: &mut Steps<'a>,
@@ -154,7 +157,7 @@ impl ReadBarrier {
 
     /// Fails if a shard's epoch changed since the query began. The snapshot could then hold rows that a shard
     /// move does not copy to the new replicas, and a later query could miss them.
-    fn check_epochs_unchanged(&self, entries: &BTreeMap<Shard, ShardConfig>) -> Result<(), Refusal> {
+    fn check_epochs_unchanged(&self, entries: Configs<'_>) -> Result<(), Refusal> {
         let changed = self.fence.changed_since(entries);
         let shards: Vec<ShardEpoch> =
             changed.iter().map(|(shard, own)| epoch_with_config(*shard, own)).collect();
@@ -200,14 +203,9 @@ impl ReadBarrier {
     }
 
     /// Builds the `INCOMPLETE` refusal, listing the shards without a read quorum and the causes.
-    fn incomplete(
-        &self,
-        entries: &BTreeMap<Shard, ShardConfig>,
-        rounds: &[Round],
-        mut failures: Vec<String>,
-    ) -> Refusal {
+    fn incomplete(&self, entries: Configs<'_>, rounds: &[Round], mut failures: Vec<String>) -> Refusal {
         let missing = |round: &Round| missing(entries, &round.agreed);
-        let all = || entries.keys().copied().collect();
+        let all = || entries.iter().map(|(shard, _)| **shard).collect();
         let shards: Vec<Shard> = rounds.iter().map(missing).min_by_key(Vec::len).unwrap_or_else(all);
         failures.sort();
         failures.dedup();
@@ -217,14 +215,15 @@ impl ReadBarrier {
             entries.len(),
             failures.join("; ")
         );
-        let shards = shards.iter().map(|shard| epoch_only(*shard, &entries[shard])).collect();
+        let without_quorum = entries.iter().filter(|(shard, _)| shards.contains(shard));
+        let shards = without_quorum.map(|(shard, entry)| epoch_only(**shard, entry)).collect();
         Refusal { reason: Reason::Incomplete.into(), message, shards }
     }
 
     async fn check_and_pull(
         &self,
         member: Member,
-        entries: &BTreeMap<Shard, ShardConfig>,
+        entries: Configs<'_>,
         deadline: Instant,
     ) -> Result<(), StepError> {
         let result = async {
@@ -247,7 +246,7 @@ impl ReadBarrier {
             }
             let position = reply.position.map(from_wire).unwrap_or_default();
             let shared =
-                entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| *shard);
+                entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| **shard);
             let shared = shared.collect();
             tokio::select! {
                 biased;
@@ -265,7 +264,7 @@ impl ReadBarrier {
     async fn write_back(
         &self,
         member: Member,
-        entries: &BTreeMap<Shard, ShardConfig>,
+        entries: Configs<'_>,
         position: LogPrefix,
         deadline: Instant,
     ) -> Result<(), StepError> {
@@ -291,22 +290,17 @@ impl ReadBarrier {
 
     /// Builds the RPC header for a message to `member`, listing the shards that it has in common with this
     /// store.
-    fn envelope(
-        &self,
-        member: Member,
-        entries: &BTreeMap<Shard, ShardConfig>,
-        carried: &BTreeSet<Shard>,
-    ) -> Envelope {
-        let shared = entries.iter().filter(|(_, entry)| entry.has(member.replica));
+    fn envelope(&self, member: Member, entries: Configs<'_>, carried: &BTreeSet<Shard>) -> Envelope {
+        let shared = entries.iter().copied().filter(|(_, entry)| entry.has(member.replica));
         let shards = shard_epochs(shared, carried);
         envelope(self.fence.cluster(), Some(self.fence.me()), member.replica, shards)
     }
 }
 
 /// Returns the shards for which `replicas` do not form a quorum.
-fn missing(entries: &BTreeMap<Shard, ShardConfig>, replicas: &BTreeSet<ReplicaId>) -> Vec<Shard> {
+fn missing(entries: Configs<'_>, replicas: &BTreeSet<ReplicaId>) -> Vec<Shard> {
     let short = entries.iter().filter(|(_, entry)| !entry.quorum().is_reached(replicas));
-    short.map(|(shard, _)| *shard).collect()
+    short.map(|(shard, _)| **shard).collect()
 }
 
 enum StepError {

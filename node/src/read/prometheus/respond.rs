@@ -286,11 +286,14 @@ fn write_histogram(json: &mut String, time_ms: i64, histogram: &NativeHistogram)
 
 /// Writes a timestamp in seconds, with three decimals unless it is a whole second.
 fn write_time(json: &mut String, time_ms: i64) {
-    let sign = if time_ms < 0 { "-" } else { "" };
+    if time_ms < 0 {
+        json.push('-');
+    }
     let (seconds, ms) = (time_ms.unsigned_abs() / 1000, time_ms.unsigned_abs() % 1000);
-    let written =
-        if ms == 0 { write!(json, "{sign}{seconds}") } else { write!(json, "{sign}{seconds}.{ms:03}") };
-    written.expect("writing to a String cannot fail");
+    json.push_str(itoa::Buffer::new().format(seconds));
+    if ms != 0 {
+        write!(json, ".{ms:03}").expect("writing to a String cannot fail");
+    }
 }
 
 fn write_string(json: &mut String, text: &str) {

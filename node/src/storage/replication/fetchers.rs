@@ -129,11 +129,11 @@ impl Fetchers {
         };
         let me = self.fence.me();
         // Even during a move, every acknowledged row is on a majority of the old set.
-        let is_lagging = |(shard, entry): &(Shard, ShardConfig)| {
+        let is_lagging = |&(shard, entry): &(&Shard, &ShardConfig)| {
             entry.old.iter().any(|member| member.replica == me)
                 && !majority(&entry.old, |replica| replica == me || is_in_sync(replica, *shard))
         };
-        self.fence.shard_configs().into_iter().filter(is_lagging).map(|(shard, _)| shard).collect()
+        self.fence.shard_configs().iter().filter(is_lagging).map(|(shard, _)| *shard).collect()
     }
 
     fn set_behind(&self, group: &FetchGroup, behind: bool) {
@@ -196,7 +196,7 @@ impl Fetchers {
     fn adjust(self: &Arc<Self>) {
         let me = self.fence.me();
         let mut wanted: BTreeMap<ReplicaId, (NodeId, Memberships)> = BTreeMap::new();
-        for (shard, entry) in self.fence.shard_configs() {
+        for (&shard, entry) in self.fence.shard_configs().iter() {
             let members = entry.members();
             let Some(own) = members.iter().find(|member| member.replica == me) else { continue };
             for member in members.iter().filter(|member| member.replica != me) {
