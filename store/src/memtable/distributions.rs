@@ -13,10 +13,18 @@ const HISTOGRAM: u8 = 0;
 const EXPONENTIAL_HISTOGRAM: u8 = 1;
 const SUMMARY: u8 = 2;
 
-/// An append-only arena of values. The encoding is never stored or transmitted.
+/// A location has the index of an arena above this many bits, and an offset within that arena below them.
+const OFFSET_BITS: u32 = 32;
+
+/// Append-only arenas of values. Each series has its own, so that a scan reads memory sequentially. The encoding is never
+/// stored or transmitted.
 #[derive(Debug, Default)]
 pub(super) struct Distributions {
-    bytes: Vec<u8>,
+    arenas: Vec<Vec<u8>>,
+    /// The total capacity of the arenas.
+    arena_bytes: usize,
+    /// The value that is being added.
+    encoded: Vec<u8>,
     /// The distinct lists of bucket bounds by their bits, and their total size in bytes.
     bounds: IndexMap<Box<[u64]>, Arc<[f64]>, foldhash::fast::RandomState>,
     bounds_bytes: usize,
@@ -25,19 +33,40 @@ pub(super) struct Distributions {
 
 impl Distributions {
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.bounds_bytes
+        self.arena_bytes + size_of_val(&self.arenas[..]) + self.bounds_bytes
     }
 
-    /// Appends a value and returns its offset.
+    /// Appends a value and returns its location. `previous` is the location of another value of the same series.
     ///
     /// # Panics
     /// If the value is a scalar.
-    pub(super) fn push(&mut self, value: &PointValue) -> u64 {
-        let offset = self.bytes.len() as u64;
+    pub(super) fn push(&mut self, value: &PointValue, previous: Option<u64>) -> u64 {
+        self.encode(value);
+        let has_room = |index: &usize| (self.arenas[*index].len() as u64) < 1 << OFFSET_BITS;
+        let index = previous
+            .map(|location| (location >> OFFSET_BITS) as usize)
+            .filter(has_room)
+            .unwrap_or_else(|| {
+                self.arenas.push(Vec::new());
+                self.arenas.len() - 1
+            });
+        let arena = &mut self.arenas[index];
+        let (offset, capacity) = (arena.len(), arena.capacity());
+        if capacity - offset < self.encoded.len() {
+            // Doubling would waste more memory.
+            arena.reserve_exact(self.encoded.len() + offset / 4);
+            self.arena_bytes += arena.capacity() - capacity;
+        }
+        arena.extend_from_slice(&self.encoded);
+        (index as u64) << OFFSET_BITS | offset as u64
+    }
+
+    fn encode(&mut self, value: &PointValue) {
+        self.encoded.clear();
         match value {
             PointValue::Histogram(histogram) => {
                 let Histogram { count, sum, min, max, bucket_counts, explicit_bounds } = &**histogram;
-                let (bounds, out) = (self.intern_bounds(explicit_bounds), &mut self.bytes);
+                let (bounds, out) = (self.intern_bounds(explicit_bounds), &mut self.encoded);
                 out.push(HISTOGRAM);
                 put_totals(out, *count, [*sum, *min, *max]);
                 put_counts(out, bucket_counts);
@@ -55,7 +84,7 @@ impl Distributions {
                     positive,
                     negative,
                 } = &**histogram;
-                let out = &mut self.bytes;
+                let out = &mut self.encoded;
                 out.push(EXPONENTIAL_HISTOGRAM);
                 put_totals(out, *count, [*sum, *min, *max]);
                 put_signed(out, (*scale).into());
@@ -67,7 +96,7 @@ impl Distributions {
                 }
             }
             PointValue::Summary(summary) => {
-                let (Summary { count, sum, quantiles }, out) = (&**summary, &mut self.bytes);
+                let (Summary { count, sum, quantiles }, out) = (&**summary, &mut self.encoded);
                 out.push(SUMMARY);
                 put_varint(out, *count);
                 out.extend(sum.to_le_bytes());
@@ -80,7 +109,6 @@ impl Distributions {
                 panic!("a scalar is not a distribution")
             }
         }
-        offset
     }
 
     fn intern_bounds(&mut self, bounds: &[f64]) -> usize {
@@ -92,9 +120,11 @@ impl Distributions {
         })
     }
 
-    /// Stores the value at an offset that [`Distributions::push`] returned in `values`, and returns its cell.
-    pub(super) fn get(&self, offset: u64, projection: PointProjection, values: &mut ValueColumn) -> Cell {
-        let reader = &mut Reader::new(&self.bytes[offset as usize..], "distribution");
+    /// Stores the value at a location that [`Distributions::push`] returned in `values`, and returns its cell.
+    #[inline]
+    pub(super) fn get(&self, location: u64, projection: PointProjection, values: &mut ValueColumn) -> Cell {
+        let (arena, offset) = (&self.arenas[(location >> OFFSET_BITS) as usize], location as u32);
+        let reader = &mut Reader::new(&arena[offset as usize..], "distribution");
         self.read(reader, projection, values).expect("`push` wrote the value")
     }
 
@@ -203,11 +233,15 @@ mod tests {
             let Rows::Metrics(mut rows) = sample.rows(&Random::from_seed(seed), Signal::Metrics, 40) else { unreachable!() };
             rows.retain(|row| !row.series.metric.kind.is_scalar());
             let mut arena = Distributions::default();
-            let offsets: Vec<u64> = rows.iter().map(|row| arena.push(&row.point.value)).collect();
-            for (mut row, offset) in rows.into_iter().zip(offsets) {
+            let mut locations = Vec::new();
+            for row in &rows {
+                let previous = locations.len().checked_sub(3).map(|index| locations[index]);
+                locations.push(arena.push(&row.point.value, previous));
+            }
+            for (mut row, location) in rows.into_iter().zip(locations) {
                 let expected = row_bytes(&row);
                 let mut values = ValueColumn::default();
-                let cell = arena.get(offset, PointProjection::All, &mut values);
+                let cell = arena.get(location, PointProjection::All, &mut values);
                 row.point.value = values.get(cell).into();
                 proptest::prop_assert_eq!(row_bytes(&row), expected);
             }

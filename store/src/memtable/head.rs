@@ -75,7 +75,7 @@ impl HeadSeries {
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// The bits of a scalar value, or the offset of a distribution.
+    /// The bits of a scalar value, or the location of a distribution.
     bits: u64,
     stamp: u32,
     /// The position of the point among the rows of all parts.
@@ -223,7 +223,12 @@ impl Head {
             PointValue::None => (ValueKind::None, 0),
             PointValue::Int(value) => (ValueKind::Int, *value as u64),
             PointValue::Double(value) => (ValueKind::Double, value.to_bits()),
-            value => (ValueKind::Distribution, self.distributions.push(value)),
+            value => {
+                let last = self.series[entry as usize].samples.last();
+                let previous =
+                    last.filter(|last| self.stamps[last.stamp as usize].kind == ValueKind::Distribution);
+                (ValueKind::Distribution, self.distributions.push(value, previous.map(|sample| sample.bits)))
+            }
         };
         let PointRef { time_unix_nano, start_time_unix_nano, flags, exemplars, .. } = point;
         let stamp =
