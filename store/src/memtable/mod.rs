@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::batch::{Batch, PartHeader};
 use crate::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
@@ -116,6 +117,8 @@ struct BucketParts {
     tenants: HashMap<Tenant, u32>,
     /// The earliest and latest event time of each tenant, by that index.
     times: Vec<(u64, u64)>,
+    /// When the last part was added.
+    modified_unix_nano: u64,
 }
 
 /// A copy of a request part's tenant, shard and time range. Scans filter on this copy to avoid touching
@@ -126,12 +129,16 @@ struct Key {
     shard: Shard,
     min_time_unix_nano: u64,
     max_time_unix_nano: u64,
+    /// A hash of the ids of this part and of all earlier ones.
+    history: u64,
 }
 
 impl Bucket {
-    fn push(&self, part: MemPart) {
-        let BucketParts { parts, tenants, times } = &mut *self.parts.write();
-        let PartHeader { tenant, shard, min_time_unix_nano, max_time_unix_nano, .. } = part.header();
+    fn push(&self, part: MemPart, now_unix_nano: u64) {
+        let BucketParts { parts, tenants, times, modified_unix_nano } = &mut *self.parts.write();
+        *modified_unix_nano = now_unix_nano.max(*modified_unix_nano);
+        let PartHeader { request, digest, tenant, shard, min_time_unix_nano, max_time_unix_nano, .. } =
+            part.header();
         let tenant = match tenants.get(tenant) {
             Some(place) => *place,
             None => {
@@ -143,7 +150,9 @@ impl Bucket {
         };
         let (min, max) = &mut times[tenant as usize];
         (*min, *max) = ((*min).min(*min_time_unix_nano), (*max).max(*max_time_unix_nano));
+        let id = [request.0, u128::from(*digest) << 64 | u128::from(shard.0)].map(u128::to_le_bytes);
         let key = Key {
+            history: xxh3_64_with_seed(id.as_flattened(), parts.last().map_or(0, |(key, _)| key.history)),
             tenant,
             shard: *shard,
             min_time_unix_nano: *min_time_unix_nano,
@@ -157,6 +166,17 @@ impl Bucket {
         let BucketParts { tenants, times, .. } = &*self.parts.read();
         let (min, max) = times[*tenants.get(tenant)? as usize];
         Some(min..=max)
+    }
+
+    /// Returns the tenants in unspecified order.
+    pub(crate) fn tenants(&self) -> Vec<Tenant> {
+        self.parts.read().tenants.keys().cloned().collect()
+    }
+
+    /// Returns a hash that identifies the first `len` request parts, and a time after which none of them was added.
+    pub(crate) fn version(&self, len: usize) -> (u64, u64) {
+        let BucketParts { parts, modified_unix_nano, .. } = &*self.parts.read();
+        (parts[..len].last().map_or(0, |(key, _)| key.history), *modified_unix_nano)
     }
 
     /// Returns the head of a metrics bucket with at least the first `len` request parts, and with posting lists if
@@ -262,7 +282,7 @@ impl Memtable {
             let bucket = self.buckets.entry((batch.signal(), part.window())).or_insert_with(|| {
                 Arc::new(Bucket { distribution_bytes: self.distribution_bytes.clone(), ..Bucket::default() })
             });
-            bucket.push(part);
+            bucket.push(part, now_unix_nano);
         }
     }
 

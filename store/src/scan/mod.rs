@@ -8,6 +8,7 @@ pub mod budget;
 mod profile;
 mod batches;
 mod incremental;
+mod versions;
 mod listing;
 mod predicate;
 mod prune;
@@ -53,6 +54,7 @@ pub use series_listing::SeriesListing;
 pub use series_samples::SeriesSamples;
 pub use series_selection::{SelectSeries, SeriesPredicate};
 pub use top_logs::{TopLogs, read_logs};
+pub use versions::{SourceVersion, SourceVisitor};
 
 /// The tenant, shards and time range that a scan covers.
 #[derive(Clone, Debug)]
@@ -260,6 +262,19 @@ pub trait Scan: Send + Sync {
     ) -> Result<ScanCheckpoint, ScanError> {
         self.scan(request, budget, visit).map(|()| ScanCheckpoint::default())
     }
+
+    /// Visits the segments and memtable buckets that may have rows in scope. Reads no rows. A row can be in several
+    /// sources.
+    fn each_source(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        visit: SourceVisitor<'_>,
+    ) -> Result<(), ScanError>;
+
+    /// Returns the tenants that have rows of `signal` in any shard, and possibly some whose rows were deleted.
+    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError>;
 
     /// Visits the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are visited in
     /// id order, and omitted if they have no such span. Memory use does not grow with the number of traces.

@@ -9,9 +9,10 @@ use oteld_ids::LogPosition;
 
 use super::incremental::{ScanCheckpoint, scan_since};
 use super::listing::span_dictionary;
-use super::pin_source::Sources;
+use super::pin_source::{Sources, in_segment};
 use super::split_traces::read_traces;
 use super::times::Times;
+use super::versions::{SourceVisitor, each_source};
 use super::{
     BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanError,
     ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, batches, series_listing,
@@ -21,7 +22,7 @@ use crate::engine::state::State;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
-use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream};
+use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
@@ -123,8 +124,26 @@ impl Pin {
         scope: &'a ScanScope,
         budget: &'a ScanBudget,
     ) -> Sources<'a> {
-        let floor = floor_of(&self.floors, signal, &scope.tenant);
-        Sources::new(self, signal, scope, Times::new(signal, &scope.time_unix_nano, floor), budget)
+        let mut sources = self.sources_without_parts(signal, scope, budget);
+        if signal != Signal::Metrics {
+            sources.select_parts();
+        }
+        sources
+    }
+
+    /// Same as [`Pin::sources`], but with whole memtable buckets for every signal.
+    pub(super) fn sources_without_parts<'a>(
+        &'a self,
+        signal: Signal,
+        scope: &'a ScanScope,
+        budget: &'a ScanBudget,
+    ) -> Sources<'a> {
+        let times = Times::new(signal, &scope.time_unix_nano, self.floor(signal, &scope.tenant));
+        Sources::new(self, signal, scope, times, budget)
+    }
+
+    pub(super) fn floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
+        floor_of(&self.floors, signal, tenant)
     }
 }
 
@@ -189,6 +208,25 @@ impl Scan for Pin {
         visit: BatchVisitor<'_>,
     ) -> Result<ScanCheckpoint, ScanError> {
         scan_since(self, checkpoint, request, budget, visit)
+    }
+
+    fn each_source(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        visit: SourceVisitor<'_>,
+    ) -> Result<(), ScanError> {
+        each_source(self, signal, scope, budget, visit)
+    }
+
+    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
+        let buckets = self.buckets.iter().filter(|pinned| pinned.signal == signal);
+        let mut tenants: BTreeSet<Tenant> = buckets.flat_map(|pinned| pinned.bucket.tenants()).collect();
+        for segment in self.segments.0.iter().filter(|segment| segment.meta.info.signal == signal) {
+            tenants.extend(segment.tenants().map_err(in_segment(segment))?);
+        }
+        Ok(tenants)
     }
 
     fn traces_by_id(

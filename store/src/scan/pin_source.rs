@@ -115,22 +115,11 @@ impl<'a> Sources<'a> {
         times: Times,
         budget: &'a ScanBudget,
     ) -> Self {
-        // Parts do not record when their spans end, so all that start before the end of the range are read.
-        let may_have = |between: RangeInclusive<u64>| {
-            let last_end = if signal == Signal::Traces { u64::MAX } else { *between.end() };
-            times.may_have(between, last_end)
-        };
-        let mut buckets: Vec<&PinnedBucket> = (pin.buckets.iter())
-            .filter(|pinned| {
-                pinned.signal == signal && pinned.bucket.times(&scope.tenant).is_some_and(may_have)
-            })
-            .collect();
-        let select = |pinned: &PinnedBucket| {
-            let take = |shard, between| scope.shards.contains(&shard) && may_have(between);
-            pinned.bucket.select(0..pinned.len, &scope.tenant, take)
-        };
-        let parts =
-            if signal == Signal::Metrics { Vec::new() } else { buckets.drain(..).flat_map(select).collect() };
+        let buckets = pin.buckets.iter().filter(|pinned| {
+            pinned.signal == signal
+                && pinned.bucket.times(&scope.tenant).is_some_and(|between| may_have(&times, signal, between))
+        });
+        let buckets = buckets.collect();
         let mut narrowed = BTreeMap::new();
         for segment in &pin.segments.0 {
             let gone = pin.dropped.of(&segment.meta);
@@ -153,13 +142,23 @@ impl<'a> Sources<'a> {
             trace_id_cache: &pin.trace_id_cache,
             times,
             rows_read: &pin.rows_read,
-            parts,
+            parts: Vec::new(),
             buckets,
             segments,
             narrowed,
             file: RefCell::default(),
             last: RefCell::default(),
             partition: None,
+        }
+    }
+
+    /// Replaces the memtable buckets with their request parts in scope.
+    pub(super) fn select_parts(&mut self) {
+        for pinned in self.buckets.drain(..) {
+            let is_in_scope = |shard, between| {
+                self.scope.shards.contains(&shard) && may_have(&self.times, pinned.signal, between)
+            };
+            self.parts.extend(pinned.bucket.select(0..pinned.len, &self.scope.tenant, is_in_scope));
         }
     }
 
@@ -364,6 +363,13 @@ impl<'a> Sources<'a> {
         let info = &segment.meta.info;
         self.times.have_all(info.min_time_unix_nano..=info.max_time_unix_nano)
     }
+}
+
+/// Returns whether memtable rows with these event times can be in scope. Parts do not record when their spans end, so all
+/// that start before the end of the range are read.
+fn may_have(times: &Times, signal: Signal, between: RangeInclusive<u64>) -> bool {
+    let last_end = if signal == Signal::Traces { u64::MAX } else { *between.end() };
+    times.may_have(between, last_end)
 }
 
 /// Prefetches the first `PREFETCH_SEGMENTS` segments now, and one more on each call to `next` on the result.

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::times::Times;
 use super::{
     BatchVisitor, ColumnBatch, PointProjection, Projection, Scan, ScanBudget, ScanError, ScanRequest,
-    ScanScope, SelectSeries, SeriesSamples,
+    ScanScope, SelectSeries, SeriesSamples, SourceVersion, SourceVisitor,
 };
 use crate::model::{
     LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
@@ -152,6 +154,35 @@ impl Scan for RowSet {
             Signal::Traces => Rows::Traces(self.traces(request.scope, |_| true).flatten().collect()),
         };
         if rows.is_empty() { Ok(()) } else { ColumnBatch::of_rows(rows, visit).map(drop) }
+    }
+
+    /// All rows form one source. Rows are only added, so their number identifies its version.
+    fn each_source(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        _: &ScanBudget,
+        visit: SourceVisitor<'_>,
+    ) -> Result<(), ScanError> {
+        let all = &ScanScope { time_unix_nano: 0..u64::MAX, ..scope.clone() };
+        let times: Vec<u64> = match signal {
+            Signal::Metrics => self.points(all).map(|row| row.point.time_unix_nano).collect(),
+            Signal::Logs => self.records(all).map(|row| row.record.effective_time_unix_nano()).collect(),
+            Signal::Traces => self.spans(all).map(|row| row.span.start_time_unix_nano).collect(),
+        };
+        let Some((&first_unix_nano, &last_unix_nano)) = times.iter().min().zip(times.iter().max()) else {
+            return Ok(());
+        };
+        let hash = xxh3_64(format!("{signal:?} {all:?} {}", times.len()).as_bytes());
+        visit(SourceVersion { first_unix_nano, last_unix_nano, hash, modified_unix_nano: u64::MAX }, self)
+    }
+
+    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
+        Ok(match signal {
+            Signal::Metrics => self.metrics.iter().map(|(tenant, ..)| tenant.clone()).collect(),
+            Signal::Logs => self.logs.iter().map(|(tenant, ..)| tenant.clone()).collect(),
+            Signal::Traces => self.spans.iter().map(|(tenant, ..)| tenant.clone()).collect(),
+        })
     }
 
     fn traces_by_id(

@@ -1,0 +1,80 @@
+//! Versions of the sources of a scan. A caller compares them to find out whether data that it derived from rows is
+//! still valid, without reading any row.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
+
+use super::pin_source::in_segment;
+use super::{Pin, Scan, ScanBudget, ScanError, ScanScope};
+use crate::model::{Shard, Signal, Tenant};
+use crate::segment::set::SegmentSet;
+
+/// Identifies the rows that a segment or memtable bucket has for one tenant and set of shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SourceVersion {
+    /// Bounds of the event times, in Unix nanoseconds. A memtable bucket can have wider bounds than its rows.
+    pub first_unix_nano: u64,
+    pub last_unix_nano: u64,
+    /// Sources with equal hashes have the same visible rows, on any node. Flushes and compactions change it.
+    pub hash: u64,
+    /// No row was added after this time of the storage node's clock. Compactions preserve it.
+    pub modified_unix_nano: u64,
+}
+
+/// Receives the version of a source, and a snapshot of only that source.
+pub type SourceVisitor<'a> = &'a mut dyn FnMut(SourceVersion, &dyn Scan) -> Result<(), ScanError>;
+
+/// Implements [`Scan::each_source`].
+pub(super) fn each_source(
+    pin: &Pin,
+    signal: Signal,
+    scope: &ScanScope,
+    budget: &ScanBudget,
+    visit: SourceVisitor<'_>,
+) -> Result<(), ScanError> {
+    let (sources, floor) =
+        (pin.sources_without_parts(signal, scope, budget), pin.floor(signal, &scope.tenant));
+    let version = |times: RangeInclusive<u64>, content: u64, view: u64, modified_unix_nano| {
+        let (first_unix_nano, last_unix_nano) = times.into_inner();
+        let expired = if floor > first_unix_nano { floor } else { 0 };
+        let hash = xxh3_64_with_seed([content, expired].map(u64::to_le_bytes).as_flattened(), view);
+        SourceVersion { first_unix_nano, last_unix_nano, hash, modified_unix_nano }
+    };
+    let (mut only, view) = (pin.clone(), hash_view(signal, &scope.tenant, &scope.shards));
+    only.segments = Arc::default();
+    for pinned in &sources.buckets {
+        let Some(times) = pinned.bucket.times(&scope.tenant) else { continue };
+        only.buckets = vec![(*pinned).clone()];
+        let (content, modified_unix_nano) = pinned.bucket.version(pinned.len);
+        visit(version(times, content, view, modified_unix_nano), &only)?;
+    }
+    only.buckets.clear();
+    let mut all = pin.segments.0.iter();
+    for segment in &sources.segments {
+        budget.check()?;
+        if !segment.tenants().map_err(in_segment(segment))?.contains(&scope.tenant) {
+            continue;
+        }
+        let (meta, shards) = (&segment.meta, sources.shards(segment));
+        let view =
+            if shards.len() == scope.shards.len() { view } else { hash_view(signal, &scope.tenant, shards) };
+        only.segments =
+            Arc::new(SegmentSet(all.find(|other| other.meta.id == meta.id).into_iter().cloned().collect()));
+        let times = meta.info.min_time_unix_nano..=meta.info.max_time_unix_nano;
+        visit(version(times, meta.info.checksum, view, meta.added_unix_nano), &only)?;
+    }
+    Ok(())
+}
+
+fn hash_view(signal: Signal, tenant: &Tenant, shards: &BTreeSet<Shard>) -> u64 {
+    let mut hasher = Xxh3Default::new();
+    hasher.update(&[signal as u8]);
+    hasher.update(&(shards.len() as u32).to_le_bytes());
+    shards.iter().for_each(|shard| hasher.update(&shard.0.to_le_bytes()));
+    hasher.update(tenant.0.as_bytes());
+    hasher.digest()
+}
