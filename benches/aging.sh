@@ -82,7 +82,7 @@ ask() { # PromQL, range in seconds; prints the latency in milliseconds
   local now answer
   now=$(date +%s)
   answer=$(curl -sS -m 300 -G -o "$work/answer" -w '%{http_code} %{time_total}' "$query/prometheus/api/v1/query_range" \
-    --data-urlencode "query=$1" -d "start=$((now - $2))" -d "end=$now" -d "step=$(($2 / 100))")
+    --data-urlencode "query=$1" -d "start=$((now - $2))" -d "end=$now" -d "step=$(($2 / 100))" -d nocache=1)
   [ "${answer% *}" = 200 ] || { cat "$work/answer" >&2; exit 1; }
   jq -r --arg time "${answer#* }" '"\($time | tonumber * 1000 | round)"' "$work/answer"
 }

@@ -50,9 +50,8 @@ AGGREGATES = {
 
 
 def loki(period, endpoint, digest, **parameters):
-    return Request(
-        f"/loki/api/v1/{endpoint}", {"start": period.start * 10**9, "end": period.end * 10**9, **parameters}, digest
-    )
+    times = {"start": period.start * 10**9, "end": period.end * 10**9}
+    return Request(f"/loki/api/v1/{endpoint}", {**times, "nocache": 1, **parameters}, digest)
 
 
 def search(period, name, logql, logsql, limit=1000):

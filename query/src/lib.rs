@@ -39,6 +39,7 @@
 //! ```
 
 pub mod analysis;
+mod cache;
 pub mod duration;
 pub mod error;
 pub mod footprint;
@@ -47,6 +48,7 @@ pub mod limits;
 pub mod logql;
 pub mod promql;
 pub mod regexp;
+pub mod result_cache;
 #[cfg(test)]
 mod test_store;
 pub mod text;

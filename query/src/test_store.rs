@@ -25,18 +25,32 @@ pub(crate) struct TestStore {
 }
 
 impl TestStore {
-    /// Distributes `chunks` over two segments and the memtable, and stores some of them twice.
-    pub(crate) async fn new(random: &Random, chunks: impl IntoIterator<Item = (Shard, Rows)>) -> Self {
+    pub(crate) async fn empty() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             dir: dir.path().to_owned(),
             min_free_bytes: 0,
             background: false,
+            compact_fan_in: 2,
             table_format: TableFormat::Indexed,
             record_classifier: Some(crate::logql::LEVEL_CLASSIFIER),
             ..StoreOptions::default()
         };
-        let store = Store::open(Env::real(), options).await.unwrap();
+        TestStore { store: Store::open(Env::real(), options).await.unwrap(), _dir: dir }
+    }
+
+    /// Appends one request to the memtable.
+    pub(crate) async fn append(&self, request: RequestId, parts: impl IntoIterator<Item = (Shard, Rows)>) {
+        let part =
+            |(shard, rows)| PartRows { request, digest: 1, tenant: Tenant::default(), shard, epoch: 0, rows };
+        let parts: Vec<PartRows> = parts.into_iter().map(part).collect();
+        let batch = Batch::encode(parts[0].rows.signal(), parts);
+        self.store.append(&batch, &(0..batch.parts().len()).collect::<Vec<_>>()).await.unwrap();
+    }
+
+    /// Distributes `chunks` over two segments and the memtable, and stores some of them twice.
+    pub(crate) async fn new(random: &Random, chunks: impl IntoIterator<Item = (Shard, Rows)>) -> Self {
+        let store = TestStore::empty().await;
         let mut writes: [BTreeMap<Shard, Rows>; 3] = Default::default();
         for (shard, rows) in chunks {
             for _ in 0..pick(random, &[1, 1, 1, 1, 1, 2]) {
@@ -47,20 +61,10 @@ impl TestStore {
             }
         }
         for (write, id) in writes.into_iter().zip(1..) {
-            store.flush().await.unwrap();
-            let part = |(shard, rows)| PartRows {
-                request: RequestId(id),
-                digest: 1,
-                tenant: Tenant::default(),
-                shard,
-                epoch: 0,
-                rows,
-            };
-            let parts: Vec<PartRows> = write.into_iter().map(part).collect();
-            let batch = Batch::encode(parts[0].rows.signal(), parts);
-            store.append(&batch, &(0..batch.parts().len()).collect::<Vec<_>>()).await.unwrap();
+            store.store.flush().await.unwrap();
+            store.append(RequestId(id), write).await;
         }
-        TestStore { store, _dir: dir }
+        store
     }
 
     /// Runs `leaf` on each of three log partitions.

@@ -226,6 +226,9 @@ pub struct QueryConfig {
     /// Limit on the tracked memory of all queries on a front. The query that exceeds it fails.
     #[serde(with = "units::size")]
     pub memory_bytes_max: u64,
+    /// Capacity of a front's cache of range query results. 0 disables the cache.
+    #[serde(with = "units::size")]
+    pub cache_bytes_max: u64,
     /// Maximum number of log lines or traces in a response.
     pub entries_max: usize,
     /// Maximum number of steps in a range query.
@@ -269,6 +272,7 @@ impl Default for QueryConfig {
             series_max: limits.series_max,
             samples_max: limits.samples_max,
             memory_bytes_max: limits.memory_bytes_max,
+            cache_bytes_max: 128 << 20,
             entries_max: limits.entries_max,
             steps_max: limits.steps_max,
             rows_scanned_max: limits.rows_scanned_max,

@@ -386,6 +386,10 @@ impl LeafClient for FanOut {
             .unwrap_or(0)
     }
 
+    fn has_source_versions(&self) -> bool {
+        self.view.feature_level() >= 13
+    }
+
     async fn query(
         &self,
         tenant: &Tenant,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use oteld_env::Env;
+use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError};
 use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
@@ -55,6 +56,11 @@ pub trait LeafClient: Send + Sync {
     fn layout_start_unix_nano(&self, _time_unix_nano: u64) -> u64 {
         0
     }
+
+    /// Returns whether all storage nodes can report the versions of their data.
+    fn has_source_versions(&self) -> bool {
+        true
+    }
 }
 
 /// State shared by all query handlers.
@@ -63,4 +69,5 @@ pub struct ReadState {
     pub env: Env,
     pub leaf_client: Arc<dyn LeafClient>,
     pub limits: Arc<Limits>,
+    pub results: Arc<ResultCache>,
 }

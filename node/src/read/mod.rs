@@ -10,6 +10,7 @@ pub mod jaeger;
 pub mod tempo;
 pub mod api;
 mod analysis;
+mod result_cache;
 mod traces;
 mod json_body;
 pub mod leaf_client;

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use oteld_env::Env;
+use oteld_query::result_cache::ResultCache;
 use oteld_store::batch::SeriesCache;
 use oteld_store::scan::QueryMemory;
 
@@ -25,7 +26,7 @@ use oteld_ingest::admit::{Admission, AdmitOptions};
 /// The ingest, query and restore components of a node with the front role.
 pub(super) struct Front {
     pub receive: ReceiveState,
-    read: ReadState,
+    pub read: ReadState,
     pub query_memory: Arc<QueryMemory>,
     pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
@@ -85,6 +86,7 @@ impl Front {
             env: env.clone(),
             leaf_client: Arc::new(fan_out),
             limits: Arc::new(config.query.limits()),
+            results: Arc::new(ResultCache::new(config.query.cache_bytes_max)),
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
         Front { receive, read, query_memory, slow_log, restore }

@@ -8,6 +8,7 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use oteld_env::Env;
+use oteld_query::result_cache::CacheUsage;
 use oteld_store::SegmentUsage;
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::{Store, StoreStatus};
@@ -274,6 +275,14 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
     metrics.push(Metric::gauge("oteld.receive.series_cache_memory", "By", help, bytes as u64));
     let help = "Tracked memory of running queries on the front.";
     metrics.push(Metric::gauge("oteld.query.memory", "By", help, front.query_memory.bytes()));
+    let CacheUsage { bytes, reused_steps, evaluated_steps } = front.read.results.usage();
+    let help = "Memory of the result cache. It stops growing at `query.cache_bytes_max`.";
+    metrics.push(Metric::gauge("oteld.query.cache_memory", "By", help, bytes));
+    let help = "Steps of cacheable range queries, by whether the result cache had them.";
+    for (result, steps) in [("hit", reused_steps), ("miss", evaluated_steps)] {
+        metrics
+            .push(Metric::counter("oteld.query.cache_steps", "{step}", help, steps).with("result", result));
+    }
     let help = "Queries that took longer than `query.slow_threshold`.";
     for (api, count) in front.slow_log.counts() {
         metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));

@@ -11,6 +11,7 @@ use http_body_util::BodyExt;
 use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
 use oteld::read::prometheus;
 use oteld_env::Env;
+use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafContext, LeafRequest, Limits, QueryError, leaf};
 use oteld_store::model::identity::series_id;
 use oteld_store::model::*;
@@ -116,6 +117,7 @@ impl World {
 
     fn router(&self) -> Router {
         let state = ReadState {
+            results: Arc::new(ResultCache::new(1 << 20)),
             env: Env::real(),
             leaf_client: Arc::new(Cluster(self.clone())),
             limits: Arc::new(self.limits.clone()),

@@ -10,6 +10,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
 use oteld_env::Env;
+use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafContext, LeafRequest, Limits, QueryError};
 use oteld_store::model::{
     AnyValue, Resource, Rows, Scope, Shard, Span, SpanEvent, SpanLink, SpanRow, Stream, Tenant,
@@ -96,6 +97,7 @@ impl Api {
 
     pub(crate) async fn get_with(&self, uri: &str, headers: &[(&str, &str)]) -> Reply {
         let state = ReadState {
+            results: Arc::new(ResultCache::new(1 << 20)),
             env: Env::real(),
             leaf_client: Arc::new(Leaves { rows: shop(), incomplete: self.incomplete.clone() }),
             limits: Arc::new(Limits::default()),

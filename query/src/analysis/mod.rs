@@ -14,6 +14,7 @@ mod vector_index;
 pub mod similar;
 pub mod operations;
 pub mod diagnosis;
+pub mod versions;
 
 #[cfg(test)]
 mod tests;
@@ -75,6 +76,8 @@ analyses! {
     Errors: errors::ErrorsRequest => errors::ErrorGroups,
     Similar: similar::SimilarRequest => similar::SimilarTraces,
     Operations: operations::OperationsRequest => operations::OperationProfile,
+    Versions: versions::VersionsRequest => versions::SourceVersions,
+    Tenants: versions::TenantsRequest => versions::TenantNames,
 }
 
 impl LeafRequest {
@@ -84,6 +87,8 @@ impl LeafRequest {
             LeafRequest::Errors(_) | LeafRequest::Operations(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             LeafRequest::Similar(_) => Partitioning::None,
+            // Versions depend on the set of shards, which must not vary with the number of idle cores.
+            LeafRequest::Versions(_) | LeafRequest::Tenants(_) => Partitioning::None,
         }
     }
 }
@@ -108,6 +113,8 @@ pub(crate) fn leaf(
         LeafRequest::Errors(request) => LeafReply::Errors(errors::leaf(context, request)?),
         LeafRequest::Similar(request) => LeafReply::Similar(similar::leaf(context, request, vectors)?),
         LeafRequest::Operations(request) => LeafReply::Operations(operations::leaf(context, request)?),
+        LeafRequest::Versions(request) => LeafReply::Versions(versions::leaf(context, request)?),
+        LeafRequest::Tenants(request) => LeafReply::Tenants(versions::tenants(context, request)?),
     })
 }
 

@@ -1,5 +1,6 @@
 //! Plans a LogQL query: turns its text and time range into a storage node request.
 
+use oteld_store::model::Signal;
 use oteld_store::scan::ScanBudget;
 
 use super::ast::{Grouping, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp};
@@ -9,7 +10,11 @@ use super::pipeline::{CompiledUnwrap, Pipeline};
 use super::request::{Direction, EntriesRequest, LeafRequest, Node, SamplesRequest, Steps};
 use super::view::Labels;
 use super::{QueryResult, evaluate};
+use crate::promql::Timeline;
+use crate::result_cache::RangeQuery;
 use crate::{Limits, QueryError, QueryErrorKind};
+
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// Query parameters other than the query text. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +46,29 @@ impl Plan {
             Plan::Entries(request) => Some(LeafRequest::Entries(request.clone())),
             Plan::Metric { request, .. } if request.ranges.is_empty() => None,
             Plan::Metric { request, .. } => Some(LeafRequest::Samples(request.clone())),
+        }
+    }
+
+    /// Describes a metric query with the expression `text` to the result cache. Returns `None` for other queries, and if
+    /// the steps are not whole milliseconds.
+    pub fn range_query(&self, text: &str) -> Option<RangeQuery> {
+        let Plan::Metric { request: SamplesRequest { ranges, steps, .. }, instant: false, .. } = self else {
+            return None;
+        };
+        let covered = ranges.iter().map(|range| steps.covered(range.range_nanos, range.offset_nanos));
+        let time_unix_nano = covered.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))?;
+        let whole_ms =
+            |nanos: u64| nanos.is_multiple_of(NANOS_PER_MS).then_some((nanos / NANOS_PER_MS) as i64);
+        let [start_ms, end_ms, step_ms] =
+            [steps.start_unix_nano, steps.end_unix_nano, steps.step_nanos].map(whole_ms);
+        let steps = Timeline { start_ms: start_ms?, end_ms: end_ms?, step_ms: step_ms? };
+        Some(RangeQuery { signal: Signal::Logs, text: text.to_owned(), steps, time_unix_nano })
+    }
+
+    /// Omits the steps of a metric query before `start_ms`, which must be the time of a step.
+    pub fn start_at(&mut self, start_ms: i64) {
+        if let Plan::Metric { request, .. } = self {
+            request.steps.start_unix_nano = start_ms as u64 * NANOS_PER_MS;
         }
     }
 

@@ -123,6 +123,7 @@ impl Execution {
         let mut memory = budget.reservation();
         let mut merged = merge(replies, &selectors, limits, &mut memory)?;
         self.notes.warnings.append(&mut merged.warnings);
+        self.notes.is_range_dependent |= merged.has_collisions;
         let mut selected = vec![Vec::new(); self.plan.selectors.len()];
         indexes.iter().zip(merged.selected).for_each(|(index, series)| selected[*index] = series);
 

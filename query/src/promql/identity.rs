@@ -51,15 +51,15 @@ const RESTART_LABEL_PREFIXES: [&str; 8] = [
 ];
 
 /// Adds [`STREAM_LABEL`] to the colliding series of one selector. `sources` holds the series' resource and
-/// scope labels.
+/// scope labels. Returns whether any collide.
 pub(crate) fn disambiguate(
     series: &mut [LeafSeries],
     sources: &[Labels],
     memory: &mut MemoryReservation<'_>,
-) -> Result<(), QueryError> {
+) -> Result<bool, QueryError> {
     let colliding = collisions(series, sources);
     if colliding.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     // The same sources usually collide in many metrics.
     let mut cache: HashMap<BTreeSet<u32>, Vec<String>> = HashMap::new();
@@ -79,7 +79,7 @@ pub(crate) fn disambiguate(
         let id = format!("{:016x}", series[index].stream);
         extend_stream_label(&mut series[index].labels, "id", &id, memory)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Appends `name=value` to the value of [`STREAM_LABEL`].

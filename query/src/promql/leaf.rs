@@ -82,10 +82,15 @@ pub(crate) fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Q
     ))
 }
 
+/// Converts the time range `(start_ms, end_ms]` to Unix nanoseconds.
+pub(crate) fn event_times(start_ms: i64, end_ms: i64) -> Range<u64> {
+    let nanos = |ms: i64| u64::try_from(ms.saturating_add(1)).unwrap_or(0).saturating_mul(1_000_000);
+    nanos(start_ms)..nanos(end_ms)
+}
+
 /// Builds the scan scope for the time range `(start_ms, end_ms]`.
 pub(crate) fn scope(context: &LeafContext<'_>, start_ms: i64, end_ms: i64) -> ScanScope {
-    let nanos = |ms: i64| u64::try_from(ms.saturating_add(1)).unwrap_or(0).saturating_mul(1_000_000);
-    let time_unix_nano: Range<u64> = nanos(start_ms)..nanos(end_ms);
+    let time_unix_nano = event_times(start_ms, end_ms);
     ScanScope { tenant: context.tenant.clone(), shards: context.shards.clone(), time_unix_nano }
 }
 

@@ -63,6 +63,8 @@ impl Series {
 pub(crate) struct MergedReplies {
     pub(crate) selected: Vec<Vec<Series>>,
     pub(crate) warnings: BTreeSet<String>,
+    /// Whether any streams with equal labels overlap in time.
+    pub(crate) has_collisions: bool,
 }
 
 /// Merges the storage nodes' replies to a sample request for `selectors`. Labels and samples move from the
@@ -125,11 +127,12 @@ pub(crate) fn merge(
     slots.into_iter().for_each(|(labels, slot)| sources[slot as usize] = labels);
     markers.sort_unstable();
     all.iter_mut().flatten().try_for_each(|series| insert_markers(series, &markers, memory))?;
-    let merged = selectors
-        .iter()
-        .zip(all)
-        .map(|(selector, series)| merge_selector(selector, series, &sources, memory));
-    Ok(MergedReplies { selected: merged.collect::<Result<_, _>>()?, warnings })
+    let mut merged = MergedReplies { warnings, ..MergedReplies::default() };
+    for (selector, mut series) in selectors.iter().zip(all) {
+        merged.has_collisions |= identity::disambiguate(&mut series, &sources, memory)?;
+        merged.selected.push(merge_selector(selector, series, &sources, memory)?);
+    }
+    Ok(merged)
 }
 
 /// Inserts the stale markers of the series' stream that follow its first sample. `markers` must be sorted.
@@ -168,7 +171,6 @@ fn merge_selector(
     sources: &[Labels],
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Series>, QueryError> {
-    identity::disambiguate(&mut all, sources, memory)?;
     if selector.ends_old_versions {
         for (index, time_ms) in identity::version_ends(&all, sources) {
             insert_marker(&mut all[index], time_ms, memory)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use oteld_store::model::Signal;
 use promql_parser::label::Labels as ParsedLabels;
 use promql_parser::parser::{
     AggregateExpr, AtModifier, BinaryExpr, Call, Expr, LabelModifier, Offset, SubqueryExpr,
@@ -17,9 +18,11 @@ use super::ast::{
 };
 use super::identity::{STREAM_LABEL, VERSION_LABEL};
 use super::labels::{Labels, METRIC_NAME, MatchOp, Matcher, Matchers};
+use super::leaf::event_times;
 use super::push_down::{PushedDown, selector_of};
 use super::translate::{TARGET_INFO, label_name, normalize_name};
 use super::{LeafRequest, Selector, Windows, parse};
+use crate::result_cache::RangeQuery;
 use crate::{Limits, QueryError, QueryErrorKind};
 
 /// Default lookback delta of instant selectors; the same as in Prometheus.
@@ -78,6 +81,7 @@ pub struct Plan {
     pub(crate) timeline: Timeline,
     pub(crate) lookback_ms: i64,
     pub(crate) instant: bool,
+    has_at_modifier: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -103,6 +107,21 @@ impl Plan {
     /// Returns the matchers of each selector in the query.
     pub fn selectors(&self) -> Vec<Vec<Matcher>> {
         self.selectors.iter().map(Selector::all_matchers).collect()
+    }
+
+    /// Describes a range query with the expression `text` to the result cache. Returns `None` if it reads no samples, or
+    /// if its steps depend on its range, as with `@ end()` and the thinned samples of `target_info`.
+    pub fn range_query(&self, text: &str) -> Option<RangeQuery> {
+        if self.instant
+            || self.has_at_modifier
+            || self.selectors.iter().any(|selector| selector.whole_targets)
+        {
+            return None;
+        }
+        let start_ms = self.selectors.iter().map(|selector| selector.windows.start_ms()).min()?;
+        let end_ms = self.selectors.iter().map(|selector| selector.windows.last_ms).max()?;
+        let (text, time_unix_nano) = (format!("{} {text}", self.lookback_ms), event_times(start_ms, end_ms));
+        Some(RangeQuery { signal: Signal::Metrics, text, steps: self.timeline, time_unix_nano })
     }
 
     /// Plans an instant query at `time_ms` with the lookback delta `lookback_ms`.
@@ -156,9 +175,16 @@ impl Plan {
         let expr = parse::parse(query, limits)?;
         let promotes_version =
             limits.promoted_attributes.iter().any(|key| label_name(key).as_deref() == Some(VERSION_LABEL));
-        let (selectors, aggregation_inputs) = Default::default();
-        let mut planner =
-            Planner { limits, query: timeline, lookback_ms, promotes_version, selectors, aggregation_inputs };
+        let (selectors, aggregation_inputs, has_at_modifier) = Default::default();
+        let mut planner = Planner {
+            limits,
+            query: timeline,
+            lookback_ms,
+            promotes_version,
+            selectors,
+            aggregation_inputs,
+            has_at_modifier,
+        };
         let root = match strip(&expr) {
             range @ (Expr::MatrixSelector(_) | Expr::Subquery(_)) => {
                 Root::Range(planner.range(range, timeline)?)
@@ -175,8 +201,8 @@ impl Plan {
                 "invalid expression type {kind:?} for range query, must be Scalar or instant Vector"
             )));
         }
-        let Planner { selectors, aggregation_inputs, .. } = planner;
-        Ok(Plan { root, selectors, aggregation_inputs, timeline, lookback_ms, instant })
+        let Planner { selectors, aggregation_inputs, has_at_modifier, .. } = planner;
+        Ok(Plan { root, selectors, aggregation_inputs, timeline, lookback_ms, instant, has_at_modifier })
     }
 }
 
@@ -236,6 +262,7 @@ struct Planner<'a> {
     promotes_version: bool,
     selectors: Vec<Selector>,
     aggregation_inputs: BTreeMap<usize, (Node, Timeline)>,
+    has_at_modifier: bool,
 }
 
 impl Planner<'_> {
@@ -291,7 +318,8 @@ impl Planner<'_> {
         Ok(Range::Subquery { expr, shift, range_ms, step_ms })
     }
 
-    fn shift(&self, at: Option<&AtModifier>, offset: Option<&Offset>) -> Result<Shift, QueryError> {
+    fn shift(&mut self, at: Option<&AtModifier>, offset: Option<&Offset>) -> Result<Shift, QueryError> {
+        self.has_at_modifier |= at.is_some();
         let at_ms = match at {
             None => None,
             Some(AtModifier::Start) => Some(self.query.start_ms),

@@ -1,9 +1,12 @@
 //! Loki's `query` and `query_range` endpoints.
 
+use std::collections::BTreeSet;
+
 use axum::extract::State;
 use axum::response::Response;
 use oteld_env::Stage;
-use oteld_query::logql::{self, QueryParameters, QueryTime};
+use oteld_query::logql::{self, QueryParameters, QueryResult, QueryTime};
+use oteld_query::result_cache::Evaluation;
 use tokio::time::Instant;
 
 use super::error::LokiError;
@@ -11,6 +14,7 @@ use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{LogReplies, query_leaves, respond};
 use crate::read::leaf_client::ReadState;
 use crate::read::profile::time_stage;
+use crate::read::result_cache::{self, BYPASS_PARAMETER};
 
 /// Handles `query`: evaluates a metric query at a single timestamp.
 pub(super) async fn instant(
@@ -45,11 +49,16 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     // Plan on the blocking pool: a malicious query's regexes can be slow to compile.
     let planned = state.env.tasks.blocking(move || {
         let plan = logql::plan(&text, QueryParameters { kind, limit, direction }, &limits)?;
-        Ok::<_, LokiError>((plan.request(), plan))
+        Ok::<_, LokiError>((plan.range_query(&text), plan))
     });
-    let (request, plan) = planned.await?;
+    let (query, mut plan) = planned.await?;
     drop(planning);
-    let found = match request {
+    let lookup =
+        result_cache::lookup(&state, &parameters.tenant, query, parameters.get(BYPASS_PARAMETER)).await?;
+    if let Some(lookup) = &lookup {
+        plan.start_at(lookup.remaining().start_ms);
+    }
+    let found = match plan.request() {
         Some(request) => query_leaves(&state, &parameters, request).await?,
         None => LogReplies { budget: state.leaf_client.budget(), ..LogReplies::default() },
     };
@@ -60,7 +69,11 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
         if !incomplete.is_empty() && oteld_env::mutant("partial-flag-swallowed-by-loki") {
             incomplete.clear();
         }
-        let result = plan.finish(replies, &limits, &budget)?;
+        let mut result = plan.finish(replies, &limits, &budget)?;
+        if let (Some(lookup), QueryResult::Matrix(series)) = (lookup, &mut result) {
+            let (infos, has_warnings) = (&mut BTreeSet::new(), !incomplete.is_empty());
+            lookup.complete(Evaluation { series, infos, has_warnings }, &budget)?;
+        }
         let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
         respond::query(result, categorized, spent, incomplete, budget)
     };

@@ -8,6 +8,7 @@ use axum::body::Body;
 use http::{Request, StatusCode, header};
 use http_body_util::BodyExt;
 use oteld_env::Env;
+use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryErrorKind};
 use oteld_store::model::identity::stream_id;
 use oteld_store::model::{LogRecord, LogRow, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant};
@@ -95,8 +96,12 @@ fn leaves() -> Leaves {
 }
 
 async fn send(leaves: Leaves, request: Request<Body>) -> (StatusCode, String) {
-    let state =
-        ReadState { env: Env::real(), leaf_client: Arc::new(leaves), limits: Arc::new(Limits::default()) };
+    let state = ReadState {
+        env: Env::real(),
+        leaf_client: Arc::new(leaves),
+        limits: Arc::new(Limits::default()),
+        results: Arc::new(ResultCache::new(1 << 20)),
+    };
     let response = crate::tenancy::with_context(router().with_state(state))
         .oneshot(request)
         .await

@@ -8,7 +8,8 @@ use std::time::Duration;
 use axum::extract::State;
 use oteld_env::Stage;
 use oteld_query::promql::{self, Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
-use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
+use oteld_query::result_cache::{Evaluation, Lookup};
+use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
 use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
 
@@ -17,6 +18,7 @@ use super::params::Params;
 use super::respond::{ApiResult, Success, exemplar_data};
 use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
 use crate::read::profile::time_stage;
+use crate::read::result_cache::{self, BYPASS_PARAMETER};
 
 /// Prometheus' warning text for a result truncated by `limit`.
 pub(super) const TRUNCATED: &str = "results truncated due to limit";
@@ -26,8 +28,7 @@ pub(super) async fn query(State(state): State<ReadState>, params: Params) -> Api
         Some(time_ms) => time_ms,
         None => now_ms(&state),
     };
-    let (text, lookback_ms) = (params.query(), lookback_ms(&params)?);
-    evaluate(&state, &params, move |limits| Plan::instant(&text, time_ms, lookback_ms, limits)).await
+    evaluate(&state, &params, Timeline::instant(time_ms), true).await
 }
 
 pub(super) async fn query_range(State(state): State<ReadState>, params: Params) -> ApiResult {
@@ -35,9 +36,7 @@ pub(super) async fn query_range(State(state): State<ReadState>, params: Params) 
     let step_ms = params
         .duration_ms("step")?
         .ok_or_else(|| ApiError::bad_parameter("step", "cannot parse \"\" to a valid duration"))?;
-    let (text, lookback_ms) = (params.query(), lookback_ms(&params)?);
-    let timeline = Timeline { start_ms, end_ms, step_ms };
-    evaluate(&state, &params, move |limits| Plan::range(&text, timeline, lookback_ms, limits)).await
+    evaluate(&state, &params, Timeline { start_ms, end_ms, step_ms }, false).await
 }
 
 pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Params) -> ApiResult {
@@ -84,33 +83,64 @@ pub(super) fn now_ms(state: &ReadState) -> i64 {
     (state.env.clock.now_unix_nanos() / 1_000_000) as i64
 }
 
-/// Plans a query, fetches its data from the storage nodes and evaluates it. Evaluation runs on the blocking
-/// pool.
-async fn evaluate(
-    state: &ReadState,
-    params: &Params,
-    plan: impl FnOnce(&Limits) -> Result<Plan, QueryError> + Send + 'static,
-) -> ApiResult {
-    let options = params.leaf_options(&state.limits)?;
+/// Plans a query, and evaluates the steps that the result cache lacks.
+async fn evaluate(state: &ReadState, params: &Params, steps: Timeline, is_instant: bool) -> ApiResult {
+    let (tenant, options) = (&params.tenant, params.leaf_options(&state.limits)?);
     let limit = params.limit("limit")?.unwrap_or(usize::MAX);
+    let respond = move |mut output: QueryOutput, budget| {
+        if truncate(&mut output.data, limit) {
+            output.warnings.insert(TRUNCATED.to_owned());
+        }
+        Ok(Success::of_query(output, budget))
+    };
     with_timeout(options, async {
-        let limits = state.limits.clone();
-        let planning = time_stage(&state.env.stages, Stage::Plan);
-        let plan = match promql::is_quick_to_plan(&params.query()) {
-            true => plan(&limits),
-            false => state.env.tasks.blocking(move || plan(&limits)).await,
-        };
-        drop(planning);
-        let respond = move |mut output: QueryOutput, budget| {
-            if truncate(&mut output.data, limit) {
-                output.warnings.insert(TRUNCATED.to_owned());
+        let whole = plan(state, params, steps, is_instant).await?;
+        // An eventually consistent read can miss rows that the versions cover.
+        let query = whole.range_query(&params.query()).filter(|_| !options.eventual);
+        let lookup = result_cache::lookup(state, tenant, query, params.get(BYPASS_PARAMETER)).await;
+        if let Some(lookup) = lookup.map_err(ApiError::execution)? {
+            let remaining = plan(state, params, lookup.remaining(), false).await?;
+            let respond = move |output, budget: Arc<ScanBudget>| {
+                complete(lookup, output, &budget)?.map(|output| respond(output, budget)).transpose()
+            };
+            let response = execute(state, tenant, options, remaining, respond).await;
+            if let Some(response) = response.map_err(ApiError::execution)? {
+                return Ok(response);
             }
-            Ok(Success::of_query(output, budget))
-        };
-        let plan = plan.map_err(ApiError::planning)?;
-        execute(state, &params.tenant, options, plan, respond).await.map_err(ApiError::execution)
+        }
+        execute(state, tenant, options, whole, respond).await.map_err(ApiError::execution)
     })
     .await
+}
+
+async fn plan(
+    state: &ReadState,
+    params: &Params,
+    steps: Timeline,
+    is_instant: bool,
+) -> Result<Plan, ApiError> {
+    let _planning = time_stage(&state.env.stages, Stage::Plan);
+    let (text, lookback_ms, limits) = (params.query(), lookback_ms(params)?, state.limits.clone());
+    let is_quick = promql::is_quick_to_plan(&text);
+    let plan = move || match is_instant {
+        true => Plan::instant(&text, steps.start_ms, lookback_ms, &limits),
+        false => Plan::range(&text, steps, lookback_ms, &limits),
+    };
+    if is_quick { plan() } else { state.env.tasks.blocking(plan).await }.map_err(ApiError::planning)
+}
+
+/// Adds the cached steps to `output`. Returns `None` if the query must be evaluated as a whole instead.
+fn complete(
+    lookup: Lookup,
+    mut output: QueryOutput,
+    budget: &ScanBudget,
+) -> Result<Option<QueryOutput>, QueryError> {
+    let QueryOutput { data: Data::Matrix(series), warnings, infos, is_range_dependent: false } = &mut output
+    else {
+        return Ok((!lookup.abandon()).then_some(output));
+    };
+    lookup.complete(Evaluation { series, infos, has_warnings: !warnings.is_empty() }, budget)?;
+    Ok(Some(output))
 }
 
 /// Fetches the data of a plan in as many rounds as it needs, and passes the result to `respond` on the blocking pool,
@@ -120,7 +150,7 @@ pub(in crate::read) async fn execute<T: Send + 'static>(
     tenant: &Tenant,
     options: LeafOptions,
     plan: Plan,
-    respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Copy + Send + 'static,
+    mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, QueryError> {
     let (mut execution, mut incomplete) = (Execution::new(plan), BTreeSet::new());
     loop {
@@ -139,13 +169,13 @@ pub(in crate::read) async fn execute<T: Send + 'static>(
         let (limits, for_work, incomplete) = (state.limits.clone(), budget.0.clone(), incomplete.clone());
         let work = state.env.tasks.blocking(move || {
             let Some(mut output) = execution.advance(replies, &limits, &for_work)? else {
-                return Ok(ControlFlow::Continue(execution));
+                return Ok(ControlFlow::Continue((execution, respond)));
             };
             output.warnings.extend(incomplete);
             respond(output, for_work).map(ControlFlow::Break)
         });
-        execution = match work.await? {
-            ControlFlow::Continue(execution) => execution,
+        (execution, respond) = match work.await? {
+            ControlFlow::Continue(unfinished) => unfinished,
             ControlFlow::Break(response) => return Ok(response),
         };
     }

@@ -50,7 +50,7 @@ impl Success {
     /// Builds the response for a query result. Keeps `held`, the memory reservation, alive until
     /// serialization ends.
     pub(super) fn of_query(answer: QueryOutput, held: impl Send + 'static) -> Self {
-        let QueryOutput { data, warnings, infos } = answer;
+        let QueryOutput { data, warnings, infos, .. } = answer;
         let (kind, mut write_result) = query_result(data);
         let mut body = format!("{BEGIN}{{\"resultType\":\"{kind}\",\"result\":");
         let mut write_next: WriteNext = Box::new(move |body| {

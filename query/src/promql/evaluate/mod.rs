@@ -83,6 +83,9 @@ pub struct QueryOutput {
     pub warnings: BTreeSet<String>,
     /// Informational annotations about likely mistakes in the query.
     pub infos: BTreeSet<String>,
+    /// Whether a step's labels or value could differ in a query with another range: streams collided, or a series has
+    /// delta temporality. Its total starts with the range, and each point affects the steps back to its start time.
+    pub is_range_dependent: bool,
 }
 
 /// Warning and info annotations collected during evaluation.
@@ -90,10 +93,14 @@ pub struct QueryOutput {
 pub(crate) struct Annotations {
     pub(crate) warnings: BTreeSet<String>,
     pub(crate) infos: BTreeSet<String>,
+    /// See [`QueryOutput::is_range_dependent`].
+    #[serde(default)]
+    pub(crate) is_range_dependent: bool,
 }
 
 impl Annotations {
     pub(crate) fn extend(&mut self, more: Annotations) {
+        self.is_range_dependent |= more.is_range_dependent;
         more.warnings.into_iter().for_each(|warning| annotate(&mut self.warnings, warning));
         more.infos.into_iter().for_each(|info| annotate(&mut self.infos, info));
     }
@@ -210,8 +217,8 @@ impl<'a> Evaluator<'a> {
             Root::Node(node) => result_data(self.node(node, &when)?, plan.instant, &when),
         };
         self.reservation.keep();
-        let Annotations { warnings, infos } = self.notes;
-        Ok(QueryOutput { data, warnings, infos })
+        let Annotations { warnings, infos, is_range_dependent } = self.notes;
+        Ok(QueryOutput { data, warnings, infos, is_range_dependent })
     }
 
     pub(crate) fn node(&mut self, node: &Node, when: &Timeline) -> Result<Value, QueryError> {

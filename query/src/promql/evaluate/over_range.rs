@@ -89,6 +89,7 @@ impl RangeCall<'_> {
         notes: &mut Annotations,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
+        notes.is_range_dependent |= series.delta;
         values.reserve_exact(when.steps());
         if series.histograms.is_empty() {
             // These functions cost less than passing them a window, so they are inlined into loops of their own.

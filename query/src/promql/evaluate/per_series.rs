@@ -147,6 +147,7 @@ impl<'a> SeriesEvaluator<'a> {
             };
             call.evaluate(&series, timeline, &mut self.values, notes, &mut self.scratch)?;
         } else {
+            notes.is_range_dependent |= delta;
             self.values.extend(select::latest_samples(samples, self.range_ms, *shift, timeline));
         }
         for operation in &self.operations {

@@ -25,6 +25,7 @@ impl Evaluator<'_> {
     ) -> Result<Vec<Column>, QueryError> {
         let mut columns = Vec::new();
         for series in &self.selected[selector] {
+            self.notes.is_range_dependent |= series.delta;
             let samples = latest_samples(series.samples(), self.lookback_ms, shift, when);
             let column = Column::of(series.labels.clone(), samples, &mut self.reservation)?;
             self.push_column(column, &mut columns, when)?;
