@@ -5,5 +5,6 @@ pub mod analysis;
 pub mod data;
 pub mod openapi;
 pub mod profile;
+pub mod services;
 #[cfg(feature = "http")]
 pub mod client;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
 use crate::admin::{self, ChangeResponse, objects};
-use crate::{analysis, data};
+use crate::{analysis, data, services};
 
 const JSON: &str = "application/json";
 
@@ -57,6 +57,11 @@ fn add_analysis(api: &mut Builder) {
     api.get::<analysis::Errors>(analysis::ERRORS_PATH, "Search and group errors").query::<ErrorParameters>();
     api.get::<analysis::Anomalies>(analysis::ANOMALIES_PATH, "Compare a window with a baseline")
         .query::<AnomalyParameters>();
+    api.get::<services::ServiceStatistics>(
+        services::STATISTICS_PATH,
+        "Get the rate, errors and latency of services",
+    )
+    .query::<services::ServiceParameters>();
 }
 
 fn add_cluster(api: &mut Builder) {

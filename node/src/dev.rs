@@ -64,6 +64,9 @@ pub struct DevOptions {
     /// Do not ingest the cluster's own telemetry
     #[arg(long)]
     pub no_self_telemetry: bool,
+    /// Do not store span metrics, the service graph and error log counts as metrics
+    #[arg(long)]
+    pub no_statistics: bool,
 }
 
 fn address(text: &str) -> Result<String, String> {
@@ -233,6 +236,9 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
     front.listen.otlp_grpc = options.otlp_grpc.clone();
     front.listen.otlp_http = options.otlp_http.clone();
     front.listen.query = options.query.clone();
+    if options.no_statistics {
+        front.statistics.interval = Duration::ZERO;
+    }
     front.ingest.cors_origins = options.cors_origin.clone();
     if !options.no_self_telemetry {
         front.telemetry =

@@ -125,6 +125,7 @@ pub struct LeafContext<'a> {
 #[derive(Debug, Default)]
 pub struct LeafCaches {
     trace_vectors: analysis::VectorCache,
+    fingerprints: analysis::statistics::fingerprints::FingerprintCache,
 }
 
 impl LeafCaches {
@@ -137,9 +138,7 @@ impl LeafCaches {
             }
             LeafRequest::Log(request) => LeafReply::Log(logql::leaf(context, request)?),
             LeafRequest::Trace(request) => LeafReply::Trace(traceql::leaf(context, request)?),
-            LeafRequest::Analysis(request) => {
-                LeafReply::Analysis(analysis::leaf(context, request, &self.trace_vectors)?)
-            }
+            LeafRequest::Analysis(request) => LeafReply::Analysis(analysis::leaf(context, request, self)?),
         })
     }
 }

@@ -8,6 +8,8 @@
 
 use std::fmt::Write;
 
+/// Escapes text, so that it matches only itself in both syntaxes.
+pub use regex::escape;
 use regex::{Regex, RegexBuilder};
 
 use crate::{QueryError, QueryErrorKind};

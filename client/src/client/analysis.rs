@@ -1,4 +1,4 @@
-//! Requests similar traces, trace breakdowns, error groups, log patterns and anomalies.
+//! Requests similar traces, trace breakdowns, error groups, log patterns, anomalies and service statistics.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +8,7 @@ use crate::analysis::{
     Errors, SIMILAR_PATH, SimilarParameters, SimilarTraces,
 };
 use crate::data::{NoParameters, Time};
+use crate::services::{STATISTICS_PATH, ServiceParameters, ServiceStatistics};
 
 /// Parameters of Loki's `patterns` endpoint. The times must be absolute.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -54,6 +55,13 @@ impl Client {
 
     pub async fn anomalies(&self, parameters: &AnomalyParameters) -> Result<Anomalies, ClientError> {
         self.get_with(ANOMALIES_PATH, parameters).await
+    }
+
+    pub async fn service_statistics(
+        &self,
+        parameters: &ServiceParameters,
+    ) -> Result<ServiceStatistics, ClientError> {
+        self.get_with(STATISTICS_PATH, parameters).await
     }
 
     pub async fn log_patterns(&self, parameters: &PatternParameters) -> Result<Patterns, ClientError> {

@@ -43,13 +43,13 @@ pub(crate) struct SimilarArguments {
 }
 
 #[derive(Args)]
-struct RangeArguments {
+pub(crate) struct RangeArguments {
     /// Start the range at this time: an age like 15m, a time like 2026-01-31T12:00:00Z, or unix seconds.
     #[arg(long, value_name = "TIME", value_parser = time_argument)]
-    start: Option<Time>,
+    pub start: Option<Time>,
     /// End the range at this time, in the same formats as --start.
     #[arg(long, value_name = "TIME", value_parser = time_argument)]
-    end: Option<Time>,
+    pub end: Option<Time>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -200,8 +200,13 @@ fn render_similar(response: &SimilarTraces) -> String {
     format!("{heading}\n\n{}", rows.trim_fmt())
 }
 
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 fn render_errors(response: &Errors) -> String {
-    let heading = format!("{} errors in {} groups", response.total, response.total_groups);
+    let heading =
+        format!("{} in {}", counted(response.total, "error"), counted(response.total_groups as u64, "group"));
     if response.groups.is_empty() {
         return heading;
     }

@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
 use crate::cardinality::CardinalityArguments;
 use crate::diagnose::DiagnoseArguments;
+use crate::services::ServicesArguments;
 use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand};
 use crate::time;
 
@@ -98,6 +99,8 @@ Examples:
     },
     /// Find traces with the same calls, latency profile and failures as a given trace.
     Similar(SimilarArguments),
+    /// Show the request rate, errors and latency of each service, or of the operations of one.
+    Services(ServicesArguments),
     /// Search error logs and failed spans, and group them by message.
     Errors(ErrorsArguments),
     /// Summarize log lines as patterns.

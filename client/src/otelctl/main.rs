@@ -8,6 +8,7 @@ mod diagnose;
 mod explain;
 mod objects;
 mod query_table;
+mod services;
 mod status_table;
 mod storage_arguments;
 mod time;
@@ -160,6 +161,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
         Command::Cardinality(selection) => cardinality::show(&client, selection, output).await?,
+        Command::Services(arguments) => services::show(&client, arguments, output).await?,
         Command::Similar(arguments) => analysis::similar(&client, arguments, output).await?,
         Command::Errors(arguments) => analysis::errors(&client, arguments, output).await?,
         Command::Patterns(arguments) => analysis::patterns(&client, arguments, output).await?,

@@ -31,7 +31,7 @@ const LOG_BYTES_MIN: u64 = 4 << 20;
 
 /// Returns the settings common to all nodes. Storage limits are small so that a short run flushes, compacts
 /// and truncates the WAL. Query limits are too high for a test to reach.
-pub(crate) fn settings(items_per_second: u64) -> [(&'static str, String); 7] {
+pub(crate) fn settings(items_per_second: u64) -> [(&'static str, String); 8] {
     let log_bytes = items_per_second.saturating_mul(LOG_BYTES_AN_ITEM).max(LOG_BYTES_MIN);
     [
         ("storage.memtable_bytes_max", log_bytes.to_string()),
@@ -42,6 +42,8 @@ pub(crate) fn settings(items_per_second: u64) -> [(&'static str, String); 7] {
         ("ingest.memory_bytes_max", "32MiB".to_owned()),
         ("query.entries_max", "10000000".to_owned()),
         ("query.series_max", "1000000".to_owned()),
+        // The comparison of replicas requires that nothing is written after the workload.
+        ("statistics.interval", "0s".to_owned()),
     ]
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use oteld::config::{
     Config, IngestConfig, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, QueryConfig,
-    RetentionConfig, Role, StorageConfig,
+    RetentionConfig, Role, StatisticsConfig, StorageConfig,
 };
 use oteld::server::Node;
 use oteld_cluster::handle::MetaLog;
@@ -483,6 +483,7 @@ fn config(name: &str, shape: &Shape) -> Config {
         },
         retention: RetentionConfig::all(shape.retention),
         query: QueryConfig { entries_max: 100_000_000, ..QueryConfig::default() },
+        statistics: StatisticsConfig { interval: Duration::ZERO },
         ..Config::default()
     }
 }

@@ -40,6 +40,7 @@ pub struct Config {
     pub storage: StorageConfig,
     pub object_store: ObjectStoreConfig,
     pub query: QueryConfig,
+    pub statistics: StatisticsConfig,
     pub telemetry: TelemetryConfig,
 }
 
@@ -192,6 +193,16 @@ pub struct ObjectStoreConfig {
     /// Minimum time before the scrubber verifies an intact object again.
     #[serde(with = "units::duration")]
     pub scrub_interval: Duration,
+}
+
+/// Service statistics, which fronts derive from spans and logs and store as metrics.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StatisticsConfig {
+    /// Interval at which this front stores the statistics of finished minutes. 0 disables that; use it on all fronts if
+    /// another generator writes `traces_spanmetrics_*` or `traces_service_graph_*`.
+    #[serde(with = "units::duration")]
+    pub interval: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -381,6 +392,12 @@ impl Default for ObjectStoreConfig {
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(7 * 24),
         }
+    }
+}
+
+impl Default for StatisticsConfig {
+    fn default() -> Self {
+        StatisticsConfig { interval: Duration::from_mins(1) }
     }
 }
 

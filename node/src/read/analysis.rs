@@ -1,4 +1,4 @@
-//! Runs an analysis on all shards, for oteld's own API and for Loki's `patterns` endpoint.
+//! Runs an analysis on all shards, and merges the replies.
 
 use oteld_env::Stage;
 use oteld_query::analysis::{self, Request};
@@ -10,7 +10,7 @@ use crate::read::profile::time_stage;
 use crate::read::traces::MergedResult;
 
 /// Sends `request` to the storage nodes and merges their replies.
-pub(super) async fn run<R: Request<Reply: Send + 'static> + 'static>(
+pub(crate) async fn run<R: Request<Reply: Send + 'static> + 'static>(
     state: &ReadState,
     tenant: &Tenant,
     request: R,

@@ -9,7 +9,7 @@ pub mod loki;
 pub mod jaeger;
 pub mod tempo;
 pub mod api;
-mod analysis;
+pub(crate) mod analysis;
 mod result_cache;
 mod traces;
 mod json_body;

@@ -56,10 +56,10 @@ pub(super) const NOT_FOUND: &str = "trace not found";
 
 /// A result merged from all storage nodes, with any partial-result warnings.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MergedResult<T> {
-    pub(super) value: T,
+pub(crate) struct MergedResult<T> {
+    pub(crate) value: T,
     /// Reasons why the result may be partial; empty if it is complete.
-    pub(super) incomplete: Vec<String>,
+    pub(crate) incomplete: Vec<String>,
     pub(super) bytes_scanned: u64,
     /// Keeps `value` charged while the response is built.
     pub(super) budget: Arc<ScanBudget>,

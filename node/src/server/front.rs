@@ -15,6 +15,7 @@ use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
 use crate::read::slow_log::SlowLog;
+use crate::statistics::StatisticsWriter;
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
 use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
@@ -30,6 +31,7 @@ pub(super) struct Front {
     pub query_memory: Arc<QueryMemory>,
     pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
+    pub statistics: StatisticsWriter,
 }
 
 impl Front {
@@ -67,7 +69,7 @@ impl Front {
             dir,
             min_free_bytes: config.storage.min_free_bytes,
         };
-        let mut receive = ReceiveState::new(env.tasks.clone(), ingest, admission);
+        let mut receive = ReceiveState::new(env.tasks.clone(), ingest.clone(), admission);
         receive.series_cache = series_cache;
         receive.stages = env.stages.clone();
         receive.clock = env.clock.clone();
@@ -89,7 +91,9 @@ impl Front {
             results: Arc::new(ResultCache::new(config.query.cache_bytes_max)),
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
-        Front { receive, read, query_memory, slow_log, restore }
+        let (interval, counters) = (config.statistics.interval, Arc::default());
+        let statistics = StatisticsWriter { read: read.clone(), ingest, interval, counters };
+        Front { receive, read, query_memory, slow_log, restore, statistics }
     }
 
     /// Returns the RPC handler that other front nodes call to check whether a log request is a retry.

@@ -1,6 +1,7 @@
 //! Metrics and status of a node, read from the counters of its components.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 use crate::server::cluster_metrics::ClusterMetrics;
 use crate::server::connections::Connections;
 use crate::server::front::Front;
+use crate::statistics::StatisticsCounters;
 use crate::storage::service::StorageParts;
 use crate::telemetry::metrics::{Metric, MetricSource, to_text};
 use crate::telemetry::stages::StageCollector;
@@ -283,6 +285,22 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
         metrics
             .push(Metric::counter("oteld.query.cache_steps", "{step}", help, steps).with("result", result));
     }
+    let StatisticsCounters { minutes_stored, minutes_skipped, failures } = &*front.statistics.counters;
+    let help =
+        "Minutes of service statistics that this front stored, or skipped because of their cardinality.";
+    for (result, minutes) in [("stored", minutes_stored), ("skipped", minutes_skipped)] {
+        let minutes = minutes.load(Ordering::Relaxed);
+        metrics.push(
+            Metric::counter("oteld.statistics.minutes", "{minute}", help, minutes).with("result", result),
+        );
+    }
+    let help = "Rounds in which this front could not update all service statistics.";
+    metrics.push(Metric::counter(
+        "oteld.statistics.failures",
+        "{round}",
+        help,
+        failures.load(Ordering::Relaxed),
+    ));
     let help = "Queries that took longer than `query.slow_threshold`.";
     for (api, count) in front.slow_log.counts() {
         metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));

@@ -21,7 +21,7 @@ class Dev:
         self.grpc, http, self.query, node, _ = (f"127.0.0.1:{port}" for port in free_ports(5))
         self.queries, self.oteld = Queries(self.query), Oteld(binary, work / f"{name}.log")
         listen = ["--otlp-grpc", self.grpc, "--otlp-http", http, "--query", self.query, "--node-port", node.split(":")[1]]
-        self.oteld.start(["dev", "--nodes", "1", "--no-self-telemetry", "--data-dir", work / name, *listen])
+        self.oteld.start(["dev", "--nodes", "1", "--no-self-telemetry", "--no-statistics", "--data-dir", work / name, *listen])
         self.oteld.wait("oteld is ready", lambda: self.queries.text("/readyz") is not None)
 
 

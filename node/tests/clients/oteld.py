@@ -27,6 +27,8 @@ class Oteld:
     def start(self, arguments):
         self.log_start = self.log.stat().st_size
         environment = {key: value for key, value in os.environ.items() if not key.startswith("OTELD_")}
+        # The checks compare row counts, which the metrics that `oteld run` derives from spans would change.
+        environment["OTELD_STATISTICS_INTERVAL"] = "0s"
         with open(self.log, "ab") as log:
             command = [self.binary, *arguments]
             self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, env=environment)

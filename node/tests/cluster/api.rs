@@ -54,7 +54,7 @@ async fn scripts_and_otelctl_read_and_analyze_every_signal() {
     if has_otelctl() {
         front.expect_ctl("similar 1 --limit 2", 0, &["SIMILARITY", "1.000"]);
         front.expect_ctl("similar ff", 1, &["trace not found"]);
-        front.expect_ctl("errors item", 0, &["10 errors in 1 groups", "ERROR cannot (re)load item <_>"]);
+        front.expect_ctl("errors item", 0, &["10 errors in 1 group", "ERROR cannot (re)load item <_>"]);
         front.expect_ctl("patterns {service_name=\"shop\"}", 0, &["ERROR cannot (re)load item <_>"]);
         front.expect_ctl("diagnose", 0, &["9 traces", "10 error logs instead of 0"]);
         front.expect_ctl("diagnose 1", 0, &["CRITICAL PATH"]);

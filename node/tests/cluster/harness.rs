@@ -57,7 +57,11 @@ impl Node {
 
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.name);
-        let arguments = ["run", "--config", self.config.to_str().unwrap()];
+        let mut arguments = vec!["run", "--config", self.config.to_str().unwrap()];
+        // Most tests expect only the metrics that they send. Earlier builds lack the setting.
+        if self.binary == oteld() && !std::fs::read_to_string(&self.config).unwrap().contains("statistics:") {
+            arguments.push("--set=statistics.interval=0s");
+        }
         self.process = Some(Process::start_binary(&self.binary, &arguments, &self.log));
     }
 

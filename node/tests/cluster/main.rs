@@ -18,6 +18,7 @@ mod recovery;
 mod restart;
 mod retries;
 mod signals;
+mod statistics;
 mod status;
 mod tail;
 mod upgrade;

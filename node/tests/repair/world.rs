@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, Role, StorageConfig};
+use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, Role, StatisticsConfig, StorageConfig};
 use oteld::server::Node;
 use oteld_client::admin::{
     CLUSTER_STATUS_PATH, ClusterStatus, NODES_PATH, NodeStatus, SHARDS_PATH, ShardStatus, Verdict,
@@ -106,6 +106,7 @@ impl Cluster {
                 wal_retention_bytes: 0,
                 ..StorageConfig::default()
             },
+            statistics: StatisticsConfig { interval: Duration::ZERO },
             ..Config::default()
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfig, Role};
+use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfig, Role, StatisticsConfig};
 use oteld::server::Node;
 use oteld_client::admin::{CLUSTER_STATUS_PATH, CONFIRM_TIME_PATH, ClusterStatus, ConfirmTime};
 use oteld_env::{Clock, Env};
@@ -107,6 +107,7 @@ impl Cluster {
                 ..MetaConfig::default()
             },
             retention: RetentionConfig::all(&self.retention),
+            statistics: StatisticsConfig { interval: Duration::ZERO },
             ..Config::default()
         }
     }

@@ -100,6 +100,7 @@ async fn a_partial_result_has_warnings_and_is_not_cached() {
         "/api/v1/metrics?query=up",
         "/api/v1/errors",
         "/api/v1/anomalies",
+        "/api/v1/services/stats",
     ];
     for uri in of_trace.iter().map(String::as_str).chain(others) {
         let reply = api.get(uri).await;

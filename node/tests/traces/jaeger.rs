@@ -206,7 +206,10 @@ async fn failures_have_jaegers_shape() {
         ("operations?service=a&spanKind=sideways", 400, "spanKind"),
         ("dependencies?endTs=x", 400, "endTs"),
         ("dependencies?lookback=1h", 400, "lookback"),
-        ("metrics/calls", 501, "/api/metrics/calls"),
+        ("metrics/calls", 400, "service"),
+        ("metrics/calls?service=a&spanKind=sideways", 400, "spanKind"),
+        ("metrics/latencies?service=a", 400, "quantile"),
+        ("metrics/sizes", 404, "sizes"),
         ("v3/services", 501, "/api/v3/services"),
     ];
     for (uri, status, message) in table {

@@ -192,26 +192,29 @@ impl Collector<'_> {
     }
 
     fn add_logs(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
-        let (name, value) = ("detected_level".to_owned(), "error|critical|fatal".to_owned());
-        let stages = vec![Stage::Filter(LabelFilter::Matches(Matcher { name, op: MatchOp::Regex, value }))];
-        let (query, time) = (LogQuery { selector: Vec::new(), stages }, self.request.time_unix_nano.clone());
-        scan_lines(context, &query, time, "group errors", &mut |batch, _| {
-            let messages = batch.bodies()?.null_if(|body| body.text().is_empty());
-            let messages = messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?);
-            let types = batch.attribute(EXCEPTION_TYPE)?.coalesce(batch.attribute(ERROR_TYPE)?);
-            let streams = batch.streams()?;
-            for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
-                self.add(Occurrence {
-                    source: ErrorSource::Log,
-                    service: service_name(&streams.streams[streams.indices[row] as usize].resource),
-                    exception_type: &scalar_text(types.get(row)),
-                    message: &scalar_text(messages.get(row)),
-                    time_unix_nano: *time,
-                    trace_id,
-                })?;
-            }
-            Ok(())
-        })
+        scan_lines(
+            context,
+            &error_logs(),
+            self.request.time_unix_nano.clone(),
+            "group errors",
+            &mut |batch, _| {
+                let messages = batch.bodies()?.null_if(|body| body.text().is_empty());
+                let messages = messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?);
+                let types = batch.attribute(EXCEPTION_TYPE)?.coalesce(batch.attribute(ERROR_TYPE)?);
+                let streams = batch.streams()?;
+                for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
+                    self.add(Occurrence {
+                        source: ErrorSource::Log,
+                        service: service_name(&streams.streams[streams.indices[row] as usize].resource),
+                        exception_type: &scalar_text(types.get(row)),
+                        message: &scalar_text(messages.get(row)),
+                        time_unix_nano: *time,
+                        trace_id,
+                    })?;
+                }
+                Ok(())
+            },
+        )
     }
 
     fn add_spans(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
@@ -240,8 +243,15 @@ impl Collector<'_> {
     }
 }
 
+/// Returns the query for the log records that count as errors.
+pub(super) fn error_logs() -> LogQuery {
+    let (name, value) = ("detected_level".to_owned(), "error|critical|fatal".to_owned());
+    let stages = vec![Stage::Filter(LabelFilter::Matches(Matcher { name, op: MatchOp::Regex, value }))];
+    LogQuery { selector: Vec::new(), stages }
+}
+
 /// Returns whether each span of a batch has the error status.
-pub(super) fn failed_spans(batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
+fn failed_spans(batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
     Ok(batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))))
 }
 

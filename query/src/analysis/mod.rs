@@ -1,4 +1,5 @@
-//! Analyses that no query language expresses: log patterns, error groups, similar traces and incident diagnosis.
+//! Analyses that no query language expresses: log patterns, error groups, similar traces, incident diagnosis and service
+//! statistics.
 //!
 //! Each analysis is a [`Request`]. Storage nodes reduce their rows to a reply whose size does not depend on the row count,
 //! and merging replies gives the same result in any order. `docs/analysis.md` describes the methods.
@@ -15,13 +16,15 @@ pub mod similar;
 pub mod operations;
 pub mod diagnosis;
 pub mod versions;
+pub mod statistics;
 
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{LeafContext, Partitioning, QueryError, QueryErrorKind};
+use crate::{LeafCaches, LeafContext, Partitioning, QueryError, QueryErrorKind};
+use statistics::{checkpoints, compute, fingerprints, series};
 pub use trace::{Operation, TraceOverview};
 pub use vector::TraceVector;
 pub(crate) use vector_index::VectorCache;
@@ -78,17 +81,25 @@ analyses! {
     Operations: operations::OperationsRequest => operations::OperationProfile,
     Versions: versions::VersionsRequest => versions::SourceVersions,
     Tenants: versions::TenantsRequest => versions::TenantNames,
+    Fingerprints: fingerprints::FingerprintsRequest => fingerprints::Fingerprints,
+    Checkpoints: checkpoints::CheckpointsRequest => checkpoints::Checkpoints,
+    Compute: compute::ComputeRequest => statistics::Aggregates,
+    Stored: series::StoredRequest => series::StoredTotals,
 }
 
 impl LeafRequest {
     pub(crate) fn partitioning(&self) -> Partitioning {
         match self {
             LeafRequest::Patterns(_) => Partitioning::ByLogPage,
-            LeafRequest::Errors(_) | LeafRequest::Operations(_) => Partitioning::ByShard,
+            LeafRequest::Errors(_)
+            | LeafRequest::Operations(_)
+            | LeafRequest::Compute(_)
+            | LeafRequest::Stored(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             LeafRequest::Similar(_) => Partitioning::None,
             // Versions depend on the set of shards, which must not vary with the number of idle cores.
-            LeafRequest::Versions(_) | LeafRequest::Tenants(_) => Partitioning::None,
+            LeafRequest::Versions(_) | LeafRequest::Fingerprints(_) => Partitioning::None,
+            LeafRequest::Tenants(_) | LeafRequest::Checkpoints(_) => Partitioning::None,
         }
     }
 }
@@ -98,6 +109,9 @@ impl LeafReply {
     pub(crate) fn decoded_bytes(&self, wire_bytes: usize) -> usize {
         match self {
             LeafReply::Patterns(counts) => counts.memory_bytes(),
+            LeafReply::Compute(aggregates) | LeafReply::Stored(series::StoredTotals(aggregates)) => {
+                2 * aggregates.memory_bytes()
+            }
             _ => 6 * wire_bytes,
         }
     }
@@ -106,15 +120,23 @@ impl LeafReply {
 pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &LeafRequest,
-    vectors: &VectorCache,
+    caches: &LeafCaches,
 ) -> Result<LeafReply, QueryError> {
     Ok(match request {
         LeafRequest::Patterns(request) => LeafReply::Patterns(patterns::leaf(context, request)?),
         LeafRequest::Errors(request) => LeafReply::Errors(errors::leaf(context, request)?),
-        LeafRequest::Similar(request) => LeafReply::Similar(similar::leaf(context, request, vectors)?),
+        LeafRequest::Similar(request) => {
+            LeafReply::Similar(similar::leaf(context, request, &caches.trace_vectors)?)
+        }
         LeafRequest::Operations(request) => LeafReply::Operations(operations::leaf(context, request)?),
         LeafRequest::Versions(request) => LeafReply::Versions(versions::leaf(context, request)?),
         LeafRequest::Tenants(request) => LeafReply::Tenants(versions::tenants(context, request)?),
+        LeafRequest::Fingerprints(request) => {
+            LeafReply::Fingerprints(fingerprints::leaf(context, request, &caches.fingerprints)?)
+        }
+        LeafRequest::Checkpoints(request) => LeafReply::Checkpoints(checkpoints::leaf(context, request)?),
+        LeafRequest::Compute(request) => LeafReply::Compute(compute::leaf(context, request)?),
+        LeafRequest::Stored(request) => LeafReply::Stored(series::leaf(context, request)?),
     })
 }
 

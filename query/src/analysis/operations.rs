@@ -99,8 +99,8 @@ impl Collector {
         self.traces += 1;
         for (index, span) in trace.spans.iter().enumerate() {
             let (operation, nanos) = (span.operation.number, trace.self_time(index));
-            let is_origin =
-                span.has_failed && !trace.children(index).iter().any(|child| trace.spans[*child].has_failed);
+            let is_origin = span.has_failed()
+                && !trace.children(index).iter().any(|child| trace.spans[*child].has_failed());
             let callee = trace.callee(index).map(|callee| callee.operation.number);
             self.spans.entry((operation, callee)).or_default().merge(SpanStatistics {
                 count: 1,

@@ -27,7 +27,7 @@ use crate::{LeafCaches, LeafContext, LeafReply, LeafRequest, Limits};
 const MS: u64 = 1_000_000;
 const HOUR: std::ops::Range<u64> = START..START + 3_600_000 * MS;
 
-fn stream(service: &str) -> Arc<Stream> {
+pub(super) fn stream(service: &str) -> Arc<Stream> {
     let resource =
         Resource { attributes: [("service.name", service)].into_iter().collect(), ..Resource::default() };
     let (resource, scope) = (Arc::new(resource), Arc::<Scope>::default());
@@ -63,7 +63,7 @@ fn random_trace(random: &Random, id: u64) -> Vec<SpanRow> {
     trace(id, &(1..random.in_range(2..9)).map(span).collect::<Vec<_>>())
 }
 
-fn log(service: &str, ordinal: u32, severity_number: u8, line: &str) -> LogRow {
+pub(super) fn log(service: &str, ordinal: u32, severity_number: u8, line: &str) -> LogRow {
     let (time_unix_nano, trace_id) =
         (START + u64::from(ordinal) * 1000 * MS, u128::from(ordinal).to_be_bytes());
     let record =
@@ -71,7 +71,7 @@ fn log(service: &str, ordinal: u32, severity_number: u8, line: &str) -> LogRow {
     LogRow { stream: stream(service), request: RequestId(7), ordinal, record }
 }
 
-fn in_memory(rows: impl IntoIterator<Item = Rows>) -> RowSet {
+pub(super) fn in_memory(rows: impl IntoIterator<Item = Rows>) -> RowSet {
     let mut set = RowSet::default();
     rows.into_iter().for_each(|rows| set.add(&Tenant::default(), Shard(0), rows));
     set
@@ -85,7 +85,7 @@ fn execute<R: Request>(scan: &dyn Scan, caches: &LeafCaches, budget: &ScanBudget
         .unwrap()
 }
 
-fn run<R: Request>(scan: &dyn Scan, request: R) -> R::Reply {
+pub(super) fn run<R: Request>(scan: &dyn Scan, request: R) -> R::Reply {
     execute(scan, &LeafCaches::default(), &ScanBudget::unlimited(), request)
 }
 

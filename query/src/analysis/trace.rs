@@ -6,12 +6,13 @@ use std::ops::Range;
 use foldhash::HashSet;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{
-    ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, ScanBudget, ScanError, ScanRequest,
+    ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, Scalar, ScanBudget, ScanError,
+    ScanRequest,
 };
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::errors::{STATUS_ERROR, failed_spans};
+use super::errors::STATUS_ERROR;
 use crate::text::scalar_text;
 use crate::traceql::scope_of;
 use crate::traceql::stream_fields::{StreamField, StreamFields};
@@ -95,16 +96,21 @@ impl<'a> Operations<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimedSpan {
     pub span_id: [u8; 8],
-    parent_id: [u8; 8],
-    kind: u8,
+    pub parent_id: [u8; 8],
+    pub kind: u8,
     pub operation: OperationId,
     /// Unix nanoseconds. The end is not before the start.
     pub start: u64,
     pub end: u64,
-    pub has_failed: bool,
+    /// The OTLP status code.
+    pub status: u8,
 }
 
 impl TimedSpan {
+    pub(super) fn has_failed(&self) -> bool {
+        self.status == STATUS_ERROR
+    }
+
     pub(super) fn duration(&self) -> u64 {
         self.end - self.start
     }
@@ -138,7 +144,7 @@ impl Trace {
                 operation: operations.intern(service_name(&row.stream.resource), &span.name)?,
                 start: span.start_time_unix_nano,
                 end: span.start_time_unix_nano + duration_nanos(row),
-                has_failed: span.status_code == STATUS_ERROR,
+                status: span.status_code,
             })
         };
         let spans: Vec<TimedSpan> = rows.iter().map(convert).collect::<Result<_, ScanError>>()?;
@@ -232,7 +238,7 @@ impl Trace {
             duration_nanos: self.spans.iter().map(|span| span.end).fold(self.start(), u64::max)
                 - self.start(),
             spans: self.spans.len() as u64,
-            failed_spans: self.spans.iter().filter(|span| span.has_failed).count() as u64,
+            failed_spans: self.spans.iter().filter(|span| span.has_failed()).count() as u64,
         }
     }
 }
@@ -283,7 +289,9 @@ fn read_spans(
     let intern =
         |row: &usize| operations.intern(&scalar_text(services.get(*row)), &scalar_text(names.get(*row)));
     let ids: Vec<OperationId> = distinct.rows.iter().map(intern).collect::<Result<_, _>>()?;
-    let failed = failed_spans(batch)?;
+    let statuses = batch
+        .field(Field::StatusCode)?
+        .map(|code| if let Some(Scalar::Int(code)) = code { code as u8 } else { 0 });
     let (span_ids, parent_ids, kinds) = (batch.span_ids()?, batch.parent_ids()?, batch.kinds()?);
     let (starts, durations) = (batch.times()?, batch.durations()?);
     let span = |(row, index): (usize, u32)| TimedSpan {
@@ -293,7 +301,7 @@ fn read_spans(
         operation: ids[index as usize],
         start: starts[row],
         end: starts[row].saturating_add(durations[row]),
-        has_failed: failed[row],
+        status: statuses[row],
     };
     Ok(distinct.indices.into_vec().into_iter().enumerate().map(span).collect())
 }

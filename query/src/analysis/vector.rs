@@ -77,7 +77,7 @@ impl TraceVector {
             let path = Feature::Path.hash(parent_path, span.operation.hash);
             pending.extend(trace.children(index).iter().map(|child| (*child, path)));
             paths.push((path, 1.0));
-            failures.extend(span.has_failed.then(|| (Feature::Failure.hash(span.operation.hash, 0), 1.0)));
+            failures.extend(span.has_failed().then(|| (Feature::Failure.hash(span.operation.hash, 0), 1.0)));
             // The time of a call counts for the callee. It is split between the two nearest powers of four.
             let (owner, ms) =
                 (callee.unwrap_or(span.operation.service_hash), trace.self_time(index) as f32 / 1e6);

@@ -6,9 +6,12 @@ use oteld_query::analysis::errors::ErrorsRequest;
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::patterns::PatternsRequest;
 use oteld_query::analysis::similar::{SimilarRequest, embed};
+use oteld_query::analysis::statistics::Minute;
+use oteld_query::analysis::statistics::compute::ComputeRequest;
+use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::{Request, merge};
 use oteld_query::{LeafRequest, Limits, QueryError};
-use oteld_store::model::Rows;
+use oteld_store::model::{Rows, Signal};
 use oteld_store::scan::ScanBudget;
 
 use crate::harness::{Harness, SECOND, START};
@@ -47,10 +50,18 @@ async fn patterns_and_error_groups_are_charged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn profiles_and_similar_traces_are_charged() {
+async fn profiles_statistics_and_similar_traces_are_charged() {
     for (count, per_trace) in [(2000, 8), (30_000, 8), (30_000, 1), (50_000, 50_000)] {
         let mut harness = Harness::new(spans(count, per_trace, 8)).await;
         run(&mut harness, OperationsRequest { time_unix_nano: TIME }, |profile, _| Ok(profile));
+        let (signal, minutes) =
+            (Signal::Traces, (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect());
+        run(&mut harness, ComputeRequest { signal, minutes, by_minute: true }, |aggregates, _| {
+            Ok(aggregates)
+        });
+        run(&mut harness, FingerprintsRequest { signal, time_unix_nano: TIME }, |fingerprints, _| {
+            Ok(fingerprints)
+        });
         let Some(Rows::Traces(rows)) = spans(8, 8, 8).next() else { unreachable!() };
         let (vector, _) = embed(&rows, &ScanBudget::unlimited()).unwrap();
         let request =

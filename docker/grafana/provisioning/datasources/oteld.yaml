@@ -22,6 +22,8 @@ datasources:
     access: proxy
     url: http://front-1:8081/tempo
     jsonData:
+      serviceMap: { datasourceUid: oteld-prometheus }
+      nodeGraph: { enabled: true }
       tracesToLogsV2: { datasourceUid: oteld-loki, filterByTraceID: true }
   - name: Traces (Jaeger)
     uid: oteld-jaeger

@@ -2,6 +2,7 @@
 
 use oteld_client::data::{LogParameters, LogRecord, Logs};
 use oteld_query::logql::{self, Direction, Entry, QueryParameters, QueryResult, QueryTime};
+use oteld_query::regexp;
 use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
 
 use super::render::{respond, timestamp};
@@ -55,8 +56,7 @@ fn query_text(parameters: &LogParameters) -> Result<String, QueryError> {
         text += &format!(" | trace_id=\"{}\"", hex::encode(id));
     }
     if let Some(part) = &parameters.q {
-        let escape = |c: char| if r"\.+*?()|[]{}^$".contains(c) { format!("\\{c}") } else { c.to_string() };
-        text += &format!(" |~ {}", quoted(&format!("(?i){}", part.chars().map(escape).collect::<String>())));
+        text += &format!(" |~ {}", quoted(&format!("(?i){}", regexp::escape(part))));
     }
     Ok(text)
 }

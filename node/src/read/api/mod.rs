@@ -7,9 +7,11 @@ mod spans;
 mod logs;
 mod metrics;
 mod analyses;
+mod services;
 
 use axum::Router;
 use axum::routing::get;
+use oteld_client::services::STATISTICS_PATH;
 use oteld_client::{analysis, data};
 
 use crate::read::leaf_client::ReadState;
@@ -26,4 +28,5 @@ pub fn router() -> Router<ReadState> {
         .route(analysis::BREAKDOWN_PATH, get(analyses::breakdown))
         .route(analysis::ERRORS_PATH, get(analyses::errors))
         .route(analysis::ANOMALIES_PATH, get(analyses::anomalies))
+        .route(STATISTICS_PATH, get(services::statistics))
 }

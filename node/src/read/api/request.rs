@@ -46,7 +46,7 @@ pub(super) fn invalid(name: &str, reason: impl Display) -> QueryError {
 pub(super) struct Context {
     pub state: ReadState,
     pub tenant: Tenant,
-    now_unix_nano: u64,
+    pub now_unix_nano: u64,
 }
 
 /// A request with the query parameters `P`.

@@ -3,6 +3,7 @@
 //! Source: jaeger `cmd/query/app/http_handler.go` and its documentation of the HTTP JSON API. A partial result
 //! carries both `data` and `errors`.
 
+mod monitor;
 mod params;
 mod shape;
 
@@ -36,7 +37,7 @@ pub fn router() -> Router<ReadState> {
         .route("/jaeger/api/traces", get(find_traces))
         .route("/jaeger/api/traces/{trace_id}", get(get_trace))
         .route("/jaeger/api/dependencies", get(dependencies))
-        .route("/jaeger/api/metrics/{name}", get(metrics))
+        .route("/jaeger/api/metrics/{name}", get(monitor::metrics))
         .route("/jaeger/api/v3/{*path}", get(v3))
 }
 
@@ -224,10 +225,6 @@ async fn dependencies(
         })
         .collect();
     success(links, 0, Vec::new(), &found)
-}
-
-async fn metrics(Path(name): Path<String>) -> JaegerError {
-    QueryError::not_supported(format!("Jaeger's service performance monitoring (/api/metrics/{name})")).into()
 }
 
 async fn v3(Path(path): Path<String>) -> JaegerError {

@@ -1,0 +1,126 @@
+//! `otelctl services`.
+
+use clap::Args;
+use oteld_client::client::{Client, ClientError};
+use oteld_client::services::{Dependency, Service, ServiceParameters, ServiceStatistics, SpanStatistics};
+
+use crate::analysis::{RangeArguments, cell, milliseconds, whole_seconds};
+use crate::arguments::Output;
+use crate::status_table::table;
+
+#[derive(Args)]
+#[command(after_help = "\
+By default, summarizes the last hour. The requests of a service are its server and consumer spans.
+
+Examples:
+  otelctl services
+  otelctl services checkout --start 7d")]
+pub(crate) struct ServicesArguments {
+    /// Show the operations and dependencies of this service.
+    service: Option<String>,
+    /// Show this many services or operations.
+    #[arg(long, default_value = "50")]
+    limit: usize,
+    #[command(flatten)]
+    range: RangeArguments,
+}
+
+pub(crate) async fn show(
+    client: &Client,
+    arguments: &ServicesArguments,
+    output: Output,
+) -> Result<(), ClientError> {
+    let ServicesArguments { service, limit, range: RangeArguments { start, end } } = arguments;
+    let parameters = ServiceParameters {
+        service: service.clone(),
+        start: start.clone(),
+        end: end.clone(),
+        limit: Some(*limit),
+    };
+    let response = client.service_statistics(&parameters).await?;
+    crate::print(output, &response, || render(&response, service.is_some()));
+    crate::warn(&response.warnings);
+    Ok(())
+}
+
+fn render(response: &ServiceStatistics, is_one_service: bool) -> String {
+    let range = format!("from {} to {}", whole_seconds(&response.start), whole_seconds(&response.end));
+    match &response.services[..] {
+        [] => format!("No spans or error logs {range}. Widen the range with --start."),
+        [service] if is_one_service => {
+            let heading =
+                format!("{} {range}; error logs: {}", service_name(&service.name), service.error_logs);
+            let mut sections = vec![heading, render_operations(service)];
+            sections.extend(
+                (!response.dependencies.is_empty()).then(|| render_dependencies(&response.dependencies)),
+            );
+            sections.join("\n\n")
+        }
+        services if services.len() < response.total_services => {
+            format!(
+                "The busiest {} of {} services {range}\n\n{}",
+                services.len(),
+                response.total_services,
+                render_services(services)
+            )
+        }
+        services => format!("Services {range}\n\n{}", render_services(services)),
+    }
+}
+
+fn service_name(name: &str) -> String {
+    if name.is_empty() { "(no service.name)".to_owned() } else { cell(name) }
+}
+
+fn error_share(errors: u64, count: u64) -> String {
+    if errors == 0 {
+        "0".to_owned()
+    } else {
+        format!("{errors} ({:.1} %)", 100.0 * errors as f64 / count as f64)
+    }
+}
+
+/// Returns the count, rate, errors and three percentiles.
+fn span_cells(
+    SpanStatistics { count, errors, rate, latency }: &SpanStatistics,
+) -> impl Iterator<Item = String> {
+    let percentiles =
+        latency.as_ref().map(|latency| [latency.p50_ms, latency.p95_ms, latency.p99_ms].map(milliseconds));
+    let totals = [count.to_string(), format!("{rate:.2}/s"), error_share(*errors, *count)];
+    totals.into_iter().chain(percentiles.unwrap_or_else(|| ["-"; 3].map(str::to_owned)))
+}
+
+fn render_services(services: &[Service]) -> String {
+    let headings = ["SERVICE", "REQUESTS", "RATE", "ERRORS", "P50", "P95", "P99", "SPANS", "ERROR LOGS"];
+    let mut rows = table(&headings, &[1, 2, 3, 4, 5, 6, 7, 8]);
+    for Service { name, requests, spans, error_logs, .. } in services {
+        let others = [spans.count, *error_logs].map(|count| count.to_string());
+        rows.add_row([service_name(name)].into_iter().chain(span_cells(requests)).chain(others));
+    }
+    rows.trim_fmt()
+}
+
+fn render_operations(service: &Service) -> String {
+    let mut rows =
+        table(&["OPERATION", "KIND", "SPANS", "RATE", "ERRORS", "P50", "P95", "P99"], &[2, 3, 4, 5, 6, 7]);
+    for operation in &service.operations {
+        rows.add_row(
+            [cell(&operation.name), cell(&operation.kind)].into_iter().chain(span_cells(&operation.spans)),
+        );
+    }
+    rows.trim_fmt()
+}
+
+fn render_dependencies(dependencies: &[Dependency]) -> String {
+    let mut rows = table(&["CLIENT", "SERVER", "CALLS", "RATE", "ERRORS"], &[2, 3, 4]);
+    for Dependency { client, server, calls, errors, rate } in dependencies {
+        rows.add_row([
+            service_name(client),
+            service_name(server),
+            calls.to_string(),
+            format!("{rate:.2}/s"),
+            error_share(*errors, *calls),
+        ]);
+    }
+    rows.trim_fmt()
+}

@@ -1,0 +1,157 @@
+//! The endpoint for service statistics. It adds the stored aggregates to those of the minutes that are not stored yet.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use oteld_client::services::{self as api, ServiceParameters};
+use oteld_query::QueryError;
+use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
+use oteld_query::analysis::statistics::compute::ComputeRequest;
+use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::statistics::series::StoredRequest;
+use oteld_query::analysis::statistics::summary::{ServiceSummary, SpanTotals, Summary};
+use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
+use oteld_query::analysis::versions::VersionsRequest;
+use oteld_query::analysis::{Merge, Request};
+use oteld_store::model::{Signal, Window};
+use oteld_store::scan::ScanBudget;
+
+use super::render::{respond, timestamp};
+use super::request::{ApiRequest, ApiResult, Context};
+use crate::read::analysis;
+
+/// Runs the requests for one signal, and collects their warnings and memory reservations.
+struct Reader<'a> {
+    context: &'a Context,
+    signal: Signal,
+    warnings: Vec<String>,
+    budgets: Vec<Arc<ScanBudget>>,
+}
+
+impl Reader<'_> {
+    async fn query<R: Request<Reply: Send + 'static> + 'static>(
+        &mut self,
+        request: R,
+    ) -> Result<R::Reply, QueryError> {
+        let found = analysis::run(&self.context.state, &self.context.tenant, request).await?;
+        self.warnings.extend(found.incomplete);
+        self.budgets.push(found.budget);
+        Ok(found.value)
+    }
+
+    /// Returns the minutes of `time` whose stored aggregates do not cover their rows.
+    async fn outdated(&mut self, time: &Range<u64>) -> Result<BTreeSet<Minute>, QueryError> {
+        let signal = self.signal;
+        let versions = self.query(VersionsRequest { signal, time_unix_nano: influencing(time) }).await?;
+        let mut due = due_times(&versions);
+        let checkpoints = self.query(CheckpointsRequest { signal, time_unix_nano: time.clone() }).await?;
+        due.retain(|window, due_unix_nano| {
+            let checkpoint = checkpoints.windows.get(window);
+            !checkpoint.is_some_and(|last| last.is_complete() && last.checked_unix_nano() >= *due_unix_nano)
+        });
+        let (mut windows, mut outdated) = (inner_windows(&versions, time), BTreeSet::new());
+        windows.extend(due.into_keys());
+        for run in Vec::from_iter(windows).chunk_by(|earlier: &Window, later| earlier.0 + 1 == later.0) {
+            let time_unix_nano =
+                time.start.max(run[0].start_unix_nano())..time.end.min(run[run.len() - 1].end_unix_nano());
+            if !time_unix_nano.is_empty() {
+                outdated.extend(
+                    checkpoints.outdated(&self.query(FingerprintsRequest { signal, time_unix_nano }).await?),
+                );
+            }
+        }
+        Ok(outdated)
+    }
+
+    /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
+    async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
+        let (signal, outdated) = (self.signal, self.outdated(time).await?);
+        let (minutes, scanned) = (Minute::of(time.start)..Minute::of(time.end), outdated.len());
+        let mut totals = self.query(StoredRequest { signal, minutes, except: outdated.clone() }).await?.0;
+        if scanned > 0 {
+            totals.merge(self.query(ComputeRequest { signal, minutes: outdated, by_minute: false }).await?);
+        }
+        Ok((totals, scanned))
+    }
+}
+
+pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<ServiceParameters>) -> ApiResult {
+    let (requested, limit) =
+        (context.range(&parameters.start, &parameters.end)?, context.limit(parameters.limit, 1000)?);
+    if !context.state.leaf_client.has_source_versions() {
+        return Err(
+            QueryError::not_supported("reading service statistics before all nodes are upgraded").into()
+        );
+    }
+    let time = Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
+    let reader = |signal| Reader { context: &context, signal, warnings: Vec::new(), budgets: Vec::new() };
+    let (mut traces, mut logs) = (reader(Signal::Traces), reader(Signal::Logs));
+    let ((mut totals, span_minutes), (of_logs, log_minutes)) =
+        tokio::try_join!(traces.totals(&time), logs.totals(&time))?;
+    let warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
+    let (held, budget) = ([traces.budgets, logs.budgets], context.state.leaf_client.budget());
+    // The part of the last minute that is still in the future would lower the rates.
+    let elapsed_end =
+        if time.contains(&context.now_unix_nano) { context.now_unix_nano + 1 } else { time.end };
+    let seconds = (elapsed_end - time.start) as f64 / 1e9;
+    let render = move || {
+        totals.merge(of_logs);
+        let Summary { mut services, mut dependencies } = Summary::of(&totals);
+        if let Some(only) = &parameters.service {
+            services.retain(|name, _| name == only);
+            dependencies.retain(|(client, server), _| client == only || server == only);
+        }
+        let operations_max = if parameters.service.is_some() { limit } else { 0 };
+        let total_services = services.len();
+        let mut services: Vec<_> =
+            services.into_iter().map(|(name, of)| service(name, of, seconds, operations_max)).collect();
+        services.sort_by_key(|service| std::cmp::Reverse((service.requests.count, service.spans.count)));
+        services.truncate(limit);
+        let dependency = |((client, server), (calls, errors))| api::Dependency {
+            client,
+            server,
+            calls,
+            errors,
+            rate: calls as f64 / seconds,
+        };
+        let body = api::ServiceStatistics {
+            start: timestamp(time.start),
+            end: timestamp(time.end),
+            total_services,
+            services,
+            dependencies: dependencies.into_iter().map(dependency).collect(),
+            scanned_minutes: span_minutes.max(log_minutes),
+            warnings,
+        };
+        let response = respond(&body, &body.warnings, budget);
+        drop(held);
+        response
+    };
+    Ok(context.state.env.tasks.blocking(render).await?)
+}
+
+fn service(name: String, summary: ServiceSummary, seconds: f64, operations_max: usize) -> api::Service {
+    let mut operations = Vec::from_iter(summary.operations);
+    operations.sort_by_key(|(_, totals)| std::cmp::Reverse(totals.durations.count));
+    let operation = |((name, kind), totals)| api::Operation { name, kind, spans: spans(&totals, seconds) };
+    api::Service {
+        name,
+        requests: spans(&summary.requests, seconds),
+        spans: spans(&summary.spans, seconds),
+        error_logs: summary.error_logs,
+        operations: operations.into_iter().take(operations_max).map(operation).collect(),
+    }
+}
+
+fn spans(SpanTotals { durations, errors }: &SpanTotals, seconds: f64) -> api::SpanStatistics {
+    let (count, [p50_ms, p95_ms, p99_ms]) =
+        (durations.count, [0.5, 0.95, 0.99].map(|quantile| durations.quantile_ms(quantile)));
+    let latency = (count > 0).then(|| api::Latency {
+        mean_ms: durations.sum_ms / count as f64,
+        p50_ms,
+        p95_ms,
+        p99_ms,
+    });
+    api::SpanStatistics { count, errors: *errors, rate: count as f64 / seconds, latency }
+}

@@ -1,0 +1,248 @@
+//! The background task of a front that stores service statistics as metrics (`docs/adr/0029-service-statistics.md`).
+//!
+//! All of its durable state is in the checkpoints, and its writes are idempotent. Every front runs it without
+//! coordination, and skips a window that another front has just checked.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use oteld_query::analysis::Request;
+use oteld_query::analysis::statistics::Minute;
+use oteld_query::analysis::statistics::checkpoints::{
+    Checkpoint, Checkpoints, CheckpointsRequest, due_times,
+};
+use oteld_query::analysis::statistics::compute::ComputeRequest;
+use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::versions::{TenantsRequest, VersionsRequest};
+use oteld_query::{QueryError, QueryErrorKind};
+use oteld_store::model::{MetricRow, RequestId, Rows, Signal, Tenant, Window};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use crate::read::analysis;
+use crate::read::leaf_client::ReadState;
+use crate::write::{Ingest, WriteRequest};
+
+/// A minute is aggregated once it ended this long ago. SDKs export spans within 5 s by default.
+const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
+/// Number of minutes that one request aggregates, unless that exceeds a query limit.
+const CHUNK_MINUTES: usize = 30;
+/// A minute with more aggregates is not stored. Ids in span names would otherwise flood the tenant's metrics.
+const KEYS_MAX: usize = 10_000;
+/// Number of points per write, and an estimate of the size of each in bytes.
+const WRITE_POINTS: usize = 4096;
+const POINT_BYTES: usize = 1024;
+/// Time per round and signal after which each tenant gets only its newest two due windows. It throttles a backfill.
+const ROUND_BUDGET: Duration = Duration::from_secs(10);
+/// The check of an older window is not stored if nothing changed. The window may have been compacted and tiered.
+const RECENT_NANOS: u64 = 3 * Window::NANOS;
+
+/// Counters of the task.
+#[derive(Debug, Default)]
+pub struct StatisticsCounters {
+    pub minutes_stored: AtomicU64,
+    pub minutes_skipped: AtomicU64,
+    pub failures: AtomicU64,
+}
+
+/// The time of the latest known check of each window, in Unix nanoseconds. It saves reading the checkpoints.
+type CheckTimes = BTreeMap<Window, u64>;
+
+/// Keeps the stored service statistics of all tenants up to date.
+#[derive(Clone)]
+pub struct StatisticsWriter {
+    pub read: ReadState,
+    pub ingest: Arc<dyn Ingest>,
+    /// The time between rounds. Must be positive.
+    pub interval: Duration,
+    pub counters: Arc<StatisticsCounters>,
+}
+
+impl StatisticsWriter {
+    /// Runs until the future is dropped.
+    pub async fn run(self) {
+        let (mut traces, mut logs, mut failed_rounds) = (BTreeMap::new(), BTreeMap::new(), 0_u64);
+        loop {
+            sleep(self.until_next_round()).await;
+            if !self.read.leaf_client.has_source_versions() {
+                continue;
+            }
+            let outcome = self
+                .update(Signal::Traces, &mut traces)
+                .await
+                .and(self.update(Signal::Logs, &mut logs).await);
+            // A single failure is normal while nodes start or stop.
+            match (&outcome, failed_rounds) {
+                (Err(error), 1) => warn!(%error, "cannot update the service statistics; retrying"),
+                (Ok(()), 2..) => info!("the service statistics are being updated again"),
+                _ => {}
+            }
+            failed_rounds = if outcome.is_ok() { 0 } else { failed_rounds + 1 };
+            self.counters.failures.fetch_add(outcome.is_err().into(), Ordering::Relaxed);
+        }
+    }
+
+    fn now_unix_nanos(&self) -> u64 {
+        self.read.env.clock.now_unix_nanos()
+    }
+
+    /// Rounds start soon after a minute becomes eligible. The jitter usually lets one front finish before the others start.
+    fn until_next_round(&self) -> Duration {
+        let interval = self.interval.as_nanos() as u64;
+        let phase =
+            (interval / 4).min(Minute::NANOS / 4) + self.read.env.random.in_range(0..interval / 6 + 1);
+        Duration::from_nanos(interval - self.now_unix_nanos() % interval + phase)
+    }
+
+    /// Fails if the reply may lack rows: aggregates of it would be stored as complete.
+    async fn query<R>(&self, tenant: &Tenant, request: R) -> Result<R::Reply, QueryError>
+    where
+        R: Request<Reply: Send + 'static> + 'static,
+    {
+        let found = analysis::run(&self.read, tenant, request).await?;
+        match found.incomplete.is_empty() {
+            true => Ok(found.value),
+            false => Err(QueryError::new(QueryErrorKind::Unavailable, found.incomplete.join("; "))),
+        }
+    }
+
+    /// Updates all tenants, even if one fails. Returns the first error.
+    async fn update(
+        &self,
+        signal: Signal,
+        checks: &mut BTreeMap<String, CheckTimes>,
+    ) -> Result<(), QueryError> {
+        let tenants = self.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
+        checks.retain(|name, _| tenants.contains(name));
+        let (deadline, mut outcome) = (Instant::now() + ROUND_BUDGET, Ok(()));
+        // The first tenant gets most of the time, so they take turns.
+        let (mut tenants, random) = (Vec::from_iter(tenants), &self.read.env.random);
+        let first = random.in_range(0..tenants.len() as u64 + 1);
+        tenants.rotate_left(first as usize);
+        for name in tenants {
+            let tenant = Tenant::new(&name);
+            outcome = outcome
+                .and(self.update_tenant(&tenant, signal, checks.entry(name).or_default(), deadline).await);
+        }
+        outcome
+    }
+
+    async fn update_tenant(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        checks: &mut CheckTimes,
+        deadline: Instant,
+    ) -> Result<(), QueryError> {
+        // Aggregates below the retention floor of metrics would be discarded.
+        let (floor, now) = (self.ingest.floor(tenant, Signal::Metrics), self.now_unix_nanos());
+        let due =
+            due_times(&self.query(tenant, VersionsRequest { signal, time_unix_nano: floor..now }).await?);
+        checks.retain(|window, _| due.contains_key(window));
+        let (mut outcome, mut count) = (Ok(()), 0);
+        for (window, due_unix_nano) in due.into_iter().rev() {
+            if (floor..now).contains(&window.start_unix_nano()) && checks.get(&window) < Some(&due_unix_nano)
+            {
+                let checked = self.update_window(tenant, signal, window, due_unix_nano).await;
+                outcome = outcome.and(checked.map(|time| _ = checks.insert(window, time)));
+                count += 1;
+                if count >= 2 && Instant::now() > deadline {
+                    break;
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Stores the outdated minutes of a window, unless it was checked just now, or completely after `due_unix_nano`.
+    /// Returns the time of its latest check.
+    async fn update_window(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        window: Window,
+        due_unix_nano: u64,
+    ) -> Result<u64, QueryError> {
+        let (now, time_unix_nano) = (self.now_unix_nanos(), window.start_unix_nano()..window.end_unix_nano());
+        let checkpoints =
+            self.query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() }).await?;
+        let last = checkpoints.windows.get(&window);
+        let (last_check, was_complete) =
+            last.map_or((0, false), |last| (last.checked_unix_nano(), last.is_complete()));
+        if was_complete && last_check >= due_unix_nano
+            || now.abs_diff(last_check) < self.interval.as_nanos() as u64 / 2
+        {
+            return Ok(last_check);
+        }
+        let fingerprints = self.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
+        let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
+        outdated.retain(|minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now);
+        if outdated.is_empty() && was_complete && now > window.end_unix_nano() + RECENT_NANOS {
+            return Ok(now);
+        }
+        // A stack, so that the newest minutes come first.
+        let (mut chunks, mut is_complete) = (Vec::from_iter(outdated.chunks(CHUNK_MINUTES)), true);
+        while let Some(minutes) = chunks.pop() {
+            match self.store_minutes(tenant, signal, minutes).await {
+                Ok(()) => {
+                    let checkpoints = Checkpoints::of_minutes(minutes, &fingerprints, now);
+                    self.write(tenant, checkpoints.to_rows(tenant, signal)).await?;
+                }
+                Err(error) if !matches!(error.kind, QueryErrorKind::Limit | QueryErrorKind::Timeout) => {
+                    return Err(error);
+                }
+                Err(_) if minutes.len() > 1 => chunks.extend(minutes.chunks(minutes.len().div_ceil(2))),
+                Err(error) => {
+                    // The older minutes are probably no better, and each attempt is a scan.
+                    let skipped = 1 + chunks.drain(..).map(<[Minute]>::len).sum::<usize>();
+                    warn!(tenant = %tenant.0, signal = signal.name(), minutes = skipped, %error, "cannot store service statistics");
+                    self.counters.minutes_skipped.fetch_add(skipped as u64, Ordering::Relaxed);
+                    is_complete = false;
+                }
+            }
+        }
+        let checkpoint = Checkpoint::of_window(now, is_complete);
+        let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
+        self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| checkpoint.checked_unix_nano())
+    }
+
+    async fn store_minutes(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        minutes: &[Minute],
+    ) -> Result<(), QueryError> {
+        let request = ComputeRequest { signal, minutes: minutes.iter().copied().collect(), by_minute: true };
+        let aggregates = self.query(tenant, request).await?;
+        if aggregates.0.len() > KEYS_MAX {
+            let message = format!(
+                "a minute has more than {KEYS_MAX} operations and dependencies: keep ids out of span names"
+            );
+            return Err(QueryError::new(QueryErrorKind::Limit, message));
+        }
+        let mut rows = aggregates.into_rows(tenant).peekable();
+        while rows.peek().is_some() {
+            self.write(tenant, rows.by_ref().take(WRITE_POINTS).collect()).await?;
+        }
+        self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn write(&self, tenant: &Tenant, rows: Vec<MetricRow>) -> Result<(), QueryError> {
+        let request = WriteRequest {
+            tenant: tenant.clone(),
+            id: RequestId(self.read.env.random.next_u128()),
+            digest: 0,
+            bytes: rows.len() * POINT_BYTES,
+            age: Duration::ZERO,
+            restored: None,
+            rows: Rows::Metrics(rows).convert(),
+        };
+        let failed = |error| {
+            QueryError::new(QueryErrorKind::Unavailable, format!("cannot write the metrics: {error}"))
+        };
+        self.ingest.write(request).await.map(drop).map_err(failed)
+    }
+}

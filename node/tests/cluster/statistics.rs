@@ -1,0 +1,154 @@
+//! Tests the service statistics and the result cache on a replicated cluster.
+
+use serde_json::{Value, json};
+
+use crate::ctl::has_otelctl;
+use crate::harness::Cluster;
+use crate::process::until;
+use crate::send::{Export, Front, Way, logs, metrics, now, spans};
+
+const SECOND: u64 = 1_000_000_000;
+const HOUR: u64 = 3600 * SECOND;
+
+/// Builds a server span of 1 ms. Span 2 is a failed child of span 1.
+fn span(service: &str, trace: u128, id: u64, start: u64) -> Export {
+    let mut export = spans(service, trace, [(id, start)]);
+    let Export::Traces(request) = &mut export else { unreachable!() };
+    let span = &mut request.resource_spans[0].scope_spans[0].spans[0];
+    span.kind = 2;
+    if id == 2 {
+        span.parent_span_id = 1_u64.to_be_bytes().to_vec();
+        span.status.get_or_insert_default().code = 2;
+    }
+    export
+}
+
+/// Returns the statistics of the last 12 hours in short form, and the number of scanned minutes.
+async fn statistics(front: &Front) -> (Value, u64) {
+    let response =
+        front.http.get(format!("{}/api/v1/services/stats?start=12h", front.query)).send().await.unwrap();
+    let body: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+    assert_eq!(body["warnings"], json!([]), "{body}");
+    let service =
+        |of: &Value| json!([of["name"], of["requests"]["count"], of["requests"]["errors"], of["error_logs"]]);
+    let dependency = |of: &Value| json!([of["client"], of["server"], of["calls"], of["errors"]]);
+    let [services, dependencies] =
+        ["services", "dependencies"].map(|list| body[list].as_array().unwrap().iter());
+    (
+        services.map(service).chain(dependencies.map(dependency)).collect(),
+        body["scanned_minutes"].as_u64().unwrap(),
+    )
+}
+
+/// Waits until the statistics need no scan. They must be exact in the meantime too.
+async fn until_stored(front: &Front, expected: &Value) {
+    until("the statistics are stored", async || {
+        let (found, scanned_minutes) = statistics(front).await;
+        assert_eq!(&found, expected);
+        if scanned_minutes == 0 { Ok(()) } else { Err(format!("{scanned_minutes} minutes were scanned")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statistics_are_exact_under_retries_and_late_spans_and_outlive_their_rows() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("statistics: { interval: 2s }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let (front, start) = (cluster.front(1), (now() / HOUR - 8) * HOUR + 59 * SECOND);
+    for (trace, way) in [(1, Way::Grpc), (2, Way::Grpc), (3, Way::Grpc), (3, Way::HttpJson)] {
+        front.store(&span("db", trace, 2, start + 2 * SECOND), way).await;
+    }
+    front.store(&span("shop", 1, 1, start), Way::Grpc).await;
+    front
+        .store(&logs("db", [(start, "ERROR full".to_owned()), (start, "INFO fine".to_owned())]), Way::Grpc)
+        .await;
+    until_stored(
+        front,
+        &json!([["db", 3, 3, 1], ["shop", 1, 0, 0], ["shop", "db", 1, 1], ["user", "shop", 1, 0]]),
+    )
+    .await;
+
+    // The late parent is in the minute before its child.
+    front.store(&span("shop", 2, 1, start), Way::Grpc).await;
+    let expected = json!([["db", 3, 3, 1], ["shop", 2, 0, 0], ["shop", "db", 2, 2], ["user", "shop", 2, 0]]);
+    let front = cluster.front(2);
+    until_stored(front, &expected).await;
+    for (query, value) in [
+        ("sum(increase(traces_spanmetrics_calls_total{status_code='STATUS_CODE_ERROR'}[12h]))", 3.0),
+        ("sum(increase(traces_spanmetrics_latency_bucket{le='0.002'}[12h]))", 5.0),
+        ("increase(traces_service_graph_request_total{client='shop', server='db'}[12h])", 2.0),
+        ("increase(traces_service_graph_request_client_seconds_sum[12h])", 0.002),
+        ("increase(logs_error_records_total{service='db'}[12h])", 1.0),
+    ] {
+        assert_eq!(front.prometheus_value(query).await, Ok(value), "{query}");
+    }
+    check_jaeger_monitor(front, (start + 61 * SECOND) / 1_000_000).await;
+
+    for signal in ["traces", "logs"] {
+        let change = json!({ "signal": signal, "keep": "2h", "may_delete": true });
+        let (status, body) = cluster.change("retention", change).await;
+        assert_eq!(status, 200, "{body}");
+    }
+    until("the spans expire", async || match front.ask("/api/v1/traces/1", &[]).await {
+        Err(error) if error.contains("404") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    until_stored(front, &expected).await;
+    if has_otelctl() {
+        front.expect_ctl("services --start 12h", 0, &["REQUESTS", "3 (100.0 %)"]);
+        front.expect_ctl("services db --start 12h", 0, &["span 2", "error logs: 1", "CLIENT"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statistics_include_every_window_of_an_unflushed_request() {
+    let (cluster, time) = (Cluster::start().await, now());
+    let lines = (1..=10).map(|hours| (time - hours * HOUR, "ERROR full".to_owned()));
+    cluster.front(1).store(&logs("db", lines), Way::Grpc).await;
+    assert_eq!(statistics(cluster.front(2)).await, (json!([["db", 0, 0, 10]]), 10));
+}
+
+async fn check_jaeger_monitor(front: &Front, end_ms: u64) {
+    let end_ms = end_ms.to_string();
+    let range = [("endTs", &*end_ms), ("lookback", "0"), ("ratePer", "60000"), ("groupByOperation", "true")];
+    let parameters = [&range[..], &[("service", "db"), ("quantile", "1")]].concat();
+    for (name, value) in [("calls", 0.05), ("errors", 1.0), ("latencies", 1.0)] {
+        let family = front.ask(&format!("/jaeger/api/metrics/{name}"), &parameters).await.unwrap();
+        let metric = &family["metrics"][0];
+        assert_eq!(
+            metric["labels"],
+            json!([{ "name": "operation", "value": "span 2" }, { "name": "service_name", "value": "db" }])
+        );
+        assert_eq!(metric["metricPoints"][0]["gaugeValue"]["doubleValue"], value, "{family}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cached_result_includes_late_data_that_another_front_acknowledged() {
+    let (cluster, start) = (Cluster::start().await, (now() / HOUR - 12) * HOUR);
+    let (writer, reader) = (cluster.front(2), cluster.front(1));
+    let write = async |hour: u64| {
+        writer.store(&metrics("shop", "load", false, [(start + hour * HOUR, 1.0)]), Way::Grpc).await;
+        writer.store(&logs("shop", [(start + hour * HOUR, "line".to_owned())]), Way::Grpc).await;
+    };
+    let [first, last] = [start, start + 9 * HOUR].map(|nanos| (nanos / SECOND).to_string());
+    let assert_points = async |count: usize| {
+        for (api, query) in [("prometheus", "load"), ("loki", "count_over_time({service_name=`shop`}[1m])")] {
+            let parameters = [("query", query), ("start", &first), ("end", &last), ("step", "1h")];
+            let body = reader.ask(&format!("/{api}/api/v1/query_range"), &parameters).await.unwrap();
+            assert_eq!(body["data"]["result"][0]["values"].as_array().unwrap().len(), count, "{body}");
+        }
+    };
+    write(1).await;
+    write(9).await;
+    assert_points(2).await;
+    assert_points(2).await;
+    cluster.fronts[0].exports(&["oteld_query_cache_steps_total{result=\"hit\"} 18"]).await;
+    write(4).await;
+    assert_points(3).await;
+}

@@ -1,0 +1,201 @@
+//! Checkpoints record which rows the stored aggregates cover, and decide which windows and minutes are out of date.
+//!
+//! They are points of one gauge in the tenant's metrics, so they are replicated, backed up and expired together with the
+//! aggregates. A checkpoint is written only after the aggregates that it describes are durable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
+
+use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenant, Window};
+use oteld_store::scan::{PointProjection, SourceVersion, ValueRef};
+use serde::{Deserialize, Serialize};
+
+use super::super::Merge;
+use super::super::versions::SourceVersions;
+use super::fingerprints::Fingerprints;
+use super::series::{OwnSeries, own_series};
+use super::{Minute, SECOND_NANOS, influencing};
+use crate::traceql::scope_of;
+use crate::{LeafContext, QueryError};
+
+const METRIC: &str = "oteld_service_statistics_checkpoint";
+const DESCRIPTION: &str = "Internal state of oteld's service statistics.";
+const SIGNAL_LABEL: &str = "signal";
+const INTERVAL_LABEL: &str = "interval";
+const MINUTE: &str = "minute";
+const WINDOW: &str = "window";
+
+/// A window is checked again until this long after its last write, which tolerates as much clock skew between nodes.
+const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
+
+/// The time of a check in Unix seconds, followed by [`STATE_BITS`] bits of state. If a series has several points with one
+/// timestamp, the greatest wins, which is that of the latest check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Checkpoint(u64);
+
+const STATE_BITS: u32 = 31;
+const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
+
+impl Checkpoint {
+    /// The state of a minute is its fingerprint. That of a window is 1 if all of its minutes are stored.
+    fn new(checked_unix_nano: u64, state: u64) -> Self {
+        Checkpoint((checked_unix_nano / SECOND_NANOS) << STATE_BITS | state & STATE_MASK)
+    }
+
+    /// Creates the checkpoint of a window whose rows were read after `checked_unix_nano`.
+    pub fn of_window(checked_unix_nano: u64, is_complete: bool) -> Self {
+        Checkpoint::new(checked_unix_nano, is_complete.into())
+    }
+
+    pub fn checked_unix_nano(self) -> u64 {
+        (self.0 >> STATE_BITS).saturating_mul(SECOND_NANOS)
+    }
+
+    pub fn is_complete(self) -> bool {
+        self.0 & STATE_MASK == 1
+    }
+}
+
+/// Returns the windows with rows, each with the time from which a check of that window is final until the next write.
+///
+/// Omits the [`inner_windows`]: a single old record can stretch a memtable bucket over any number of them. If they have
+/// rows, they are due after the flush.
+pub fn due_times(SourceVersions(sources): &SourceVersions) -> BTreeMap<Window, u64> {
+    let outer_windows =
+        |source: &SourceVersion| [source.first_unix_nano, source.last_unix_nano].map(Window::of);
+    let mut due = BTreeMap::<Window, u64>::new();
+    for source in sources {
+        for window in outer_windows(source) {
+            let last_minute_end =
+                Minute::of(source.last_unix_nano).end_unix_nano().min(window.end_unix_nano());
+            let time = due.entry(window).or_default();
+            *time = last_minute_end.saturating_add(SETTLE_NANOS).max(*time);
+        }
+    }
+    for source in sources {
+        for Window(own) in outer_windows(source) {
+            for (window, time) in due.range_mut(Window(own.saturating_sub(1))..=Window(own + 1)) {
+                let rows = influencing(&(window.start_unix_nano()..window.end_unix_nano()));
+                if source.first_unix_nano < rows.end && source.last_unix_nano >= rows.start {
+                    *time = source.modified_unix_nano.saturating_add(SETTLE_NANOS).max(*time);
+                }
+            }
+        }
+    }
+    due
+}
+
+/// Returns the windows that overlap `time_unix_nano`, and lie strictly between the first and last window of a source.
+pub fn inner_windows(
+    SourceVersions(sources): &SourceVersions,
+    time_unix_nano: &Range<u64>,
+) -> BTreeSet<Window> {
+    let (first, last) = (Window::of(time_unix_nano.start), Window::of(time_unix_nano.end.saturating_sub(1)));
+    let inner = |source: &SourceVersion| {
+        first.0.max(Window::of(source.first_unix_nano).0 + 1)
+            ..(last.0 + 1).min(Window::of(source.last_unix_nano).0)
+    };
+    sources.iter().flat_map(inner).map(Window).collect()
+}
+
+/// A request for the checkpoints of the windows that overlap a time range, and of their minutes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CheckpointsRequest {
+    pub signal: Signal,
+    pub time_unix_nano: Range<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Checkpoints {
+    pub windows: BTreeMap<Window, Checkpoint>,
+    pub minutes: BTreeMap<Minute, Checkpoint>,
+}
+
+fn keep_latest<K: Ord>(all: &mut BTreeMap<K, Checkpoint>, key: K, checkpoint: Checkpoint) {
+    all.entry(key).and_modify(|known| *known = checkpoint.max(*known)).or_insert(checkpoint);
+}
+
+impl Merge for Checkpoints {
+    fn merge(&mut self, other: Self) {
+        other.windows.into_iter().for_each(|(window, more)| keep_latest(&mut self.windows, window, more));
+        other.minutes.into_iter().for_each(|(minute, more)| keep_latest(&mut self.minutes, minute, more));
+    }
+}
+
+impl Checkpoints {
+    /// Returns the minutes that have rows, and whose aggregates are not stored for these rows.
+    pub fn outdated(&self, Fingerprints(current): &Fingerprints) -> BTreeSet<Minute> {
+        let is_stored = |minute, hash: u64| {
+            self.minutes.get(minute).is_some_and(|stored| (stored.0 ^ hash) & STATE_MASK == 0)
+        };
+        let outdated = current.iter().filter(|(minute, of)| of.has_rows && !is_stored(*minute, of.hash));
+        outdated.map(|(minute, _)| *minute).collect()
+    }
+
+    /// Creates the checkpoints of `minutes`, whose aggregates were computed after `fingerprints`.
+    pub fn of_minutes(minutes: &[Minute], fingerprints: &Fingerprints, checked_unix_nano: u64) -> Self {
+        let checkpoint = |minute: &Minute| {
+            Some((*minute, Checkpoint::new(checked_unix_nano, fingerprints.0.get(minute)?.hash)))
+        };
+        Checkpoints { minutes: minutes.iter().filter_map(checkpoint).collect(), windows: BTreeMap::new() }
+    }
+
+    /// Converts the checkpoints to points. Like that of an aggregate, the time of a point is the end of its (first) minute.
+    pub fn to_rows(&self, tenant: &Tenant, signal: Signal) -> Vec<MetricRow> {
+        let windows =
+            self.windows.iter().map(|(window, of)| (WINDOW, Minute::of(window.start_unix_nano()), *of));
+        let minutes = self.minutes.iter().map(|(minute, of)| (MINUTE, *minute, *of));
+        let row = |(interval, minute, Checkpoint(bits)): (&str, Minute, Checkpoint)| {
+            let labels = [(SIGNAL_LABEL, signal.name()), (INTERVAL_LABEL, interval)];
+            let series = own_series(tenant, (METRIC, DESCRIPTION, MetricKind::Gauge), labels);
+            let (time_unix_nano, value) = (minute.end_unix_nano(), PointValue::Int(bits as i64));
+            MetricRow {
+                series,
+                point: Point {
+                    time_unix_nano,
+                    start_time_unix_nano: 0,
+                    flags: 0,
+                    value,
+                    exemplars: Vec::new(),
+                },
+            }
+        };
+        windows.chain(minutes).map(row).collect()
+    }
+}
+
+pub(in crate::analysis) fn leaf(
+    context: &LeafContext<'_>,
+    request: &CheckpointsRequest,
+) -> Result<Checkpoints, QueryError> {
+    let Range { start, end } = request.time_unix_nano;
+    let (first, last) = (Window::of(start), Window::of(end.saturating_sub(1)));
+    let scope = scope_of(context, &(first.start_unix_nano() + 1..last.end_unix_nano().saturating_add(1)));
+    let (mut found, mut charged) = (Checkpoints::default(), Ok(()));
+    context.scan.samples(
+        &scope,
+        context.budget,
+        PointProjection::Values,
+        &mut OwnSeries(&[METRIC]),
+        &mut |samples| {
+            let label = |name| samples.series.attributes.get_str(name);
+            if label(SIGNAL_LABEL) == Some(request.signal.name()) {
+                charged =
+                    context.budget.reserve(samples.rows().len() * 3 * size_of::<(Minute, Checkpoint)>());
+                for (row, time) in samples.times_unix_nano.iter().enumerate() {
+                    let (ValueRef::Int(bits), minute) = (samples.value(row), Minute::of(time - 1)) else {
+                        continue;
+                    };
+                    match label(INTERVAL_LABEL) {
+                        Some(WINDOW) => {
+                            keep_latest(&mut found.windows, minute.window(), Checkpoint(bits as u64))
+                        }
+                        _ => keep_latest(&mut found.minutes, minute, Checkpoint(bits as u64)),
+                    }
+                }
+            }
+            if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        },
+    )?;
+    Ok(charged.map(|()| found)?)
+}

@@ -1,0 +1,212 @@
+//! Computes aggregates from deduplicated spans and log records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use foldhash::HashMap;
+use itertools::Itertools;
+use oteld_store::model::Signal;
+use oteld_store::scan::{MemoryReservation, ScanError};
+use serde::{Deserialize, Serialize};
+
+use super::super::errors::error_logs;
+use super::super::trace::{Operations, TimedSpan, Trace, scan_traces};
+use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS, reach};
+use crate::logql::leaf::scan_lines;
+use crate::text::scalar_text;
+use crate::traceql::ast::{kind_name, status_name};
+use crate::traceql::stream_fields::{StreamField, StreamFields};
+use crate::vectorized::{Distinct, Groups};
+use crate::{LeafContext, QueryError, QueryErrorKind};
+
+/// The client of a call that a server span without a parent received, as in Tempo's service graph.
+const EXTERNAL_CLIENT: &str = "user";
+const KIND_SERVER: u8 = 2;
+
+/// A request for the aggregates of some minutes of traces or logs.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ComputeRequest {
+    pub signal: Signal,
+    pub minutes: BTreeSet<Minute>,
+    /// If not set, the reply has the totals of all minutes.
+    pub by_minute: bool,
+}
+
+impl ComputeRequest {
+    /// Returns the time ranges to scan. Each is within a window, and covers the requested minutes in that window.
+    fn ranges(&self) -> Vec<Range<u64>> {
+        let windows = self.minutes.iter().chunk_by(|minute| minute.window());
+        let bounds = windows.into_iter().filter_map(|(_, minutes)| minutes.minmax().into_option());
+        bounds.map(|(first, last)| first.start_unix_nano()..last.end_unix_nano()).collect()
+    }
+
+    /// Returns the minute of the reply that counts an event; `None` if the event is not requested from this scan.
+    #[inline]
+    fn minute_of(&self, scanned: &Range<u64>, time_unix_nano: u64) -> Option<Minute> {
+        let minute = Minute::of(time_unix_nano);
+        let is_requested = scanned.contains(&time_unix_nano) && self.minutes.contains(&minute);
+        is_requested.then_some(if self.by_minute { minute } else { Minute::default() })
+    }
+}
+
+/// A [`Key`] of traces by operation numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Subject {
+    Span { operation: u32, kind: u8, status: u8 },
+    Call { measure: Measure, client: Option<u32>, server: u32 },
+}
+
+struct SpanCollector<'a> {
+    distributions: HashMap<(Subject, Minute), Distribution>,
+    /// The memory in use. The reservation runs ahead of it, because threads contend for the budget.
+    bytes: usize,
+    memory: MemoryReservation<'a>,
+}
+
+impl SpanCollector<'_> {
+    #[inline]
+    fn record(&mut self, subject: Subject, minute: Minute, duration_nanos: u64) {
+        let mut before = None;
+        let entry = self.distributions.entry((subject, minute));
+        let distribution = entry.and_modify(|known| before = Some(known.memory_bytes())).or_default();
+        distribution.record(duration_nanos);
+        self.bytes += distribution.memory_bytes() - before.unwrap_or(0);
+    }
+
+    fn add(&mut self, trace: &Trace, minute_of: impl Fn(u64) -> Option<Minute>) -> Result<(), ScanError> {
+        for (span, parent) in trace.spans.iter().zip(&trace.parents) {
+            let Some(minute) = minute_of(span.start) else { continue };
+            let (server, kind, status) = (span.operation.number, span.kind, span.status);
+            self.record(Subject::Span { operation: server, kind, status }, minute, span.duration());
+            let caller = match parent.map(|parent| &trace.spans[parent]) {
+                Some(parent) if parent.operation.service_hash == span.operation.service_hash => continue,
+                Some(parent) if reach(parent.start, parent.duration()).contains(&span.start) => Some(parent),
+                None if span.parent_id == [0; 8] && kind == KIND_SERVER => None,
+                _ => continue,
+            };
+            let call = |measure| Subject::Call {
+                measure,
+                client: caller.map(|parent| parent.operation.number),
+                server,
+            };
+            self.record(call(Measure::Calls), minute, span.duration());
+            if let Some(parent) = caller {
+                self.record(call(Measure::ClientCalls), minute, parent.duration());
+            }
+            if span.has_failed() || caller.is_some_and(TimedSpan::has_failed) {
+                self.record(call(Measure::FailedCalls), minute, 0);
+            }
+        }
+        if self.bytes > self.memory.bytes() {
+            self.memory.resize(self.bytes + self.bytes / 8)?;
+        }
+        Ok(())
+    }
+}
+
+impl Subject {
+    fn key(self, operations: &Operations<'_>) -> Key {
+        match self {
+            Subject::Span { operation, kind, status } => {
+                let operation = operations.get(operation);
+                let kind = format!("SPAN_KIND_{}", kind_name(kind).to_uppercase());
+                let status = format!("STATUS_CODE_{}", status_name(status).to_uppercase());
+                Key { measure: Measure::Spans, labels: vec![operation.service, operation.name, kind, status] }
+            }
+            Subject::Call { measure, client, server } => {
+                let client = client
+                    .map_or_else(|| EXTERNAL_CLIENT.to_owned(), |client| operations.get(client).service);
+                Key { measure, labels: vec![client, operations.get(server).service] }
+            }
+        }
+    }
+}
+
+pub(in crate::analysis) fn leaf(
+    context: &LeafContext<'_>,
+    request: &ComputeRequest,
+) -> Result<Aggregates, QueryError> {
+    match request.signal {
+        Signal::Traces => aggregate_spans(context, request),
+        Signal::Logs => count_error_logs(context, request),
+        Signal::Metrics => Err(QueryError::not_supported("computing service statistics from metrics")),
+    }
+}
+
+fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
+    let (budget, mut operations) = (context.budget, Operations::new(context.budget));
+    let mut collector =
+        SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
+    for time in request.ranges() {
+        let with_parents = time.start.saturating_sub(DELAY_NANOS)..time.end.saturating_add(SKEW_NANOS);
+        scan_traces(context, with_parents, None, &mut operations, &mut |trace| {
+            Ok(collector.add(trace, |start| request.minute_of(&time, start))?)
+        })?;
+    }
+    // Sorted, so that sums do not depend on the order of the hash table.
+    let sorted = collector.distributions.into_iter().sorted_unstable_by_key(|(key, _)| *key);
+    let mut aggregates = Aggregates::default();
+    for (subject, minutes) in &sorted.chunk_by(|((subject, _), _)| *subject) {
+        let known = aggregates.entry(subject.key(&operations), context)?;
+        for ((_, minute), distribution) in minutes {
+            budget.reserve(distribution.memory_bytes())?;
+            known.entry(minute).or_default().add(&distribution);
+        }
+    }
+    Ok(aggregates)
+}
+
+fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
+    let (budget, streams) = (context.budget, StreamFields::default());
+    let (mut services, mut counts) = (Groups::new(budget), HashMap::<(u32, Minute), u64>::default());
+    for time in request.ranges() {
+        scan_lines(
+            context,
+            &error_logs(),
+            time.clone(),
+            "count errors by service and minute",
+            &mut |batch, _| {
+                let (names, before) = (streams.read(batch, StreamField::Service)?, counts.len());
+                let distinct = Distinct::new(batch.len(), [&names]);
+                let ids = services.assign(distinct, |row, key| key.push(&scalar_text(names.get(row))))?;
+                for (service, event_time) in ids.into_vec().into_iter().zip(batch.times()?.iter()) {
+                    if let Some(minute) = request.minute_of(&time, *event_time) {
+                        *counts.entry((service, minute)).or_default() += 1;
+                    }
+                }
+                Ok(budget.reserve((counts.len() - before) * 2 * Distribution::default().memory_bytes())?)
+            },
+        )?;
+    }
+    let mut aggregates = Aggregates::default();
+    for ((service, minute), count) in counts {
+        let key = Key {
+            measure: Measure::ErrorLogs,
+            labels: services.fields(service).map(str::to_owned).collect(),
+        };
+        aggregates.entry(key, context)?.insert(minute, Distribution::of_count(count));
+    }
+    Ok(aggregates)
+}
+
+impl Aggregates {
+    /// Returns the minutes of a key. A new key is charged to the budget and counts towards the series limit.
+    pub(super) fn entry(
+        &mut self,
+        key: Key,
+        context: &LeafContext<'_>,
+    ) -> Result<&mut BTreeMap<Minute, Distribution>, QueryError> {
+        if !self.0.contains_key(&key) {
+            let limit = context.limits.series_max;
+            if self.0.len() >= limit {
+                let message = format!(
+                    "the service statistics exceed the limit of {limit} series: keep ids out of span names, or raise \
+                     `query.series_max`"
+                );
+                return Err(QueryError::new(QueryErrorKind::Limit, message));
+            }
+            context.budget.reserve(key.memory_bytes())?;
+        }
+        Ok(self.0.entry(key).or_default())
+    }
+}

@@ -1,0 +1,165 @@
+//! A mergeable histogram of durations, with the buckets of an OpenTelemetry exponential histogram of milliseconds.
+
+use oteld_store::model::{ExponentialBuckets, ExponentialHistogram, Histogram};
+use serde::{Deserialize, Serialize};
+
+/// Each doubling has 2^`SCALE` buckets, so a bucket is 9 % wider than its predecessor.
+const SCALE: i32 = 3;
+const PER_DOUBLING: i32 = 1 << SCALE;
+
+/// The bucket indices of all durations that fit in 64 bits of nanoseconds.
+const INDICES: std::ops::Range<i32> = -20 * PER_DOUBLING..45 * PER_DOUBLING;
+
+/// The classic buckets end at 2^1 to 2^14 ms, like the defaults of Tempo's metrics generator.
+const CLASSIC_BOUNDS: i32 = 14;
+
+/// A number of events and, if they have any, their durations.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Distribution {
+    pub count: u64,
+    pub sum_ms: f64,
+    /// Element `i` counts the durations in `(2^(n / 8), 2^((n + 1) / 8)]` ms, for `n = offset + i`. The remaining
+    /// durations are zero.
+    offset: i32,
+    buckets: Vec<u64>,
+}
+
+impl Distribution {
+    pub(super) fn of_count(count: u64) -> Self {
+        Distribution { count, ..Distribution::default() }
+    }
+
+    #[inline]
+    pub(super) fn record(&mut self, duration_nanos: u64) {
+        let ms = duration_nanos as f64 / 1e6;
+        self.count += 1;
+        self.sum_ms += ms;
+        if duration_nanos > 0 {
+            *self.bucket((ms.log2() * f64::from(PER_DOUBLING)).ceil() as i32 - 1) += 1;
+        }
+    }
+
+    #[inline]
+    fn bucket(&mut self, index: i32) -> &mut u64 {
+        let index = index.clamp(INDICES.start, INDICES.end - 1);
+        if self.buckets.is_empty() {
+            self.offset = index;
+        } else if index < self.offset {
+            self.buckets.splice(..0, (index..self.offset).map(|_| 0));
+            self.offset = index;
+        }
+        let position = (index - self.offset) as usize;
+        if self.buckets.len() <= position {
+            self.buckets.resize(position + 1, 0);
+        }
+        &mut self.buckets[position]
+    }
+
+    pub fn add(&mut self, other: &Distribution) {
+        self.add_parts(other.count, other.sum_ms, other.offset, &other.buckets);
+    }
+
+    /// Adds a histogram that [`Distribution::to_exponential`] returned.
+    pub(super) fn add_exponential(&mut self, histogram: &ExponentialHistogram) {
+        let ExponentialHistogram { count, sum, positive, .. } = histogram;
+        self.add_parts(*count, sum.unwrap_or_default(), positive.offset, &positive.bucket_counts);
+    }
+
+    fn add_parts(&mut self, count: u64, sum_ms: f64, offset: i32, buckets: &[u64]) {
+        self.count = self.count.saturating_add(count);
+        self.sum_ms += sum_ms;
+        for (index, more) in (offset.min(INDICES.end)..).zip(buckets).filter(|(_, more)| **more > 0) {
+            let bucket = self.bucket(index);
+            *bucket = bucket.saturating_add(*more);
+        }
+    }
+
+    fn zero_count(&self) -> u64 {
+        self.buckets.iter().fold(self.count, |rest, count| rest.saturating_sub(*count))
+    }
+
+    /// Estimates a quantile between 0 and 1 in milliseconds, as PromQL does for a native histogram: by exponential
+    /// interpolation within its bucket. Returns 0 if there are no durations.
+    pub fn quantile_ms(&self, quantile: f64) -> f64 {
+        let mut rank = quantile * self.count as f64 - self.zero_count() as f64;
+        for (index, count) in (self.offset..).zip(&self.buckets).map(|(index, count)| (index, *count as f64))
+        {
+            if rank > 0.0 && rank <= count {
+                return ((f64::from(index) + rank / count) / f64::from(PER_DOUBLING)).exp2();
+            }
+            rank -= count;
+        }
+        0.0
+    }
+
+    /// Converts to a histogram of milliseconds.
+    pub(super) fn to_exponential(&self) -> ExponentialHistogram {
+        ExponentialHistogram {
+            count: self.count,
+            sum: Some(self.sum_ms),
+            scale: SCALE,
+            zero_count: self.zero_count(),
+            positive: ExponentialBuckets { offset: self.offset, bucket_counts: self.buckets.clone() },
+            ..ExponentialHistogram::default()
+        }
+    }
+
+    /// Converts to a histogram of seconds with the classic buckets.
+    pub(super) fn to_explicit(&self) -> Histogram {
+        let mut bucket_counts = vec![0; CLASSIC_BOUNDS as usize + 1];
+        bucket_counts[0] = self.zero_count();
+        for (index, count) in (self.offset..).zip(&self.buckets) {
+            bucket_counts[index.div_euclid(PER_DOUBLING).clamp(0, CLASSIC_BOUNDS) as usize] += count;
+        }
+        let explicit_bounds =
+            (1..=CLASSIC_BOUNDS).map(|doublings| f64::from(1 << doublings) / 1000.0).collect();
+        Histogram {
+            count: self.count,
+            sum: Some(self.sum_ms / 1000.0),
+            bucket_counts,
+            explicit_bounds,
+            min: None,
+            max: None,
+        }
+    }
+
+    /// Estimates the memory size in bytes, including an entry in a map.
+    pub(super) fn memory_bytes(&self) -> usize {
+        3 * size_of::<Self>() + self.buckets.capacity() * size_of::<u64>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn duration_nanos() -> impl Strategy<Value = u64> {
+        let on_a_bound = (0..16_u32).prop_map(|doublings| 1_000_000 << doublings);
+        prop_oneof![Just(0), Just(1), Just(u64::MAX), on_a_bound, 0..5_000_000_u64, 0..60_000_000_000_u64]
+    }
+
+    proptest! {
+        #[test]
+        fn merged_durations_have_exact_classic_buckets_and_close_quantiles(
+            mut durations in prop::collection::vec(duration_nanos(), 1..200),
+            quantile in 0.01..1.0_f64,
+        ) {
+            let mut all = Distribution::default();
+            for chunk in durations.chunks(30) {
+                let mut part = Distribution::default();
+                chunk.iter().for_each(|nanos| part.record(*nanos));
+                all.add_exponential(&part.to_exponential());
+            }
+            let classic = all.to_explicit();
+            for (index, bound) in classic.explicit_bounds.iter().enumerate() {
+                let expected = durations.iter().filter(|nanos| **nanos <= (bound * 1e9).round() as u64).count();
+                prop_assert_eq!(classic.bucket_counts[..=index].iter().sum::<u64>(), expected as u64);
+            }
+            durations.sort_unstable();
+            let exact_ms = durations[(quantile * durations.len() as f64).ceil() as usize - 1] as f64 / 1e6;
+            prop_assert!((all.quantile_ms(quantile) - exact_ms).abs() <= 0.091 * exact_ms);
+        }
+    }
+}

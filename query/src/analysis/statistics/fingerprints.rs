@@ -1,0 +1,119 @@
+//! Fingerprints the stored rows of each minute, which is far cheaper than aggregating them.
+//!
+//! A fingerprint is the wrapping sum of a hash of each stored copy of a row. It is therefore the same on all replicas,
+//! adds up over shards and segments, and survives flushes and compactions unless they remove duplicates.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use oteld_store::model::Signal;
+use oteld_store::scan::{Deduplication, Flow, Predicate, Projection, Scan, ScanError, ScanRequest};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::super::Merge;
+use super::{Minute, influencing, reach};
+use crate::cache::ByteCache;
+use crate::traceql::scope_of;
+use crate::{LeafContext, QueryError};
+
+/// About a month of segments, for one tenant.
+const CACHE_BYTES: u64 = 8 << 20;
+/// Memory per minute in a map, in bytes.
+const MINUTE_BYTES: usize = 3 * size_of::<(Minute, Fingerprint)>();
+
+/// A request for the fingerprints of the minutes that start in a time range.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FingerprintsRequest {
+    pub signal: Signal,
+    pub time_unix_nano: Range<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Fingerprint {
+    /// Covers the log records of the minute, or the spans that reach into it.
+    pub hash: u64,
+    /// Whether any row belongs to the minute itself.
+    pub has_rows: bool,
+}
+
+impl Merge for Fingerprint {
+    fn merge(&mut self, other: Self) {
+        self.hash = self.hash.wrapping_add(other.hash);
+        self.has_rows |= other.has_rows;
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Fingerprints(pub(super) BTreeMap<Minute, Fingerprint>);
+
+impl Merge for Fingerprints {
+    fn merge(&mut self, other: Self) {
+        other.0.into_iter().for_each(|(minute, more)| self.0.entry(minute).or_default().merge(more));
+    }
+}
+
+/// The fingerprints of whole segments and memtable buckets, by the hash of their version.
+#[derive(Debug)]
+pub(crate) struct FingerprintCache(ByteCache<u64, Vec<(Minute, Fingerprint)>>);
+
+impl Default for FingerprintCache {
+    fn default() -> Self {
+        FingerprintCache(ByteCache::new(CACHE_BYTES))
+    }
+}
+
+pub(in crate::analysis) fn leaf(
+    context: &LeafContext<'_>,
+    request: &FingerprintsRequest,
+    FingerprintCache(cache): &FingerprintCache,
+) -> Result<Fingerprints, QueryError> {
+    let (FingerprintsRequest { signal, time_unix_nano: time }, budget) = (request, context.budget);
+    let (mut all, scope) = (BTreeMap::<Minute, Fingerprint>::new(), scope_of(context, &influencing(time)));
+    context.scan.each_source(*signal, &scope, budget, &mut |version, source| {
+        let of_source = match cache.get(&version.hash) {
+            Some(cached) => cached,
+            None => {
+                let minutes = Arc::new(scan_source(context, *signal, source)?);
+                cache.insert(version.hash, minutes.clone(), size_of_val(&minutes[..]));
+                minutes
+            }
+        };
+        let before = all.len();
+        for (minute, more) in of_source.iter().filter(|(minute, _)| time.contains(&minute.start_unix_nano()))
+        {
+            all.entry(*minute).or_default().merge(*more);
+        }
+        budget.reserve((all.len() - before) * MINUTE_BYTES)
+    })?;
+    Ok(Fingerprints(all))
+}
+
+fn scan_source(
+    context: &LeafContext<'_>,
+    signal: Signal,
+    source: &dyn Scan,
+) -> Result<Vec<(Minute, Fingerprint)>, ScanError> {
+    let scope = scope_of(context, &(0..u64::MAX));
+    let request = ScanRequest {
+        projection: Projection { body: false, fields: false, attributes: Some(&|_| false), events: false },
+        deduplication: Deduplication::Off,
+        ..ScanRequest::new(signal, &scope, &Predicate::True)
+    };
+    let (mut minutes, mut memory) = (HashMap::<Minute, Fingerprint>::default(), context.budget.reservation());
+    source.scan(&request, context.budget, &mut |batch| {
+        let durations = if signal == Signal::Traces { batch.durations()? } else { Vec::new() };
+        for (row, &time) in batch.times()?.iter().enumerate() {
+            let (duration, own) = (durations.get(row).copied(), Minute::of(time));
+            let hash = xxh3_64_with_seed(&time.to_le_bytes(), duration.unwrap_or(0));
+            let affected = duration.map_or(time..time.saturating_add(1), |nanos| reach(time, nanos));
+            for minute in (Minute::of(affected.start).0..=Minute::of(affected.end - 1).0).map(Minute) {
+                minutes.entry(minute).or_default().merge(Fingerprint { hash, has_rows: minute == own });
+            }
+        }
+        memory.resize(minutes.len() * MINUTE_BYTES).map(|()| Flow::Continue)
+    })?;
+    Ok(minutes.into_iter().collect())
+}

@@ -1,0 +1,206 @@
+//! Stores aggregates as metrics with the names and labels of Tempo's metrics generator, and reads them back.
+//!
+//! A minute is one delta point per series. Rows are only added, so a later computation of a minute has counts that are
+//! at least as high, and the store keeps the point with the highest count (PROTOCOL, failure 14). Writes are therefore
+//! idempotent, and may come from any number of fronts in any order.
+
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use oteld_store::model::identity::series_id;
+use oteld_store::model::{
+    Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Resource, Scope, Series, Signal,
+    Temporality, Tenant,
+};
+use oteld_store::scan::{PointProjection, SelectSeries, SeriesSamples, ValueRef};
+use serde::{Deserialize, Serialize};
+
+use super::super::Merge;
+use super::{Aggregates, Distribution, Key, Measure, Minute};
+use crate::traceql::scope_of;
+use crate::{LeafContext, QueryError};
+
+/// The instrumentation scope that distinguishes these series from those of another generator.
+const SCOPE: &str = "oteld.service_statistics";
+
+const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Delta };
+const CLASSIC: MetricKind = MetricKind::Histogram { temporality: Temporality::Delta };
+const NATIVE: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Delta };
+
+/// The name, description and kind of a metric.
+pub(super) type Definition = (&'static str, &'static str, MetricKind);
+
+/// The counter of spans, and the native histogram of their durations.
+pub const SPAN_CALLS: &str = "traces_spanmetrics_calls_total";
+pub const SPAN_DURATION: &str = "traces_spanmetrics_duration_milliseconds";
+
+impl Measure {
+    /// Returns the names of a key's labels.
+    fn label_names(self) -> &'static [&'static str] {
+        match self {
+            Measure::Spans => &["service", "span_name", "span_kind", "status_code"],
+            Measure::Calls | Measure::ClientCalls | Measure::FailedCalls => &["client", "server"],
+            Measure::ErrorLogs => &["service"],
+        }
+    }
+
+    /// Returns the metrics of this measure. The first is the one that is read back.
+    fn metrics(self) -> &'static [Definition] {
+        match self {
+            Measure::Spans => &[
+                (SPAN_DURATION, "Durations of spans in milliseconds.", NATIVE),
+                (SPAN_CALLS, "Spans.", COUNTER),
+                ("traces_spanmetrics_latency", "Durations of spans in seconds.", CLASSIC),
+            ],
+            Measure::Calls => &[
+                ("traces_service_graph_request_total", "Calls between services.", COUNTER),
+                ("traces_service_graph_request_server_seconds", "Durations of calls at the server.", CLASSIC),
+            ],
+            Measure::ClientCalls => &[(
+                "traces_service_graph_request_client_seconds",
+                "Durations of calls at the client.",
+                CLASSIC,
+            )],
+            Measure::FailedCalls => {
+                &[("traces_service_graph_request_failed_total", "Failed calls between services.", COUNTER)]
+            }
+            Measure::ErrorLogs => {
+                &[("logs_error_records_total", "Log records of level error or above.", COUNTER)]
+            }
+        }
+    }
+}
+
+pub(super) fn own_series<'a>(
+    tenant: &Tenant,
+    (name, description, kind): Definition,
+    labels: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Arc<Series> {
+    let (unit, metadata) = Default::default();
+    let metric =
+        Arc::new(Metric { name: name.into(), unit, description: description.into(), kind, metadata });
+    let (resource, scope) =
+        (Arc::new(Resource::default()), Arc::new(Scope { name: SCOPE.into(), ..Scope::default() }));
+    let attributes: Attributes = labels.into_iter().collect();
+    let id = series_id(tenant, &resource, &scope, &metric, &attributes);
+    Arc::new(Series { id, resource, scope, metric, attributes })
+}
+
+/// Selects the series that [`own_series`] created for the named metrics.
+pub(super) struct OwnSeries<'a>(pub &'a [&'a str]);
+
+impl SelectSeries for OwnSeries<'_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
+        self.0.contains(&&*metric.name)
+    }
+
+    fn matches(&mut self, series: &Series) -> bool {
+        &*series.scope.name == SCOPE && self.matches_metric(&series.metric)
+    }
+}
+
+impl Aggregates {
+    /// Converts aggregates by minute to points.
+    pub fn into_rows(self, tenant: &Tenant) -> impl Iterator<Item = MetricRow> + use<> {
+        let tenant = tenant.clone();
+        self.0.into_iter().flat_map(move |(Key { measure, labels }, minutes)| {
+            let labels = measure.label_names().iter().copied().zip(labels.iter().map(String::as_str));
+            let mut rows = Vec::new();
+            for metric in measure.metrics() {
+                let series = own_series(&tenant, *metric, labels.clone());
+                rows.extend(minutes.iter().map(|(minute, of)| MetricRow {
+                    series: series.clone(),
+                    point: point(metric.2, *minute, of),
+                }));
+            }
+            rows
+        })
+    }
+}
+
+fn point(kind: MetricKind, minute: Minute, distribution: &Distribution) -> Point {
+    let value = match kind {
+        NATIVE => PointValue::ExponentialHistogram(distribution.to_exponential().into()),
+        CLASSIC => PointValue::Histogram(distribution.to_explicit().into()),
+        _ => PointValue::Int(distribution.count as i64),
+    };
+    let (start_time_unix_nano, time_unix_nano) = (minute.start_unix_nano(), minute.end_unix_nano());
+    Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars: Vec::new() }
+}
+
+/// A request for the totals of the stored aggregates. The reply has no durations of calls.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StoredRequest {
+    pub signal: Signal,
+    pub minutes: Range<Minute>,
+    pub except: BTreeSet<Minute>,
+}
+
+/// The reply to a [`StoredRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StoredTotals(pub Aggregates);
+
+impl Merge for StoredTotals {
+    fn merge(&mut self, other: Self) {
+        self.0.merge(other.0);
+    }
+}
+
+impl StoredRequest {
+    /// Adds the requested points of a series to `total`.
+    fn add(&self, samples: &SeriesSamples<'_>, total: &mut Distribution) {
+        for row in
+            samples.rows().filter(|row| !self.except.contains(&Minute::of(samples.times_unix_nano[*row] - 1)))
+        {
+            match samples.value(row) {
+                ValueRef::ExponentialHistogram(histogram) => total.add_exponential(histogram),
+                ValueRef::Int(count) => total.add(&Distribution::of_count(count as u64)),
+                _ => {}
+            }
+        }
+    }
+}
+
+pub(in crate::analysis) fn leaf(
+    context: &LeafContext<'_>,
+    request: &StoredRequest,
+) -> Result<StoredTotals, QueryError> {
+    let measures: &[Measure] = match request.signal {
+        Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::FailedCalls],
+        Signal::Logs => &[Measure::ErrorLogs],
+        Signal::Metrics => &[],
+    };
+    let names: Vec<&str> = measures.iter().map(|measure| measure.metrics()[0].0).collect();
+    let [start, end] =
+        [request.minutes.start, request.minutes.end].map(|minute| minute.start_unix_nano().saturating_add(1));
+    let mut aggregates = Aggregates::default();
+    let mut add = |samples: SeriesSamples<'_>| {
+        let (series, mut total) = (samples.series, Distribution::default());
+        request.add(&samples, &mut total);
+        if let Some(index) =
+            names.iter().position(|name| *name == &*series.metric.name).filter(|_| total.count > 0)
+        {
+            let label = |name: &&str| series.attributes.get_str(name).unwrap_or_default().to_owned();
+            let key = Key {
+                measure: measures[index],
+                labels: measures[index].label_names().iter().map(label).collect(),
+            };
+            context.budget.reserve(total.memory_bytes())?;
+            aggregates.entry(key, context)?.entry(Minute::default()).or_default().add(&total);
+        }
+        Ok::<_, QueryError>(())
+    };
+    let (scope, mut result) = (scope_of(context, &(start..end)), Ok(()));
+    context.scan.samples(
+        &scope,
+        context.budget,
+        PointProjection::Values,
+        &mut OwnSeries(&names),
+        &mut |samples| {
+            result = add(samples);
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        },
+    )?;
+    result.map(|()| StoredTotals(aggregates))
+}

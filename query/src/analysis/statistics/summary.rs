@@ -1,0 +1,63 @@
+//! Arranges aggregates by service, operation and dependency.
+
+use std::collections::BTreeMap;
+
+use super::{Aggregates, Distribution, Key, Measure};
+
+/// The totals of some spans.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SpanTotals {
+    pub durations: Distribution,
+    pub errors: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ServiceSummary {
+    /// The server and consumer spans, which are the requests that the service handled.
+    pub requests: SpanTotals,
+    pub spans: SpanTotals,
+    /// By span name and kind, such as `server`.
+    pub operations: BTreeMap<(String, String), SpanTotals>,
+    pub error_logs: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Summary {
+    pub services: BTreeMap<String, ServiceSummary>,
+    /// The numbers of calls and of failed calls, by client and server.
+    pub dependencies: BTreeMap<(String, String), (u64, u64)>,
+}
+
+impl Summary {
+    pub fn of(Aggregates(aggregates): &Aggregates) -> Self {
+        let mut summary = Summary::default();
+        for (Key { measure, labels }, minutes) in aggregates {
+            minutes.values().for_each(|distribution| summary.add(*measure, labels, distribution));
+        }
+        summary
+    }
+
+    fn add(&mut self, measure: Measure, labels: &[String], distribution: &Distribution) {
+        match (measure, labels) {
+            (Measure::Spans, [service, name, kind, status]) => {
+                let kind = kind.trim_start_matches("SPAN_KIND_").to_lowercase();
+                let is_request = matches!(&*kind, "server" | "consumer");
+                let ServiceSummary { requests, spans, operations, .. } =
+                    self.services.entry(service.clone()).or_default();
+                let operation = operations.entry((name.clone(), kind)).or_default();
+                for totals in [spans, operation].into_iter().chain(is_request.then_some(requests)) {
+                    totals.durations.add(distribution);
+                    totals.errors += if status == "STATUS_CODE_ERROR" { distribution.count } else { 0 };
+                }
+            }
+            (Measure::Calls | Measure::FailedCalls, [client, server]) => {
+                let (calls, failed) = self.dependencies.entry((client.clone(), server.clone())).or_default();
+                *(if measure == Measure::Calls { calls } else { failed }) += distribution.count;
+            }
+            (Measure::ErrorLogs, [service]) => {
+                self.services.entry(service.clone()).or_default().error_logs += distribution.count
+            }
+            _ => {}
+        }
+    }
+}
