@@ -16,6 +16,8 @@ const CACHE_ENTRIES_MAX: usize = 1 << 15;
 /// Caches the result of name matching per metric, because many series share a few metrics.
 pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
+    /// The names of which a matching series has one, as translated and as written. Empty if any name can match.
+    exact_names: Vec<&'a str>,
     known: HashMap<(Arc<str>, Arc<str>, MetricKind, bool), Family>,
     /// Name matching results, keyed by the address of the `Arc<Metric>` that many series share. Each entry
     /// holds the `Arc` to prevent reuse of the address.
@@ -35,17 +37,22 @@ pub(crate) struct Family {
 
 impl<'a> Families<'a> {
     pub(crate) fn new(matchers: &'a Matchers) -> Self {
-        Families { matchers, known: HashMap::new(), by_address: HashMap::new() }
+        let exact_name = |predicates: &'a [(String, LabelPredicate)]| {
+            predicates.iter().find_map(|(label, predicate)| match predicate {
+                LabelPredicate::Equal(name) if label == METRIC_NAME => Some(&**name),
+                _ => None,
+            })
+        };
+        let names = [matchers.predicates(), matchers.as_written()].into_iter().map(exact_name);
+        let mut exact_names: Vec<&str> = names.collect::<Option<_>>().unwrap_or_default();
+        exact_names.dedup();
+        Families { matchers, exact_names, known: HashMap::new(), by_address: HashMap::new() }
     }
 
     /// Returns whether a series name of `metric` matches. Most metrics are ruled out without translating their names.
     pub(crate) fn matches(&mut self, metric: &Arc<Metric>) -> bool {
-        let may_match = |(label, predicate): &(String, LabelPredicate)| match predicate {
-            LabelPredicate::Equal(name) if label == METRIC_NAME => may_translate_to(&metric.name, name),
-            _ => true,
-        };
-        let is_possible = |matchers: &[_]| matchers.iter().all(may_match);
-        (is_possible(self.matchers.predicates()) || is_possible(self.matchers.as_written()))
+        (self.exact_names.is_empty()
+            || self.exact_names.iter().any(|name| may_translate_to(&metric.name, name)))
             && self.of(metric).names.is_some()
     }
 

@@ -99,12 +99,8 @@ pub fn family_name(metric: &Metric) -> Option<String> {
 
 /// Returns false if no series of the metric `name` can be named `series_name`. [`family_name`] keeps every word.
 pub(super) fn may_translate_to(name: &str, series_name: &str) -> bool {
-    let contains = |word: &[u8]| {
-        word.is_empty()
-            || series_name.as_bytes().windows(word.len()).any(|other| other[0] == word[0] && other == word)
-    };
     // The last words are the most distinctive.
-    name.as_bytes().rsplit(|byte| !byte.is_ascii_alphanumeric()).all(contains)
+    name.rsplit(|character: char| !character.is_ascii_alphanumeric()).all(|word| series_name.contains(word))
 }
 
 /// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote

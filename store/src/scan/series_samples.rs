@@ -87,6 +87,7 @@ struct Run {
     slot: u32,
     chunk: u32,
     rows: Range<u32>,
+    first_unix_nano: u64,
     /// Whether the times increase strictly.
     is_ascending: bool,
 }
@@ -125,7 +126,7 @@ impl SampleSet {
             }
             let times = &samples.times[rows.start as usize..end];
             let is_ascending = times.iter().zip(&times[1..]).fold(true, |all, (a, b)| all & (a < b));
-            self.runs.push(Run { slot, chunk, rows, is_ascending });
+            self.runs.push(Run { slot, chunk, rows, first_unix_nano: times[0], is_ascending });
             bytes += 2 * size_of::<Run>();
             let slot = slot as usize;
             if self.has_points.len() <= slot {
@@ -143,8 +144,7 @@ impl SampleSet {
     }
 
     fn sort_runs(&mut self) {
-        let chunks = &self.chunks;
-        self.runs.sort_by_key(|run| (run.slot, run.times(chunks)[0]));
+        self.runs.sort_by_key(|run| (run.slot, run.first_unix_nano));
     }
 
     /// Returns whether a series has different histograms, start times or flags at one timestamp. The fields outside the
@@ -204,7 +204,7 @@ impl SampleSet {
 /// Returns whether the concatenated times of `runs` increase strictly.
 fn is_ascending(chunks: &[Samples], runs: &[Run]) -> bool {
     runs.iter().all(|run| run.is_ascending)
-        && runs.windows(2).all(|pair| pair[0].times(chunks).last() < pair[1].times(chunks).first())
+        && runs.windows(2).all(|pair| pair[0].times(chunks).last() < Some(&pair[1].first_unix_nano))
 }
 
 fn sort_and_deduplicate(mut all: Samples) -> Samples {
