@@ -207,6 +207,8 @@ pub enum EvidenceKind {
     ErrorLogs,
     /// The number of spans that make a call that nearly all of them made in the baseline.
     MissingCalls,
+    /// The number of spans of a service that has stopped reporting, so the observed value is 0.
+    MissingSpans,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

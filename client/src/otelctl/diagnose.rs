@@ -80,6 +80,7 @@ fn describe_evidence(Evidence { kind, subject, expected, observed, .. }: &Eviden
         EvidenceKind::Failures => format!("{observed} failed spans instead of {expected:.0}: {subject}"),
         EvidenceKind::ErrorLogs => format!("{observed} error logs instead of {expected:.0}: {subject}"),
         EvidenceKind::MissingCalls => format!("{observed} calls instead of {expected:.0}: {subject}"),
+        EvidenceKind::MissingSpans => format!("no spans instead of {expected:.0}"),
     }
 }
 

@@ -27,7 +27,7 @@ async fn scripts_and_otelctl_read_and_analyze_every_signal() {
     assert_eq!(get(front, "/health").await["status"], "ok");
     assert_eq!(get(front, "/spans?limit=5").await["spans"].as_array().unwrap().len(), 5);
     assert_eq!(get(front, "/api/v1/traces?service=shop").await["traces"].as_array().unwrap().len(), 9);
-    let found = get(front, "/api/v1/logs?q=(RE)load&level=error&limit=1").await;
+    let found = get(front, "/api/v1/logs?q=(RE)load&level=ERR&limit=1").await;
     assert_eq!(
         (&found["logs"][0]["body"], &found["logs"][0]["service"]),
         (&json!("ERROR cannot (re)load item 9"), &json!("shop"))

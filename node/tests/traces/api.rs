@@ -79,6 +79,9 @@ async fn an_invalid_parameter_is_named() {
         ("/api/v1/traces/1/similar?threshold=NaN", 400, "`threshold`"),
         ("/api/v1/logs?trace_id=g", 400, "`trace_id`"),
         ("/api/v1/metrics?step=0s", 400, "`step`"),
+        ("/api/v1/metrics?query=sum(", 400, "`query`"),
+        ("/api/v1/anomalies?start=0", 400, "`start`"),
+        ("/api/v1/services/stats?limit=0", 400, "`limit`"),
         ("/api/v1/errors?source=metric", 400, "source"),
         ("/api/v1/anomalies?baseline_start=now", 400, "`baseline_start`"),
     ] {

@@ -31,6 +31,8 @@ pub struct Observation {
     pub duration_nanos: u64,
     pub profile: OperationProfile,
     pub error_logs: ErrorGroups,
+    /// Whether there are no logs at all, in which case the absence of errors means nothing.
+    pub lacks_logs: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,8 @@ pub enum EvidenceKind {
     ErrorLogs,
     /// The number of spans that make a call that nearly all of them made in the baseline.
     MissingCalls,
+    /// The number of spans of a service that has stopped reporting, so the observed value is 0.
+    MissingSpans,
 }
 
 /// A value that differs from the baseline.
@@ -109,6 +113,7 @@ pub fn rank_services(window: &Observation, baseline: &Observation) -> Vec<Suspec
     compare_failures(&window.profile, &baseline.profile, &mut services);
     compare_error_logs(window, baseline, &mut services);
     compare_calls(&window.profile, &baseline.profile, &mut services);
+    find_silent_services(window, baseline, &mut services);
     let suspect = |(service, Scores { local, edges, errors, mut evidence }): (&str, Scores<'_>)| {
         evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
         evidence.truncate(EVIDENCE_MAX);
@@ -186,7 +191,7 @@ fn compare_latencies<'a>(
     }
 }
 
-/// Returns evidence if a count is significantly above `expected` or, for missing calls, below it.
+/// Returns evidence if a count is significantly above `expected` or, for missing calls and spans, below it.
 fn count_change(
     kind: EvidenceKind,
     subject: &str,
@@ -195,8 +200,11 @@ fn count_change(
     example: Option<[u8; 16]>,
 ) -> Option<Evidence> {
     let observed = observed as f64;
-    let (high, low) =
-        if kind == EvidenceKind::MissingCalls { (expected, observed) } else { (observed, expected) };
+    let (high, low) = if matches!(kind, EvidenceKind::MissingCalls | EvidenceKind::MissingSpans) {
+        (expected, observed)
+    } else {
+        (observed, expected)
+    };
     let (deviations, score) = ((high - low) / (expected + 1.0).sqrt(), growth(high, low, 1.0));
     (deviations >= EVIDENCE_DEVIATIONS_MIN && score >= EVIDENCE_SCORE_MIN).then(|| Evidence {
         kind,
@@ -248,6 +256,7 @@ fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, servi
         if let Some(evidence) =
             count_change(EvidenceKind::ErrorLogs, &group.pattern, group.count, expected, example)
         {
+            let evidence = Evidence { is_anomaly: evidence.is_anomaly && !baseline.lacks_logs, ..evidence };
             let scores = services.entry(&group.service).or_default();
             scores.errors = scores.errors.max(LOG_WEIGHT * evidence.score);
             scores.evidence.push(evidence);
@@ -280,5 +289,22 @@ fn compare_calls<'a>(window: &OperationProfile, baseline: &'a OperationProfile, 
             scores.evidence.push(evidence.clone());
         }
         services.entry(&parent.service).or_default().evidence.push(evidence);
+    }
+}
+
+/// Finds the services that have no spans at all, as in an outage of the service or of its telemetry. They do not score,
+/// because their callers' missing calls already do.
+fn find_silent_services<'a>(window: &Observation, baseline: &'a Observation, services: &mut Services<'a>) {
+    let mut spans = BTreeMap::<&str, u64>::new();
+    for ((operation, _), statistics) in &baseline.profile.spans {
+        *spans.entry(&operation.service).or_default() += statistics.count;
+    }
+    window.profile.spans.keys().for_each(|(operation, _)| _ = spans.remove(operation.service.as_str()));
+    let share = window.duration_nanos as f64 / baseline.duration_nanos.max(1) as f64;
+    for (service, count) in spans {
+        let evidence = count_change(EvidenceKind::MissingSpans, service, 0, count as f64 * share, None);
+        if let Some(evidence) = evidence.filter(|evidence| evidence.is_anomaly) {
+            services.entry(service).or_default().evidence.push(evidence);
+        }
     }
 }

@@ -51,7 +51,7 @@ pub struct ErrorsRequest {
     pub time_unix_nano: Range<u64>,
     pub source: Option<ErrorSource>,
     pub service: Option<String>,
-    /// Text that the message or the exception type contains, ignoring case.
+    /// Text that the message, the exception message or the exception type contains, ignoring case.
     pub text: Option<String>,
 }
 
@@ -122,6 +122,10 @@ struct Occurrence<'a> {
     service: &'a str,
     exception_type: &'a str,
     message: &'a str,
+    /// Whether the message is a span name, which has no variables unless it has digits.
+    is_span_name: bool,
+    /// Further text to search: the exception message of a log record.
+    detail: &'a str,
     time_unix_nano: u64,
     trace_id: [u8; 16],
 }
@@ -141,9 +145,10 @@ fn truncated(text: &str) -> &str {
 
 impl Collector<'_> {
     fn add(&mut self, error: Occurrence<'_>) -> Result<(), ScanError> {
-        let Occurrence { source, service, exception_type, message, time_unix_nano: time, trace_id } = error;
+        let Occurrence { source, service, exception_type, message, time_unix_nano: time, trace_id, .. } =
+            error;
         let is_found = |needle: &String| {
-            [message, exception_type].iter().any(|text| text.to_lowercase().contains(needle))
+            [message, exception_type, error.detail].iter().any(|text| text.to_lowercase().contains(needle))
         };
         if self.request.service.as_ref().is_some_and(|only| only != service)
             || !self.needle.as_ref().is_none_or(is_found)
@@ -151,7 +156,12 @@ impl Collector<'_> {
             return Ok(());
         }
         // A stack trace does not change the group.
-        mask(message.trim().lines().next().unwrap_or_default(), &mut self.pattern);
+        let first_line = message.trim().lines().next().unwrap_or_default();
+        if error.is_span_name && !first_line.contains(|character: char| character.is_ascii_digit()) {
+            truncated(first_line).clone_into(&mut self.pattern);
+        } else {
+            mask(first_line, &mut self.pattern);
+        }
         let [service, exception_type, message] = [service, exception_type, message].map(truncated);
         let key = [service, exception_type, &self.pattern];
         let id = key.iter().fold(source as u64, |hash, field| xxh3_64_with_seed(field.as_bytes(), hash));
@@ -199,7 +209,10 @@ impl Collector<'_> {
             "group errors",
             &mut |batch, _| {
                 let messages = batch.bodies()?.null_if(|body| body.text().is_empty());
-                let messages = messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?);
+                let (messages, details) = (
+                    messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?),
+                    batch.attribute(EXCEPTION_MESSAGE)?,
+                );
                 let types = batch.attribute(EXCEPTION_TYPE)?.coalesce(batch.attribute(ERROR_TYPE)?);
                 let streams = batch.streams()?;
                 for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
@@ -208,6 +221,8 @@ impl Collector<'_> {
                         service: service_name(&streams.streams[streams.indices[row] as usize].resource),
                         exception_type: &scalar_text(types.get(row)),
                         message: &scalar_text(messages.get(row)),
+                        is_span_name: false,
+                        detail: &scalar_text(details.get(row)),
                         time_unix_nano: *time,
                         trace_id,
                     })?;
@@ -233,7 +248,9 @@ impl Collector<'_> {
                     source: ErrorSource::Span,
                     service: service_name(&row.stream.resource),
                     exception_type,
-                    message,
+                    message: message.unwrap_or(&row.span.name),
+                    is_span_name: message.is_none(),
+                    detail: "",
                     time_unix_nano: row.span.start_time_unix_nano,
                     trace_id: row.span.trace_id,
                 })?;
@@ -255,14 +272,13 @@ fn failed_spans(batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
     Ok(batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))))
 }
 
-/// Returns the exception type and message of a failed span. Without either an exception or a status message, the
-/// message is the span's name.
-fn describe_failure(span: &Span) -> (&str, &str) {
+/// Returns the exception type of a failed span, and its exception message or else its status message.
+fn describe_failure(span: &Span) -> (&str, Option<&str>) {
     let event = span.events.iter().rfind(|event| &*event.name == EXCEPTION_EVENT);
     let attribute =
         |key| event.and_then(|event| event.attributes.get_str(key)).or_else(|| span.attributes.get_str(key));
     let messages = [attribute(EXCEPTION_MESSAGE).unwrap_or_default(), &span.status_message];
-    let message = messages.into_iter().find(|message| !message.is_empty()).unwrap_or(&span.name);
+    let message = messages.into_iter().find(|message| !message.is_empty());
     (attribute(EXCEPTION_TYPE).or_else(|| attribute(ERROR_TYPE)).unwrap_or_default(), message)
 }
 

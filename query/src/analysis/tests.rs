@@ -251,7 +251,9 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     let mut logs: Vec<_> =
         (1..=8).map(|ordinal| log("cart", ordinal, 17, &format!("item {ordinal} is Missing"))).collect();
     logs.extend([log("cart", 9, 9, "item 9 is Missing"), log("pay", 10, 0, "ERROR declined\n  at 5")]);
-    let mut spans = trace(20, &[(0, "pay charge", 0, 5), (1, "db query", 1, 2), (1, "db commit", 3, 1)]);
+    logs[0].record.attributes = [("exception.message", "no such row")].into_iter().collect();
+    let mut spans =
+        trace(20, &[(0, "pay POST /charge", 0, 5), (1, "db query", 1, 2), (1, "db commit", 3, 1)]);
     let attributes = [("exception.type", "Timeout"), ("exception.message", "after 5s")].into_iter().collect();
     spans[1].span.events.push(SpanEvent { name: "exception".into(), attributes, ..SpanEvent::default() });
     spans[..2].iter_mut().for_each(|row| row.span.status_code = 2);
@@ -265,7 +267,7 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     let all = search(ErrorsRequest::default());
     assert_eq!(
         Vec::from_iter(all.keys()),
-        ["cart||item <_> is Missing", "db|Timeout|after <_>", "pay||ERROR declined", "pay||charge"]
+        ["cart||item <_> is Missing", "db|Timeout|after <_>", "pay||ERROR declined", "pay||POST /charge"]
     );
     let group = &all["cart||item <_> is Missing"];
     assert_eq!((group.count, &*group.message), (8, "item 8 is Missing"));
@@ -273,10 +275,11 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     assert_eq!(Vec::from_iter(group.examples.iter().map(|(_, id)| id[15])), [8, 7, 6, 5, 4]);
     let text = |text: &str| search(ErrorsRequest { text: Some(text.to_owned()), ..ErrorsRequest::default() });
     assert_eq!((text("3 IS miss")["cart||item <_> is Missing"].count, text("timeout").len()), (1, 1));
+    assert_eq!(text("such row")["cart||item <_> is Missing"].count, 1);
     let (source, service) = (Some(ErrorSource::Span), Some("pay".to_owned()));
     assert_eq!(
         Vec::from_iter(search(ErrorsRequest { source, service, ..ErrorsRequest::default() }).keys()),
-        ["pay||charge"]
+        ["pay||POST /charge"]
     );
 }
 
@@ -315,6 +318,8 @@ fn the_faulty_service_ranks_first_and_a_healthy_window_has_no_suspect() {
         |rows: &mut Vec<SpanRow>| rows[..3].iter_mut().for_each(|row| row.span.status_code = 2);
     assert_eq!(first(observe(0, 0, fail_from_cart)), ("cart".to_owned(), EvidenceKind::Failures));
     assert_eq!(first(observe(0, 0, |rows| rows.truncate(4))), ("db".to_owned(), EvidenceKind::MissingCalls));
+    let outage = Observation { duration_nanos: 1, ..Observation::default() };
+    assert_eq!(first(outage), ("cart".to_owned(), EvidenceKind::MissingSpans));
 
     let repeat = |rows: &mut Vec<SpanRow>| {
         let copy = |number: u64| SpanRow {
@@ -327,4 +332,16 @@ fn the_faulty_service_ranks_first_and_a_healthy_window_has_no_suspect() {
         panic!("one call repeats")
     };
     assert_eq!((&*calls.child.name, calls.parents, calls.calls_max, calls.is_new), ("call", 150, 6, true));
+}
+
+#[test]
+fn error_logs_are_an_anomaly_only_if_the_baseline_has_logs() {
+    let logs = in_memory([Rows::Logs((0..50).map(|ordinal| log("cart", ordinal, 17, "down")).collect())]);
+    let error_logs = run(&logs, ErrorsRequest { time_unix_nano: HOUR, ..ErrorsRequest::default() });
+    let window = Observation { error_logs, ..Observation::default() };
+    let is_anomaly = |lacks_logs| {
+        rank_services(&window, &Observation { lacks_logs, ..Observation::default() })[0].evidence[0]
+            .is_anomaly
+    };
+    assert_eq!([false, true].map(is_anomaly), [true, false]);
 }

@@ -80,7 +80,8 @@ pub(super) fn of_severity_number(number: u8) -> Option<&'static str> {
     })
 }
 
-pub(super) fn of_name(name: &str) -> Option<&'static str> {
+/// Returns the standard name of a level, such as `warn` for `WARNING`; `None` if the name is unknown.
+pub fn of_name(name: &str) -> Option<&'static str> {
     Some(match name.to_ascii_lowercase().as_str() {
         "trace" | "trc" => "trace",
         "debug" | "dbg" => "debug",

@@ -24,7 +24,7 @@ pub use ast::Matcher;
 pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};
 pub use fields::{DetectedField, detect_fields};
 pub use leaf::{LeafReply, StreamVolume, leaf};
-pub use level::LEVEL_CLASSIFIER;
+pub use level::{LEVEL_CLASSIFIER, of_name as standard_level};
 pub use parse::{parse, parse_selector};
 pub use plan::{Plan, QueryParameters, QueryTime, plan};
 pub use request::{Direction, LeafRequest};

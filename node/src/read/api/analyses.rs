@@ -12,7 +12,9 @@ use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation
 use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, ErrorsRequest};
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::similar::{SimilarRequest, embed};
+use oteld_query::analysis::versions::{SourceVersions, VersionsRequest};
 use oteld_query::analysis::{Operation, TraceOverview};
+use oteld_store::model::Signal;
 
 use super::render::{milliseconds, respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid, ordered};
@@ -160,18 +162,26 @@ pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<Anomal
     let AnomalyParameters { start, end, baseline_start, baseline_end, limit } = &parameters;
     let (limit, names) = (context.limit(*limit, 10)?, ["baseline_start", "baseline_end"]);
     let now = context.named_range(["start", "end"], [start, end], DEFAULT_WINDOW_NANOS, None)?;
+    if now.start == 0 && baseline_end.is_none() {
+        return Err(invalid(
+            "start",
+            "no baseline can precede it: choose a later time, or set `baseline_end`",
+        )
+        .into());
+    }
     let before = context.named_range(names, [baseline_start, baseline_end], HOUR_NANOS, Some(now.start))?;
     let (window, baseline) = tokio::try_join!(observe(&context, &now), observe(&context, &before))?;
     let render = move || {
         let mut warnings = [window.incomplete, baseline.incomplete].concat();
         warnings.dedup();
         let (now_observed, before_observed) = (&window.value, &baseline.value);
-        let mut period = |name: &str, time: Range<u64>, traces| {
-            warnings.extend(
-                (traces == 0).then(|| format!("the {name} has no traces, so only error logs were compared")),
-            );
-            api::Period { start: timestamp(time.start), end: timestamp(time.end), traces }
-        };
+        let mut period =
+            |name: &str, time: Range<u64>, traces| {
+                warnings.extend((traces == 0).then(|| {
+                    format!("the {name} has no traces, so latencies and failures were not compared")
+                }));
+                api::Period { start: timestamp(time.start), end: timestamp(time.end), traces }
+            };
         let suspects = diagnosis::rank_services(now_observed, before_observed);
         let repeated = diagnosis::repeated_calls(&now_observed.profile, &before_observed.profile);
         let body = api::Anomalies {
@@ -201,7 +211,18 @@ async fn observe(context: &Context, time: &Range<u64>) -> Result<MergedResult<Ob
     let MergedResult { value: error_logs, incomplete, budget, .. } = group_errors(context, request).await?;
     profile.budget.reserve(budget.peak_memory_bytes() as usize)?;
     profile.incomplete.extend(incomplete);
-    Ok(profile.map(|profile| Observation { duration_nanos: time.end - time.start, profile, error_logs }))
+    let mut lacks_logs = false;
+    if error_logs.groups.is_empty() && context.state.leaf_client.has_source_versions() {
+        let request = VersionsRequest { signal: Signal::Logs, time_unix_nano: time.clone() };
+        let SourceVersions(sources) = analysis::run(&context.state, &context.tenant, request).await?.value;
+        lacks_logs = sources.is_empty();
+    }
+    Ok(profile.map(|profile| Observation {
+        duration_nanos: time.end - time.start,
+        profile,
+        error_logs,
+        lacks_logs,
+    }))
 }
 
 fn suspect(diagnosis::Suspect { service, score, evidence }: diagnosis::Suspect) -> api::Suspect {
@@ -212,6 +233,7 @@ fn suspect(diagnosis::Suspect { service, score, evidence }: diagnosis::Suspect) 
             EvidenceKind::Failures => api::EvidenceKind::Failures,
             EvidenceKind::ErrorLogs => api::EvidenceKind::ErrorLogs,
             EvidenceKind::MissingCalls => api::EvidenceKind::MissingCalls,
+            EvidenceKind::MissingSpans => api::EvidenceKind::MissingSpans,
         };
         api::Evidence {
             kind,

@@ -49,7 +49,10 @@ fn query_text(parameters: &LogParameters) -> Result<String, QueryError> {
         None => r#"{service_name=~".+"}"#.to_owned(),
     };
     if let Some(level) = &parameters.level {
-        text += &format!(" | detected_level={}", quoted(&level.to_lowercase()));
+        text += &format!(
+            " | detected_level={}",
+            quoted(logql::standard_level(level).unwrap_or(&level.to_lowercase()))
+        );
     }
     if let Some(id) = &parameters.trace_id {
         let id = trace_id(id).map_err(|error| invalid("trace_id", error))?;

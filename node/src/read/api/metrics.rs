@@ -39,7 +39,10 @@ pub(super) async fn list_or_query(
     let start_ms = time_ms.start + (time_ms.end - time_ms.start) % step_ms;
     let (state, timeline) = (&context.state, Timeline { start_ms, end_ms: time_ms.end, step_ms });
     let limits = state.limits.clone();
-    let plan = state.env.tasks.blocking(move || Plan::range(&text, timeline, LOOKBACK_MS, &limits)).await?;
+    let plan = state.env.tasks.blocking(move || Plan::range(&text, timeline, LOOKBACK_MS, &limits)).await;
+    let plan = plan.map_err(|error| {
+        QueryError::new(error.kind, format!("invalid `query` or `step`: {}", error.message))
+    })?;
     let (timeout_ms, work) =
         (state.limits.timeout_ms, execute(state, &context.tenant, LeafOptions::default(), plan, render));
     let timed_out =
