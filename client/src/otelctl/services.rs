@@ -38,16 +38,19 @@ pub(crate) async fn show(
         limit: Some(*limit),
     };
     let response = client.service_statistics(&parameters).await?;
-    crate::print(output, &response, || render(&response, service.is_some()));
+    crate::print(output, &response, || render(&response, service.as_deref()));
     crate::warn(&response.warnings);
     Ok(())
 }
 
-fn render(response: &ServiceStatistics, is_one_service: bool) -> String {
+fn render(response: &ServiceStatistics, selected: Option<&str>) -> String {
     let range = format!("from {} to {}", whole_seconds(&response.start), whole_seconds(&response.end));
-    match &response.services[..] {
-        [] => format!("No spans or error logs {range}. Widen the range with --start."),
-        [service] if is_one_service => {
+    match (&response.services[..], selected) {
+        ([], None) => format!("No spans or error logs {range}. Widen the range with --start."),
+        ([], Some(name)) => {
+            format!("No spans or error logs of the service {name:?} {range}. `otelctl services` lists all.")
+        }
+        ([service], Some(_)) => {
             let heading =
                 format!("{} {range}; error logs: {}", service_name(&service.name), service.error_logs);
             let mut sections = vec![heading, render_operations(service)];
@@ -56,7 +59,7 @@ fn render(response: &ServiceStatistics, is_one_service: bool) -> String {
             );
             sections.join("\n\n")
         }
-        services if services.len() < response.total_services => {
+        (services, _) if services.len() < response.total_services => {
             format!(
                 "The busiest {} of {} services {range}\n\n{}",
                 services.len(),
@@ -64,12 +67,16 @@ fn render(response: &ServiceStatistics, is_one_service: bool) -> String {
                 render_services(services)
             )
         }
-        services => format!("Services {range}\n\n{}", render_services(services)),
+        (services, _) => format!("Services {range}\n\n{}", render_services(services)),
     }
 }
 
 fn service_name(name: &str) -> String {
     if name.is_empty() { "(no service.name)".to_owned() } else { cell(name) }
+}
+
+fn rate_text(per_second: f64) -> String {
+    if per_second > 0.0 && per_second < 0.01 { "<0.01/s".to_owned() } else { format!("{per_second:.2}/s") }
 }
 
 fn error_share(errors: u64, count: u64) -> String {
@@ -86,7 +93,7 @@ fn span_cells(
 ) -> impl Iterator<Item = String> {
     let percentiles =
         latency.as_ref().map(|latency| [latency.p50_ms, latency.p95_ms, latency.p99_ms].map(milliseconds));
-    let totals = [count.to_string(), format!("{rate:.2}/s"), error_share(*errors, *count)];
+    let totals = [count.to_string(), rate_text(*rate), error_share(*errors, *count)];
     totals.into_iter().chain(percentiles.unwrap_or_else(|| ["-"; 3].map(str::to_owned)))
 }
 
@@ -118,7 +125,7 @@ fn render_dependencies(dependencies: &[Dependency]) -> String {
             service_name(client),
             service_name(server),
             calls.to_string(),
-            format!("{rate:.2}/s"),
+            rate_text(*rate),
             error_share(*errors, *calls),
         ]);
     }
