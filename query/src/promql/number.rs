@@ -8,13 +8,30 @@ pub fn format_float(value: f64) -> String {
         "NaN".to_owned()
     } else if value.is_infinite() {
         if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned()
-    } else if (1.0..1e15).contains(&value.abs()) && value as i64 as f64 == value {
-        itoa::Buffer::new().format(value as i64).to_owned()
-    } else if (1e-4..1e15).contains(&value.abs()) {
-        // Several times faster than the standard library, and without an exponent in this range.
-        ryu::Buffer::new().format_finite(value).to_owned()
     } else {
-        value.to_string()
+        let mut text = String::new();
+        if push_ordinary(&mut text, value) { text } else { value.to_string() }
+    }
+}
+
+/// Appends `value` and returns true if it is zero or its magnitude is from 1e-4 to 1e15. Several times faster
+/// than the standard library; ryu writes no exponent in this range.
+fn push_ordinary(text: &mut String, value: f64) -> bool {
+    if value.to_bits() == 0 || ((1.0..1e15).contains(&value.abs()) && value as i64 as f64 == value) {
+        text.push_str(itoa::Buffer::new().format(value as i64));
+    } else if (1e-4..1e15).contains(&value.abs()) {
+        text.push_str(ryu::Buffer::new().format_finite(value));
+    } else {
+        return false;
+    }
+    true
+}
+
+/// Appends [`format_sample`] of `value`, without an allocation for ordinary magnitudes. The text needs no
+/// escaping in JSON.
+pub fn push_sample(text: &mut String, value: f64) {
+    if !push_ordinary(text, value) {
+        text.push_str(&format_sample(value));
     }
 }
 
@@ -53,12 +70,17 @@ mod tests {
             let value = (digits >> shift) as f64 * 10_f64.powi(exponent);
             let text = format_float(value);
             proptest::prop_assert_eq!((text.parse(), text.len()), (Ok(value), value.to_string().len()));
+            let mut pushed = String::from("[");
+            push_sample(&mut pushed, value);
+            proptest::prop_assert_eq!(pushed, format!("[{}", format_sample(value)));
         }
     }
 
     #[test]
     fn samples_are_written_as_prometheus_writes_them() {
         let cases = [
+            (0.0, "0"),
+            (-0.0, "-0"),
             (1.0, "1"),
             (0.5, "0.5"),
             (1e6, "1000000"),

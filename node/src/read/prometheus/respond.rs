@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http::header;
 use oteld_query::QueryError;
-use oteld_query::promql::number::format_sample;
+use oteld_query::promql::number::push_sample;
 use oteld_query::promql::{Data, ExemplarSeries, Labels, MatrixSeries, NativeHistogram, QueryOutput, Sample};
 use oteld_store::scan::ScanBudget;
 
@@ -119,15 +119,22 @@ pub(super) type ApiResult = Result<Success, ApiError>;
 
 /// Returns the `resultType` of a query result and a writer that serializes the result.
 fn query_result(data: Data) -> (&'static str, WriteNext) {
-    let one = |time_ms, text: String| -> WriteNext {
+    let whole = |text: String| -> WriteNext {
         Box::new(move |json| {
-            write_sample(json, time_ms, &text);
+            json.push_str(&text);
             false
         })
     };
+    let mut json = String::new();
     match data {
-        Data::Scalar { time_ms, value } => ("scalar", one(time_ms, format_sample(value))),
-        Data::String { time_ms, value } => ("string", one(time_ms, value)),
+        Data::Scalar { time_ms, value } => {
+            write_sample(&mut json, time_ms, value);
+            ("scalar", whole(json))
+        }
+        Data::String { time_ms, value } => {
+            write_timed(&mut json, time_ms, |json| write_string(json, &value));
+            ("string", whole(json))
+        }
         Data::Vector { time_ms, samples } => {
             ("vector", write_items(samples, move |json, one| write_vector_item(json, time_ms, one)))
         }
@@ -159,7 +166,7 @@ fn write_vector_item(json: &mut String, time_ms: i64, (labels, sample): &(Labels
     match sample {
         Sample::Float(value) => {
             json.push_str(",\"value\":");
-            write_sample(json, time_ms, &format_sample(*value));
+            write_sample(json, time_ms, *value);
         }
         Sample::Histogram(histogram) => {
             json.push_str(",\"histogram\":");
@@ -175,7 +182,7 @@ fn write_series(json: &mut String, series: &MatrixSeries) {
     if !series.samples.is_empty() {
         json.push_str(",\"values\":");
         write_list(json, series.samples.iter(), |json, (time_ms, value)| {
-            write_sample(json, *time_ms, &format_sample(*value));
+            write_sample(json, *time_ms, *value);
         });
     }
     if !series.histograms.is_empty() {
@@ -198,7 +205,7 @@ pub(super) fn exemplar_data(all: &[ExemplarSeries]) -> String {
             json.push_str("{\"labels\":");
             write_labels(json, &exemplar.labels);
             json.push_str(",\"value\":");
-            write_string(json, &format_sample(exemplar.value));
+            write_number(json, exemplar.value);
             json.push_str(",\"timestamp\":");
             write_time(json, exemplar.time_ms);
             json.push('}');
@@ -246,12 +253,24 @@ fn write_labels(json: &mut String, labels: &Labels) {
     json.push('}');
 }
 
-fn write_sample(json: &mut String, time_ms: i64, value: &str) {
+fn write_sample(json: &mut String, time_ms: i64, value: f64) {
+    write_timed(json, time_ms, |json| write_number(json, value));
+}
+
+/// Writes `[time, value]`.
+fn write_timed(json: &mut String, time_ms: i64, write_value: impl FnOnce(&mut String)) {
     json.push('[');
     write_time(json, time_ms);
     json.push(',');
-    write_string(json, value);
+    write_value(json);
     json.push(']');
+}
+
+/// Writes a sample value, which is a string in this API.
+fn write_number(json: &mut String, value: f64) {
+    json.push('"');
+    push_sample(json, value);
+    json.push('"');
 }
 
 /// Writes a native histogram sample as
@@ -261,9 +280,9 @@ fn write_histogram(json: &mut String, time_ms: i64, histogram: &NativeHistogram)
     json.push('[');
     write_time(json, time_ms);
     json.push_str(",{\"count\":");
-    write_string(json, &format_sample(histogram.count));
+    write_number(json, histogram.count);
     json.push_str(",\"sum\":");
-    write_string(json, &format_sample(histogram.sum));
+    write_number(json, histogram.sum);
     let buckets = histogram.buckets();
     if !buckets.is_empty() {
         json.push_str(",\"buckets\":");
@@ -276,7 +295,7 @@ fn write_histogram(json: &mut String, time_ms: i64, histogram: &NativeHistogram)
             });
             for value in [bucket.lower, bucket.upper, bucket.count] {
                 json.push(',');
-                write_string(json, &format_sample(value));
+                write_number(json, value);
             }
             json.push(']');
         });
