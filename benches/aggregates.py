@@ -19,7 +19,7 @@ import urllib.request
 
 from harness.command import run_main
 from harness.report import markdown
-from harness.server import OPENER, SETTLE_SECONDS_MAX, BenchmarkError, Server, free_address
+from harness.server import OPENER, SETTLE_SECONDS_MAX, BenchmarkError, Server, free_address, single_node_command
 from metrics.queries import EXPRESSIONS, INTERVAL_SECONDS
 from search.servers import Dataset
 
@@ -34,16 +34,8 @@ class Oteld(Server):
 
     def configure(self):
         self.address, self.otlp = free_address(), free_address()
-        settings = [
-            f"node.data_dir={self.data}",
-            "meta.replication_factor=1",
-            "listen.otlp_grpc=",
-            f"listen.otlp_http={self.otlp}",
-            f"listen.query={self.address}",
-            f"listen.node={free_address()}",
-            f"statistics.interval={self.interval}",
-        ]
-        return [[self.binary, "run", *(f"--set={setting}" for setting in settings)]]
+        settings = [f"statistics.interval={self.interval}"]
+        return [single_node_command(self.binary, self.data, self.address, self.otlp, free_address(), settings)]
 
     def flush(self):
         """Compares replicas, which flushes the memtables first, and waits for the compactions."""

@@ -25,7 +25,7 @@ import time
 import urllib.request
 
 from harness.report import markdown
-from harness.server import OPENER, Server, free_address
+from harness.server import OPENER, Server, free_address, single_node_command
 
 LATENCY_FAULTS = {"cpu_contention", "cpu_consumed", "network_delay"}
 REQUESTS_PER_BATCH = 50
@@ -36,18 +36,8 @@ class Oteld(Server):
 
     def configure(self):
         self.address, self.otlp, node = free_address(), free_address(), free_address()
-        settings = [
-            f"node.data_dir={self.data}",
-            "node.name=bench",
-            f"meta.members=bench={node}",
-            "meta.replication_factor=1",
-            f"listen.node={node}",
-            f"listen.query={self.address}",
-            f"listen.otlp_http={self.otlp}",
-            "listen.otlp_grpc=",
-            *self.options.set,
-        ]
-        return [[self.binary, "run", *(f"--set={setting}" for setting in settings)]]
+        settings = ["node.name=bench", f"meta.members=bench={node}", *self.options.set]
+        return [single_node_command(self.binary, self.data, self.address, self.otlp, node, settings)]
 
     def send(self, signal, body, content_type="application/json"):
         request = urllib.request.Request(f"http://{self.otlp}/v1/{signal}", body, {"Content-Type": content_type})

@@ -42,6 +42,19 @@ def peak_mib(process):
     return 0
 
 
+def single_node_command(binary, data, query, otlp_http, node, settings):
+    """Returns the command line of a one-node oteld cluster that listens on three addresses. `settings` are `key=value`."""
+    common = [
+        f"node.data_dir={data}",
+        "meta.replication_factor=1",
+        "listen.otlp_grpc=",
+        f"listen.otlp_http={otlp_http}",
+        f"listen.query={query}",
+        f"listen.node={node}",
+    ]
+    return [binary, "run", *(f"--set={setting}" for setting in common + settings)]
+
+
 class Server:
     """The processes of one server.
 

@@ -9,7 +9,15 @@ import time
 import urllib.error
 import urllib.request
 
-from harness.server import FULL_COMPACTION_SECONDS, OPENER, SETTLE_SECONDS_MAX, BenchmarkError, Server, free_address
+from harness.server import (
+    FULL_COMPACTION_SECONDS,
+    OPENER,
+    SETTLE_SECONDS_MAX,
+    BenchmarkError,
+    Server,
+    free_address,
+    single_node_command,
+)
 
 RETRY_SECONDS_MAX = 120
 
@@ -92,16 +100,11 @@ class Oteld(SignalServer):
         self.address, otlp = free_address(), free_address()
         self.ingest_url = f"http://{otlp}/v1/{self.signal}"
         settings = [
-            f"node.data_dir={self.data}",
-            "meta.replication_factor=1",
-            "listen.otlp_grpc=",
-            f"listen.otlp_http={otlp}",
-            f"listen.query={self.address}",
-            f"listen.node={free_address()}",
             f"storage.full_compaction_after={FULL_COMPACTION_SECONDS}s",
             f"query.timeout={self.options.timeout}s",
+            *self.options.set,
         ]
-        return [[self.binary, "run", *(f"--set={setting}" for setting in settings + self.options.set)]]
+        return [single_node_command(self.binary, self.data, self.address, otlp, free_address(), settings)]
 
     def flush(self):
         """Compares replicas, which flushes the memtables first."""
