@@ -26,8 +26,8 @@ pub struct StoreOptions {
     pub wal_retention_bytes: u64,
     /// Maximum number of flushed WAL files retained. Every flush starts a new file, however small.
     pub wal_retention_files: usize,
-    /// Size in bytes above which the active memtable is flushed. Appends are rejected when all memtables
-    /// together exceed twice this size.
+    /// Size in bytes above which the active memtable is flushed. During a flush, appends are delayed when all memtables
+    /// together exceed 1.5 times this size, and rejected at twice this size.
     pub memtable_bytes_max: u64,
     /// Number of event-time windows above which the active memtable is flushed; each window becomes a file.
     /// Appends are rejected when all memtables together exceed twice this number.

@@ -142,7 +142,8 @@ pub struct IngestConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StorageConfig {
-    /// Memtable size, including the index of its points, that triggers a flush. Writes are refused at twice this size.
+    /// Memtable size, including the index of its points, that triggers a flush. Writes slow down at 1.5 times this size
+    /// and are refused at twice this size.
     #[serde(with = "units::size")]
     pub memtable_bytes_max: u64,
     /// Free disk space below which the node refuses writes.

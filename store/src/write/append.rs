@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
@@ -17,6 +18,9 @@ use crate::memtable::MemPart;
 use crate::model::{AppliedBodies, RequestId, Signal, Window};
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
+
+/// Maximum delay of an append before a write stall. Fronts wait longer than this for a reply.
+const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The outcome of appending one request part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +68,9 @@ impl Engine {
         if let Some(part) = parts.iter().find(|part| **part >= count) {
             return Err(AppendError::Format(format!("part index {part} is out of range for {count} parts")));
         }
+        if origin == Origin::Client {
+            self.throttle().await;
+        }
         let mut answers: Vec<Option<AppendOutcome>> = vec![None; parts.len()];
         let mut open: Vec<usize> = (0..parts.len()).collect();
         while !open.is_empty() {
@@ -87,6 +94,16 @@ impl Engine {
             }
         }
         Ok(answers.into_iter().map(|answer| answer.expect("every part has an outcome")).collect())
+    }
+
+    /// Delays an append while a flush is running and a write stall is near. Without this, a fast sender would fill the
+    /// memtable at full speed and then wait for the rest of the flush at once, which can exceed its timeout.
+    async fn throttle(&self) {
+        let delay = write_delay(self.state.lock().memtable_bytes(), self.options.memtable_bytes_max);
+        if !delay.is_zero() {
+            // The lock is free when no flush is running, so the delay ends with the flush.
+            let _ = tokio::time::timeout(delay, self.flushing.lock()).await;
+        }
     }
 
     /// Checks the request parts that have no outcome yet (`open`) for duplicates. Marks the new ones as in
@@ -208,6 +225,15 @@ impl Engine {
     }
 }
 
+/// Returns the delay of an append, given the bytes in all memtables and the size of a full one.
+///
+/// The delay starts at 1.5 memtables and reaches [`WRITE_DELAY_MAX`] at the write stall, 2 memtables. It grows with the
+/// cube of the excess, so that a flush that is only slightly behind costs little throughput.
+fn write_delay(unflushed_bytes: u64, memtable_bytes_max: u64) -> Duration {
+    let memtables = unflushed_bytes as f64 / memtable_bytes_max.max(1) as f64;
+    WRITE_DELAY_MAX.mul_f64((2.0 * (memtables - 1.5)).clamp(0.0, 1.0).powi(3))
+}
+
 /// Looks up `requests` in one segment and adds the results to `found`, skipping ids that the segment's filter
 /// rules out.
 fn look_up_in_segment(
@@ -227,4 +253,15 @@ fn look_up_in_segment(
         id.shards.iter().for_each(|shard| bodies.insert(id.digest, *shard));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_write_delay_rises_from_zero_to_its_maximum_before_a_stall() {
+        let delays_ms = [0, 150, 155, 175, 200, 900].map(|bytes| write_delay(bytes, 100).as_millis());
+        assert_eq!(delays_ms, [0, 0, 1, 125, 1000, 1000]);
+    }
 }

@@ -16,6 +16,8 @@ const EMFILE: i32 = 24;
 pub(crate) enum Stop {
     Reads(PathBuf),
     Writes(PathBuf),
+    /// Writes of any file in this directory.
+    WritesUnder(PathBuf),
 }
 
 #[derive(Debug, Default)]
@@ -158,6 +160,7 @@ impl DiskFile for GatedFile {
 
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.disk.pass(&Stop::Writes(self.path.clone()));
+        self.path.parent().into_iter().for_each(|dir| self.disk.pass(&Stop::WritesUnder(dir.to_owned())));
         self.file.write_all_at(offset, bytes)
     }
 

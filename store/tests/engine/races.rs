@@ -89,3 +89,29 @@ async fn a_dropped_store_keeps_its_directory_until_its_last_write_is_done() {
     };
     assert_eq!(store.boot().counter, 2);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_slow_down_before_a_slow_flush_stalls_them() {
+    let mut world = World::new(9);
+    world.options.memtable_bytes_max = 256 << 10;
+    let disk = GatedDisk::new(world.disk.clone());
+    let store = Store::open(env(&world, &disk), world.options.clone()).await.unwrap();
+    let fill = async |world: &mut World, bytes: u64| {
+        while store.status().memtable_bytes < bytes {
+            let request = request(world);
+            world.append(&store, &request).await;
+        }
+    };
+    fill(&mut world, 490 << 10).await;
+
+    disk.close(Stop::WritesUnder("/data/segments".into()));
+    let flushing = store.clone();
+    let flush = world.env().tasks.spawn(async move { flushing.flush().await });
+    disk.until_stopped().await;
+    let (delayed, started) = (request(&world), tokio::time::Instant::now());
+    let outcome = store.append(&delayed.batch(), &[0]).await;
+    let elapsed = started.elapsed();
+    disk.open_gate();
+    assert!(outcome.is_ok() && elapsed >= Duration::from_millis(500), "{outcome:?} after {elapsed:?}");
+    flush.await.unwrap().unwrap();
+}
