@@ -85,7 +85,7 @@ pub struct ClusterStatus {
 /// Retention of one signal: a tenant's override, or the cluster default if `tenant` is absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RetentionStatus {
-    /// `metrics`, `logs` or `traces`.
+    /// `metrics`, `logs`, `traces`, `rollups-1h` or `rollups-5m`.
     pub signal: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
@@ -353,9 +353,9 @@ pub struct ChangeReplicas {
 /// Request to change a signal's retention, for one tenant or as the cluster default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeRetention {
-    /// `metrics`, `logs` or `traces`.
+    /// `metrics`, `logs`, `traces`, `rollups-1h` or `rollups-5m`.
     pub signal: String,
-    /// Retention period, such as `36h`, `30d`, `2w` or `forever`; absent to remove a tenant's override.
+    /// Retention period, such as `36h`, `30d`, `2w` or `forever`; absent to remove an override or disable rollups.
     #[serde(default)]
     pub keep: Option<String>,
     #[serde(default)]

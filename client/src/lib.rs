@@ -5,6 +5,7 @@ pub mod analysis;
 pub mod data;
 pub mod openapi;
 pub mod profile;
+pub mod rollups;
 pub mod services;
 #[cfg(feature = "http")]
 pub mod client;

@@ -62,6 +62,7 @@ fn add_analysis(api: &mut Builder) {
         "Get the rate, errors and latency of services",
     )
     .query::<services::ServiceParameters>();
+    api.get::<crate::rollups::Rollups>(crate::rollups::ROLLUPS_PATH, "Get the state of rollups");
 }
 
 fn add_cluster(api: &mut Builder) {

@@ -4,6 +4,7 @@
 //! serialize as numbers. Random ids serialize as text in human-readable formats and as 16 bytes otherwise.
 
 mod log_position;
+pub mod rollup;
 
 use std::fmt;
 use std::str::FromStr;

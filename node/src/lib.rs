@@ -11,7 +11,7 @@ pub mod peers;
 pub mod storage;
 pub mod write;
 pub mod read;
-pub mod statistics;
+pub mod derived;
 pub mod moves;
 pub mod admin;
 

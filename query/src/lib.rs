@@ -126,6 +126,7 @@ pub struct LeafContext<'a> {
 pub struct LeafCaches {
     trace_vectors: analysis::VectorCache,
     fingerprints: analysis::statistics::fingerprints::FingerprintCache,
+    row_counts: promql::rollup::RowCountCache,
 }
 
 impl LeafCaches {

@@ -41,8 +41,17 @@ impl TestStore {
 
     /// Appends one request to the memtable.
     pub(crate) async fn append(&self, request: RequestId, parts: impl IntoIterator<Item = (Shard, Rows)>) {
+        self.append_to(&Tenant::default(), request, parts).await;
+    }
+
+    pub(crate) async fn append_to(
+        &self,
+        tenant: &Tenant,
+        request: RequestId,
+        parts: impl IntoIterator<Item = (Shard, Rows)>,
+    ) {
         let part =
-            |(shard, rows)| PartRows { request, digest: 1, tenant: Tenant::default(), shard, epoch: 0, rows };
+            |(shard, rows)| PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 0, rows };
         let parts: Vec<PartRows> = parts.into_iter().map(part).collect();
         let batch = Batch::encode(parts[0].rows.signal(), parts);
         self.store.append(&batch, &(0..batch.parts().len()).collect::<Vec<_>>()).await.unwrap();

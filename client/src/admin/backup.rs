@@ -12,6 +12,7 @@
 //! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
 //! in the query string and respond with 422 if the file is corrupt.
 
+use oteld_ids::rollup::retention_parent;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +82,7 @@ impl BackupSources {
                 .find(|of| of.signal == signal && of.tenant.as_deref() == tenant)
                 .map(|of| of.floor_unix_nano)
         };
-        find(tenant).or_else(|| find(None)).unwrap_or(0)
+        find(tenant).or_else(|| find(tenant.and_then(retention_parent))).or_else(|| find(None)).unwrap_or(0)
     }
 
     /// Returns the shard layout that covers the given event time.

@@ -8,6 +8,7 @@ use crate::analysis::{
     Errors, SIMILAR_PATH, SimilarParameters, SimilarTraces,
 };
 use crate::data::{NoParameters, Time};
+use crate::rollups::{ROLLUPS_PATH, Rollups};
 use crate::services::{STATISTICS_PATH, ServiceParameters, ServiceStatistics};
 
 /// Parameters of Loki's `patterns` endpoint. The times must be absolute.
@@ -62,6 +63,10 @@ impl Client {
         parameters: &ServiceParameters,
     ) -> Result<ServiceStatistics, ClientError> {
         self.get_with(STATISTICS_PATH, parameters).await
+    }
+
+    pub async fn rollups(&self) -> Result<Rollups, ClientError> {
+        self.get_with(ROLLUPS_PATH, &NoParameters {}).await
     }
 
     pub async fn log_patterns(&self, parameters: &PatternParameters) -> Result<Patterns, ClientError> {

@@ -85,6 +85,9 @@ Examples:
         #[command(subcommand)]
         command: RetentionCommand,
     },
+    /// Show which days of metrics have rollups. `retention set` enables them.
+    #[command(after_help = "Examples:\n  otelctl retention set rollups-1h 1y\n  otelctl rollups")]
+    Rollups,
     /// Back up all data incrementally to a directory or bucket.
     Backup(BackupArguments),
     /// Restore a backup into a cluster of any size, keeping its existing data.
@@ -192,17 +195,19 @@ Example:
 pub(crate) enum RetentionCommand {
     /// List the default retention of each signal and all tenant overrides.
     List,
-    /// Set the retention period of metrics, logs or traces. Older data is deleted in two-hour windows.
+    /// Set the retention period of metrics, logs, traces or rollups. Older data is deleted in two-hour windows.
     #[command(after_help = "\
 With --tenant, sets an override for that tenant; pass `everyone` as the period to remove the override.
 Shortening a retention period (the default is `forever`) requires --yes.
+Setting a period for rollups enables them; `off` disables them, and they expire with the default of metrics.
 
 Examples:
+  otelctl retention set rollups-1h 1y
   otelctl retention set logs 30d --yes
   otelctl retention set traces forever
   otelctl --tenant shop retention set logs 1w --yes")]
     Set {
-        #[arg(value_parser = ["metrics", "logs", "traces"])]
+        #[arg(value_parser = ["metrics", "logs", "traces", "rollups-1h", "rollups-5m"])]
         signal: String,
         /// Retention period such as 36h, 30d, 2w or `forever`; `everyone` removes a tenant's override.
         keep: String,

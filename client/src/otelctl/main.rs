@@ -8,6 +8,7 @@ mod diagnose;
 mod explain;
 mod objects;
 mod query_table;
+mod rollups;
 mod services;
 mod status_table;
 mod storage_arguments;
@@ -138,9 +139,11 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             print(output, &retention, || status_table::retention(&retention));
         }
         Command::Retention { command: RetentionCommand::Set { signal, keep, yes } } => {
+            let removal =
+                if signal.starts_with("rollups") && arguments.tenant.is_none() { "off" } else { "everyone" };
             let change = ChangeRetention {
                 signal: signal.clone(),
-                keep: Some(keep.clone()).filter(|keep| keep != "everyone"),
+                keep: Some(keep.clone()).filter(|keep| keep != removal),
                 tenant: arguments.tenant.clone(),
                 may_delete: *yes,
             };
@@ -161,6 +164,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
         Command::Cardinality(selection) => cardinality::show(&client, selection, output).await?,
+        Command::Rollups => rollups::show(&client, output).await?,
         Command::Services(arguments) => services::show(&client, arguments, output).await?,
         Command::Similar(arguments) => analysis::similar(&client, arguments, output).await?,
         Command::Errors(arguments) => analysis::errors(&client, arguments, output).await?,

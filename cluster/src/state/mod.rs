@@ -42,8 +42,9 @@ pub use types::{
 /// - 10: purged copies of shared objects; the record of a removed stateless front is deleted;
 /// - 11: dictionary-encoded series in batches and segments, and their inverted index;
 /// - 12: series sorted by resource in segments;
-/// - 13: separate histogram columns in segments; queries for source versions and service statistics.
-pub const FEATURE_LEVEL: u32 = 13;
+/// - 13: separate histogram columns in segments; queries for source versions and service statistics;
+/// - 14: rollups.
+pub const FEATURE_LEVEL: u32 = 14;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Retention periods and the retention floors derived from them. A floor never decreases, even if the period
 //! is extended.
 
+use oteld_ids::rollup::{Resolution, retention_parent};
 use oteld_ids::{Signal, Window};
 
 use super::ClusterState;
@@ -31,17 +32,29 @@ impl ClusterState {
     /// Returns the tenant's retention floor in Unix nanoseconds. Rows with an earlier event time have
     /// expired.
     pub fn floor(&self, tenant: &str, signal: Signal) -> u64 {
-        let everyone = self.floors.get(&signal).copied().unwrap_or(0);
-        self.own_floor(tenant, signal).unwrap_or(everyone)
+        self.own_floor(tenant, signal).unwrap_or_else(|| self.inherited_floor(tenant, signal))
+    }
+
+    /// Returns the floor that applies to a tenant without its own: that of its rollup resolution, or the default.
+    pub(super) fn inherited_floor(&self, tenant: &str, signal: Signal) -> u64 {
+        let of_parent = retention_parent(tenant).and_then(|parent| self.own_floor(parent, signal));
+        of_parent.or(self.floors.get(&signal).copied()).unwrap_or(0)
+    }
+
+    /// Returns the retention period of a tenant's rollups in seconds, 0 for forever; `None` if they are disabled.
+    pub fn rollup_retention_seconds(&self, owner: &str, resolution: Resolution) -> Option<u64> {
+        let of =
+            |tenant: &str| self.tenants.get(tenant)?.limits.retention_seconds.get(&Signal::Metrics).copied();
+        of(&resolution.tenant(owner)).or_else(|| of(resolution.default_tenant()))
     }
 
     /// Returns the tenant's own retention floor in Unix nanoseconds, or `None` if the default applies. A
     /// tenant has its own if it overrides the retention period or its cutoff is later than the default.
     pub fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
-        let everyone = self.floors.get(&signal).copied().unwrap_or(0);
         let entry = self.tenants.get(tenant)?;
         let own = entry.floors.get(&signal).copied().unwrap_or(0);
-        (entry.limits.retention_seconds.contains_key(&signal) || own > everyone).then_some(own)
+        (entry.limits.retention_seconds.contains_key(&signal) || own > self.inherited_floor(tenant, signal))
+            .then_some(own)
     }
 
     /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` is worth

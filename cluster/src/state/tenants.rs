@@ -29,11 +29,14 @@ impl ClusterState {
         if known != *expect {
             return Err(Rejected::Differs { what: format!("limits of tenant {tenant}"), actual: None });
         }
+        // The tenant's own retention floors apply from now on, so start them at the inherited floors.
+        let signals = limits.retention_seconds.keys();
+        let inherited: Vec<_> =
+            signals.map(|signal| (*signal, self.inherited_floor(&tenant, *signal))).collect();
         let entry = self.tenants.entry(tenant).or_default();
-        // The tenant's own retention floors apply from now on, so start them at the default floors.
-        for signal in limits.retention_seconds.keys() {
-            let floor = entry.floors.entry(*signal).or_default();
-            *floor = self.floors.get(signal).copied().unwrap_or(0).max(*floor);
+        for (signal, inherited) in inherited {
+            let floor = entry.floors.entry(signal).or_default();
+            *floor = inherited.max(*floor);
         }
         entry.limits = limits;
         Ok(Applied::Done)

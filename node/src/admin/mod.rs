@@ -7,6 +7,7 @@ mod membership;
 mod orphans;
 pub mod recovery;
 mod settings;
+mod rollups;
 pub mod backup;
 pub mod compare;
 pub mod topology;

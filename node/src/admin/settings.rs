@@ -7,9 +7,11 @@ use oteld_cluster::command::Command;
 use oteld_cluster::plan::place_new;
 use oteld_cluster::retention::{CONFIRMED_TIME, LEAP_MAX, parse_retention, retention_text};
 use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retention_setting};
+use oteld_ids::rollup::Resolution;
 use oteld_ids::{Signal, Window};
 
 use super::gather::Gatherer;
+use super::rollups;
 use super::topology::AdminError;
 
 /// Maximum replication factor.
@@ -72,6 +74,9 @@ impl Gatherer {
     ) -> Result<ChangeResponse, AdminError> {
         let (command, mut message) = retention_command(&self.meta.state(), &change)?;
         self.commit(command).await?;
+        if let Some(warning) = rollups::check_raw_retention(&self.meta.state(), change.tenant.as_deref()) {
+            message = format!("{message}. Warning: {warning}");
+        }
         if let Some(paused) = self.meta.status().await.and_then(|status| status.retention_waits) {
             message = format!("{message}, but {paused}");
         }
@@ -201,9 +206,18 @@ fn retention_command(
     state: &ClusterState,
     change: &ChangeRetention,
 ) -> Result<(Command, String), AdminError> {
+    if change.tenant.as_ref().is_some_and(|tenant| tenant.is_empty() || tenant.contains('/')) {
+        return Err(AdminError::Invalid("a tenant name must not be empty or contain a slash".to_owned()));
+    }
+    if let Some(resolution) =
+        Resolution::ALL.into_iter().find(|resolution| resolution.name() == change.signal)
+    {
+        return rollups::retention_command(state, resolution, change);
+    }
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == change.signal);
     let signal = signal.ok_or_else(|| {
-        let names = Signal::ALL.map(Signal::name).join(", ");
+        let names =
+            [&Signal::ALL.map(Signal::name)[..], &Resolution::ALL.map(Resolution::name)].concat().join(", ");
         AdminError::Invalid(format!("unknown signal `{}`; expected one of {names}", change.signal))
     })?;
     let own = change.keep.as_deref().map(parse_retention).transpose();

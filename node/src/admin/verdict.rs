@@ -95,9 +95,11 @@ pub(super) fn retention(state: &ClusterState) -> Vec<RetentionStatus> {
         floor_unix_nano: state.floors.get(&signal).copied().unwrap_or(0),
     });
     let own = state.tenants.iter().flat_map(|(tenant, entry)| {
-        entry.limits.retention_seconds.iter().map(|(signal, seconds)| RetentionStatus {
-            signal: signal.name().to_owned(),
-            tenant: Some(tenant.clone()),
+        let rollups = oteld_ids::rollup::Resolution::split_tenant(tenant);
+        let owner = rollups.map_or(&**tenant, |(owner, _)| owner);
+        entry.limits.retention_seconds.iter().map(move |(signal, seconds)| RetentionStatus {
+            signal: rollups.map_or(signal.name(), |(_, resolution)| resolution.name()).to_owned(),
+            tenant: (!owner.is_empty()).then(|| owner.to_owned()),
             seconds: *seconds,
             floor_unix_nano: state.floor(tenant, *signal),
         })

@@ -41,6 +41,7 @@ pub struct Config {
     pub object_store: ObjectStoreConfig,
     pub query: QueryConfig,
     pub statistics: StatisticsConfig,
+    pub rollups: RollupConfig,
     pub telemetry: TelemetryConfig,
 }
 
@@ -202,6 +203,15 @@ pub struct ObjectStoreConfig {
 pub struct StatisticsConfig {
     /// Interval at which this front stores the statistics of finished minutes. 0 disables that; use it on all fronts if
     /// another generator writes `traces_spanmetrics_*` or `traces_service_graph_*`.
+    #[serde(with = "units::duration")]
+    pub interval: Duration,
+}
+
+/// The building of rollups. `otelctl retention set` enables them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RollupConfig {
+    /// Interval at which this front looks for days whose rollups are missing or outdated. 0 disables that.
     #[serde(with = "units::duration")]
     pub interval: Duration,
 }
@@ -399,6 +409,12 @@ impl Default for ObjectStoreConfig {
 impl Default for StatisticsConfig {
     fn default() -> Self {
         StatisticsConfig { interval: Duration::from_mins(1) }
+    }
+}
+
+impl Default for RollupConfig {
+    fn default() -> Self {
+        RollupConfig { interval: Duration::from_mins(1) }
     }
 }
 

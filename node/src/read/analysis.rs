@@ -15,8 +15,17 @@ pub(crate) async fn run<R: Request<Reply: Send + 'static> + 'static>(
     tenant: &Tenant,
     request: R,
 ) -> Result<MergedResult<R::Reply>, QueryError> {
-    let responses =
-        state.leaf_client.query(tenant, LeafRequest::Analysis(request.into()), LeafOptions::default());
+    run_with(state, tenant, request, LeafOptions::default()).await
+}
+
+/// Same as [`run`], with the consistency and timeout of `options`.
+pub(super) async fn run_with<R: Request<Reply: Send + 'static> + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    request: R,
+    options: LeafOptions,
+) -> Result<MergedResult<R::Reply>, QueryError> {
+    let responses = state.leaf_client.query(tenant, LeafRequest::Analysis(request.into()), options);
     let LeafResponses { replies, incomplete, bytes_scanned, budget, .. } = responses.await?;
     let _merging = time_stage(&state.env.stages, Stage::Merge);
     let merge =

@@ -15,8 +15,9 @@ use oteld_env::{Stage, Stages};
 use oteld_ids::{NodeId, ReplicaId};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{LeafRequest as WireRequest, Refusal, ShardEpoch};
+use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, traceql};
-use oteld_store::model::{Shard, Tenant};
+use oteld_store::model::{Resolution, Shard, Signal, Tenant};
 use oteld_store::scan::{QueryMemory, ScanBudget};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -388,6 +389,17 @@ impl LeafClient for FanOut {
 
     fn has_source_versions(&self) -> bool {
         self.view.feature_level() >= 13
+    }
+
+    fn rollup_policy(&self, Tenant(tenant): &Tenant) -> RollupPolicy {
+        let state = self.view.state();
+        let tier = |resolution: Resolution| {
+            let retention_seconds = state.rollup_retention_seconds(tenant, resolution)?;
+            let floor_unix_nano = state.floor(&resolution.tenant(tenant), Signal::Metrics);
+            Some((resolution, RollupTier { retention_seconds, floor_unix_nano }))
+        };
+        let tiers = Resolution::ALL.into_iter().filter_map(tier).collect();
+        RollupPolicy { tiers, floor_unix_nano: state.floor(tenant, Signal::Metrics) }
     }
 
     async fn query(

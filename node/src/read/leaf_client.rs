@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use oteld_env::Env;
+use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError};
 use oteld_store::model::Tenant;
@@ -32,6 +33,8 @@ pub struct LeafOptions {
     pub eventual: bool,
     /// Request timeout, capped by the configured query timeout.
     pub timeout_ms: Option<u64>,
+    /// Reads no rollups, even if the raw points have expired.
+    pub only_raw: bool,
 }
 
 /// Runs the storage-side part of a query on all shards. Production fans out to the cluster; tests use
@@ -60,6 +63,11 @@ pub trait LeafClient: Send + Sync {
     /// Returns whether all storage nodes can report the versions of their data.
     fn has_source_versions(&self) -> bool {
         true
+    }
+
+    /// Returns the rollup settings of a tenant. By default, it has no rollups.
+    fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
+        RollupPolicy::default()
     }
 }
 

@@ -7,15 +7,18 @@ use oteld_env::Env;
 use oteld_query::result_cache::ResultCache;
 use oteld_store::batch::SeriesCache;
 use oteld_store::scan::QueryMemory;
+use tokio_util::sync::CancellationToken;
 
 use crate::cluster_view::ClusterView;
 use crate::config::Config;
+use crate::derived::DataAccess;
+use crate::derived::rollups::RollupWriter;
+use crate::derived::statistics::StatisticsWriter;
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
 use crate::read::slow_log::SlowLog;
-use crate::statistics::StatisticsWriter;
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
 use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
@@ -32,6 +35,7 @@ pub(super) struct Front {
     pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
     pub statistics: StatisticsWriter,
+    pub rollups: RollupWriter,
 }
 
 impl Front {
@@ -91,9 +95,22 @@ impl Front {
             results: Arc::new(ResultCache::new(config.query.cache_bytes_max)),
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
+        let data = DataAccess { read: read.clone(), ingest };
         let (interval, counters) = (config.statistics.interval, Arc::default());
-        let statistics = StatisticsWriter { read: read.clone(), ingest, interval, counters };
-        Front { receive, read, query_memory, slow_log, restore, statistics }
+        let statistics = StatisticsWriter { data: data.clone(), interval, counters };
+        let (name, interval) = (config.node.name.clone(), config.rollups.interval);
+        let rollups = RollupWriter { data, view: view.clone(), name, interval, counters: Arc::default() };
+        Front { receive, read, query_memory, slow_log, restore, statistics, rollups }
+    }
+
+    /// Starts the enabled background tasks. They end when `stop` is cancelled.
+    pub(super) fn spawn_tasks(&self, env: &Env, stop: &CancellationToken) {
+        if !self.statistics.interval.is_zero() {
+            env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.statistics.clone().run()));
+        }
+        if !self.rollups.interval.is_zero() {
+            env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.rollups.clone().run()));
+        }
     }
 
     /// Returns the RPC handler that other front nodes call to check whether a log request is a retry.

@@ -150,9 +150,7 @@ impl Node {
             let refresh = metrics.cluster().refresh(gatherer);
             env.tasks.spawn(stop.clone().run_until_cancelled_owned(refresh));
         }
-        if let Some(front) = front.filter(|_| !config.statistics.interval.is_zero()) {
-            env.tasks.spawn(stop.clone().run_until_cancelled_owned(front.statistics.clone().run()));
-        }
+        front.iter().for_each(|front| front.spawn_tasks(&env, &stop));
         let asking = stop.clone();
         env.tasks.spawn(async move {
             asking.run_until_cancelled(detector.run()).await;

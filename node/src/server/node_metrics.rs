@@ -18,11 +18,12 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::config::{Config, Role};
+use crate::derived::rollups::RollupCounters;
+use crate::derived::statistics::StatisticsCounters;
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 use crate::server::cluster_metrics::ClusterMetrics;
 use crate::server::connections::Connections;
 use crate::server::front::Front;
-use crate::statistics::StatisticsCounters;
 use crate::storage::service::StorageParts;
 use crate::telemetry::metrics::{Metric, MetricSource, to_text};
 use crate::telemetry::stages::StageCollector;
@@ -285,6 +286,19 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
         metrics
             .push(Metric::counter("oteld.query.cache_steps", "{step}", help, steps).with("result", result));
     }
+    add_derived(front, metrics);
+    let help = "Queries that took longer than `query.slow_threshold`.";
+    for (api, count) in front.slow_log.counts() {
+        metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));
+    }
+    let help = "Query responses that may lack rows because shards were unavailable.";
+    for (api, count) in front.slow_log.partial_counts() {
+        metrics.push(Metric::counter("oteld.query.partial", "{query}", help, count).with("api", api));
+    }
+}
+
+/// Adds the metrics of the tasks that derive data from stored rows.
+fn add_derived(front: &Front, metrics: &mut Vec<Metric>) {
     let StatisticsCounters { minutes_stored, minutes_skipped, failures } = &*front.statistics.counters;
     let help =
         "Minutes of service statistics that this front stored, or skipped because of their cardinality.";
@@ -301,14 +315,21 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
         help,
         failures.load(Ordering::Relaxed),
     ));
-    let help = "Queries that took longer than `query.slow_threshold`.";
-    for (api, count) in front.slow_log.counts() {
-        metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));
-    }
-    let help = "Query responses that may lack rows because shards were unavailable.";
-    for (api, count) in front.slow_log.partial_counts() {
-        metrics.push(Metric::counter("oteld.query.partial", "{query}", help, count).with("api", api));
-    }
+    let RollupCounters { days_built, failures } = &*front.rollups.counters;
+    let help = "Days of a tenant's metrics whose rollups this front built or updated.";
+    metrics.push(Metric::counter(
+        "oteld.rollups.days_built",
+        "{day}",
+        help,
+        days_built.load(Ordering::Relaxed),
+    ));
+    let help = "Rounds in which this front could not update all rollups.";
+    metrics.push(Metric::counter(
+        "oteld.rollups.failures",
+        "{round}",
+        help,
+        failures.load(Ordering::Relaxed),
+    ));
 }
 
 fn socket_metrics(socket: &Connections, metrics: &mut Vec<Metric>) {

@@ -19,6 +19,7 @@ use http::{HeaderMap, StatusCode, header};
 use oteld_client::admin::ErrorBody;
 use oteld_client::admin::backup::{RESTORE_PATH, RestoreParameters, RestoreProgress, SEGMENT_TYPE};
 use oteld_env::Env;
+use oteld_ids::rollup::{owner_of, retention_parent};
 use oteld_store::model::{RequestId, Rows, Shard, Split, Tenant};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
 use tokio::sync::mpsc;
@@ -84,7 +85,8 @@ impl Selection {
     /// Returns the selected event times of a tenant, without those that had expired in the source cluster.
     fn times(&self, tenant: &Tenant) -> Range<u64> {
         let RestoreParameters { start_unix_nano, end_unix_nano, floor_unix_nano, .. } = self.parameters;
-        let floor = self.tenant_floors.get(tenant).copied().unwrap_or(floor_unix_nano);
+        let of_parent = || self.tenant_floors.get(&Tenant::new(retention_parent(&tenant.0)?));
+        let floor = self.tenant_floors.get(tenant).or_else(of_parent).copied().unwrap_or(floor_unix_nano);
         start_unix_nano.max(floor)..end_unix_nano.unwrap_or(u64::MAX)
     }
 
@@ -96,7 +98,7 @@ impl Selection {
             let group = &segment.groups()[*group];
             let times = self.times(&group.tenant);
             self.shards.as_ref().is_none_or(|shards| shards.contains(&group.shard))
-                && tenant.as_ref().is_none_or(|tenant| **tenant == *group.tenant.0)
+                && tenant.as_ref().is_none_or(|tenant| tenant == owner_of(&group.tenant.0))
                 && signal.as_ref().is_none_or(|signal| signal == segment.info().signal.name())
                 && *time_unix_nano.start() < times.end
                 && *time_unix_nano.end() >= times.start

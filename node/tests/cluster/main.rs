@@ -29,5 +29,6 @@ mod load;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod process;
+mod rollups;
 mod send;
 mod show;

@@ -25,8 +25,8 @@ impl Front {
             return Err(format!("{path}: {status}: {body}"));
         }
         let body: Value = serde_json::from_str(&body).map_err(|error| format!("{path}: {error}: {body}"))?;
-        let says_partial =
-            ["warnings", "errors", "message"].iter().find(|key| body.get(key).is_some_and(|v| !v.is_null()));
+        let has_content = |value: &Value| !value.is_null() && !value.as_array().is_some_and(Vec::is_empty);
+        let says_partial = ["warnings", "errors", "message"].iter().find(|key| has_content(&body[key]));
         match says_partial {
             Some(key) => Err(format!("{path}: partial: {}", body[key])),
             None => Ok(body),

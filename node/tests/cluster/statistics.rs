@@ -113,6 +113,52 @@ async fn statistics_include_every_window_of_an_unflushed_request() {
     assert_eq!(statistics(cluster.front(2)).await, (json!([["db", 0, 0, 10]]), 10));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hourly_statistics_outlive_those_of_minutes() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("statistics: { interval: 1s }");
+        node.configure("rollups: { interval: 200ms }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let (front, start) = (cluster.front(1), (now() / HOUR / 24 - 5) * 24 * HOUR + 23 * HOUR);
+    for minute in 0..90 {
+        front.store(&span("db", 1 + u128::from(minute), 2, start + minute * 60 * SECOND), Way::Grpc).await;
+    }
+    front.store(&span("db", 1000, 2, now() - HOUR), Way::Grpc).await;
+    let read = async |parameters: &[(&str, &str)]| front.ask("/api/v1/services/stats", parameters).await;
+    let before = until("the statistics are stored", async || {
+        let body = read(&[("start", "7d")]).await?;
+        if body["scanned_minutes"] == 0 {
+            Ok(body["services"][0]["requests"].clone())
+        } else {
+            Err(body.to_string())
+        }
+    })
+    .await;
+    assert_eq!(cluster.change("retention", json!({ "signal": "rollups-1h", "keep": "1y" })).await.0, 200);
+    cluster.until_rollups_are_built(2).await;
+
+    // The metrics expire first, and then the spans from which they could be computed again.
+    for (signal, scanned_minutes) in [("metrics", 90), ("traces", 0)] {
+        let change = json!({ "signal": signal, "keep": "2d", "may_delete": true });
+        assert_eq!(cluster.change("retention", change).await.0, 200);
+        until("the data expires", async || {
+            let body = read(&[("start", "7d")]).await?;
+            let after = &body["services"][0]["requests"];
+            let is_same = (&after["count"], &after["errors"], &after["latency"])
+                == (&json!(91), &json!(91), &before["latency"]);
+            if is_same && body["scanned_minutes"] == scanned_minutes { Ok(()) } else { Err(body.to_string()) }
+        })
+        .await;
+    }
+    let [first, last] =
+        [start + 20 * 60 * SECOND, start + 25 * 60 * SECOND].map(|nanos| (nanos / SECOND).to_string());
+    let body = read(&[("start", &first), ("end", &last)]).await.unwrap();
+    assert_eq!(body["services"][0]["requests"]["count"], 60, "the range is widened to the hour: {body}");
+}
+
 async fn check_jaeger_monitor(front: &Front, end_ms: u64) {
     let end_ms = end_ms.to_string();
     let range = [("endTs", &*end_ms), ("lookback", "0"), ("ratePer", "60000"), ("groupByOperation", "true")];

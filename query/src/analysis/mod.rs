@@ -16,6 +16,7 @@ pub mod similar;
 pub mod operations;
 pub mod diagnosis;
 pub mod versions;
+pub(crate) mod own_series;
 pub mod statistics;
 
 #[cfg(test)]
@@ -23,6 +24,7 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
+use crate::promql::rollup;
 use crate::{LeafCaches, LeafContext, Partitioning, QueryError, QueryErrorKind};
 use statistics::{checkpoints, compute, fingerprints, series};
 pub use trace::{Operation, TraceOverview};
@@ -85,6 +87,8 @@ analyses! {
     Checkpoints: checkpoints::CheckpointsRequest => checkpoints::Checkpoints,
     Compute: compute::ComputeRequest => statistics::Aggregates,
     Stored: series::StoredRequest => series::StoredTotals,
+    Coverage: rollup::CoverageRequest => rollup::Coverage,
+    Rollups: rollup::BuildRequest => rollup::NewBlocks,
 }
 
 impl LeafRequest {
@@ -98,8 +102,12 @@ impl LeafRequest {
             // Each set of shards would have its own vector index.
             LeafRequest::Similar(_) => Partitioning::None,
             // Versions depend on the set of shards, which must not vary with the number of idle cores.
-            LeafRequest::Versions(_) | LeafRequest::Fingerprints(_) => Partitioning::None,
-            LeafRequest::Tenants(_) | LeafRequest::Checkpoints(_) => Partitioning::None,
+            LeafRequest::Versions(_) | LeafRequest::Fingerprints(_) | LeafRequest::Coverage(_) => {
+                Partitioning::None
+            }
+            LeafRequest::Tenants(_) | LeafRequest::Checkpoints(_) | LeafRequest::Rollups(_) => {
+                Partitioning::None
+            }
         }
     }
 }
@@ -112,6 +120,7 @@ impl LeafReply {
             LeafReply::Compute(aggregates) | LeafReply::Stored(series::StoredTotals(aggregates)) => {
                 2 * aggregates.memory_bytes()
             }
+            LeafReply::Rollups(_) => 3 * wire_bytes,
             _ => 6 * wire_bytes,
         }
     }
@@ -137,6 +146,10 @@ pub(crate) fn leaf(
         LeafRequest::Checkpoints(request) => LeafReply::Checkpoints(checkpoints::leaf(context, request)?),
         LeafRequest::Compute(request) => LeafReply::Compute(compute::leaf(context, request)?),
         LeafRequest::Stored(request) => LeafReply::Stored(series::leaf(context, request)?),
+        LeafRequest::Coverage(request) => {
+            LeafReply::Coverage(rollup::coverage(context, request, &caches.row_counts)?)
+        }
+        LeafRequest::Rollups(request) => LeafReply::Rollups(rollup::build(context, request)?),
     })
 }
 

@@ -36,8 +36,11 @@ pub(crate) fn describe(request: &LeafRequest, profile: &Profile) {
 }
 
 fn samples(selector: &Selector) -> String {
-    let selection =
+    let mut selection =
         selection(&selector.all_matchers(), selector.windows.start_ms(), selector.windows.last_ms);
+    for span in &selector.rollups {
+        selection += &format!(", {} rollups until {}", span.resolution.duration(), time(span.time_ms().end));
+    }
     let Some(pushed) = &selector.aggregation else {
         return format!("select {selection}; no pushdown: send raw samples");
     };
@@ -60,9 +63,12 @@ fn selection(matchers: &[Matcher], start_ms: i64, end_ms: i64) -> String {
         MatchOp::Regex => format!("{name}=~{value:?}"),
         MatchOp::NotRegex => format!("{name}!~{value:?}"),
     });
-    let time = |unix_ms| match DateTime::from_timestamp_millis(unix_ms) {
+    format!("{{{}}} from {} to {}", matchers.collect::<Vec<_>>().join(", "), time(start_ms), time(end_ms))
+}
+
+fn time(unix_ms: i64) -> String {
+    match DateTime::from_timestamp_millis(unix_ms) {
         Some(time) => time.to_rfc3339_opts(SecondsFormat::Secs, true),
         None => format!("{unix_ms} ms"),
-    };
-    format!("{{{}}} from {} to {}", matchers.collect::<Vec<_>>().join(", "), time(start_ms), time(end_ms))
+    }
 }

@@ -7,13 +7,16 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::{Metric, Resource, Scope, Series, Window};
-use oteld_store::scan::{PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate};
+use oteld_store::model::{Metric, Resource, Scope, Series, Signal, Window};
+use oteld_store::scan::{
+    PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples,
+};
 
 use super::families::{Families, Family};
 use super::instants::millis;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
 use super::promotion::Promotion;
+use super::rollup::{self, Access, Histories, History, RollupSpan};
 use super::samples::{PART_LABELS, Parts};
 use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
@@ -130,9 +133,12 @@ impl Sources {
 struct SeriesMatcher<'m> {
     families: Families<'m>,
     labels: LabelReader<'m>,
+    matchers: &'m Matchers,
     /// Whether a histogram or summary matched the selector's metric name. The first scan reads only gauges
     /// and sums, so these types need a second scan.
     matched_distributions: bool,
+    /// Whether a metric with delta temporality matched it.
+    matched_deltas: bool,
     /// Set if the request covers only a range of label hashes.
     batch: Option<LabelHasher<'m>>,
 }
@@ -141,6 +147,8 @@ struct SeriesMatcher<'m> {
 struct ScanFilter<'a, 'm> {
     matcher: &'a RefCell<SeriesMatcher<'m>>,
     is_for_distributions: bool,
+    /// If set, the scan is only for delta series, or only for the others.
+    is_for_deltas: Option<bool>,
 }
 
 impl SelectSeries for ScanFilter<'_, '_> {
@@ -148,7 +156,9 @@ impl SelectSeries for ScanFilter<'_, '_> {
         let (matcher, is_distribution) = (&mut *self.matcher.borrow_mut(), !metric.kind.is_scalar());
         let is_match = matcher.families.matches(metric);
         matcher.matched_distributions |= is_match && is_distribution;
-        is_match && is_distribution == self.is_for_distributions
+        let is_delta = samples::is_delta(metric.kind);
+        matcher.matched_deltas |= is_match && is_delta;
+        is_match && is_distribution == self.is_for_distributions && self.is_for_deltas != Some(!is_delta)
     }
 
     fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
@@ -175,6 +185,7 @@ struct SeriesCollector<'a> {
     aggregation: Option<StreamingAggregation<'a>>,
     /// The number of the aggregation's series that `used` includes.
     aggregated_series: usize,
+    warnings: &'a mut BTreeSet<String>,
 }
 
 impl SeriesCollector<'_> {
@@ -217,6 +228,36 @@ impl SeriesCollector<'_> {
         self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire(self.selector.packed) });
         Ok(())
     }
+
+    /// Adds the series derived from the rollups of a stored series, followed by its raw points if it has any.
+    fn add_history(
+        &mut self,
+        SeriesMatcher { families, labels, matchers, .. }: &mut SeriesMatcher<'_>,
+        history: &History,
+        raw: Option<&SeriesSamples<'_>>,
+    ) -> Result<(), QueryError> {
+        let series = raw.map_or(&history.series, |raw| raw.series);
+        let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
+            return Ok(());
+        };
+        self.warnings.extend(without_buckets.as_deref().map(bucket_warning));
+        let (stored, mut scratch) = (labels.of(series), self.context.budget.reservation());
+        let is_selected = |derived: &Labels| {
+            series.metric.kind.is_scalar() || matches_part(matchers, &SeriesLabels { stored, derived })
+        };
+        if let Some(raw) = raw.filter(|raw| samples::is_marker(raw, 0)) {
+            self.add_leading_marker(series, &stored, raw.times_unix_nano[0])?;
+        }
+        for (derived, mut samples) in history.read(names, raw, is_selected, self.selector, &mut scratch)? {
+            if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
+                self.warnings.insert(rollup::APPROXIMATE.to_owned());
+            }
+            if !samples.times.is_empty() {
+                self.add(series, &SeriesLabels { stored, derived: &derived }, &mut samples)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn select(
@@ -229,8 +270,6 @@ fn select(
 ) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
     selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
     let matchers = Matchers::new(&selector.matchers)?;
-    let windows = &selector.windows;
-    let scope = scope(context, windows.start_ms(), windows.last_ms);
     // The series that feed an aggregation are not held, so they do not count.
     let series_max = if selector.aggregation.is_some() { usize::MAX } else { context.limits.series_max };
     let budget = context.budget.with_series_max(series_max);
@@ -239,7 +278,9 @@ fn select(
     let matcher = RefCell::new(SeriesMatcher {
         families: Families::new(&matchers),
         labels: LabelReader::new(&matchers, &promotion),
+        matchers: &matchers,
         matched_distributions: false,
+        matched_deltas: false,
         batch: hasher.filter(LabelHasher::is_selective),
     });
     let (series, aggregation) = (Vec::new(), StreamingAggregation::of(selector, context.budget)?);
@@ -252,13 +293,15 @@ fn select(
         series,
         aggregation,
         aggregated_series: 0,
+        warnings,
     };
-    select_scalars(&scope, &budget, &matcher, &mut selected)?;
+    select_kind(&budget, &matcher, false, &mut selected)?;
     if matcher.borrow().matched_distributions {
-        select_distributions(&scope, &budget, &matcher, &matchers, &mut selected, warnings)?;
+        select_kind(&budget, &matcher, true, &mut selected)?;
     }
     let SeriesCollector { used, mut series, aggregation, .. } = selected;
     if matchers.matches_name(TARGET_INFO) && hasher.is_none_or(|hasher| hasher.covers_target_info()) {
+        let scope = scope(context, selector.windows.start_ms(), selector.windows.last_ms);
         for one in target_info::leaf(context, &matchers, &promotion, selector, &scope)? {
             used.add(context, 1, one.sample_count())?;
             context.budget.reserve(one.heap_bytes())?;
@@ -269,18 +312,69 @@ fn select(
     Ok((series, aggregation.map(StreamingAggregation::finish)))
 }
 
+/// Reads the gauges and sums that match the selector, or the histograms and summaries.
+fn select_kind(
+    budget: &ScanBudget,
+    matcher: &RefCell<SeriesMatcher<'_>>,
+    is_for_distributions: bool,
+    selected: &mut SeriesCollector<'_>,
+) -> Result<(), QueryError> {
+    let (context, selector) = (selected.context, selected.selector);
+    let filter = |is_for_deltas| ScanFilter { matcher, is_for_distributions, is_for_deltas };
+    let start_unix_nano = event_times(selector.windows.start_ms(), selector.windows.last_ms).start;
+    let has_raw = || context.scan.retention_floor(Signal::Metrics, &context.tenant) <= start_unix_nano;
+    if selector.rollups.is_empty() || selector.access != Access::Latest || !has_raw() {
+        return select_from(&selector.rollups, budget, &mut filter(None), selected);
+    }
+    // The value of a delta series is its total since the start of the lookback, which is not aligned.
+    select_from(&selector.rollups, budget, &mut filter(Some(false)), selected)?;
+    let has_deltas = matcher.borrow().matched_deltas;
+    if has_deltas { select_from(&[], budget, &mut filter(Some(true)), selected) } else { Ok(()) }
+}
+
+/// Reads the rollups in `spans`, and the later raw points, of the series that pass `filter`.
+fn select_from(
+    spans: &[RollupSpan],
+    budget: &ScanBudget,
+    filter: &mut ScanFilter<'_, '_>,
+    selected: &mut SeriesCollector<'_>,
+) -> Result<(), QueryError> {
+    let (context, selector, matcher) = (selected.context, selected.selector, filter.matcher);
+    let raw_after_ms = spans.last().map_or(i64::MIN, |span| span.time_ms().end - 1);
+    let mut scope = scope(context, selector.windows.start_ms().max(raw_after_ms), selector.windows.last_ms);
+    Histories::each_batch(context, spans, budget, filter, &mut |histories, shards, filter| {
+        scope.shards = shards;
+        match filter.is_for_distributions {
+            _ if scope.time_unix_nano.is_empty() => {}
+            false => select_scalars(&scope, budget, filter, histories, selected)?,
+            true => select_distributions(&scope, budget, filter, histories, selected)?,
+        }
+        while let Some(history) = histories.pop() {
+            selected.add_history(&mut matcher.borrow_mut(), &history, None)?;
+        }
+        Ok(())
+    })
+}
+
+fn flow(result: &Result<(), QueryError>) -> ControlFlow<()> {
+    if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+}
+
 /// Scans the gauge and sum series that match the selector.
 fn select_scalars(
     scope: &ScanScope,
     budget: &ScanBudget,
-    matcher: &RefCell<SeriesMatcher<'_>>,
+    filter: &mut ScanFilter<'_, '_>,
+    histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let windows = &selected.selector.windows;
-    let mut result = Ok(());
-    let (mut samples, mut filter) =
-        (LeafSeries::default(), ScanFilter { matcher, is_for_distributions: false });
-    selected.context.scan.samples(scope, budget, PointProjection::Values, &mut filter, &mut |found| {
+    let (windows, matcher) = (&selected.selector.windows, filter.matcher);
+    let (mut samples, mut result) = (LeafSeries::default(), Ok(()));
+    selected.context.scan.samples(scope, budget, PointProjection::Values, filter, &mut |found| {
+        if let Some(history) = histories.remove(found.series.id) {
+            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
+            return flow(&result);
+        }
         let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
         let stored = labels.of(found.series);
         samples::extract_scalars(&found, windows, &mut samples);
@@ -291,7 +385,7 @@ fn select_scalars(
             let labels = SeriesLabels { stored, derived: &families.of(&found.series.metric).name };
             result = selected.add(found.series, &labels, &mut samples);
         }
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        flow(&result)
     })?;
     result
 }
@@ -300,47 +394,43 @@ fn select_scalars(
 fn select_distributions(
     scope: &ScanScope,
     budget: &ScanBudget,
-    matcher: &RefCell<SeriesMatcher<'_>>,
-    matchers: &Matchers,
+    filter: &mut ScanFilter<'_, '_>,
+    histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
-    warnings: &mut BTreeSet<String>,
 ) -> Result<(), QueryError> {
-    let windows = &selected.selector.windows;
-    let mut result = Ok(());
+    let (windows, matcher, mut result) = (&selected.selector.windows, filter.matcher, Ok(()));
     let (mut parts, projection) = (Parts::default(), matcher.borrow().families.projection());
-    selected.context.scan.samples(
-        scope,
-        budget,
-        projection,
-        &mut ScanFilter { matcher, is_for_distributions: true },
-        &mut |found| {
-            let series = found.series;
-            let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
-            let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
-                return ControlFlow::Continue(());
-            };
-            // Warn only for series with data: the scan may also test metrics that have none.
-            warnings.extend(without_buckets.as_deref().map(bucket_warning));
-            let stored = labels.of(series);
-            let is_selected = |derived: &Labels| {
-                matchers.matches_on(
-                    &SeriesLabels { stored, derived },
-                    &[METRIC_NAME, PART_LABELS[0], PART_LABELS[1]],
-                )
-            };
-            let mut scratch = budget.reservation();
-            result = parts.extract(names, &found, is_selected, windows, &mut scratch).and_then(|()| {
-                if samples::is_marker(&found, 0) {
-                    selected.add_leading_marker(series, &stored, found.times_unix_nano[0])?;
-                }
-                parts.selected().try_for_each(|(derived, samples)| {
-                    selected.add(series, &SeriesLabels { stored, derived }, samples)
-                })
-            });
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        },
-    )?;
+    selected.context.scan.samples(scope, budget, projection, filter, &mut |found| {
+        let series = found.series;
+        if let Some(history) = histories.remove(series.id) {
+            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
+            return flow(&result);
+        }
+        let SeriesMatcher { families, labels, matchers, .. } = &mut *matcher.borrow_mut();
+        let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
+            return ControlFlow::Continue(());
+        };
+        // Warn only for series with data: the scan may also test metrics that have none.
+        selected.warnings.extend(without_buckets.as_deref().map(bucket_warning));
+        let stored = labels.of(series);
+        let is_selected = |derived: &Labels| matches_part(matchers, &SeriesLabels { stored, derived });
+        let mut scratch = budget.reservation();
+        result = parts.extract(names, &found, is_selected, windows, &mut scratch).and_then(|()| {
+            if samples::is_marker(&found, 0) {
+                selected.add_leading_marker(series, &stored, found.times_unix_nano[0])?;
+            }
+            parts.selected().try_for_each(|(derived, samples)| {
+                selected.add(series, &SeriesLabels { stored, derived }, samples)
+            })
+        });
+        flow(&result)
+    })?;
     result
+}
+
+/// Tests the labels in which the series derived from one histogram or summary differ.
+fn matches_part(matchers: &Matchers, labels: &SeriesLabels<'_>) -> bool {
+    matchers.matches_on(labels, &[METRIC_NAME, PART_LABELS[0], PART_LABELS[1]])
 }
 
 fn bucket_warning(family: &str) -> String {

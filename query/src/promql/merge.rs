@@ -18,6 +18,7 @@ use oteld_store::scan::MemoryReservation;
 use super::labels::{Labels, Matchers};
 use super::leaf::check_limit;
 use super::native::NativeHistogram;
+use super::rollup::OmittedSamples;
 use super::{Histograms, LeafReply, LeafSeries, STALE, Selector, identity, is_stale, target_info};
 use crate::{Limits, QueryError, QueryErrorKind};
 
@@ -36,6 +37,8 @@ pub(crate) struct Series {
     pub(crate) histograms: Histograms,
     /// Sorted times at which the counter started from zero.
     pub(crate) births: Vec<i64>,
+    /// Summaries of the samples that rollups lack, sorted by time.
+    pub(crate) omitted: Vec<OmittedSamples>,
     /// Whether this is a `target_info` series derived from a resource, and not a stored series.
     pub(crate) is_synthesized: bool,
 }
@@ -49,12 +52,13 @@ pub(crate) struct Samples<'a> {
     pub(crate) values: &'a [f64],
     pub(crate) histograms: &'a [Option<Arc<NativeHistogram>>],
     pub(crate) births: &'a [i64],
+    pub(crate) omitted: &'a [OmittedSamples],
 }
 
 impl Series {
     pub(crate) fn samples(&self) -> Samples<'_> {
-        let Series { labels, delta, times, values, histograms, births, .. } = self;
-        Samples { labels, delta: *delta, times, values, histograms, births }
+        let Series { labels, delta, times, values, histograms, births, omitted, .. } = self;
+        Samples { labels, delta: *delta, times, values, histograms, births, omitted }
     }
 }
 
@@ -215,11 +219,11 @@ fn merge_series(
     if !deltas.is_empty() {
         cumulative.push(accumulate(by_time(deltas), memory)?);
     }
-    let LeafSeries { mut times, mut values, histograms, .. } = by_time(cumulative);
+    let LeafSeries { mut times, mut values, histograms, omitted, .. } = by_time(cumulative);
     if is_synthesized {
         target_info::keep_last_per_interval(&mut times, &mut values);
     }
-    Ok(Series { labels, delta, times, values, histograms, births, is_synthesized })
+    Ok(Series { labels, delta, times, values, histograms, births, omitted, is_synthesized })
 }
 
 /// Merges series of the same temporality by timestamp. `parts` must not be empty.
@@ -232,9 +236,11 @@ fn by_time(mut parts: Vec<LeafSeries>) -> LeafSeries {
     let native = parts.iter().any(|part| !part.histograms.is_empty());
     let mut samples: Vec<(i64, SampleValue)> = Vec::new();
     for part in parts {
+        merged.omitted.extend(part.omitted);
         let histograms = part.histograms.into_iter().chain(std::iter::repeat(None));
         samples.extend(part.times.into_iter().zip(part.values.into_iter().zip(histograms)));
     }
+    merged.omitted.sort_by_key(|omitted| omitted.before_ms);
     samples.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| preference(&a.1, &b.1)));
     for (time, (value, histogram)) in samples {
         match merged.values.last_mut() {
@@ -295,6 +301,16 @@ pub(crate) fn accumulate(
         let total = total.as_ref().expect("it was set above");
         memory.add(total.bytes().saturating_sub(histogram.bytes()))?;
         *histogram = Arc::new(total.clone());
+    }
+    for omitted in &mut series.omitted {
+        if let Some(previous) =
+            series.times.partition_point(|time_ms| *time_ms < omitted.before_ms).checked_sub(1)
+        {
+            let (histogram, bytes) =
+                (series.histograms.get(previous).and_then(Option::as_deref), omitted.bytes());
+            omitted.add_to_each(series.values[previous], histogram);
+            memory.add(omitted.bytes().saturating_sub(bytes))?;
+        }
     }
     series.delta = false;
     Ok(series)

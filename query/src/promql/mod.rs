@@ -33,6 +33,7 @@ mod plan;
 pub mod promotion;
 mod push_down;
 mod rewrite;
+pub mod rollup;
 mod samples;
 mod series_labels;
 mod streaming;
@@ -59,6 +60,7 @@ pub use native::{NativeBucket, NativeHistogram};
 pub use parse::{format_query, is_quick_to_plan, parse_selector};
 pub use plan::{LOOKBACK_MS, Plan, Timeline};
 pub use push_down::PushedDown;
+use rollup::{Access, OmittedSamples, RollupSpan};
 pub use streaming::PartialAggregate;
 
 /// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to
@@ -117,6 +119,12 @@ pub struct Selector {
     /// An aggregation for storage nodes to compute instead of returning samples. Older storage nodes ignore it.
     #[serde(default)]
     pub aggregation: Option<PushedDown>,
+    /// What the query needs from the samples, which decides whether rollups can replace them.
+    #[serde(default)]
+    pub access: Access,
+    /// The time ranges to read from rollups, in ascending order. Raw points are read only after the last one.
+    #[serde(default)]
+    pub rollups: Vec<RollupSpan>,
 }
 
 impl Selector {
@@ -220,6 +228,9 @@ pub struct LeafSeries {
     /// instead of `times` and `values` if the request sets [`Selector::packed`].
     #[serde(default)]
     pub packed: Bytes,
+    /// Summaries of the samples that rollups lack, sorted by time. Empty for raw samples.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<OmittedSamples>,
 }
 
 impl LeafSeries {
@@ -231,7 +242,7 @@ impl LeafSeries {
     /// Returns the size that counts towards the sample limit. Each bucket of a native histogram counts.
     fn sample_count(&self) -> usize {
         let buckets = |histogram: &Arc<NativeHistogram>| histogram.positive.len() + histogram.negative.len();
-        self.times.len() + self.histograms.iter().flatten().map(buckets).sum::<usize>()
+        self.times.len() + self.omitted.len() + self.histograms.iter().flatten().map(buckets).sum::<usize>()
     }
 
     /// Removes the samples, but keeps the buffers.
@@ -241,22 +252,25 @@ impl LeafSeries {
         self.values.clear();
         self.histograms.clear();
         self.births.clear();
+        self.omitted.clear();
     }
 
     /// Estimates the heap size of the labels and samples.
     fn heap_bytes(&self) -> usize {
         let words = self.times.len() + self.values.len() + self.births.len() + self.histograms.len();
         let histograms: usize = self.histograms.iter().flatten().map(|histogram| histogram.bytes()).sum();
-        self.labels.bytes() + 8 * words + self.packed.len() + histograms
+        let omitted: usize = self.omitted.iter().map(OmittedSamples::bytes).sum();
+        self.labels.bytes() + 8 * words + self.packed.len() + histograms + omitted
     }
 
     /// Copies the samples into their wire form, leaving the labels, stream and source unset.
     fn to_wire(&self, packed: bool) -> LeafSeries {
-        let LeafSeries { delta, histograms, births, .. } = self;
+        let LeafSeries { delta, histograms, births, omitted, .. } = self;
         let mut sent = LeafSeries {
             delta: *delta,
             histograms: histograms.clone(),
             births: births.clone(),
+            omitted: omitted.clone(),
             ..LeafSeries::default()
         };
         if packed {

@@ -53,6 +53,8 @@ pub struct NativeBucket {
 }
 
 impl NativeHistogram {
+    pub(crate) const SCHEMAS: std::ops::RangeInclusive<i32> = SCHEMA_MIN..=SCHEMA_MAX;
+
     /// Converts an OpenTelemetry exponential histogram. Returns `None` if its scale is below `SCHEMA_MIN`.
     pub(crate) fn of(point: &ExponentialHistogram) -> Option<Self> {
         if point.scale < SCHEMA_MIN {

@@ -20,6 +20,7 @@ use super::identity::{STREAM_LABEL, VERSION_LABEL};
 use super::labels::{Labels, METRIC_NAME, MatchOp, Matcher, Matchers};
 use super::leaf::event_times;
 use super::push_down::{PushedDown, selector_of};
+use super::rollup::Access;
 use super::translate::{TARGET_INFO, label_name, normalize_name};
 use super::{LeafRequest, Selector, Windows, parse};
 use crate::result_cache::RangeQuery;
@@ -187,7 +188,7 @@ impl Plan {
         };
         let root = match strip(&expr) {
             range @ (Expr::MatrixSelector(_) | Expr::Subquery(_)) => {
-                Root::Range(planner.range(range, timeline)?)
+                Root::Range(planner.range(range, Access::EverySample, timeline)?)
             }
             node => Root::Node(planner.node(node, timeline)?),
         };
@@ -286,11 +287,11 @@ impl Planner<'_> {
         })
     }
 
-    fn range(&mut self, expr: &Expr, when: Timeline) -> Result<Range, QueryError> {
+    fn range(&mut self, expr: &Expr, access: Access, when: Timeline) -> Result<Range, QueryError> {
         match strip(expr) {
             Expr::MatrixSelector(matrix) => {
                 let range_ms = range_millis(matrix.range)?;
-                let (selector, shift) = self.select(&matrix.vs, Some(range_ms), when)?;
+                let (selector, shift) = self.select(&matrix.vs, Some((range_ms, access)), when)?;
                 Ok(Range::Select { selector, shift, range_ms })
             }
             Expr::Subquery(subquery) => self.subquery(subquery, when),
@@ -337,32 +338,32 @@ impl Planner<'_> {
         Ok(Shift { at_ms, offset_ms })
     }
 
-    /// Registers a range selector, or an instant selector if `range_ms` is `None`. Returns its index and time
+    /// Registers a range selector, or an instant selector if `range` is `None`. Returns its index and time
     /// shift.
     fn select(
         &mut self,
         selector: &VectorSelector,
-        range_ms: Option<i64>,
+        range: Option<(i64, Access)>,
         when: Timeline,
     ) -> Result<(usize, Shift), QueryError> {
         let shift = self.shift(selector.at.as_ref(), selector.offset.as_ref())?;
         let matchers = parse::matchers(selector.name.as_deref(), &selector.matchers)?;
-        Ok((self.selector(matchers, range_ms, shift, when)?, shift))
+        Ok((self.selector(matchers, range, shift, when)?, shift))
     }
 
     /// Returns the index of a selector in the plan, adding it unless an identical one exists.
     fn selector(
         &mut self,
         matchers: Vec<Matcher>,
-        range_ms: Option<i64>,
+        range: Option<(i64, Access)>,
         shift: Shift,
         when: Timeline,
     ) -> Result<usize, QueryError> {
         let (first_ms, last_ms) = (shift.apply(when.start_ms), shift.apply(when.end_ms));
         check_time(first_ms)?;
         check_time(last_ms)?;
-        let ends_old_versions = self.promotes_version && range_ms.is_none();
-        let range_ms = range_ms.unwrap_or(self.lookback_ms);
+        let ends_old_versions = self.promotes_version && range.is_none();
+        let (range_ms, access) = range.unwrap_or((self.lookback_ms, Access::Latest));
         let windows = Windows { first_ms, last_ms, step_ms: when.step_ms, range_ms };
         let whole_targets = Matchers::new(&matchers)?.matches_name(TARGET_INFO);
         let (deferred, matchers) = matchers.into_iter().partition(|matcher| {
@@ -377,6 +378,8 @@ impl Planner<'_> {
             deferred,
             packed: true,
             aggregation: None,
+            access,
+            rollups: Vec::new(),
         };
         Ok(self.register(selector))
     }
@@ -393,7 +396,7 @@ impl Planner<'_> {
         let args = &call.args.args;
         if let Some(function) = RangeFunction::of(name) {
             let range_at = usize::from(function == RangeFunction::Quantile);
-            let range = self.range(&args[range_at], when)?;
+            let range = self.range(&args[range_at], Access::of(function), when)?;
             let rest = args.iter().enumerate().filter(|(index, _)| *index != range_at);
             let args = rest.map(|(_, arg)| self.node(arg, when)).collect::<Result<_, _>>()?;
             return Ok(Node::OverRange { function, range, args });
@@ -450,7 +453,7 @@ impl Planner<'_> {
         let of = if name == "absent" {
             AbsentOf::Vector(self.node(arg, when)?)
         } else {
-            AbsentOf::Range(self.range(arg, when)?)
+            AbsentOf::Range(self.range(arg, Access::Gauge, when)?)
         };
         let labels = match &of {
             AbsentOf::Vector(Node::Select { selector, .. })

@@ -224,6 +224,7 @@ pub(crate) struct Parts {
 
 /// One derived series, such as a bucket.
 struct PartSeries {
+    part: Part,
     /// The metric name, and any `le` or `quantile`.
     labels: Labels,
     /// Whether the selector matches this part of the current OpenTelemetry series; `None` if not tested yet.
@@ -305,7 +306,7 @@ impl Parts {
                     charged = memory.add(std::mem::take(&mut uncharged_bytes));
                 }
                 let samples = LeafSeries { delta: is_delta(names.kind), ..LeafSeries::default() };
-                PartSeries { labels, is_selected: None, samples }
+                PartSeries { part, labels, is_selected: None, samples }
             });
             if *found.is_selected.get_or_insert_with(|| is_selected(&found.labels)) {
                 let series = &mut found.samples;
@@ -360,6 +361,26 @@ impl Parts {
     pub(crate) fn selected(&mut self) -> impl Iterator<Item = (&Labels, &mut LeafSeries)> {
         let series = self.series.iter_mut().filter(|part| !part.samples.times.is_empty());
         series.map(|part| (&part.labels, &mut part.samples))
+    }
+
+    /// Same as [`Parts::extract`] for a series of any kind, but returns the samples instead of keeping them.
+    pub(crate) fn extract_owned(
+        &mut self,
+        names: &Arc<Names>,
+        found: &SeriesSamples<'_>,
+        is_selected: impl Fn(&Labels) -> bool,
+        windows: &Windows,
+        memory: &mut MemoryReservation<'_>,
+    ) -> Result<Vec<(Part, LeafSeries)>, QueryError> {
+        if names.kind.is_scalar() {
+            let mut samples = LeafSeries::default();
+            memory.add(2 * SAMPLE_BYTES * found.rows().len())?;
+            extract_scalars(found, windows, &mut samples);
+            return Ok(Vec::from_iter((!samples.times.is_empty()).then_some((Part::Value, samples))));
+        }
+        self.extract(names, found, is_selected, windows, memory)?;
+        let series = self.series.iter_mut().filter(|part| !part.samples.times.is_empty());
+        Ok(series.map(|part| (part.part, std::mem::take(&mut part.samples))).collect())
     }
 
     fn reset(&mut self, names: &Arc<Names>, delta: bool) {

@@ -193,6 +193,8 @@ async fn selections_equal_the_model() {
         non_empty += usize::from(!expected.is_empty());
 
         let request = LeafRequest::Samples(vec![Selector {
+            access: Default::default(),
+            rollups: Vec::new(),
             matchers: selectors.remove(0),
             windows: Windows::whole(start_ms, end_ms),
             whole_targets: false,

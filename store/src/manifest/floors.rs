@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use oteld_ids::rollup::retention_parent;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Signal, Tenant, Window};
@@ -13,7 +14,8 @@ use crate::model::{Signal, Tenant, Window};
 pub struct Floors {
     /// Default retention floors, for tenants without an entry in `own`.
     pub everyone: BTreeMap<Signal, u64>,
-    /// Per-tenant retention floors. They override `everyone`, whether higher or lower.
+    /// Per-tenant retention floors. They override `everyone`, whether higher or lower. A tenant of rollups without
+    /// an entry uses that of its [`retention_parent`].
     pub own: BTreeMap<Signal, BTreeMap<Tenant, u64>>,
     /// The cluster metadata version that these floors come from. Updates with an older version are ignored.
     pub version: u64,
@@ -22,7 +24,9 @@ pub struct Floors {
 impl Floors {
     /// Returns the event time, in Unix nanoseconds, before which a tenant's rows are expired.
     pub fn of(&self, signal: Signal, tenant: &Tenant) -> u64 {
-        let own = self.own.get(&signal).and_then(|tenants| tenants.get(tenant));
+        let own = self.own.get(&signal).and_then(|tenants| {
+            tenants.get(tenant).or_else(|| tenants.get(&Tenant::new(retention_parent(&tenant.0)?)))
+        });
         own.or(self.everyone.get(&signal)).copied().unwrap_or(0)
     }
 
@@ -110,13 +114,20 @@ mod tests {
         assert_eq!(of(&known, "long"), 30);
     }
 
+    #[test]
+    fn rollups_inherit_the_floor_of_their_resolution() {
+        let floors = floors(1, 30, &[("/rollups-1h", 5), ("a/rollups-1h", 7), ("b", 40)]);
+        let tenants = ["a/rollups-1h", "b/rollups-1h", "b/rollups-5m", "a"];
+        assert_eq!(tenants.map(|tenant| floors.of(Signal::Logs, &Tenant::new(tenant))), [7, 5, 30, 30]);
+    }
+
     proptest! {
         #[test]
         fn no_floor_ever_falls(
             states in prop::collection::vec((0u64..6, 0u64..9, prop::collection::vec((0u8..3, 0u64..9), 0..3)), 1..20)
         ) {
             let mut known = Floors::default();
-            let tenants = ["a", "b", "c"];
+            let tenants = ["a", "a/rollups-1h", "/rollups-1h"];
             for (version, everyone, own) in states {
                 let own: Vec<(&str, u64)> = own.iter().map(|(t, floor)| (tenants[*t as usize], *floor)).collect();
                 let before = known.clone();

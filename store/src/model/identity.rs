@@ -162,7 +162,8 @@ pub(crate) fn resource_sort_hash(resource: &Resource) -> u32 {
 
 fn series_route(tenant: &Tenant, resource: &Resource, spread: u64) -> u64 {
     let mut hash = CanonicalHash::new(b"shard/metrics");
-    hash.string(&tenant.0);
+    // Rollups share the shard of their series, so that one storage node can join them with the raw points.
+    hash.string(oteld_ids::rollup::owner_of(&tenant.0));
     hash.resource(resource);
     hash.number(spread);
     hash.finish_64()

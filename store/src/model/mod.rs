@@ -12,7 +12,7 @@ pub mod sample;
 pub mod span;
 mod text;
 pub mod value;
-pub(crate) mod weight;
+pub mod weight;
 
 pub use applied::AppliedBodies;
 pub use identity::{RequestId, SeriesId, Split, Splits, StreamId, Tenant};
@@ -27,4 +27,5 @@ pub use span::{Span, SpanEvent, SpanLink};
 pub use text::value_text;
 pub use value::{AnyValue, Attributes};
 
+pub use oteld_ids::rollup::Resolution;
 pub use oteld_ids::{Shard, Signal, Window};

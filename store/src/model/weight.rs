@@ -20,7 +20,7 @@ pub(crate) fn of_point_parts(value: &PointValue, exemplars: &[Exemplar]) -> usiz
 }
 
 /// Estimates the size of a series that shares its strings, resource, scope and metric.
-pub(crate) fn of_series(series: &Series) -> usize {
+pub fn of_series(series: &Series) -> usize {
     64 + size_of::<Series>() + size_of_val(&*series.attributes.0)
 }
 
@@ -49,7 +49,7 @@ fn of_point_value(value: &PointValue) -> usize {
     numbers * 8
 }
 
-pub(crate) fn of_attributes(attributes: &Attributes) -> usize {
+pub fn of_attributes(attributes: &Attributes) -> usize {
     attributes.0.iter().map(|(_, value)| ATTRIBUTE_BYTES + of_value(value)).sum()
 }
 

@@ -273,6 +273,17 @@ pub trait Scan: Send + Sync {
         visit: SourceVisitor<'_>,
     ) -> Result<(), ScanError>;
 
+    /// Returns the number of rows that the segments in scope hold for its tenant and shards, counting every stored copy.
+    /// Returns `None` if a memtable may have rows in scope. Reads no rows.
+    fn flushed_rows(&self, _: Signal, _: &ScanScope, _: &ScanBudget) -> Result<Option<u64>, ScanError> {
+        Ok(None)
+    }
+
+    /// Returns the event time, in Unix nanoseconds, before which the rows of `tenant` have expired.
+    fn retention_floor(&self, _signal: Signal, _tenant: &Tenant) -> u64 {
+        0
+    }
+
     /// Returns the tenants that have rows of `signal` in any shard, and possibly some whose rows were deleted.
     fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError>;
 

@@ -220,6 +220,28 @@ impl Scan for Pin {
         each_source(self, signal, scope, budget, visit)
     }
 
+    fn flushed_rows(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+    ) -> Result<Option<u64>, ScanError> {
+        let (sources, mut rows) = (self.sources_without_parts(signal, scope, budget), 0);
+        if !sources.buckets.is_empty() {
+            return Ok(None);
+        }
+        for segment in &sources.segments {
+            let loaded = segment.read().map_err(in_segment(segment))?;
+            let pages = loaded.pages_of(&scope.tenant, sources.shards(segment));
+            rows += pages.map(|(_, page)| page.rows).sum::<u64>();
+        }
+        Ok(Some(rows))
+    }
+
+    fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
+        self.floor(signal, tenant)
+    }
+
     fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
         let buckets = self.buckets.iter().filter(|pinned| pinned.signal == signal);
         let mut tenants: BTreeSet<Tenant> = buckets.flat_map(|pinned| pinned.bucket.tenants()).collect();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use oteld_client::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
 use oteld_client::admin::{ChangeRetention, RetentionStatus};
 use oteld_client::client::Client;
+use oteld_ids::rollup::{Resolution, owner_of, retention_parent};
 use serde::Serialize;
 
 use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS};
@@ -45,7 +46,8 @@ pub(super) async fn restore(
     let (stored, mut uploads) = (source.list(SEGMENTS).await?, Vec::new());
     for window in &windows {
         let has_tenant = |tenants: &[String]| {
-            tenants.is_empty() || common.tenant.as_ref().is_none_or(|tenant| tenants.contains(tenant))
+            tenants.is_empty()
+                || common.tenant.as_ref().is_none_or(|tenant| tenants.iter().any(|of| owner_of(of) == tenant))
         };
         for file in window.files.iter().filter(|file| has_tenant(&file.segment.tenants)) {
             let (name, content) = (file.name.clone(), window.key.to_string());
@@ -121,10 +123,10 @@ fn parameters_of(
 ) -> RestoreParameters {
     let floors = cluster.floors.iter().filter(|floor| floor.signal == segment.signal);
     let floors = floors.filter_map(|floor| {
-        let tenant = floor
-            .tenant
-            .as_ref()
-            .filter(|tenant| segment.tenants.is_empty() || segment.tenants.contains(tenant))?;
+        let tenant = floor.tenant.as_ref().filter(|tenant| {
+            segment.tenants.is_empty()
+                || segment.tenants.iter().any(|of| of == *tenant || retention_parent(of) == Some(tenant))
+        })?;
         Some(format!("{tenant}:{},", floor.floor_unix_nano))
     });
     RestoreParameters {
@@ -136,6 +138,25 @@ fn parameters_of(
     }
 }
 
+/// Returns the retention settings of the selected rows. Rollups are metrics, and those of a selected tenant need the setting
+/// that the tenant inherited.
+fn selected_retention(all: &[RetentionStatus], selected: &RestoreParameters) -> Vec<RetentionStatus> {
+    let select = |setting: &RetentionStatus| {
+        let is_rollup = Resolution::ALL.iter().any(|resolution| resolution.name() == setting.signal);
+        let signal = if is_rollup { "metrics" } else { &setting.signal };
+        let has_override =
+            all.iter().any(|other| other.signal == setting.signal && other.tenant == selected.tenant);
+        let is_inherited = is_rollup && setting.tenant.is_none() && !has_override;
+        let is_selected = selected.signal.as_ref().is_none_or(|selected| selected == signal)
+            && (selected.tenant.is_none() || selected.tenant == setting.tenant || is_inherited);
+        is_selected.then(|| RetentionStatus {
+            tenant: selected.tenant.clone().or(setting.tenant.clone()),
+            ..setting.clone()
+        })
+    };
+    all.iter().filter_map(select).collect()
+}
+
 /// Applies the source cluster's retention periods within the selection if requested, or else reports those that differ.
 async fn restore_retention(
     client: &Client,
@@ -144,10 +165,7 @@ async fn restore_retention(
     options: &RestoreArguments,
 ) -> Result<(), BackupError> {
     let current = client.retention().await?;
-    let is_selected = |setting: &&RetentionStatus| {
-        selected.signal.as_ref().is_none_or(|signal| *signal == setting.signal)
-            && (selected.tenant.is_none() || selected.tenant == setting.tenant)
-    };
+    let settings = selected_retention(&source.retention, selected);
     let seconds_of = |signal: &String, tenant: &Option<String>| {
         current
             .iter()
@@ -156,7 +174,7 @@ async fn restore_retention(
     };
     let (mut changes, mut shortened) = (Vec::new(), Vec::new());
     // Tenant overrides come first, so that a shorter default does not delete their data in between.
-    for RetentionStatus { signal, tenant, seconds, .. } in source.retention.iter().rev().filter(is_selected) {
+    for RetentionStatus { signal, tenant, seconds, .. } in settings.iter().rev() {
         if seconds_of(signal, tenant) == Some(*seconds) {
             continue;
         }

@@ -8,9 +8,11 @@ mod logs;
 mod metrics;
 mod analyses;
 mod services;
+mod rollups;
 
 use axum::Router;
 use axum::routing::get;
+use oteld_client::rollups::ROLLUPS_PATH;
 use oteld_client::services::STATISTICS_PATH;
 use oteld_client::{analysis, data};
 
@@ -29,4 +31,5 @@ pub fn router() -> Router<ReadState> {
         .route(analysis::ERRORS_PATH, get(analyses::errors))
         .route(analysis::ANOMALIES_PATH, get(analyses::anomalies))
         .route(STATISTICS_PATH, get(services::statistics))
+        .route(ROLLUPS_PATH, get(rollups::status))
 }

@@ -14,17 +14,54 @@ use oteld_query::analysis::statistics::summary::{ServiceSummary, SpanTotals, Sum
 use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
 use oteld_query::analysis::versions::VersionsRequest;
 use oteld_query::analysis::{Merge, Request};
-use oteld_store::model::{Signal, Window};
+use oteld_query::promql::rollup::RollupPolicy;
+use oteld_store::model::{Resolution, Signal, Window};
 use oteld_store::scan::ScanBudget;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context};
 use crate::read::analysis;
 
+/// The minutes whose stored aggregates remain only in rollups.
+#[derive(Clone, Copy)]
+struct Expired {
+    resolution: Resolution,
+    /// The first minute that has not expired. Its point is at the retention floor.
+    end: Minute,
+}
+
+impl Expired {
+    /// Returns `None` unless `time` begins before the retention floor of metrics, and they have rollups. Otherwise, widens
+    /// the expired ends of `time` to whole buckets.
+    fn of(context: &Context, time: &mut Range<u64>) -> Option<Self> {
+        let RollupPolicy { tiers, floor_unix_nano } =
+            context.state.leaf_client.rollup_policy(&context.tenant);
+        let end = Minute(Minute::of(floor_unix_nano).0.checked_sub(1)?);
+        // The coarsest resolution among those that reach back furthest into the range.
+        let tier = tiers.into_iter().min_by_key(|(_, tier)| tier.floor_unix_nano.max(time.start));
+        let (resolution, _) = tier.filter(|_| time.start < end.start_unix_nano())?;
+        time.start = align(time.start, resolution);
+        if time.end < floor_unix_nano {
+            time.end = align(time.end - 1, resolution) + bucket_nanos(resolution);
+        }
+        Some(Expired { resolution, end })
+    }
+}
+
+fn bucket_nanos(resolution: Resolution) -> u64 {
+    resolution.millis() as u64 * 1_000_000
+}
+
+/// Rounds a time down to the start of a bucket.
+fn align(time_unix_nano: u64, resolution: Resolution) -> u64 {
+    time_unix_nano - time_unix_nano % bucket_nanos(resolution)
+}
+
 /// Runs the requests for one signal, and collects their warnings and memory reservations.
 struct Reader<'a> {
     context: &'a Context,
     signal: Signal,
+    expired: Option<Expired>,
     warnings: Vec<String>,
     budgets: Vec<Arc<ScanBudget>>,
 }
@@ -48,7 +85,7 @@ impl Reader<'_> {
         let checkpoints = self.query(CheckpointsRequest { signal, time_unix_nano: time.clone() }).await?;
         due.retain(|window, due_unix_nano| {
             let checkpoint = checkpoints.windows.get(window);
-            !checkpoint.is_some_and(|last| last.is_complete() && last.checked_unix_nano() >= *due_unix_nano)
+            !checkpoint.is_some_and(|last| last.is_final(*due_unix_nano))
         });
         let (mut windows, mut outdated) = (inner_windows(&versions, time), BTreeSet::new());
         windows.extend(due.into_keys());
@@ -67,8 +104,16 @@ impl Reader<'_> {
     /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
     async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
         let (signal, outdated) = (self.signal, self.outdated(time).await?);
-        let (minutes, scanned) = (Minute::of(time.start)..Minute::of(time.end), outdated.len());
-        let mut totals = self.query(StoredRequest { signal, minutes, except: outdated.clone() }).await?.0;
+        let (mut minutes, scanned) = (Minute::of(time.start)..Minute::of(time.end), outdated.len());
+        let rolled_up = self.expired.map(|Expired { resolution, end }| {
+            // Minutes whose aggregates have expired before their rows are scanned instead.
+            let first_scanned =
+                outdated.first().map(|first| Minute::of(align(first.start_unix_nano(), resolution)));
+            let end = first_scanned.into_iter().fold(end, Minute::min).clamp(minutes.start, minutes.end);
+            (resolution, std::mem::replace(&mut minutes.start, end)..end)
+        });
+        let mut totals =
+            self.query(StoredRequest { signal, minutes, except: outdated.clone(), rolled_up }).await?.0;
         if scanned > 0 {
             totals.merge(self.query(ComputeRequest { signal, minutes: outdated, by_minute: false }).await?);
         }
@@ -84,8 +129,11 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
             QueryError::not_supported("reading service statistics before all nodes are upgraded").into()
         );
     }
-    let time = Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
-    let reader = |signal| Reader { context: &context, signal, warnings: Vec::new(), budgets: Vec::new() };
+    let mut time =
+        Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
+    let expired = Expired::of(&context, &mut time);
+    let reader =
+        |signal| Reader { context: &context, signal, expired, warnings: Vec::new(), budgets: Vec::new() };
     let (mut traces, mut logs) = (reader(Signal::Traces), reader(Signal::Logs));
     let ((mut totals, span_minutes), (of_logs, log_minutes)) =
         tokio::try_join!(traces.totals(&time), logs.totals(&time))?;

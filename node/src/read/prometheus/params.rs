@@ -109,7 +109,17 @@ impl Params {
             }
         };
         let requested = self.duration_ms("timeout")?.map_or(limits.timeout_ms, |ms| ms.unsigned_abs());
-        Ok(LeafOptions { eventual, timeout_ms: Some(requested.min(limits.timeout_ms)) })
+        let only_raw = match self.get("resolution") {
+            None | Some("auto") => false,
+            Some("raw") => true,
+            Some(other) => {
+                return Err(ApiError::bad_parameter(
+                    "resolution",
+                    format!("{other:?} is not \"auto\" or \"raw\""),
+                ));
+            }
+        };
+        Ok(LeafOptions { eventual, only_raw, timeout_ms: Some(requested.min(limits.timeout_ms)) })
     }
 }
 

@@ -16,6 +16,7 @@ use oteld_store::scan::ScanBudget;
 use super::error::ApiError;
 use super::params::Params;
 use super::respond::{ApiResult, Success, exemplar_data};
+use crate::read::analysis;
 use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
 use crate::read::profile::time_stage;
 use crate::read::result_cache::{self, BYPASS_PARAMETER};
@@ -95,8 +96,12 @@ async fn evaluate(state: &ReadState, params: &Params, steps: Timeline, is_instan
     };
     with_timeout(options, async {
         let whole = plan(state, params, steps, is_instant).await?;
-        // An eventually consistent read can miss rows that the versions cover.
-        let query = whole.range_query(&params.query()).filter(|_| !options.eventual);
+        // An eventually consistent read can miss rows that the versions cover, and the cache has results from rollups.
+        let query = whole.range_query(&params.query()).filter(|_| !options.eventual && !options.only_raw);
+        // The versions do not describe the rollups of expired points.
+        let query = query.filter(|query| {
+            !state.leaf_client.rollup_policy(tenant).may_read_expired(query.time_unix_nano.start)
+        });
         let lookup = result_cache::lookup(state, tenant, query, params.get(BYPASS_PARAMETER)).await;
         if let Some(lookup) = lookup.map_err(ApiError::execution)? {
             let remaining = plan(state, params, lookup.remaining(), false).await?;
@@ -149,10 +154,11 @@ pub(in crate::read) async fn execute<T: Send + 'static>(
     state: &ReadState,
     tenant: &Tenant,
     options: LeafOptions,
-    plan: Plan,
+    mut plan: Plan,
     mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, QueryError> {
-    let (mut execution, mut incomplete) = (Execution::new(plan), BTreeSet::new());
+    let mut incomplete = use_rollups(state, tenant, options, &mut plan).await?;
+    let mut execution = Execution::new(plan);
     loop {
         // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
         let waiting = state.leaf_client.budget();
@@ -179,6 +185,21 @@ pub(in crate::read) async fn execute<T: Send + 'static>(
             ControlFlow::Break(response) => return Ok(response),
         };
     }
+}
+
+/// Makes a plan read rollups if they help. Returns warnings for the response.
+async fn use_rollups(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    plan: &mut Plan,
+) -> Result<BTreeSet<String>, QueryError> {
+    let policy = state.leaf_client.rollup_policy(tenant);
+    let Some(request) = plan.coverage_request(&policy).filter(|_| !options.only_raw) else {
+        return Ok(BTreeSet::new());
+    };
+    let coverage = analysis::run_with(state, tenant, request, options).await?;
+    Ok(plan.use_rollups(&policy, &coverage.value).into_iter().chain(coverage.incomplete).collect())
 }
 
 /// Truncates the result to `series_max` series. Returns true if any were dropped.

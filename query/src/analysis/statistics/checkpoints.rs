@@ -11,9 +11,10 @@ use oteld_store::scan::{PointProjection, SourceVersion, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::super::Merge;
+use super::super::own_series::{OwnSeries, own_series};
 use super::super::versions::SourceVersions;
 use super::fingerprints::Fingerprints;
-use super::series::{OwnSeries, own_series};
+use super::series::SCOPE;
 use super::{Minute, SECOND_NANOS, influencing};
 use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
@@ -53,6 +54,11 @@ impl Checkpoint {
 
     pub fn is_complete(self) -> bool {
         self.0 & STATE_MASK == 1
+    }
+
+    /// Returns whether a window needs no further check, given its entry in [`due_times`].
+    pub fn is_final(self, due_unix_nano: u64) -> bool {
+        self.is_complete() && self.checked_unix_nano() >= due_unix_nano
     }
 }
 
@@ -147,7 +153,7 @@ impl Checkpoints {
         let minutes = self.minutes.iter().map(|(minute, of)| (MINUTE, *minute, *of));
         let row = |(interval, minute, Checkpoint(bits)): (&str, Minute, Checkpoint)| {
             let labels = [(SIGNAL_LABEL, signal.name()), (INTERVAL_LABEL, interval)];
-            let series = own_series(tenant, (METRIC, DESCRIPTION, MetricKind::Gauge), labels);
+            let series = own_series(tenant, SCOPE, (METRIC, DESCRIPTION, MetricKind::Gauge), labels);
             let (time_unix_nano, value) = (minute.end_unix_nano(), PointValue::Int(bits as i64));
             MetricRow {
                 series,
@@ -176,7 +182,7 @@ pub(in crate::analysis) fn leaf(
         &scope,
         context.budget,
         PointProjection::Values,
-        &mut OwnSeries(&[METRIC]),
+        &mut OwnSeries { scope: SCOPE, metrics: &[METRIC] },
         &mut |samples| {
             let label = |name| samples.series.attributes.get_str(name);
             if label(SIGNAL_LABEL) == Some(request.signal.name()) {

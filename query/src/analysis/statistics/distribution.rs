@@ -3,6 +3,8 @@
 use oteld_store::model::{ExponentialBuckets, ExponentialHistogram, Histogram};
 use serde::{Deserialize, Serialize};
 
+use crate::promql::NativeHistogram;
+
 /// Each doubling has 2^`SCALE` buckets, so a bucket is 9 % wider than its predecessor.
 const SCALE: i32 = 3;
 const PER_DOUBLING: i32 = 1 << SCALE;
@@ -27,6 +29,17 @@ pub struct Distribution {
 impl Distribution {
     pub(super) fn of_count(count: u64) -> Self {
         Distribution { count, ..Distribution::default() }
+    }
+
+    /// Converts a sum of histograms that [`Distribution::to_exponential`] returned.
+    pub(super) fn of_native(histogram: &NativeHistogram) -> Self {
+        let mut distribution =
+            Distribution { sum_ms: histogram.sum, ..Distribution::of_count(histogram.count as u64) };
+        // Prometheus numbers a bucket by its upper bound.
+        for (index, count) in &histogram.positive {
+            distribution.add_parts(0, 0.0, index.saturating_sub(1), &[*count as u64]);
+        }
+        distribution
     }
 
     #[inline]

@@ -6,30 +6,26 @@
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
-use std::sync::Arc;
 
-use oteld_store::model::identity::series_id;
 use oteld_store::model::{
-    Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Resource, Scope, Series, Signal,
-    Temporality, Tenant,
+    MetricKind, MetricRow, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant,
 };
-use oteld_store::scan::{PointProjection, SelectSeries, SeriesSamples, ValueRef};
+use oteld_store::scan::{PointProjection, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::super::Merge;
+use super::super::own_series::{Definition, OwnSeries, own_series};
 use super::{Aggregates, Distribution, Key, Measure, Minute};
+use crate::promql::rollup::sum_deltas;
 use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 
 /// The instrumentation scope that distinguishes these series from those of another generator.
-const SCOPE: &str = "oteld.service_statistics";
+pub(super) const SCOPE: &str = "oteld.service_statistics";
 
 const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Delta };
 const CLASSIC: MetricKind = MetricKind::Histogram { temporality: Temporality::Delta };
 const NATIVE: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Delta };
-
-/// The name, description and kind of a metric.
-pub(super) type Definition = (&'static str, &'static str, MetricKind);
 
 /// The counter of spans, and the native histogram of their durations.
 pub const SPAN_CALLS: &str = "traces_spanmetrics_calls_total";
@@ -72,34 +68,6 @@ impl Measure {
     }
 }
 
-pub(super) fn own_series<'a>(
-    tenant: &Tenant,
-    (name, description, kind): Definition,
-    labels: impl IntoIterator<Item = (&'a str, &'a str)>,
-) -> Arc<Series> {
-    let (unit, metadata) = Default::default();
-    let metric =
-        Arc::new(Metric { name: name.into(), unit, description: description.into(), kind, metadata });
-    let (resource, scope) =
-        (Arc::new(Resource::default()), Arc::new(Scope { name: SCOPE.into(), ..Scope::default() }));
-    let attributes: Attributes = labels.into_iter().collect();
-    let id = series_id(tenant, &resource, &scope, &metric, &attributes);
-    Arc::new(Series { id, resource, scope, metric, attributes })
-}
-
-/// Selects the series that [`own_series`] created for the named metrics.
-pub(super) struct OwnSeries<'a>(pub &'a [&'a str]);
-
-impl SelectSeries for OwnSeries<'_> {
-    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        self.0.contains(&&*metric.name)
-    }
-
-    fn matches(&mut self, series: &Series) -> bool {
-        &*series.scope.name == SCOPE && self.matches_metric(&series.metric)
-    }
-}
-
 impl Aggregates {
     /// Converts aggregates by minute to points.
     pub fn into_rows(self, tenant: &Tenant) -> impl Iterator<Item = MetricRow> + use<> {
@@ -108,7 +76,7 @@ impl Aggregates {
             let labels = measure.label_names().iter().copied().zip(labels.iter().map(String::as_str));
             let mut rows = Vec::new();
             for metric in measure.metrics() {
-                let series = own_series(&tenant, *metric, labels.clone());
+                let series = own_series(&tenant, SCOPE, *metric, labels.clone());
                 rows.extend(minutes.iter().map(|(minute, of)| MetricRow {
                     series: series.clone(),
                     point: point(metric.2, *minute, of),
@@ -135,6 +103,9 @@ pub struct StoredRequest {
     pub signal: Signal,
     pub minutes: Range<Minute>,
     pub except: BTreeSet<Minute>,
+    /// Further minutes, whose points have expired and are read from rollups.
+    #[serde(default)]
+    pub rolled_up: Option<(Resolution, Range<Minute>)>,
 }
 
 /// The reply to a [`StoredRequest`].
@@ -148,8 +119,9 @@ impl Merge for StoredTotals {
 }
 
 impl StoredRequest {
-    /// Adds the requested points of a series to `total`.
-    fn add(&self, samples: &SeriesSamples<'_>, total: &mut Distribution) {
+    /// Sums the requested points of a series.
+    fn total(&self, samples: &SeriesSamples<'_>) -> Distribution {
+        let mut total = Distribution::default();
         for row in
             samples.rows().filter(|row| !self.except.contains(&Minute::of(samples.times_unix_nano[*row] - 1)))
         {
@@ -159,6 +131,7 @@ impl StoredRequest {
                 _ => {}
             }
         }
+        total
     }
 }
 
@@ -175,9 +148,7 @@ pub(in crate::analysis) fn leaf(
     let [start, end] =
         [request.minutes.start, request.minutes.end].map(|minute| minute.start_unix_nano().saturating_add(1));
     let mut aggregates = Aggregates::default();
-    let mut add = |samples: SeriesSamples<'_>| {
-        let (series, mut total) = (samples.series, Distribution::default());
-        request.add(&samples, &mut total);
+    let mut add = |series: &Series, total: Distribution| {
         if let Some(index) =
             names.iter().position(|name| *name == &*series.metric.name).filter(|_| total.count > 0)
         {
@@ -191,16 +162,29 @@ pub(in crate::analysis) fn leaf(
         }
         Ok::<_, QueryError>(())
     };
+    let mut select = OwnSeries { scope: SCOPE, metrics: &names };
+    if let Some((resolution, minutes)) = &request.rolled_up {
+        // The point of a minute is at its end.
+        let [start_ms, end_ms] =
+            [minutes.start, minutes.end].map(|minute| (minute.start_unix_nano() / 1_000_000) as i64);
+        sum_deltas(
+            context,
+            *resolution,
+            start_ms + 1..end_ms + 1,
+            &mut select,
+            &mut |series, count, histogram| {
+                add(
+                    series,
+                    histogram
+                        .map_or(Distribution::of_count(count as u64), |sum| Distribution::of_native(&sum)),
+                )
+            },
+        )?;
+    }
     let (scope, mut result) = (scope_of(context, &(start..end)), Ok(()));
-    context.scan.samples(
-        &scope,
-        context.budget,
-        PointProjection::Values,
-        &mut OwnSeries(&names),
-        &mut |samples| {
-            result = add(samples);
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        },
-    )?;
+    context.scan.samples(&scope, context.budget, PointProjection::Values, &mut select, &mut |samples| {
+        result = add(samples.series, request.total(&samples));
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
     result.map(|()| StoredTotals(aggregates))
 }

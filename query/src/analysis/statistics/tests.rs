@@ -154,7 +154,7 @@ proptest! {
         let except = BTreeSet::from([Minute::of(START), Minute::of(TIME.start)]);
         let expected = compute(&spans, signal, &all_minutes() - &except, false);
         let points = in_memory([Rows::Metrics(stored.into_rows(&tenant).collect())]);
-        let read = run(&points, StoredRequest { signal, minutes: minutes(), except }).0;
+        let read = run(&points, StoredRequest { signal, minutes: minutes(), except, rolled_up: None }).0;
         prop_assert_eq!(Summary::of(&read), Summary::of(&expected));
     }
 }

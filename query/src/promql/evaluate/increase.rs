@@ -39,6 +39,7 @@ pub(super) fn change(window: &Window<'_>, kind: Change) -> Option<f64> {
             if kind.is_counter_function() {
                 // Add the resets one at a time, because floating-point overflow depends on the order.
                 difference = window.restarts().fold(difference, |sum, at| sum + values[at - 1]);
+                difference += window.hidden_increase();
             }
             let first = if kind.is_counter_function() { values[0] } else { f64::NAN };
             difference * extrapolation(window, first, difference)
@@ -121,7 +122,8 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
         _ if kind.is_counter_function() && window.restarted(at) => values[at],
         _ => values[at] - values[at - 1],
     };
-    let total = first * inside + (1..values.len()).map(amount).sum::<f64>();
+    let hidden = if kind.is_counter_function() { window.hidden_increase() } else { 0.0 };
+    let total = first * inside + (1..values.len()).map(amount).sum::<f64>() + hidden;
 
     // Extrapolate past the last sample with the smaller of the last two slopes, so a single event is not
     // inflated.
@@ -153,17 +155,17 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
 /// NaN for gauges.
 #[inline(always)]
 fn extrapolation(window: &Window<'_>, first: f64, difference: f64) -> f64 {
-    let (times, last) = (window.times, window.times.len() - 1);
+    let (times, last, intervals) = (window.times, window.times.len() - 1, window.count() - 1);
     let gaps_ms = [times[0] - window.start_ms, window.end_ms - times[last]];
     let (sampled_ms, [to_start_ms, _]) = (times[last] - times[0], gaps_ms);
     // Usually no limit applies, and multiplications can show that. Divisions would dominate the cost of a step.
     // This rounds once instead of several times, so the last digit can differ from Prometheus.
-    let is_regular = gaps_ms[0].max(gaps_ms[1]) as f64 * last as f64 <= 1.05 * sampled_ms as f64;
+    let is_regular = gaps_ms[0].max(gaps_ms[1]) as f64 * intervals as f64 <= 1.05 * sampled_ms as f64;
     let may_reach_zero = first * (sampled_ms as f64) < difference * (to_start_ms + 1) as f64;
     if is_regular && !may_reach_zero && difference < MULTIPLIED_MAX {
         return (window.end_ms - window.start_ms) as f64 / sampled_ms as f64;
     }
-    limited_extrapolation(sampled_ms, last, gaps_ms, first, difference)
+    limited_extrapolation(sampled_ms, intervals, gaps_ms, first, difference)
 }
 
 /// Values below this cannot overflow when multiplied by a duration.
@@ -209,7 +211,7 @@ mod tests {
         ) {
             let times: Vec<i64> = (1..=intervals_ms.len()).map(|count| intervals_ms[..count].iter().sum()).collect();
             let (labels, values, last) = (&Labels::default(), &vec![0.0; times.len()], times.len() - 1);
-            let series = without_stale(Samples { labels, delta: false, times: &times, values, histograms: &[], births: &[] });
+            let series = without_stale(Samples { labels, delta: false, times: &times, values, histograms: &[], births: &[], omitted: &[] });
             let end_ms = times[last] + to_end_ms;
             let window = WindowCursor::default().advance(&series, 0, end_ms, end_ms).unwrap();
             let expected = limited_extrapolation(times[last] - times[0], last, [times[0], to_end_ms], first, difference);

@@ -18,7 +18,7 @@ mod partial;
 mod per_series;
 mod relabel;
 mod select;
-mod sum;
+pub(super) mod sum;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use oteld_store::scan::MemoryReservation;
 use super::super::ast::{Node, Range, RangeFunction, Shift};
 use super::super::labels::METRIC_NAME;
 use super::super::native::NativeHistogram;
+use super::super::rollup::{OmittedSamples, is_change};
 use super::increase::{Change, change, change_native};
 use super::select::{RangeSeries, Window, WindowCursor};
 use super::sum::{self, Sum};
@@ -100,9 +101,7 @@ impl RangeCall<'_> {
                 RangeFunction::Increase => {
                     self.map_windows(series, when, values, |window| change(window, Change::Increase))
                 }
-                RangeFunction::Avg => {
-                    self.map_windows(series, when, values, |window| Some(sum::mean(window.values)))
-                }
+                RangeFunction::Avg => self.map_windows(series, when, values, |window| Some(mean(window))),
                 _ => self.map_windows(series, when, values, |window| self.apply(window, when)),
             }
             return Ok(());
@@ -162,21 +161,25 @@ fn apply(function: RangeFunction, window: &Window<'_>, param: f64, step_ms: i64)
         RangeFunction::Delta => return change(window, Change::Delta),
         RangeFunction::Irate => return instantaneous(window, true),
         RangeFunction::Idelta => return instantaneous(window, false),
-        RangeFunction::Avg => sum::mean(values),
-        RangeFunction::Min => values.iter().copied().fold(f64::NAN, sum::min),
-        RangeFunction::Max => values.iter().copied().fold(f64::NAN, sum::max),
-        RangeFunction::Sum => sum::sum(values.iter().copied()),
-        RangeFunction::Count => values.len() as f64,
+        RangeFunction::Avg => mean(window),
+        RangeFunction::Min => and_omitted(window, |omitted| omitted.min).fold(f64::NAN, sum::min),
+        RangeFunction::Max => and_omitted(window, |omitted| omitted.max).fold(f64::NAN, sum::max),
+        RangeFunction::Sum => sum::sum(and_omitted(window, |omitted| omitted.sum)),
+        RangeFunction::Count => window.count() as f64,
         RangeFunction::Quantile => sum::quantile(param, values.to_vec()),
-        RangeFunction::Stddev => sum::variance(values).sqrt(),
-        RangeFunction::Stdvar => sum::variance(values),
+        RangeFunction::Stddev => variance(window).sqrt(),
+        RangeFunction::Stdvar => variance(window),
         RangeFunction::First => values[0],
         RangeFunction::Last => values[values.len() - 1],
         RangeFunction::Present => 1.0,
-        RangeFunction::Changes => pairs()
-            .filter(|(before, after)| before != after && !(before.is_nan() && after.is_nan()))
-            .count() as f64,
-        RangeFunction::Resets => pairs().filter(|(before, after)| after < before).count() as f64,
+        RangeFunction::Changes => {
+            pairs().filter(|(before, after)| is_change(*before, *after)).count() as f64
+                + hidden_changes(window)
+        }
+        RangeFunction::Resets => {
+            let hidden: f64 = window.omitted.iter().map(|omitted| f64::from(omitted.hidden_resets)).sum();
+            pairs().filter(|(before, after)| after < before).count() as f64 + hidden
+        }
         RangeFunction::Deriv => return (values.len() > 1).then(|| regression(window, window.times[0]).0),
         RangeFunction::PredictLinear => {
             return (values.len() > 1).then(|| {
@@ -187,6 +190,50 @@ fn apply(function: RangeFunction, window: &Window<'_>, param: f64, step_ms: i64)
     })
 }
 
+/// Yields the values of a window, followed by one field of each summary of omitted samples.
+fn and_omitted(window: &Window<'_>, field: impl Fn(&OmittedSamples) -> f64) -> impl Iterator<Item = f64> {
+    window.values.iter().copied().chain(window.omitted.iter().map(field))
+}
+
+fn hidden_changes(window: &Window<'_>) -> f64 {
+    window.omitted.iter().map(|omitted| f64::from(omitted.hidden_changes)).sum()
+}
+
+#[inline]
+fn mean(window: &Window<'_>) -> f64 {
+    if window.omitted.is_empty() {
+        return sum::mean(window.values);
+    }
+    // Dividing first avoids an overflow.
+    let count = window.count() as f64;
+    sum::sum(and_omitted(window, |omitted| omitted.sum).map(|value| value / count))
+}
+
+/// Returns the population variance. Omitted samples are merged as in Chan et al., "Updating formulae and a pairwise
+/// algorithm for computing sample variances" (1979).
+fn variance(window: &Window<'_>) -> f64 {
+    if window.omitted.is_empty() {
+        return sum::variance(window.values);
+    }
+    // Differences from one sample are exact for a constant series, and keep their precision for large values.
+    let origin = window.values[0];
+    let groups = || {
+        let of_omitted = |omitted: &OmittedSamples| {
+            let count = f64::from(omitted.count);
+            let is_constant = omitted.squared_deviations == 0.0 && omitted.sum == origin * count;
+            (count, if is_constant { 0.0 } else { omitted.sum / count - origin }, omitted.squared_deviations)
+        };
+        window
+            .values
+            .iter()
+            .map(|value| (1.0, value - origin, 0.0))
+            .chain(window.omitted.iter().map(of_omitted))
+    };
+    let total = window.count() as f64;
+    let mean = sum::sum(groups().map(|(count, mean, _)| count * mean)) / total;
+    sum::sum(groups().map(|(count, own_mean, squares)| squares + count * (own_mean - mean).powi(2))) / total
+}
+
 /// Applies a range function to a non-empty window that contains only native histograms.
 fn apply_native(
     function: RangeFunction,
@@ -195,7 +242,9 @@ fn apply_native(
 ) -> Option<Sample> {
     let pairs = || histograms.windows(2).map(|pair| (pair[0], pair[1]));
     let last = histograms[histograms.len() - 1];
-    let count = histograms.len() as f64;
+    let count = window.count() as f64;
+    let omitted_sums = window.omitted.iter().filter_map(|omitted| omitted.histogram_sum.as_ref());
+    let sum = || native::sum(histograms.iter().copied().chain(omitted_sums));
     let histogram = match function {
         RangeFunction::Rate => change_native(window, histograms, Change::Rate)?,
         RangeFunction::Increase => change_native(window, histograms, Change::Increase)?,
@@ -214,9 +263,9 @@ fn apply_native(
             }
             change
         }
-        RangeFunction::Sum => native::sum(histograms.iter().copied())?,
+        RangeFunction::Sum => sum()?,
         RangeFunction::Avg => {
-            let mut mean = native::sum(histograms.iter().copied())?;
+            let mut mean = sum()?;
             mean.divide(count);
             mean
         }
@@ -225,7 +274,8 @@ fn apply_native(
         RangeFunction::Count => return Some(Sample::Float(count)),
         RangeFunction::Present => return Some(Sample::Float(1.0)),
         RangeFunction::Changes => {
-            return Some(Sample::Float(pairs().filter(|(before, after)| before != after).count() as f64));
+            let changes = pairs().filter(|(before, after)| before != after).count() as f64;
+            return Some(Sample::Float(changes + hidden_changes(window)));
         }
         RangeFunction::Resets => {
             let resets = pairs().filter(|(before, after)| after.is_reset_after(before));

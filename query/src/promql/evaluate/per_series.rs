@@ -129,8 +129,8 @@ impl<'a> SeriesEvaluator<'a> {
         if delta {
             *series = accumulate(std::mem::take(series), &mut self.scratch)?;
         }
-        let LeafSeries { times, values, histograms, births, .. } = &*series;
-        let samples = Samples { labels, delta, times, values, histograms, births };
+        let LeafSeries { times, values, histograms, births, omitted, .. } = &*series;
+        let samples = Samples { labels, delta, times, values, histograms, births, omitted };
         let PushedDown { function, shift, timeline, .. } = self.pushed;
         if let Some(function) = *function {
             let (series, name) =

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::super::ast::{Range, RangeFunction, Shift};
 use super::super::merge::Samples;
 use super::super::native::NativeHistogram;
+use super::super::rollup::OmittedSamples;
 use super::{Column, Data, Evaluator, MatrixSeries, Sample, Timeline, is_stale};
 use crate::QueryError;
 
@@ -102,6 +103,8 @@ pub(super) struct RangeSeries<'a> {
     pub(super) delta: bool,
     /// Sorted times at which the counter started from zero.
     pub(super) births: Cow<'a, [i64]>,
+    /// Summaries of the samples that rollups lack, sorted by time. No window ends among the samples of one.
+    omitted: &'a [OmittedSamples],
     /// Sorted indexes of the samples that follow a counter reset. Precomputed because windows overlap, but only
     /// by [`RangeSeries::for_function`].
     restarts: Vec<usize>,
@@ -121,6 +124,8 @@ pub(super) struct Window<'a> {
     pub(super) delta: bool,
     /// Times within the window at which the counter started from zero.
     pub(super) births: &'a [i64],
+    /// Summaries of the window's samples that are not in `times` and `values`.
+    pub(super) omitted: &'a [OmittedSamples],
     /// Indexes (into the series) of the window's samples that follow a counter reset, excluding its first
     /// sample.
     restarts: &'a [usize],
@@ -145,6 +150,18 @@ impl<'a> Window<'a> {
             value: self.series.values[before],
             histogram: self.series.histograms.get(before).and_then(Option::as_deref),
         })
+    }
+
+    /// Returns the number of samples, including the omitted ones.
+    #[inline]
+    pub(super) fn count(&self) -> usize {
+        self.times.len() + self.omitted.iter().map(|omitted| omitted.count as usize).sum::<usize>()
+    }
+
+    /// Returns the increase of a counter that the resets among the omitted samples hide.
+    #[inline]
+    pub(super) fn hidden_increase(&self) -> f64 {
+        self.omitted.iter().map(|omitted| omitted.hidden_increase).sum()
     }
 
     #[inline]
@@ -201,7 +218,7 @@ impl<'a> RangeSeries<'a> {
         delta: bool,
         births: Cow<'a, [i64]>,
     ) -> Self {
-        RangeSeries { labels, times, values, histograms, delta, births, restarts: Vec::new() }
+        RangeSeries { labels, times, values, histograms, delta, births, omitted: &[], restarts: Vec::new() }
     }
 
     /// Finds the counter resets if `function` needs them. Half of a gauge's samples can look like one.
@@ -224,12 +241,13 @@ impl<'a> RangeSeries<'a> {
     }
 }
 
-/// The bounds of the most recent window in a series' samples, births and restarts.
+/// The bounds of the most recent window in a series' samples, births, restarts and summaries.
 #[derive(Default)]
 pub(super) struct WindowCursor {
     samples: (usize, usize),
     births: (usize, usize),
     restarts: (usize, usize),
+    omitted: (usize, usize),
 }
 
 impl WindowCursor {
@@ -260,7 +278,18 @@ impl WindowCursor {
                 (&births[self.births.0..self.births.1], &series.restarts[self.restarts.0..self.restarts.1])
             }
         };
+        if !series.omitted.is_empty() {
+            let skip = |start: usize, time_ms| {
+                start
+                    + series.omitted[start..]
+                        .iter()
+                        .take_while(|omitted| omitted.before_ms <= time_ms)
+                        .count()
+            };
+            self.omitted = (skip(self.omitted.0, start_ms), skip(self.omitted.1, end_ms));
+        }
         Some(Window {
+            omitted: &series.omitted[self.omitted.0..self.omitted.1],
             times: &times[first..after],
             values: &values[first..after],
             histograms: series.histograms.get(first..after).unwrap_or_default(),
@@ -352,5 +381,8 @@ pub(super) fn without_stale(series: Samples<'_>) -> RangeSeries<'_> {
         samples = (times.into(), values.into());
     }
     let (labels, births) = (Cow::Borrowed(series.labels), Cow::Borrowed(series.births));
-    RangeSeries::new(labels, samples, histograms, series.delta, births)
+    RangeSeries {
+        omitted: series.omitted,
+        ..RangeSeries::new(labels, samples, histograms, series.delta, births)
+    }
 }

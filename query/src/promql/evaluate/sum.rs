@@ -2,7 +2,7 @@
 
 /// A compensated sum (Kahan and Neumaier).
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sum {
+pub(crate) struct Sum {
     sum: f64,
     compensation: f64,
 }
@@ -22,7 +22,7 @@ impl Sum {
         self
     }
 
-    pub(super) fn add(&mut self, value: f64) {
+    pub(crate) fn add(&mut self, value: f64) {
         let sum = self.sum + value;
         if sum.is_infinite() {
             self.compensation = 0.0;
@@ -42,12 +42,12 @@ impl Sum {
         mean
     }
 
-    pub(super) fn total(self) -> f64 {
+    pub(crate) fn total(self) -> f64 {
         if self.sum.is_infinite() { self.sum } else { self.sum + self.compensation }
     }
 }
 
-pub(super) fn sum(values: impl Iterator<Item = f64>) -> f64 {
+pub(crate) fn sum(values: impl Iterator<Item = f64>) -> f64 {
     let mut sum = Sum::default();
     values.for_each(|value| sum.add(value));
     sum.total()
@@ -92,7 +92,7 @@ fn guarded_mean(values: &[f64]) -> f64 {
 }
 
 /// The population variance (Welford).
-pub(super) fn variance(values: &[f64]) -> f64 {
+pub(crate) fn variance(values: &[f64]) -> f64 {
     let (mut mean, mut squares) = (Sum::default(), Sum::default());
     for (count, value) in values.iter().enumerate() {
         let delta = value - mean.total();

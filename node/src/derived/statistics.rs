@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use oteld_query::analysis::Request;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, due_times,
@@ -17,13 +16,11 @@ use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_store::model::{MetricRow, RequestId, Rows, Signal, Tenant, Window};
+use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::warn;
 
-use crate::read::analysis;
-use crate::read::leaf_client::ReadState;
-use crate::write::{Ingest, WriteRequest};
+use super::{DataAccess, FailureLog};
 
 /// A minute is aggregated once it ended this long ago. SDKs export spans within 5 s by default.
 const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
@@ -53,8 +50,7 @@ type CheckTimes = BTreeMap<Window, u64>;
 /// Keeps the stored service statistics of all tenants up to date.
 #[derive(Clone)]
 pub struct StatisticsWriter {
-    pub read: ReadState,
-    pub ingest: Arc<dyn Ingest>,
+    pub data: DataAccess,
     /// The time between rounds. Must be positive.
     pub interval: Duration,
     pub counters: Arc<StatisticsCounters>,
@@ -63,49 +59,27 @@ pub struct StatisticsWriter {
 impl StatisticsWriter {
     /// Runs until the future is dropped.
     pub async fn run(self) {
-        let (mut traces, mut logs, mut failed_rounds) = (BTreeMap::new(), BTreeMap::new(), 0_u64);
+        let (mut traces, mut logs) = (BTreeMap::new(), BTreeMap::new());
+        let mut failures = FailureLog::new("service statistics", &self.counters.failures);
         loop {
             sleep(self.until_next_round()).await;
-            if !self.read.leaf_client.has_source_versions() {
+            if !self.data.read.leaf_client.has_source_versions() {
                 continue;
             }
             let outcome = self
                 .update(Signal::Traces, &mut traces)
                 .await
                 .and(self.update(Signal::Logs, &mut logs).await);
-            // A single failure is normal while nodes start or stop.
-            match (&outcome, failed_rounds) {
-                (Err(error), 1) => warn!(%error, "cannot update the service statistics; retrying"),
-                (Ok(()), 2..) => info!("the service statistics are being updated again"),
-                _ => {}
-            }
-            failed_rounds = if outcome.is_ok() { 0 } else { failed_rounds + 1 };
-            self.counters.failures.fetch_add(outcome.is_err().into(), Ordering::Relaxed);
+            failures.record(&outcome);
         }
-    }
-
-    fn now_unix_nanos(&self) -> u64 {
-        self.read.env.clock.now_unix_nanos()
     }
 
     /// Rounds start soon after a minute becomes eligible. The jitter usually lets one front finish before the others start.
     fn until_next_round(&self) -> Duration {
         let interval = self.interval.as_nanos() as u64;
         let phase =
-            (interval / 4).min(Minute::NANOS / 4) + self.read.env.random.in_range(0..interval / 6 + 1);
-        Duration::from_nanos(interval - self.now_unix_nanos() % interval + phase)
-    }
-
-    /// Fails if the reply may lack rows: aggregates of it would be stored as complete.
-    async fn query<R>(&self, tenant: &Tenant, request: R) -> Result<R::Reply, QueryError>
-    where
-        R: Request<Reply: Send + 'static> + 'static,
-    {
-        let found = analysis::run(&self.read, tenant, request).await?;
-        match found.incomplete.is_empty() {
-            true => Ok(found.value),
-            false => Err(QueryError::new(QueryErrorKind::Unavailable, found.incomplete.join("; "))),
-        }
+            (interval / 4).min(Minute::NANOS / 4) + self.data.read.env.random.in_range(0..interval / 6 + 1);
+        Duration::from_nanos(interval - self.data.now_unix_nanos() % interval + phase)
     }
 
     /// Updates all tenants, even if one fails. Returns the first error.
@@ -114,11 +88,11 @@ impl StatisticsWriter {
         signal: Signal,
         checks: &mut BTreeMap<String, CheckTimes>,
     ) -> Result<(), QueryError> {
-        let tenants = self.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
+        let tenants = self.data.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
         checks.retain(|name, _| tenants.contains(name));
         let (deadline, mut outcome) = (Instant::now() + ROUND_BUDGET, Ok(()));
         // The first tenant gets most of the time, so they take turns.
-        let (mut tenants, random) = (Vec::from_iter(tenants), &self.read.env.random);
+        let (mut tenants, random) = (Vec::from_iter(tenants), &self.data.read.env.random);
         let first = random.in_range(0..tenants.len() as u64 + 1);
         tenants.rotate_left(first as usize);
         for name in tenants {
@@ -137,9 +111,10 @@ impl StatisticsWriter {
         deadline: Instant,
     ) -> Result<(), QueryError> {
         // Aggregates below the retention floor of metrics would be discarded.
-        let (floor, now) = (self.ingest.floor(tenant, Signal::Metrics), self.now_unix_nanos());
-        let due =
-            due_times(&self.query(tenant, VersionsRequest { signal, time_unix_nano: floor..now }).await?);
+        let (floor, now) = (self.data.ingest.floor(tenant, Signal::Metrics), self.data.now_unix_nanos());
+        let due = due_times(
+            &self.data.query(tenant, VersionsRequest { signal, time_unix_nano: floor..now }).await?,
+        );
         checks.retain(|window, _| due.contains_key(window));
         let (mut outcome, mut count) = (Ok(()), 0);
         for (window, due_unix_nano) in due.into_iter().rev() {
@@ -165,18 +140,21 @@ impl StatisticsWriter {
         window: Window,
         due_unix_nano: u64,
     ) -> Result<u64, QueryError> {
-        let (now, time_unix_nano) = (self.now_unix_nanos(), window.start_unix_nano()..window.end_unix_nano());
-        let checkpoints =
-            self.query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() }).await?;
+        let (now, time_unix_nano) =
+            (self.data.now_unix_nanos(), window.start_unix_nano()..window.end_unix_nano());
+        let checkpoints = self
+            .data
+            .query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() })
+            .await?;
         let last = checkpoints.windows.get(&window);
         let (last_check, was_complete) =
             last.map_or((0, false), |last| (last.checked_unix_nano(), last.is_complete()));
-        if was_complete && last_check >= due_unix_nano
+        if last.is_some_and(|last| last.is_final(due_unix_nano))
             || now.abs_diff(last_check) < self.interval.as_nanos() as u64 / 2
         {
             return Ok(last_check);
         }
-        let fingerprints = self.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
+        let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
         let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
         outdated.retain(|minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now);
         if outdated.is_empty() && was_complete && now > window.end_unix_nano() + RECENT_NANOS {
@@ -215,7 +193,7 @@ impl StatisticsWriter {
         minutes: &[Minute],
     ) -> Result<(), QueryError> {
         let request = ComputeRequest { signal, minutes: minutes.iter().copied().collect(), by_minute: true };
-        let aggregates = self.query(tenant, request).await?;
+        let aggregates = self.data.query(tenant, request).await?;
         if aggregates.0.len() > KEYS_MAX {
             let message = format!(
                 "a minute has more than {KEYS_MAX} operations and dependencies: keep ids out of span names"
@@ -231,18 +209,7 @@ impl StatisticsWriter {
     }
 
     async fn write(&self, tenant: &Tenant, rows: Vec<MetricRow>) -> Result<(), QueryError> {
-        let request = WriteRequest {
-            tenant: tenant.clone(),
-            id: RequestId(self.read.env.random.next_u128()),
-            digest: 0,
-            bytes: rows.len() * POINT_BYTES,
-            age: Duration::ZERO,
-            restored: None,
-            rows: Rows::Metrics(rows).convert(),
-        };
-        let failed = |error| {
-            QueryError::new(QueryErrorKind::Unavailable, format!("cannot write the metrics: {error}"))
-        };
-        self.ingest.write(request).await.map(drop).map_err(failed)
+        let bytes = rows.len() * POINT_BYTES;
+        self.data.write(tenant, Rows::Metrics(rows), bytes).await
     }
 }

@@ -1,0 +1,137 @@
+//! Enables and disables rollups. Their retention is that of an internal tenant ([`oteld_ids::rollup`]).
+
+use std::collections::BTreeSet;
+
+use oteld_client::admin::ChangeRetention;
+use oteld_cluster::command::Command;
+use oteld_cluster::retention::{parse_retention, retention_text};
+use oteld_cluster::state::ClusterState;
+use oteld_ids::Signal;
+use oteld_ids::rollup::{Resolution, owner_of};
+
+use super::topology::AdminError;
+
+/// Minimum cluster feature level that supports rollups.
+const ROLLUPS_LEVEL: u32 = 14;
+
+/// A day is rolled up after it has ended, so its first raw points must be retained for longer than a day.
+const RAW_RETENTION_SECONDS_MIN: u64 = 2 * 86_400;
+
+/// Validates a change of the retention of rollups, and returns its metadata command and a message for the operator.
+pub(super) fn retention_command(
+    state: &ClusterState,
+    resolution: Resolution,
+    change: &ChangeRetention,
+) -> Result<(Command, String), AdminError> {
+    if state.feature_level < ROLLUPS_LEVEL {
+        return Err(AdminError::Conflict(
+            "cannot configure rollups: some nodes run a version that does not support them; upgrade them first".to_owned(),
+        ));
+    }
+    let own = change.keep.as_deref().map(parse_retention).transpose();
+    let own = own.map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let owner = change.tenant.as_deref().unwrap_or_default();
+    let inherited = change.tenant.as_ref().and_then(|_| state.rollup_retention_seconds("", resolution));
+    let (before, after) = (state.rollup_retention_seconds(owner, resolution), own.or(inherited));
+    let subject = match &change.tenant {
+        Some(tenant) => format!("{} rollups of tenant {tenant}", resolution.duration()),
+        None => format!("{} rollups", resolution.duration()),
+    };
+    let length = |seconds: u64| if seconds == 0 { u64::MAX } else { seconds };
+    if after.map(length) < before.map(length) && !change.may_delete {
+        let action = if after.is_some() { "shortening the retention of" } else { "disabling" };
+        return Err(AdminError::Conflict(format!(
+            "{action} {subject} permanently deletes older rollups; pass --yes to confirm"
+        )));
+    }
+    let tenant = resolution.tenant(owner);
+    let expect = state.limits(&tenant);
+    let mut limits = expect.clone();
+    limits.retention_seconds = own.map(|seconds| (Signal::Metrics, seconds)).into_iter().collect();
+    let message = match after {
+        Some(seconds) => format!(
+            "retention of {subject} set to {}; `otelctl rollups` shows the progress",
+            retention_text(seconds)
+        ),
+        None => format!("{subject} disabled"),
+    };
+    Ok((Command::SetLimits { tenant, expect, limits }, message))
+}
+
+/// Returns a warning if raw points of `tenant`, or else of any tenant, cannot be rolled up.
+pub(super) fn check_raw_retention(state: &ClusterState, tenant: Option<&str>) -> Option<String> {
+    let all = || state.tenants.keys().map(|name| owner_of(name)).chain([""]).collect();
+    let owners: BTreeSet<&str> = tenant.map_or_else(all, |tenant| [tenant].into());
+    owners.into_iter().find_map(|owner| {
+        let is_enabled = |resolution: &Resolution| state.rollup_retention_seconds(owner, *resolution).is_some();
+        let floor = |resolution: Resolution| state.floor(&resolution.tenant(owner), Signal::Metrics);
+        let rollup_floor = Resolution::ALL.into_iter().filter(is_enabled).map(floor).min()?;
+        let own = state.limits(owner).retention_seconds.get(&Signal::Metrics).copied();
+        let seconds = own.unwrap_or(state.retention_seconds(Signal::Metrics));
+        let metrics = if owner.is_empty() { "metrics".to_owned() } else { format!("the metrics of tenant {owner}") };
+        if (1..RAW_RETENTION_SECONDS_MIN).contains(&seconds) {
+            let [current, needed] = [seconds, RAW_RETENTION_SECONDS_MIN].map(retention_text);
+            return Some(format!("{metrics} expire after {current}, before their day is rolled up: retain them for at least {needed}"));
+        }
+        (own.is_some() && state.floor(owner, Signal::Metrics) < rollup_floor)
+            .then(|| format!("{metrics} reach further back than rollups can; the older samples will not be rolled up"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_cluster::state::FEATURE_LEVEL;
+    use oteld_ids::ClusterId;
+
+    use super::*;
+
+    const DAY_NANOS: u64 = 86_400_000_000_000;
+
+    fn apply(
+        state: &mut ClusterState,
+        tenant: Option<&str>,
+        keep: Option<&str>,
+        may_delete: bool,
+    ) -> Result<(), AdminError> {
+        let (keep, tenant) = (keep.map(str::to_owned), tenant.map(str::to_owned));
+        let change = ChangeRetention { signal: String::new(), keep, tenant, may_delete };
+        let (command, _) = retention_command(state, Resolution::Hour, &change)?;
+        state.apply(state.changed_at + 1, command).expect("a valid command");
+        Ok(())
+    }
+
+    #[test]
+    fn rollups_outlive_raw_points_and_are_deleted_only_with_confirmation() {
+        let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+        assert!(
+            matches!(apply(&mut state, None, Some("100d"), false), Err(AdminError::Conflict(_))),
+            "an older cluster"
+        );
+        state.feature_level = FEATURE_LEVEL;
+        state.settings.retention_seconds.insert(Signal::Metrics, 86_400);
+        assert_eq!(check_raw_retention(&state, None), None);
+        apply(&mut state, None, Some("100d"), false).unwrap();
+        assert!(check_raw_retention(&state, None).is_some());
+        state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: 1000 * DAY_NANOS }).unwrap();
+        let floors = |state: &ClusterState| {
+            ["a", "a/rollups-1h", "b/rollups-1h"]
+                .map(|tenant| state.floor(tenant, Signal::Metrics) / DAY_NANOS)
+        };
+        assert_eq!(floors(&state), [999, 900, 900]);
+
+        apply(&mut state, Some("a"), Some("forever"), false).unwrap();
+        assert_eq!(floors(&state), [999, 900, 900], "an override starts at the floor of the rollups");
+        state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: 1001 * DAY_NANOS }).unwrap();
+        assert_eq!(floors(&state), [1000, 900, 901]);
+
+        for (tenant, keep) in [(None, Some("99d")), (None, None), (Some("a"), None), (Some("b"), Some("1d"))]
+        {
+            assert!(
+                matches!(apply(&mut state, tenant, keep, false), Err(AdminError::Conflict(_))),
+                "{tenant:?} {keep:?}"
+            );
+        }
+        apply(&mut state, None, None, true).unwrap();
+        assert_eq!(floors(&state), [1000, 900, 1000]);
+    }
+}

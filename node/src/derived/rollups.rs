@@ -1,0 +1,284 @@
+//! The background task of a front that builds rollups (`docs/adr/0030-rollups.md`).
+//!
+//! Its durable state is in the checkpoints. To avoid duplicate work, the fronts are ranked for each tenant and day, and a
+//! front builds a day only after those ahead of it have had their time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use oteld_query::analysis::Merge;
+use oteld_query::analysis::versions::TenantsRequest;
+use oteld_query::promql::rollup::{
+    BuildRequest, Coverage, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant,
+};
+use oteld_query::{QueryError, QueryErrorKind};
+use oteld_store::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{DataAccess, FailureLog};
+use crate::cluster_view::ClusterView;
+
+/// The time, in rounds, that a front waits for each front ahead of it.
+const TAKEOVER_ROUNDS: u32 = 10;
+/// The time, in rounds, after which a day is built although it still receives points.
+const UNFLUSHED_ROUNDS: u32 = 60;
+/// A tenant gets this much time per round, or the time for one day if that is longer.
+const TENANT_BUDGET: Duration = Duration::from_secs(30);
+/// A request that exceeds a query limit is divided, up to this many parts per shard.
+const SLICES_MAX: u32 = 1 << 12;
+/// Size of a write, in bytes.
+const WRITE_BYTES: usize = 2 << 20;
+
+/// Counters of the task.
+#[derive(Debug, Default)]
+pub struct RollupCounters {
+    pub days_built: AtomicU64,
+    pub failures: AtomicU64,
+}
+
+/// Keeps the rollups of all tenants up to date.
+#[derive(Clone)]
+pub struct RollupWriter {
+    pub data: DataAccess,
+    pub view: ClusterView,
+    /// The name of this node.
+    pub name: String,
+    /// The time between rounds. Must be positive.
+    pub interval: Duration,
+    pub counters: Arc<RollupCounters>,
+}
+
+/// What a front remembers of a day between rounds.
+#[derive(Default)]
+struct DayProgress {
+    /// The time since which the day has needed a build.
+    due_since: Option<Instant>,
+    /// The state that prompted the last build. Duplicate rows keep a day outdated until they are compacted.
+    built: BTreeMap<Resolution, DayState>,
+    /// Whether the day had unflushed points since the last build. If they replace values, the row count does not show it.
+    has_changed: bool,
+}
+
+impl DayProgress {
+    /// Returns the resolutions to build now, given their states and this front's rank.
+    fn due(&mut self, states: &[(Resolution, DayState)], rank: u32, interval: Duration) -> Vec<Resolution> {
+        let is_unflushed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
+        self.has_changed |= is_unflushed && rank == 0;
+        let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
+            DayState::Current => self.has_changed,
+            DayState::Unflushed => true,
+            DayState::Outdated(_) => self.has_changed || self.built.get(resolution) != Some(state),
+        };
+        let due: Vec<Resolution> = states.iter().filter(is_due).map(|(resolution, _)| *resolution).collect();
+        if due.is_empty() {
+            self.due_since = None;
+            return due;
+        }
+        let rounds = rank * TAKEOVER_ROUNDS + if is_unflushed { UNFLUSHED_ROUNDS } else { 0 };
+        let has_waited =
+            self.due_since.get_or_insert_with(Instant::now).elapsed() >= interval.saturating_mul(rounds);
+        if has_waited { due } else { Vec::new() }
+    }
+}
+
+impl RollupWriter {
+    /// Runs until the future is dropped.
+    pub async fn run(self) {
+        let (mut progress, mut failures) =
+            (BTreeMap::new(), FailureLog::new("rollups", &self.counters.failures));
+        loop {
+            sleep(self.interval).await;
+            if self.view.state().tenants.keys().any(|tenant| Resolution::split_tenant(tenant).is_some()) {
+                failures.record(&self.update(&mut progress).await);
+            }
+        }
+    }
+
+    /// Updates all tenants, even if one fails. Returns the first error.
+    async fn update(
+        &self,
+        progress: &mut BTreeMap<String, BTreeMap<Day, DayProgress>>,
+    ) -> Result<(), QueryError> {
+        let mut tenants =
+            self.data.query(&Tenant::default(), TenantsRequest { signal: Signal::Metrics }).await?.0;
+        tenants.retain(|name| Resolution::split_tenant(name).is_none());
+        progress.retain(|name, _| tenants.contains(name));
+        let mut outcome = Ok(());
+        for name in tenants {
+            outcome =
+                outcome.and(self.update_tenant(&Tenant::new(&name), progress.entry(name).or_default()).await);
+        }
+        outcome
+    }
+
+    async fn update_tenant(
+        &self,
+        tenant: &Tenant,
+        progress: &mut BTreeMap<Day, DayProgress>,
+    ) -> Result<(), QueryError> {
+        let (deadline, mut outcome, mut attempted) =
+            (Instant::now() + TENANT_BUDGET, Ok(()), BTreeSet::new());
+        while Instant::now() < deadline {
+            let policy = self.data.read.leaf_client.rollup_policy(tenant);
+            if policy.tiers.is_empty() {
+                break;
+            }
+            let days = Day::of(Window::of(policy.floor_unix_nano))
+                ..Day::first_unfinished(self.data.now_unix_nanos());
+            let request = CoverageRequest { days: days.clone(), resolutions: policy.resolutions().collect() };
+            let coverage = self.data.query(tenant, request).await?;
+            let days: BTreeSet<Day> = coverage.days().into_iter().filter(|day| days.contains(day)).collect();
+            progress.retain(|day, _| days.contains(day));
+            let due = days.into_iter().filter_map(|day| {
+                let states = policy.buildable_states(&coverage, day);
+                let rank = self.rank(tenant, day);
+                let due = progress.entry(day).or_default().due(&states, rank, self.interval);
+                (!due.is_empty() && !attempted.contains(&day)).then_some((rank, day, due, states))
+            });
+            // The oldest day expires first, and a query reads raw points from the first outdated day on.
+            let Some((_, day, resolutions, states)) = due.min_by_key(|(rank, day, ..)| (*rank, *day)) else {
+                break;
+            };
+            attempted.insert(day);
+            match self.build_day(tenant, day, &resolutions, &coverage).await {
+                Ok(()) => {
+                    let has_changed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
+                    progress.insert(
+                        day,
+                        DayProgress { due_since: None, built: states.into_iter().collect(), has_changed },
+                    );
+                }
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        outcome
+    }
+
+    /// Returns the number of fronts that are ahead of this one for a day (rendezvous hashing).
+    fn rank(&self, tenant: &Tenant, day: Day) -> u32 {
+        let seed = xxh3_64_with_seed(tenant.0.as_bytes(), day.0);
+        let score = |name: &str| xxh3_64_with_seed(name.as_bytes(), seed);
+        let state = self.view.state();
+        state
+            .current_nodes()
+            .filter(|(_, node)| node.roles.front && score(&node.name) > score(&self.name))
+            .count() as u32
+    }
+
+    /// Writes the missing and outdated blocks of a day, and then its checkpoints.
+    async fn build_day(
+        &self,
+        tenant: &Tenant,
+        day: Day,
+        resolutions: &[Resolution],
+        coverage: &Coverage,
+    ) -> Result<(), QueryError> {
+        let (started, mut total, mut slices) = (Instant::now(), NewBlocks::default(), 1);
+        for (windows, shard) in self.shards(day)? {
+            let mut request =
+                BuildRequest { windows, shard, slice: 0, slices, resolutions: resolutions.to_vec() };
+            total.merge(loop {
+                match self.build_shard(tenant, &request).await {
+                    Err(QueryError { kind: QueryErrorKind::Limit | QueryErrorKind::Timeout, .. })
+                        if request.slices < SLICES_MAX =>
+                    {
+                        request.slices *= 2;
+                    }
+                    built => break built?,
+                }
+            });
+            // The other shards are probably as large.
+            slices = request.slices;
+        }
+        for &resolution in resolutions {
+            if !(total.is_partly_expired && coverage.has_rollups(resolution, day)) {
+                let rows = Rows::Metrics(Coverage::checkpoint_rows(tenant, resolution, &total.points));
+                self.data.write(&rollup_tenant(tenant, resolution), rows, 0).await?;
+            }
+        }
+        self.counters.days_built.fetch_add(1, Ordering::Relaxed);
+        let (points, seconds) = (total.points.values().sum::<u64>(), started.elapsed().as_secs());
+        info!(tenant = %tenant.0, %day, points, seconds, "built the rollups of a day");
+        Ok(())
+    }
+
+    /// Returns each shard that can have points of a day, with the windows in which it was in use.
+    fn shards(&self, day: Day) -> Result<Vec<(Range<Window>, Shard)>, QueryError> {
+        let unknown = || QueryError::new(QueryErrorKind::Unavailable, "the shard layout is not known yet");
+        let splits = self.view.splits().ok_or_else(unknown)?;
+        let (windows, split) =
+            (Vec::from_iter(day.each_window()), |window: &Window| splits.at(window.start_unix_nano()));
+        let of_layout = |same: &[Window]| {
+            let (windows, split) = (same[0]..Window(same[same.len() - 1].0 + 1), split(&same[0]));
+            (0..split.shards).map(move |index| (windows.clone(), Shard(split.first.0 + index)))
+        };
+        Ok(windows.chunk_by(|a, b| split(a) == split(b)).flat_map(of_layout).collect())
+    }
+
+    /// Builds and writes all slices of a request. Returns their counts.
+    async fn build_shard(&self, tenant: &Tenant, request: &BuildRequest) -> Result<NewBlocks, QueryError> {
+        let mut total = NewBlocks::default();
+        for slice in 0..request.slices {
+            let new = self.data.query(tenant, BuildRequest { slice, ..request.clone() }).await?;
+            for &resolution in &request.resolutions {
+                let (target, mut rows, mut bytes) = (rollup_tenant(tenant, resolution), Vec::new(), 0);
+                for (row, row_bytes) in new.rows(tenant, resolution) {
+                    rows.push(row);
+                    bytes += row_bytes;
+                    if bytes >= WRITE_BYTES {
+                        self.data
+                            .write(
+                                &target,
+                                Rows::Metrics(std::mem::take(&mut rows)),
+                                std::mem::take(&mut bytes),
+                            )
+                            .await?;
+                    }
+                }
+                self.data.write(&target, Rows::Metrics(rows), bytes).await?;
+            }
+            total.merge(new.without_blocks());
+        }
+        Ok(total)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_day_waits_for_its_flush_and_for_higher_ranked_fronts() {
+        let (minute, hourly) = (Duration::from_mins(1), |state| [(Resolution::Hour, state)]);
+        let (mut first, mut second) = (DayProgress::default(), DayProgress::default());
+        assert!(first.due(&hourly(DayState::Current), 0, minute).is_empty());
+        assert!(first.due(&hourly(DayState::Unflushed), 0, minute).is_empty());
+        assert_eq!(
+            first.due(&hourly(DayState::Current), 0, minute),
+            [Resolution::Hour],
+            "values may have been replaced"
+        );
+
+        assert!(second.due(&hourly(DayState::Outdated(7)), 1, minute).is_empty());
+        sleep(minute * TAKEOVER_ROUNDS).await;
+        assert_eq!(second.due(&hourly(DayState::Outdated(7)), 1, minute), [Resolution::Hour]);
+        second.built = hourly(DayState::Outdated(7)).into();
+        assert!(
+            second.due(&hourly(DayState::Outdated(7)), 1, minute).is_empty(),
+            "the extra rows are duplicates"
+        );
+
+        assert!(second.due(&hourly(DayState::Unflushed), 0, minute).is_empty());
+        sleep(minute * UNFLUSHED_ROUNDS).await;
+        assert_eq!(
+            second.due(&hourly(DayState::Unflushed), 0, minute),
+            [Resolution::Hour],
+            "points keep arriving"
+        );
+    }
+}

@@ -1,0 +1,52 @@
+//! The endpoint for the state of a tenant's rollups.
+
+use oteld_client::data::NoParameters;
+use oteld_client::rollups::{RollupStatus, Rollups};
+use oteld_query::promql::rollup::{Coverage, CoverageRequest, Day, DayState, RollupPolicy, RollupTier};
+use oteld_store::model::Resolution;
+
+use super::render::respond;
+use super::request::{ApiRequest, ApiResult};
+use crate::read::analysis;
+
+pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoParameters>) -> ApiResult {
+    let (state, tenant) = (&context.state, &context.tenant);
+    let (policy, end) =
+        (state.leaf_client.rollup_policy(tenant), Day::first_unfinished(context.now_unix_nano));
+    let mut body = Rollups { resolutions: Vec::new(), warnings: Vec::new() };
+    if !policy.tiers.is_empty() {
+        let request = CoverageRequest { days: Day(0)..end, resolutions: policy.resolutions().collect() };
+        let found = analysis::run(state, tenant, request).await?;
+        let of_tier =
+            |(resolution, tier): (&Resolution, &_)| describe(*resolution, tier, &policy, &found.value, end);
+        body =
+            Rollups { resolutions: policy.tiers.iter().map(of_tier).collect(), warnings: found.incomplete };
+    }
+    Ok(respond(&body, &body.warnings, state.leaf_client.budget())?)
+}
+
+fn describe(
+    resolution: Resolution,
+    tier: &RollupTier,
+    policy: &RollupPolicy,
+    coverage: &Coverage,
+    end: Day,
+) -> RollupStatus {
+    let days = coverage.days();
+    let built = Vec::from_iter(days.iter().filter(|day| coverage.has_rollups(resolution, **day)));
+    let is_pending = |day: &&Day| {
+        policy
+            .buildable_states(coverage, **day)
+            .iter()
+            .any(|(of, state)| *of == resolution && *state != DayState::Current)
+    };
+    RollupStatus {
+        resolution: resolution.duration().to_owned(),
+        retention_seconds: tier.retention_seconds,
+        days: built.len(),
+        first_day: built.first().map(ToString::to_string),
+        last_day: built.last().map(ToString::to_string),
+        skipped_days: days.iter().filter(|day| day.time_unix_nano().end <= tier.floor_unix_nano).count(),
+        pending_days: days.range(..end).filter(is_pending).map(Day::to_string).collect(),
+    }
+}

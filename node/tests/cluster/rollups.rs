@@ -1,0 +1,100 @@
+//! Tests rollups on a replicated cluster.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::ctl::{has_otelctl, single_node};
+use crate::harness::Cluster;
+use crate::process::until;
+use crate::send::{Front, Way, metrics, now};
+
+const MINUTE: u64 = 60_000_000_000;
+const DAY: u64 = 24 * 60 * MINUTE;
+
+/// Evaluates a query at a time in Unix nanoseconds. Returns its only value, and whether it is approximate.
+async fn value(front: &Front, query: &str, time: u64, resolution: &str) -> Result<(Value, bool), String> {
+    let time = (time / 1_000_000_000).to_string();
+    let parameters = [("query", query), ("time", &time), ("resolution", resolution)];
+    let response =
+        front.http.get(format!("{}/prometheus/api/v1/query", front.query)).query(&parameters).send().await;
+    let text = response.map_err(|error| error.to_string())?.text().await.unwrap();
+    let body: Value = serde_json::from_str(&text).unwrap();
+    Ok((body["data"]["result"][0]["value"][1].clone(), text.contains("the result is approximate")))
+}
+
+impl Cluster {
+    /// Flushes the memtables until each resolution has at least `days` days, and none is pending.
+    pub(crate) async fn until_rollups_are_built(&self, days: u64) {
+        until("the rollups are built", async || {
+            self.equal_replicas().await;
+            let body = self.front(1).ask("/api/v1/rollups", &[]).await?;
+            let is_built =
+                |tier: &Value| tier["days"].as_u64() >= Some(days) && tier["pending_days"] == json!([]);
+            let tiers =
+                body["resolutions"].as_array().filter(|all| !all.is_empty() && all.iter().all(is_built));
+            tiers.map(drop).ok_or(body.to_string())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollups_include_late_points_outlive_the_raw_points_and_are_restored() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("rollups: { interval: 200ms }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let start = (now() / DAY - 7) * DAY;
+    let (end, sum) = (start + 3 * DAY, "sum(sum_over_time(load[3d]))");
+    for service in ["a", "b", "c"] {
+        let points = (0..3 * 24 * 60).map(|minute| (start + minute * MINUTE + MINUTE / 2, 1.0));
+        cluster.front(1).store(&metrics(service, "load", false, points), Way::Grpc).await;
+    }
+    let change = async |cluster: &Cluster, signal: &str, keep: &str| {
+        let (status, body) =
+            cluster.change("retention", json!({ "signal": signal, "keep": keep, "may_delete": true })).await;
+        assert_eq!(status, 200, "{body}");
+    };
+    change(&cluster, "rollups-1h", "1y").await;
+    change(&cluster, "rollups-5m", "90d").await;
+    cluster.until_rollups_are_built(3).await;
+    assert_eq!(value(cluster.front(2), sum, end, "auto").await, Ok((json!("12960"), false)));
+
+    cluster.front(2).store(&metrics("a", "load", false, [(start + DAY + MINUTE * 7, 40.0)]), Way::Grpc).await;
+    let exact = Ok((json!("13000"), false));
+    assert_eq!(value(cluster.front(1), sum, end, "auto").await, exact);
+    cluster.until_rollups_are_built(3).await;
+
+    change(&cluster, "metrics", "2d").await;
+    until("the raw points expire", async || {
+        let found = value(cluster.front(1), sum, end, "raw").await?;
+        if found.0.is_null() { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+    cluster.storage[0].kill();
+    assert_eq!(value(cluster.front(1), sum, end, "auto").await, exact);
+    let unaligned = value(cluster.front(1), "sum(avg_over_time(load[1h]))", end - 2 * MINUTE, "auto").await;
+    assert_eq!(unaligned.map(|(value, _)| value), Ok(json!("3")));
+
+    if has_otelctl() {
+        let (front, dir) = (cluster.front(1), TempDir::new().unwrap());
+        front.expect_ctl("rollups", 0, &["RESOLUTION", "90d"]);
+        front.expect_ctl("retention list", 0, &["rollups-5m"]);
+        front.expect_ctl("retention set rollups-5m off", 1, &["--yes"]);
+        front.expect_ctl("retention set rollups-5m off --yes", 0, &["disabled"]);
+        let backup = dir.path().join("backup").display().to_string();
+        front.expect_ctl(&format!("backup {backup}"), 0, &[]);
+        let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
+        restored.expect_ctl("retention set metrics 30d --yes", 0, &[]);
+        restored.expect_ctl(&format!("--tenant default restore {backup} --retention --yes"), 0, &[]);
+        assert_eq!(value(&restored, sum, end, "auto").await, exact);
+        restored.expect_ctl("retention set metrics 2d --yes", 0, &[]);
+        until("an unaligned query is approximate", async || {
+            let found = value(&restored, "sum(avg_over_time(load[1h]))", end - 20 * MINUTE, "auto").await?;
+            if found == (json!("3"), true) { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    }
+}

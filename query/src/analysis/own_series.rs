@@ -1,0 +1,42 @@
+//! Series that oteld writes itself. Their instrumentation scope distinguishes them from those of clients.
+
+use std::sync::Arc;
+
+use oteld_store::model::identity::series_id;
+use oteld_store::model::{Attributes, Metric, MetricKind, Resource, Scope, Series, Tenant};
+use oteld_store::scan::SelectSeries;
+
+/// The name, description and kind of a metric.
+pub(crate) type Definition = (&'static str, &'static str, MetricKind);
+
+pub(crate) fn own_series<'a>(
+    tenant: &Tenant,
+    scope: &str,
+    (name, description, kind): Definition,
+    labels: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Arc<Series> {
+    let (unit, metadata) = Default::default();
+    let metric =
+        Arc::new(Metric { name: name.into(), unit, description: description.into(), kind, metadata });
+    let (resource, scope) =
+        (Arc::new(Resource::default()), Arc::new(Scope { name: scope.into(), ..Scope::default() }));
+    let attributes: Attributes = labels.into_iter().collect();
+    let id = series_id(tenant, &resource, &scope, &metric, &attributes);
+    Arc::new(Series { id, resource, scope, metric, attributes })
+}
+
+/// Selects the series that [`own_series`] created for the named metrics.
+pub(crate) struct OwnSeries<'a> {
+    pub scope: &'a str,
+    pub metrics: &'a [&'a str],
+}
+
+impl SelectSeries for OwnSeries<'_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
+        self.metrics.contains(&&*metric.name)
+    }
+
+    fn matches(&mut self, series: &Series) -> bool {
+        *series.scope.name == *self.scope && self.matches_metric(&series.metric)
+    }
+}

@@ -1,0 +1,318 @@
+//! Encodes the rollup of one stored series for one day. `docs/format/rollup.md` specifies the bytes.
+
+use std::sync::Arc;
+
+use oteld_store::column::{Effort, FormatError, Reader, Selection, floats, integers, put_signed, put_varint};
+
+use super::super::LeafSeries;
+use super::super::native::{Buckets, NativeHistogram};
+use super::super::samples::Part;
+use super::OmittedSamples;
+use super::downsample::OMITTED_MIN;
+
+const VERSION: u8 = 1;
+
+/// The low bits of a sum of squared deviations that are not stored. The relative error is below 2^-32.
+const DROPPED_BITS: u32 = 20;
+
+/// The fields of a block that precede its series.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Header {
+    /// The start of the time range that the block covers, in Unix milliseconds.
+    pub start_ms: i64,
+    /// The time of a stale marker that is the first point of the range. It ends the series of an earlier block.
+    pub leading_marker_ms: Option<i64>,
+}
+
+/// Encodes the downsampled series that derive from one stored series. None may be empty.
+pub(super) fn encode(header: Header, parts: &[(Part, LeafSeries)]) -> Vec<u8> {
+    let (mut out, mut body) = (vec![VERSION], Vec::new());
+    put_signed(&mut out, header.start_ms);
+    put_signed(&mut out, header.leading_marker_ms.map_or(-1, |time_ms| time_ms - header.start_ms));
+    for (part, series) in parts {
+        let (tag, bits) = match *part {
+            Part::Value => (0, None),
+            Part::Count => (1, None),
+            Part::Sum => (2, None),
+            Part::Native => (3, None),
+            Part::Bucket { upper_bound } => (4, Some(upper_bound)),
+            Part::Quantile { quantile } => (5, Some(quantile)),
+        };
+        out.push(tag);
+        out.extend(bits.into_iter().flat_map(u64::to_le_bytes));
+        body.clear();
+        encode_series(&mut body, header.start_ms, series);
+        put_varint(&mut out, body.len() as u64);
+        out.extend_from_slice(&body);
+    }
+    out
+}
+
+/// Reads the series of a block one at a time.
+pub(super) struct BlockReader<'a> {
+    pub header: Header,
+    reader: Reader<'a>,
+}
+
+impl<'a> BlockReader<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, FormatError> {
+        let mut reader = Reader::new(bytes, "rollup block");
+        if reader.byte()? != VERSION {
+            return Err(reader.invalid());
+        }
+        let (start_ms, marker_ms) = (reader.signed()?, reader.signed()?);
+        let leading_marker_ms = (marker_ms >= 0).then(|| start_ms.wrapping_add(marker_ms));
+        Ok(BlockReader { header: Header { start_ms, leading_marker_ms }, reader })
+    }
+
+    /// Returns the next series, still encoded.
+    pub(super) fn next(&mut self) -> Result<Option<(Part, EncodedSeries<'a>)>, FormatError> {
+        let reader = &mut self.reader;
+        if reader.remaining() == 0 {
+            return Ok(None);
+        }
+        let part = match reader.byte()? {
+            0 => Part::Value,
+            1 => Part::Count,
+            2 => Part::Sum,
+            3 => Part::Native,
+            4 => Part::Bucket { upper_bound: reader.u64()? },
+            5 => Part::Quantile { quantile: reader.u64()? },
+            _ => return Err(reader.invalid()),
+        };
+        let len = reader.length()?;
+        Ok(Some((part, EncodedSeries { reader: reader.part(len)?, start_ms: self.header.start_ms })))
+    }
+}
+
+/// A lossless mapping between the values of a series and integers whose differences are small.
+#[derive(Clone, Copy)]
+struct Scale(u8);
+
+impl Scale {
+    /// Multiplying by a power of ten yields no integers, so the bit patterns are used.
+    const BITS: Scale = Scale(255);
+    const POWERS: [f64; 7] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6];
+
+    fn of(values: impl Iterator<Item = f64> + Clone) -> Scale {
+        let is_lossless = |scale: &Scale| {
+            values.clone().all(|value| scale.to_float(scale.to_integer(value)).to_bits() == value.to_bits())
+        };
+        (0..Scale::POWERS.len() as u8).map(Scale).find(is_lossless).unwrap_or(Scale::BITS)
+    }
+
+    fn to_integer(self, value: f64) -> i64 {
+        Scale::POWERS
+            .get(usize::from(self.0))
+            .map_or(value.to_bits() as i64, |power| (value * power).round() as i64)
+    }
+
+    #[inline]
+    fn to_float(self, integer: i64) -> f64 {
+        match Scale::POWERS.get(usize::from(self.0)) {
+            Some(power) => integer as f64 / power,
+            None => f64::from_bits(integer as u64),
+        }
+    }
+}
+
+fn put_integers(out: &mut Vec<u8>, values: impl IntoIterator<Item = i64>) {
+    integers::encode(out, Effort::Small, values);
+}
+
+fn put_floats(out: &mut Vec<u8>, values: impl IntoIterator<Item = f64>) {
+    floats::encode(out, Effort::Small, values);
+}
+
+/// Encodes the differences between consecutive `values` as two columns, because those across omitted samples are larger.
+/// `neighbours` has the index of each later neighbour. The first value is stored in full.
+fn put_differences(out: &mut Vec<u8>, values: &[i64], neighbours: &[usize]) {
+    let difference = |at: usize| values[at].wrapping_sub(values[at - 1]);
+    put_signed(out, values[0]);
+    put_integers(out, neighbours.iter().map(|at| difference(*at)));
+    put_integers(out, (1..values.len()).filter(|at| neighbours.binary_search(at).is_err()).map(difference));
+}
+
+fn encode_series(out: &mut Vec<u8>, start_ms: i64, series: &LeafSeries) {
+    let LeafSeries { times, values, births, omitted, .. } = series;
+    let neighbours: Vec<usize> =
+        omitted.iter().map(|of| times.partition_point(|ms| *ms < of.before_ms)).collect();
+    let extremes = omitted.iter().flat_map(|of| [of.min, of.max]).filter(|value| !value.is_nan());
+    let scale = Scale::of(values.iter().copied().chain(extremes));
+    let integers: Vec<i64> = values.iter().map(|value| scale.to_integer(*value)).collect();
+
+    out.extend([scale.0, u8::from(!series.histograms.is_empty())]);
+    [times.len(), omitted.len(), births.len()].into_iter().for_each(|len| put_varint(out, len as u64));
+    put_integers(out, neighbours.iter().map(|at| *at as i64));
+    put_differences(out, &Vec::from_iter(times.iter().map(|time_ms| time_ms - start_ms)), &neighbours);
+    put_differences(out, &integers, &neighbours);
+    put_integers(out, births.iter().map(|time_ms| time_ms - start_ms));
+    series.histograms.iter().for_each(|histogram| put_histogram(out, histogram.as_deref()));
+    put_integers(out, omitted.iter().map(|of| of.count.into()));
+    put_integers(out, omitted.iter().map(|of| of.hidden_resets.into()));
+    put_floats(out, omitted.iter().map(|of| of.hidden_increase));
+
+    // Counter functions stop reading here.
+    put_integers(out, omitted.iter().map(|of| i64::from(of.count) - i64::from(of.hidden_changes)));
+    put_floats(out, omitted.iter().map(|of| of.sum));
+    put_integers(out, omitted.iter().map(|of| (of.squared_deviations.to_bits() >> DROPPED_BITS) as i64));
+    for extreme in [|of: &OmittedSamples| of.min, |of: &OmittedSamples| of.max] {
+        let distance = |(of, at): (&OmittedSamples, &usize)| match extreme(of) {
+            value if value.is_nan() => 0,
+            value => scale.to_integer(value).wrapping_sub(integers[*at]),
+        };
+        put_integers(out, omitted.iter().zip(&neighbours).map(distance));
+    }
+    if !series.histograms.is_empty() {
+        omitted.iter().for_each(|of| put_histogram(out, of.histogram_sum.as_deref()));
+    }
+}
+
+fn put_histogram(out: &mut Vec<u8>, histogram: Option<&NativeHistogram>) {
+    out.push(histogram.is_some().into());
+    let Some(NativeHistogram { schema, zero_threshold, zero_count, count, sum, positive, negative }) =
+        histogram
+    else {
+        return;
+    };
+    put_signed(out, (*schema).into());
+    out.extend([zero_threshold, sum].into_iter().flat_map(|value| value.to_le_bytes()));
+    put_floats(out, [*zero_count, *count]);
+    for buckets in [positive, negative] {
+        put_varint(out, buckets.len() as u64);
+        put_integers(out, buckets.keys().map(|index| (*index).into()));
+        put_floats(out, buckets.values().copied());
+    }
+}
+
+/// One series of a block.
+pub(super) struct EncodedSeries<'a> {
+    reader: Reader<'a>,
+    start_ms: i64,
+}
+
+impl EncodedSeries<'_> {
+    /// Decodes the series, without setting its `delta`. If `only_counter` is set, the summaries have only the fields that
+    /// counter functions read.
+    pub(super) fn decode(mut self, only_counter: bool) -> Result<LeafSeries, FormatError> {
+        let (scale, has_histograms) = (Scale(self.reader.byte()?), self.reader.byte()? != 0);
+        let (samples, summaries, births) = (self.reader.count()?, self.reader.count()?, self.reader.count()?);
+        let neighbours = self.integers(summaries)?;
+        let is_inner = |at: &i64| (1..samples as i64).contains(at);
+        if samples == 0 || !neighbours.iter().all(is_inner) || !neighbours.is_sorted_by(|a, b| a < b) {
+            return Err(self.reader.invalid());
+        }
+        let times = self.differences(self.start_ms, samples, &neighbours)?;
+        let integers = self.differences(0, samples, &neighbours)?;
+        let values = integers.iter().map(|integer| scale.to_float(*integer)).collect();
+        let mut births = self.integers(births)?;
+        births.iter_mut().for_each(|time_ms| *time_ms = time_ms.wrapping_add(self.start_ms));
+        let histograms = (0..samples).take_while(|_| has_histograms).map(|_| self.histogram());
+        let histograms = histograms.collect::<Result<_, _>>()?;
+        if times[0] < 0 || !times.is_sorted_by(|a, b| a < b) {
+            return Err(self.reader.invalid());
+        }
+
+        let (counts, resets, increases) =
+            (self.integers(summaries)?, self.integers(summaries)?, self.floats(summaries)?);
+        let mut omitted = Vec::with_capacity(summaries);
+        for (index, at) in neighbours.iter().map(|at| *at as usize).enumerate() {
+            // Each omitted sample had its own millisecond.
+            if !(OMITTED_MIN as i64..(times[at] - times[at - 1]).min(1 << 31)).contains(&counts[index]) {
+                return Err(self.reader.invalid());
+            }
+            omitted.push(OmittedSamples {
+                before_ms: times[at],
+                count: counts[index] as u32,
+                hidden_resets: resets[index] as u32,
+                hidden_increase: increases[index],
+                ..OmittedSamples::default()
+            });
+        }
+        if !only_counter {
+            self.gauge_fields(&mut omitted, scale, |index| integers[neighbours[index] as usize])?;
+            for of in omitted.iter_mut().take_while(|_| has_histograms) {
+                of.histogram_sum = self.histogram()?;
+            }
+        }
+        Ok(LeafSeries { times, values, births, histograms, omitted, ..LeafSeries::default() })
+    }
+
+    /// `neighbour` returns the scaled value of a summary's later neighbour.
+    fn gauge_fields(
+        &mut self,
+        omitted: &mut [OmittedSamples],
+        scale: Scale,
+        neighbour: impl Fn(usize) -> i64,
+    ) -> Result<(), FormatError> {
+        let len = omitted.len();
+        let (unchanged, sums, squares) = (self.integers(len)?, self.floats(len)?, self.integers(len)?);
+        let extremes = [self.integers(len)?, self.integers(len)?];
+        for (index, of) in omitted.iter_mut().enumerate() {
+            of.hidden_changes = of.count.wrapping_sub(unchanged[index] as u32);
+            (of.sum, of.squared_deviations) =
+                (sums[index], f64::from_bits((squares[index] as u64) << DROPPED_BITS));
+            [of.min, of.max] = extremes.each_ref().map(|distances| match distances[index] {
+                0 => f64::NAN,
+                distance => scale.to_float(neighbour(index).wrapping_add(distance)),
+            });
+        }
+        Ok(())
+    }
+
+    fn integers(&mut self, len: usize) -> Result<Vec<i64>, FormatError> {
+        if len == 0 { Ok(Vec::new()) } else { integers::decode(&mut self.reader, &Selection::all(len)) }
+    }
+
+    fn floats(&mut self, len: usize) -> Result<Vec<f64>, FormatError> {
+        floats::decode(&mut self.reader, &Selection::all(len))
+    }
+
+    /// Inverse of [`put_differences`]. Adds `origin` to each of the `len` values.
+    fn differences(&mut self, origin: i64, len: usize, neighbours: &[i64]) -> Result<Vec<i64>, FormatError> {
+        let first = origin.wrapping_add(self.reader.signed()?);
+        let (large, small) = (self.integers(neighbours.len())?, self.integers(len - 1 - neighbours.len())?);
+        let (mut values, mut small) = (Vec::with_capacity(len), small.into_iter());
+        let mut value = first;
+        let mut next = |difference: i64| {
+            value = value.wrapping_add(difference);
+            value
+        };
+        values.push(first);
+        for (at, difference) in neighbours.iter().zip(large) {
+            let adjacent = *at as usize - values.len();
+            values.extend(small.by_ref().take(adjacent).map(&mut next));
+            values.push(next(difference));
+        }
+        values.extend(small.map(next));
+        Ok(values)
+    }
+
+    fn histogram(&mut self) -> Result<Option<Arc<NativeHistogram>>, FormatError> {
+        if self.reader.byte()? == 0 {
+            return Ok(None);
+        }
+        let schema = i32::try_from(self.reader.signed()?)
+            .ok()
+            .filter(|schema| NativeHistogram::SCHEMAS.contains(schema));
+        let schema = schema.ok_or_else(|| self.reader.invalid())?;
+        let (zero_threshold, sum) = (f64::from_bits(self.reader.u64()?), f64::from_bits(self.reader.u64()?));
+        let counts = self.floats(2)?;
+        let (zero_count, count, positive, negative) =
+            (counts[0], counts[1], self.buckets()?, self.buckets()?);
+        Ok(Some(Arc::new(NativeHistogram {
+            schema,
+            zero_threshold,
+            zero_count,
+            count,
+            sum,
+            positive,
+            negative,
+        })))
+    }
+
+    fn buckets(&mut self) -> Result<Buckets, FormatError> {
+        let len = self.reader.count()?;
+        Ok(self.integers(len)?.into_iter().map(|index| index as i32).zip(self.floats(len)?).collect())
+    }
+}

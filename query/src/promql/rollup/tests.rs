@@ -1,0 +1,367 @@
+//! Compares results from rollups with those from raw points.
+
+use std::collections::BTreeMap;
+
+use oteld_env::Random;
+use oteld_store::Floors;
+use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_store::model::*;
+use oteld_store::scan::{RowSet, Scan, ScanBudget};
+use proptest::prelude::*;
+
+use super::super::{Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline, leaf};
+use super::block::BlockReader;
+use super::*;
+use crate::analysis::own_series::own_series;
+use crate::test_store::{TestStore, pick};
+use crate::{LeafContext, Limits};
+
+const MINUTE_MS: i64 = 60_000;
+const HOUR_MS: i64 = 60 * MINUTE_MS;
+const FIRST_DAY: Day = Day(20_000);
+const START_MS: i64 = FIRST_DAY.0 as i64 * 24 * HOUR_MS;
+
+const CUMULATIVE: Temporality = Temporality::Cumulative;
+const DELTA: Temporality = Temporality::Delta;
+const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: CUMULATIVE };
+const KINDS: [MetricKind; 8] = [
+    MetricKind::Gauge,
+    COUNTER,
+    MetricKind::Sum { monotonic: true, temporality: DELTA },
+    MetricKind::Histogram { temporality: CUMULATIVE },
+    MetricKind::Histogram { temporality: DELTA },
+    MetricKind::ExponentialHistogram { temporality: CUMULATIVE },
+    MetricKind::ExponentialHistogram { temporality: DELTA },
+    MetricKind::Summary,
+];
+const EXACT_FUNCTIONS: &str = "rate increase delta irate idelta resets changes avg_over_time min_over_time \
+    max_over_time sum_over_time count_over_time stdvar_over_time first_over_time last_over_time present_over_time";
+
+fn nanos(time_ms: i64) -> u64 {
+    time_ms as u64 * 1_000_000
+}
+
+fn point(time_ms: i64, start_ms: i64, value: PointValue) -> Point {
+    let (time_unix_nano, start_time_unix_nano) = (nanos(time_ms), nanos(start_ms));
+    Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars: Vec::new() }
+}
+
+fn rows(kind: MetricKind, points: impl IntoIterator<Item = Point>) -> Rows {
+    let series = own_series(&Tenant::default(), "", ("m", "", kind), [("job", "a")]);
+    Rows::Metrics(points.into_iter().map(|point| MetricRow { series: series.clone(), point }).collect())
+}
+
+/// Generates points with restarts, gaps, stale markers, special values and samples on the edges of buckets.
+fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<Point> {
+    let number = |range: Range<u64>| random.in_range(range) as i64;
+    let (interval_ms, jitter_ms) = (pick(random, &[15_000, 20_000, 60_000]), pick(random, &[1, 1, 900]));
+    let (rarity, unit) = (pick(random, &[12, 150, 5000]), pick(random, &[1.0, 0.01, 1.0 / 3.0]));
+    let (is_rare, is_delta) = (|| number(0..rarity) == 0, super::super::samples::is_delta(kind));
+    let (mut points, mut now_ms, mut start_ms, mut counts) =
+        (Vec::new(), time_ms.start, time_ms.start - 5, [0_u64; 3]);
+    while now_ms < time_ms.end {
+        let previous_ms = now_ms;
+        now_ms = (now_ms / interval_ms + if is_rare() { number(2..40) } else { 1 }) * interval_ms
+            + number(0..jitter_ms);
+        if is_rare() {
+            // A restart, which the start time may or may not reveal.
+            (counts, start_ms) = ([0; 3], pick(random, &[start_ms, now_ms - 7000]));
+        } else if is_delta {
+            (counts, start_ms) = ([0; 3], previous_ms);
+        }
+        start_ms = if is_delta { start_ms.max(previous_ms) } else { start_ms };
+        counts.iter_mut().for_each(|count| *count += pick(random, &[0, 0, 1, 9]));
+        let count: u64 = counts.iter().sum();
+        let sum = count as f64 * unit;
+        let value = match kind {
+            MetricKind::Gauge if is_rare() => {
+                PointValue::Double(pick(random, &[f64::NAN, f64::INFINITY, -0.0]))
+            }
+            MetricKind::Gauge => PointValue::Double(number(0..40) as f64 * unit - 5.0),
+            MetricKind::Sum { .. } if is_delta && is_rare() => PointValue::Double(-1.0),
+            MetricKind::Sum { .. } => PointValue::Double(sum),
+            MetricKind::Histogram { .. } => {
+                let (sum, bucket_counts, explicit_bounds) = (Some(sum), counts.to_vec(), vec![1.0, 2.5]);
+                PointValue::Histogram(Box::new(Histogram {
+                    count,
+                    sum,
+                    bucket_counts,
+                    explicit_bounds,
+                    min: None,
+                    max: None,
+                }))
+            }
+            MetricKind::ExponentialHistogram { .. } => {
+                PointValue::ExponentialHistogram(Box::new(ExponentialHistogram {
+                    count,
+                    sum: Some(sum),
+                    scale: i32::from(!is_rare()),
+                    positive: ExponentialBuckets { offset: -1, bucket_counts: counts.to_vec() },
+                    ..ExponentialHistogram::default()
+                }))
+            }
+            MetricKind::Summary => {
+                let quantiles =
+                    vec![Quantile { quantile: 0.5, value: if unit == 1.0 { f64::NAN } else { sum % 7.0 } }];
+                PointValue::Summary(Box::new(Summary { count, sum, quantiles }))
+            }
+        };
+        let flags = if !is_delta && is_rare() { FLAG_NO_RECORDED_VALUE } else { 0 };
+        points.push(Point { flags, ..point(now_ms, start_ms, value) });
+    }
+    points
+}
+
+fn with_context<T>(scan: &dyn Scan, run: impl FnOnce(&LeafContext<'_>) -> T) -> T {
+    let (shards, budget, limits) =
+        (Arc::new([Shard(0)].into()), &ScanBudget::unlimited(), &Limits::default());
+    run(&LeafContext { scan, tenant: Tenant::default(), shards, budget, limits })
+}
+
+fn build_day(scan: &dyn Scan, day: Day, resolution: Resolution) -> (Vec<MetricRow>, BTreeMap<Window, u64>) {
+    let request = BuildRequest {
+        windows: day.windows(),
+        shard: Shard(0),
+        slice: 0,
+        slices: 1,
+        resolutions: vec![resolution],
+    };
+    let new = with_context(scan, |context| build(context, &request)).unwrap();
+    (new.rows(&Tenant::default(), resolution).map(|(row, _)| row).collect(), new.points.clone())
+}
+
+/// Returns a set with `raw` and the rollups of its first two days.
+fn rolled_up(raw: Rows, resolution: Resolution) -> RowSet {
+    let mut set = RowSet::default();
+    set.add(&Tenant::default(), Shard(0), raw);
+    for day in [FIRST_DAY, Day(FIRST_DAY.0 + 1)] {
+        let (blocks, _) = build_day(&set, day, resolution);
+        set.add(&rollup_tenant(&Tenant::default(), resolution), Shard(0), Rows::Metrics(blocks));
+    }
+    set
+}
+
+fn plan(query: &str, start_ms: i64, end_ms: i64, step_ms: i64) -> Plan {
+    Plan::range(query, Timeline { start_ms, end_ms, step_ms }, LOOKBACK_MS, &Limits::default()).unwrap()
+}
+
+/// Makes a plan read rollups for the given number of windows.
+fn with_rollups(mut plan: Plan, resolution: Resolution, windows: u64) -> Plan {
+    let start = FIRST_DAY.windows().start;
+    let span = RollupSpan { resolution, windows: start..Window(start.0 + windows) };
+    plan.selectors.iter_mut().for_each(|selector| selector.rollups = vec![span.clone()]);
+    plan
+}
+
+fn execute(scan: &dyn Scan, plan: Plan) -> QueryOutput {
+    let mut execution = Execution::new(plan);
+    with_context(scan, |context| {
+        loop {
+            let wire =
+                rmp_serde::to_vec_named(&leaf(context, &execution.request().unwrap()).unwrap()).unwrap();
+            let replies = vec![rmp_serde::from_slice(&wire).unwrap()];
+            if let Some(output) = execution.advance(replies, context.limits, context.budget).unwrap() {
+                return output;
+            }
+        }
+    })
+}
+
+/// Returns every number of a result, by series, time and field.
+fn numbers(output: &QueryOutput) -> BTreeMap<String, f64> {
+    let Data::Matrix(matrix) = &output.data else { panic!("not a matrix") };
+    let mut all = BTreeMap::new();
+    for series in matrix {
+        let key = |time_ms: i64, field: &str| {
+            format!("{} {} {field}", series.labels, (time_ms - START_MS) / MINUTE_MS)
+        };
+        all.extend(series.samples.iter().map(|(time_ms, value)| (key(*time_ms, ""), *value)));
+        for (time_ms, histogram) in &series.histograms {
+            all.extend([(key(*time_ms, "count"), histogram.count), (key(*time_ms, "sum"), histogram.sum)]);
+            let buckets = histogram.positive.iter();
+            all.extend(
+                buckets
+                    .map(|(index, count)| (key(*time_ms, &format!("{}/{index}", histogram.schema)), *count)),
+            );
+        }
+    }
+    all
+}
+
+#[track_caller]
+fn assert_close(found: &QueryOutput, expected: &QueryOutput, tolerance: f64, query: &str) {
+    let (found, expected) = (numbers(found), numbers(expected));
+    assert_eq!(Vec::from_iter(found.keys()), Vec::from_iter(expected.keys()), "{query}");
+    for ((key, found), expected) in found.iter().zip(expected.values()) {
+        let is_close = (found - expected).abs() <= tolerance * expected.abs().max(1e-3);
+        assert!(is_close || !is_change(*found, *expected), "{query}: {key}: {found} is not {expected}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn aligned_queries_have_the_same_result_as_on_raw_points(seed: u64, kind in proptest::sample::select(&KINDS[..])) {
+        let random = &Random::from_seed(seed);
+        let resolution = pick(random, &Resolution::ALL);
+        let set = rolled_up(rows(kind, random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS)), resolution);
+        let buckets = |range: Range<u64>| resolution.millis() * random.in_range(range) as i64;
+        let selector = "label_replace(X, 'name', '', '', '')";
+        let names: &[&str] = if kind.is_scalar() { &["m(_total)?"] } else { &["m(_bucket)?", "m_sum", "m_count"] };
+        for function in EXACT_FUNCTIONS.split_whitespace().chain([""]) {
+            let (name, range_ms, step_ms) = (pick(random, names), buckets(1..4), buckets(1..4));
+            let inner = match function {
+                "" => format!("{{__name__=~'{name}'}}"),
+                _ => format!("{function}({{__name__=~'{name}'}}[{range_ms}ms])"),
+            };
+            let query = pick(random, &[selector, "sum by (le) (X)"]).replace('X', &inner);
+            let start_ms = START_MS + 21 * HOUR_MS + buckets(0..(4 * HOUR_MS / resolution.millis()) as u64);
+            let raw = plan(&query, start_ms, start_ms + step_ms * random.in_range(0..30) as i64, step_ms);
+            let found = execute(&set, with_rollups(raw.clone(), resolution, pick(random, &[11, 12, 13, 24])));
+            prop_assert!(!found.warnings.contains(APPROXIMATE));
+            assert_close(&found, &execute(&set, raw), 1e-9, &query);
+        }
+    }
+
+    #[test]
+    fn unaligned_queries_and_corrupt_blocks_do_not_panic(seed: u64, kind in proptest::sample::select(&KINDS[..])) {
+        let random = &Random::from_seed(seed);
+        let set = rolled_up(rows(kind, random_points(random, kind, START_MS..START_MS + 3 * HOUR_MS)), Resolution::Hour);
+        let time_ms = || random.in_range(1..2 * HOUR_MS as u64) as i64;
+        for function in ["rate", "avg_over_time", "deriv"] {
+            let query = format!("{function}({{__name__=~'m(_total|_bucket)?'}}[{}ms])", time_ms());
+            let plan = plan(&query, START_MS + time_ms(), START_MS + 4 * HOUR_MS, time_ms().max(MINUTE_MS));
+            execute(&set, with_rollups(plan, Resolution::Hour, 12));
+        }
+        let (blocks, _) = build_day(&set, FIRST_DAY, Resolution::FiveMinutes);
+        let AnyValue::Bytes(block) = &blocks[0].point.exemplars[0].filtered_attributes.0[0].1 else { panic!() };
+        for _ in 0..200 {
+            let mut bytes = block.to_vec();
+            bytes[random.in_range(0..block.len() as u64) as usize] = random.in_range(0..256) as u8;
+            let Ok(mut reader) = BlockReader::new(&bytes) else { continue };
+            while let Ok(Some((_, series))) = reader.next() {
+                drop(series.decode(false));
+            }
+        }
+    }
+}
+
+#[test]
+fn unaligned_queries_are_interpolated_with_a_warning() {
+    // A counter that rises by 2 per second and restarts every 100 minutes.
+    let sample = |index: i64| point(START_MS + index * 15_000, 0, PointValue::Int(index % 400 * 30 + 30));
+    let set = rolled_up(rows(COUNTER, (0..2000).map(sample)), Resolution::Hour);
+    for (query, tolerance) in
+        [("rate(m_total[5m])", 0.06), ("increase(m_total[90m])", 0.01), ("count_over_time(m_total[7m])", 0.0)]
+    {
+        let raw = plan(query, START_MS + 2 * HOUR_MS + 1234, START_MS + 8 * HOUR_MS, 13 * MINUTE_MS);
+        let found = execute(&set, with_rollups(raw.clone(), Resolution::Hour, 12));
+        assert!(found.warnings.contains(APPROXIMATE), "{query}");
+        assert_close(&found, &execute(&set, raw), tolerance, query);
+    }
+}
+
+#[test]
+fn the_encoding_of_blocks_is_stable() {
+    let sample = |index: i64| {
+        point(
+            START_MS + index * MINUTE_MS,
+            START_MS - 5,
+            PointValue::Double((index * index % 11) as f64 / 4.0),
+        )
+    };
+    let mut set = RowSet::default();
+    set.add(&Tenant::default(), Shard(0), rows(COUNTER, (1..12).map(sample)));
+    let (blocks, _) = build_day(&set, FIRST_DAY, Resolution::Hour);
+    let AnyValue::Bytes(block) = &blocks[0].point.exemplars[0].filtered_attributes.0[0].1 else { panic!() };
+    assert_eq!(
+        format!("{block:x}"),
+        "0180809ccdca6401003902000401010002c0a9070080cc3a00c0a9073200960101950106800c0009000e00060200fe0800020100be0100daedb6db878002000000fa01"
+    );
+}
+
+/// A store whose rollups are planned and built as a front would.
+struct Cluster {
+    store: TestStore,
+    policy: RollupPolicy,
+    requests: u128,
+}
+
+impl Cluster {
+    async fn write(&mut self, tenant: &Tenant, rows: Rows) {
+        self.requests += 1;
+        self.store.append_to(tenant, RequestId(self.requests), [(Shard(0), rows)]).await;
+    }
+
+    fn coverage(&self) -> Coverage {
+        let request =
+            CoverageRequest { days: FIRST_DAY..Day(FIRST_DAY.0 + 9), resolutions: vec![Resolution::Hour] };
+        with_context(&self.store.store.pin(), |context| {
+            coverage(context, &request, &RowCountCache::default())
+        })
+        .unwrap()
+    }
+
+    /// Returns the number of blocks that were written.
+    async fn build(&mut self, day: u64) -> usize {
+        let (mut rows, points) = build_day(&self.store.store.pin(), Day(FIRST_DAY.0 + day), Resolution::Hour);
+        let blocks = rows.len();
+        rows.extend(Coverage::checkpoint_rows(&Tenant::default(), Resolution::Hour, &points));
+        self.write(&rollup_tenant(&Tenant::default(), Resolution::Hour), Rows::Metrics(rows)).await;
+        blocks
+    }
+
+    /// Returns the sum of all samples, and the number of windows that are read from rollups.
+    fn total(&self, offset: &str) -> (f64, u64) {
+        let end_ms = START_MS + 72 * HOUR_MS;
+        let mut plan = plan(&format!("sum(sum_over_time(m[80h] {offset}))"), end_ms, end_ms, 1);
+        plan.use_rollups(&self.policy, &self.coverage());
+        let windows =
+            plan.selectors[0].rollups.iter().map(|span| span.windows.end.0 - span.windows.start.0).sum();
+        (numbers(&execute(&self.store.store.pin(), plan)).into_values().sum(), windows)
+    }
+}
+
+#[tokio::test]
+async fn rollups_are_read_only_if_they_cover_late_and_repeated_points_or_the_points_have_expired() {
+    let policy =
+        RollupPolicy { tiers: [(Resolution::Hour, RollupTier::default())].into(), floor_unix_nano: 0 };
+    let (mut cluster, tenant) =
+        (Cluster { store: TestStore::empty().await, policy, requests: 0 }, &Tenant::default());
+    let samples = |times_ms: &[i64], value| {
+        rows(MetricKind::Gauge, times_ms.iter().map(|ms| point(START_MS + ms, 0, PointValue::Int(value))))
+    };
+    cluster.write(tenant, samples(&Vec::from_iter((0..72 * 60).map(|minute| minute * MINUTE_MS)), 1)).await;
+    cluster.store.store.flush().await.unwrap();
+    assert_eq!(cluster.total(""), (4320.0, 0));
+    assert_eq!([cluster.build(0).await, cluster.build(1).await, cluster.build(1).await], [1, 1, 0]);
+    assert_eq!(cluster.total(""), (4320.0, 24));
+    assert_eq!(cluster.total("offset 1m"), (4320.0, 0), "an unaligned query reads raw points");
+
+    // A late point, a repeated point, and a point with a greater value, each in the fourth window of the second day.
+    for (time_ms, value, total, blocks) in [(1, 5, 4325.0, 1), (0, 1, 4325.0, 0), (0, 3, 4327.0, 1)] {
+        cluster.write(tenant, samples(&[30 * HOUR_MS + time_ms], value)).await;
+        assert_eq!(cluster.total(""), (total, 15));
+        cluster.store.store.flush().await.unwrap();
+        assert_eq!(cluster.total(""), (total, 15));
+        assert_eq!(cluster.build(1).await, blocks);
+        cluster.store.store.compact().await.unwrap();
+        assert_eq!(cluster.total("").0, total);
+    }
+
+    let floor = nanos(START_MS + 36 * HOUR_MS);
+    let own = [(Signal::Metrics, [(Tenant::new(Resolution::Hour.default_tenant()), 0)].into())].into();
+    cluster
+        .store
+        .store
+        .raise_floors(Floors { everyone: [(Signal::Metrics, floor)].into(), own, version: 1 })
+        .await
+        .unwrap();
+    cluster.store.store.flush().await.unwrap();
+    cluster.store.store.compact().await.unwrap();
+    cluster.policy.floor_unix_nano = floor;
+    assert_eq!(cluster.total(""), (4327.0, 24));
+    assert_eq!(cluster.total("offset 1m"), (4327.0, 18));
+    assert_eq!(cluster.build(1).await, 0, "the remaining raw points do not replace a complete block");
+}
