@@ -43,7 +43,7 @@ pub use types::{
 /// - 11: dictionary-encoded series in batches and segments, and their inverted index;
 /// - 12: series sorted by resource in segments;
 /// - 13: separate histogram columns in segments; queries for source versions and service statistics;
-/// - 14: rollups.
+/// - 14: rollups; changing a retention override no longer raises its floor to the default.
 pub const FEATURE_LEVEL: u32 = 14;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.

@@ -123,6 +123,9 @@ mod tests {
         assert_eq!(floors(&state), [999, 900, 900], "an override starts at the floor of the rollups");
         state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: 1001 * DAY_NANOS }).unwrap();
         assert_eq!(floors(&state), [1000, 900, 901]);
+        apply(&mut state, None, Some("200d"), false).unwrap();
+        apply(&mut state, Some("a"), Some("300d"), true).unwrap();
+        assert_eq!(floors(&state), [1000, 900, 901], "changing an override does not raise its floor");
 
         for (tenant, keep) in [(None, Some("99d")), (None, None), (Some("a"), None), (Some("b"), Some("1d"))]
         {
