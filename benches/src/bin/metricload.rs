@@ -47,6 +47,9 @@ struct Arguments {
     /// Send the scrapes that follow the end time instead, in real time, until terminated.
     #[arg(long)]
     live: bool,
+    /// Fill each request, even with several scrapes of a series. Loads a long history of few series faster.
+    #[arg(long, conflicts_with = "live")]
+    backfill: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -80,6 +83,7 @@ async fn run(arguments: &Arguments) -> Result<(), String> {
         churn: arguments.churn,
         protocol: arguments.protocol,
         queues: arguments.connections.get(),
+        is_backfill: arguments.backfill,
     };
     let begun = Instant::now();
     let mut report = serde_json::json!(scrapes::send(workload, &arguments.url, arguments.live).await?);

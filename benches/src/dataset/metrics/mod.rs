@@ -59,6 +59,8 @@ pub struct Workload {
     pub protocol: Protocol,
     /// Number of send queues. Must not be zero.
     pub queues: usize,
+    /// Whether requests wait until they are full, and so can have several scrapes of a series.
+    pub is_backfill: bool,
 }
 
 /// An uncompressed protobuf request.
@@ -131,7 +133,9 @@ impl Workload {
                 let service = &services[pod.service];
                 let jitter_ms = pod.random.below(JITTER_MS_MAX + 1);
                 let time_unix_ms = self.start_unix_ms + scrape * INTERVAL_MS + pod.offset_ms + jitter_ms;
-                encoder.flush(time_unix_ms - REQUEST_AGE_MS_MAX, &mut output);
+                if !self.is_backfill {
+                    encoder.flush(time_unix_ms - REQUEST_AGE_MS_MAX, &mut output);
+                }
                 if (slot + count - before % count) % count < after - before {
                     if is_sent {
                         encoder.delete(pod, time_unix_ms, &mut output);

@@ -46,6 +46,7 @@ const WORKLOAD: Workload = Workload {
     churn: 0.0,
     protocol: Protocol::RemoteWrite,
     queues: 2,
+    is_backfill: false,
 };
 
 fn requests(workload: Workload) -> Vec<Request> {
