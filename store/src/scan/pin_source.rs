@@ -133,6 +133,7 @@ impl<'a> Sources<'a> {
             info.signal == signal
                 && times
                     .may_have(info.min_time_unix_nano..=info.max_time_unix_nano, segment.last_end_unix_nano())
+                && segment.may_have_tenant(&scope.tenant)
                 && info.shards.iter().any(|shard| shards.contains(shard))
         });
         let segments = segments.collect();

@@ -280,6 +280,12 @@ impl OpenSegment {
         Ok(shares.into_iter().map(|share| share.tenant).collect())
     }
 
+    /// Returns false if the manifest shows that the segment has no rows of `tenant`.
+    pub(crate) fn may_have_tenant(&self, tenant: &Tenant) -> bool {
+        let shares = self.meta.outline.as_ref().and_then(|summary| summary.tenants.as_ref());
+        shares.is_none_or(|shares| shares.iter().any(|share| share.tenant == *tenant))
+    }
+
     /// Returns whether the segment is past the retention period of all its tenants. May block on I/O.
     pub(crate) fn is_expired(&self, floor_of: impl Fn(&Tenant) -> u64) -> Result<bool, SegmentError> {
         let end = self.meta.info.window.end_unix_nano();
