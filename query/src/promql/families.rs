@@ -8,7 +8,7 @@ use oteld_store::scan::PointProjection;
 
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
-use super::translate::{is_untyped_prometheus, may_translate_to};
+use super::translate::{NameFilter, is_untyped_prometheus};
 
 /// Capacity of each map of [`Families`]. A full map is cleared.
 const CACHE_ENTRIES_MAX: usize = 1 << 15;
@@ -17,7 +17,7 @@ const CACHE_ENTRIES_MAX: usize = 1 << 15;
 pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
     /// The names of which a matching series has one, as translated and as written. Empty if any name can match.
-    exact_names: Vec<&'a str>,
+    exact_names: Vec<NameFilter<'a>>,
     known: HashMap<(Arc<str>, Arc<str>, MetricKind, bool), Family>,
     /// Name matching results, keyed by the address of the `Arc<Metric>` that many series share. Each entry
     /// holds the `Arc` to prevent reuse of the address.
@@ -46,13 +46,13 @@ impl<'a> Families<'a> {
         let names = [matchers.predicates(), matchers.as_written()].into_iter().map(exact_name);
         let mut exact_names: Vec<&str> = names.collect::<Option<_>>().unwrap_or_default();
         exact_names.dedup();
+        let exact_names = exact_names.into_iter().map(NameFilter::new).collect();
         Families { matchers, exact_names, known: HashMap::new(), by_address: HashMap::new() }
     }
 
     /// Returns whether a series name of `metric` matches. Most metrics are ruled out without translating their names.
     pub(crate) fn matches(&mut self, metric: &Arc<Metric>) -> bool {
-        (self.exact_names.is_empty()
-            || self.exact_names.iter().any(|name| may_translate_to(&metric.name, name)))
+        (self.exact_names.is_empty() || self.exact_names.iter().any(|name| name.may_match(&metric.name)))
             && self.of(metric).names.is_some()
     }
 

@@ -97,10 +97,26 @@ pub fn family_name(metric: &Metric) -> Option<String> {
     }
 }
 
-/// Returns false if no series of the metric `name` can be named `series_name`. [`family_name`] keeps every word.
-pub(super) fn may_translate_to(name: &str, series_name: &str) -> bool {
-    // The last words are the most distinctive.
-    name.rsplit(|character: char| !character.is_ascii_alphanumeric()).all(|word| series_name.contains(word))
+/// Rules out the metrics that cannot have a given series name, without translating them. [`family_name`] keeps every word.
+pub(super) struct NameFilter<'a> {
+    series_name: &'a str,
+    /// False for the letters and digits that the series name lacks.
+    may_occur: [bool; 256],
+}
+
+impl<'a> NameFilter<'a> {
+    pub(super) fn new(series_name: &'a str) -> Self {
+        let mut may_occur = std::array::from_fn(|byte| !(byte as u8).is_ascii_alphanumeric());
+        series_name.bytes().for_each(|byte| may_occur[usize::from(byte)] = true);
+        NameFilter { series_name, may_occur }
+    }
+
+    /// Runs for every metric of every segment in range. The first test usually fails within a few bytes.
+    pub(super) fn may_match(&self, metric_name: &str) -> bool {
+        let mut words = metric_name.rsplit(|character: char| !character.is_ascii_alphanumeric());
+        metric_name.bytes().all(|byte| self.may_occur[usize::from(byte)])
+            && words.all(|word| self.series_name.contains(word))
+    }
 }
 
 /// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote
