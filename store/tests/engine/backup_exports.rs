@@ -71,6 +71,9 @@ async fn an_export_has_each_unexpired_row_once() {
         let segments: BTreeSet<u64> = snapshot.offers().unwrap().iter().map(|offer| offer.id).collect();
         let (disk, mut rows) =
             (world.env().disk, BTreeMap::from_iter(all().into_iter().map(|shard| (shard, 0))));
+        let distinct = store.digests(all(), u64::MAX).await.unwrap();
+        // Tail sampling after the snapshot must not affect it.
+        raise_floor(&store, &Tenant::default(), Signal::Traces, START + 9 * Window::NANOS).await;
         for offer in store.export_for_backup(snapshot.clone(), segments, all()).await.unwrap() {
             let path = world.options.dir.join("copy");
             Disk::replace(&*disk, &path, &snapshot.read(offer.id, 0, offer.info.bytes).unwrap()).unwrap();
@@ -80,7 +83,6 @@ async fn an_export_has_each_unexpired_row_once() {
                 *rows.get_mut(&group.shard).unwrap() += group.rows;
             }
         }
-        let distinct = store.digests(all(), u64::MAX).await.unwrap();
         assert_eq!(
             rows,
             distinct.into_iter().map(|(shard, digest)| (shard, digest.rows)).collect(),

@@ -83,7 +83,7 @@ impl Engine {
         segments: &BTreeSet<u64>,
         shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        let (windows, floors) = (start_export(snapshot, segments)?, self.state.lock().floors.clone());
+        let (windows, floors) = (start_export(snapshot, segments)?, snapshot.floors.clone());
         let selection = |shards| ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         for inputs in windows.into_values() {

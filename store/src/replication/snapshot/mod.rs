@@ -23,7 +23,7 @@ use crate::engine::state::State;
 use crate::error::StoreError;
 use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::manifest::floors::floor_of;
+use crate::manifest::floors::{Floors, floor_of};
 use crate::manifest::log_gaps::Source;
 use crate::memtable::{Memtable, PartId};
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
@@ -73,6 +73,8 @@ pub struct Snapshot {
     /// Temporary segments exported for the peer.
     exports: Mutex<Vec<Arc<OpenSegment>>>,
     dropped: Arc<DroppedShards>,
+    /// A later floor of tail sampling would hide spans whose copies are not in the snapshot.
+    floors: Arc<Floors>,
     /// Request parts that the peer can still pull from the WAL, so it need not copy segments for them. Parts
     /// that span several time windows are left out and always copied. Otherwise, copying one of their
     /// segments for another reason would mark the whole part as stored.
@@ -258,6 +260,7 @@ impl Engine {
                     segments: state.segments.0.clone(),
                     exports: Mutex::default(),
                     dropped: state.dropped.clone(),
+                    floors: state.floors.clone(),
                     logged: HashSet::new(),
                 };
                 Ok(Some((snapshot, logged)))
