@@ -34,6 +34,7 @@
 
 pub mod backup;
 pub mod objects;
+pub mod sampling;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

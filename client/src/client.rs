@@ -35,6 +35,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thiserror::Error;
 
+use crate::admin::sampling::{ChangeSampling, SAMPLING_PATH, SamplingStatus};
 use crate::admin::{
     self, AcceptLoss, ChangeNode, ChangeRebalance, ChangeReplicas, ChangeResponse, ChangeRetention,
     ChangeShardCount, ClusterStatus, ConfirmTime, LostShard, MoveShard, NodeChange, NodeStatus,
@@ -242,6 +243,15 @@ impl Client {
 
     pub async fn change_retention(&self, change: &ChangeRetention) -> Result<ChangeResponse, ClientError> {
         self.post(admin::RETENTION_PATH, change).await
+    }
+
+    /// Lists the tenants that have or had a sampling policy.
+    pub async fn sampling(&self) -> Result<Vec<SamplingStatus>, ClientError> {
+        self.get(SAMPLING_PATH, &[]).await
+    }
+
+    pub async fn change_sampling(&self, change: &ChangeSampling) -> Result<ChangeResponse, ClientError> {
+        self.post(SAMPLING_PATH, change).await
     }
 
     pub async fn confirm_time(&self, time: ConfirmTime) -> Result<ChangeResponse, ClientError> {

@@ -5,7 +5,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
-use crate::admin::{self, ChangeResponse, objects};
+use crate::admin::{self, ChangeResponse, objects, sampling};
 use crate::{analysis, data, services};
 
 const JSON: &str = "application/json";
@@ -92,6 +92,8 @@ fn add_storage(api: &mut Builder) {
     api.get::<Vec<admin::RetentionStatus>>(RETENTION_PATH, "List retention periods");
     api.change::<admin::ChangeRetention>(RETENTION_PATH, "Change a retention period");
     api.change::<admin::ConfirmTime>(admin::CONFIRM_TIME_PATH, "Confirm the time for retention");
+    api.get::<Vec<sampling::SamplingStatus>>(sampling::SAMPLING_PATH, "List sampling policies");
+    api.change::<sampling::ChangeSampling>(sampling::SAMPLING_PATH, "Replace a sampling policy");
     api.get::<Vec<OrphanedObjects>>(ORPHANS_PATH, "List orphaned objects");
     api.post::<Vec<OrphanedObjects>>(ORPHANS_PATH, "Delete orphaned objects");
     api.get::<objects::ObjectInventory>(objects::OBJECTS_PATH, "List tiered objects");
@@ -207,6 +209,7 @@ mod tests {
             include_str!("admin.rs"),
             include_str!("admin/backup.rs"),
             include_str!("admin/objects.rs"),
+            include_str!("admin/sampling.rs"),
             include_str!("analysis.rs"),
             include_str!("data.rs"),
         ];

@@ -6,10 +6,12 @@
 //! change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use oteld_ids::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
+use oteld_sampling::{Policy, TailCounts, TailPolicy};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -142,6 +144,28 @@ pub enum Command {
     /// independently.
     Each {
         commands: Vec<Command>,
+    },
+
+    /// Compare-and-set of a tenant's sampling policy. Its head stage applies to the spans that start from `from_unix_nano`.
+    SetSampling {
+        tenant: String,
+        expect: Box<Policy>,
+        policy: Box<Policy>,
+        from_unix_nano: u64,
+    },
+    /// Sets the factor of adaptive sampling, if the tenant's latest change took effect at `expect_unix_nano`.
+    AdjustSampling {
+        tenant: String,
+        expect_unix_nano: u64,
+        factor: f64,
+        from_unix_nano: u64,
+    },
+    /// Deletes a tenant's unsampled spans of a time range. The traces that `policy` retains must have been copied.
+    AdvanceTailSampling {
+        tenant: String,
+        policy: TailPolicy,
+        time_unix_nano: Range<u64>,
+        counts: TailCounts,
     },
 
     // Drafts, see [`DRAFTS`].

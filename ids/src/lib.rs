@@ -5,6 +5,7 @@
 
 mod log_position;
 pub mod rollup;
+pub mod internal_tenant;
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,4 @@
-//! Rollup resolutions, and the names of the internal tenants that hold rollups (`docs/adr/0030-rollups.md`).
-//!
-//! The hourly rollups of the tenant `shop` are in the tenant `shop/rollups-1h`. Clients cannot use that name, because it
-//! has a slash. The name `/rollups-1h` has no rows; it carries the retention of all tenants' hourly rollups.
+//! Rollup resolutions (`docs/adr/0030-rollups.md`), and the [internal tenants](crate::internal_tenant) that hold each.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +19,10 @@ impl Resolution {
         }
     }
 
+    pub fn nanos(self) -> u64 {
+        self.millis() as u64 * 1_000_000
+    }
+
     /// Returns the length as a PromQL duration.
     pub fn duration(self) -> &'static str {
         &self.name()["rollups-".len()..]
@@ -30,6 +31,11 @@ impl Resolution {
     /// Returns the name that retention commands use in place of a signal.
     pub fn name(self) -> &'static str {
         &self.default_tenant()[1..]
+    }
+
+    /// Inverse of [`Resolution::name`].
+    pub fn from_name(name: &str) -> Option<Self> {
+        Resolution::ALL.into_iter().find(|resolution| resolution.name() == name)
     }
 
     /// Returns the tenant whose retention applies to all rollups of this resolution that have no override.
@@ -50,29 +56,5 @@ impl Resolution {
         let split =
             |resolution: Resolution| Some((tenant.strip_suffix(resolution.default_tenant())?, resolution));
         Resolution::ALL.into_iter().find_map(split)
-    }
-}
-
-/// Returns the tenant that owns the rollups in `tenant`, or `tenant` itself if it is an ordinary one.
-pub fn owner_of(tenant: &str) -> &str {
-    Resolution::split_tenant(tenant).map_or(tenant, |(owner, _)| owner)
-}
-
-/// Returns the tenant whose retention floor `tenant` inherits; `None` if it inherits the cluster default.
-pub fn retention_parent(tenant: &str) -> Option<&'static str> {
-    let (owner, resolution) = Resolution::split_tenant(tenant)?;
-    (!owner.is_empty()).then_some(resolution.default_tenant())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rollup_tenant_names_its_owner_and_its_default_retention() {
-        let hourly = Resolution::Hour.tenant("shop");
-        assert_eq!(hourly, "shop/rollups-1h");
-        assert_eq!([&hourly, "shop", "shop-rollups-1h"].map(owner_of), ["shop", "shop", "shop-rollups-1h"]);
-        assert_eq!([&hourly, "shop", "/rollups-1h"].map(retention_parent), [Some("/rollups-1h"), None, None]);
     }
 }

@@ -54,7 +54,11 @@ pub fn with_context(router: Router) -> Router {
 /// Extracts and validates the tenant from HTTP headers or gRPC metadata.
 fn tenant_of(headers: &HeaderMap) -> Result<Tenant, TenantError> {
     let Some(value) = headers.get(TENANT_HEADER) else { return Ok(Tenant::default()) };
-    let name = value.to_str().map_err(|_| TenantError::NotAscii)?;
+    parse_tenant(value.to_str().map_err(|_| TenantError::NotAscii)?)
+}
+
+/// Validates a tenant name from a client. An empty name means the default tenant.
+pub fn parse_tenant(name: &str) -> Result<Tenant, TenantError> {
     if name.is_empty() {
         return Ok(Tenant::default());
     }

@@ -49,6 +49,7 @@ pub mod logql;
 pub mod promql;
 pub mod regexp;
 pub mod result_cache;
+pub mod sampling;
 #[cfg(test)]
 mod test_store;
 pub mod text;
@@ -64,6 +65,7 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{QueryError, QueryErrorKind};
 pub use limits::Limits;
+use sampling::SampledScan;
 
 /// The part of a query that runs on a storage node (a leaf), with one variant per query engine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,6 +93,13 @@ impl LeafRequest {
             LeafRequest::Analysis(request) => request.partitioning(),
         }
     }
+
+    /// Returns whether the request includes the spans that tail sampling retained. Service statistics must not: they were
+    /// stored before the other spans were dropped.
+    fn reads_sampled_spans(&self) -> bool {
+        use analysis::LeafRequest::{Errors, Operations, Similar};
+        matches!(self, LeafRequest::Trace(_) | LeafRequest::Analysis(Errors(_) | Similar(_) | Operations(_)))
+    }
 }
 
 /// How a storage node runs a request in parallel. The front merges the partitions' replies like those of nodes.
@@ -113,6 +122,7 @@ pub enum LeafReply {
 }
 
 /// Execution context of a storage node request: the data to scan and the limits to enforce.
+#[derive(Clone)]
 pub struct LeafContext<'a> {
     pub scan: &'a dyn Scan,
     pub tenant: Tenant,
@@ -132,6 +142,10 @@ pub struct LeafCaches {
 impl LeafCaches {
     /// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
     pub fn execute(&self, context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
+        let sampled =
+            request.reads_sampled_spans().then(|| SampledScan::new(context.scan, &context.tenant)).flatten();
+        let context =
+            &LeafContext { scan: sampled.as_ref().map_or(context.scan, |scan| scan), ..context.clone() };
         Ok(match request {
             LeafRequest::Prom(request) => {
                 promql::describe(request, context.budget.profile());

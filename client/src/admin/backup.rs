@@ -12,7 +12,7 @@
 //! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
 //! in the query string and respond with 422 if the file is corrupt.
 
-use oteld_ids::rollup::retention_parent;
+use oteld_ids::internal_tenant::find_floor;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -76,13 +76,16 @@ pub struct RetentionFloor {
 impl BackupSources {
     /// Returns the retention floor of a tenant, or the default floor, in Unix nanoseconds.
     pub fn floor(&self, signal: &str, tenant: Option<&str>) -> u64 {
-        let find = |tenant| {
+        let find = |tenant: Option<&str>| {
             let mut floors = self.floors.iter();
             floors
                 .find(|of| of.signal == signal && of.tenant.as_deref() == tenant)
                 .map(|of| of.floor_unix_nano)
         };
-        find(tenant).or_else(|| find(tenant.and_then(retention_parent))).or_else(|| find(None)).unwrap_or(0)
+        tenant
+            .and_then(|tenant| find_floor(tenant, |name| find(Some(name))))
+            .or_else(|| find(None))
+            .unwrap_or(0)
     }
 
     /// Returns the shard layout that covers the given event time.

@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
 use crate::cardinality::CardinalityArguments;
 use crate::diagnose::DiagnoseArguments;
+use crate::sampling::SamplingCommand;
 use crate::services::ServicesArguments;
 use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand};
 use crate::time;
@@ -88,6 +89,20 @@ Examples:
     /// Show which days of metrics have rollups. `retention set` enables them.
     #[command(after_help = "Examples:\n  otelctl retention set rollups-1h 1y\n  otelctl rollups")]
     Rollups,
+    /// Show or change how traces are sampled.
+    #[command(after_help = "\
+Without a command, shows the policies and the numbers of dropped spans. Each tenant has its own policy.
+
+Examples:
+  otelctl sampling tail 0.05 --after 1d --slower-than 2s --yes
+  otelctl sampling remote 0.01 --service shop --operation 'GET /health'
+  otelctl sampling head 0.25
+  otelctl sampling adaptive 500
+  otelctl sampling off adaptive")]
+    Sampling {
+        #[command(subcommand)]
+        command: Option<SamplingCommand>,
+    },
     /// Back up all data incrementally to a directory or bucket.
     Backup(BackupArguments),
     /// Restore a backup into a cluster of any size, keeping its existing data.

@@ -9,6 +9,7 @@ mod explain;
 mod objects;
 mod query_table;
 mod rollups;
+mod sampling;
 mod services;
 mod status_table;
 mod storage_arguments;
@@ -22,6 +23,7 @@ use oteld_client::admin::{
     ChangeReplicas, ChangeRetention, ConfirmTime, OrphanedObjects, RecoverMeta, Verdict,
 };
 use oteld_client::client::{Client, ClientError, Language, QueryTime};
+use oteld_ids::rollup::Resolution;
 use serde::Serialize;
 
 use arguments::{
@@ -139,8 +141,11 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             print(output, &retention, || status_table::retention(&retention));
         }
         Command::Retention { command: RetentionCommand::Set { signal, keep, yes } } => {
-            let removal =
-                if signal.starts_with("rollups") && arguments.tenant.is_none() { "off" } else { "everyone" };
+            let removal = if Resolution::from_name(signal).is_some() && arguments.tenant.is_none() {
+                "off"
+            } else {
+                "everyone"
+            };
             let change = ChangeRetention {
                 signal: signal.clone(),
                 keep: Some(keep.clone()).filter(|keep| keep != removal),
@@ -165,6 +170,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         }
         Command::Cardinality(selection) => cardinality::show(&client, selection, output).await?,
         Command::Rollups => rollups::show(&client, output).await?,
+        Command::Sampling { command } => return sampling::run(&client, arguments, command.as_ref()).await,
         Command::Services(arguments) => services::show(&client, arguments, output).await?,
         Command::Similar(arguments) => analysis::similar(&client, arguments, output).await?,
         Command::Errors(arguments) => analysis::errors(&client, arguments, output).await?,

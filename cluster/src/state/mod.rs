@@ -9,6 +9,7 @@ mod moves;
 mod nodes;
 mod recovery;
 mod retention;
+mod sampling;
 mod shards;
 mod tenants;
 pub(crate) mod types;
@@ -23,6 +24,7 @@ use crate::command::{Applied, Command, Rejected};
 pub use layouts::SHARDS_MAX;
 pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
+pub use sampling::TenantSampling;
 pub use shards::REPLICATION_FACTOR;
 pub use types::{
     Limits, Loss, MetaMember, Move, MoveStep, Node, NodeState, Roles, Settings, ShardEntry, ShardLayout,
@@ -43,8 +45,9 @@ pub use types::{
 /// - 11: dictionary-encoded series in batches and segments, and their inverted index;
 /// - 12: series sorted by resource in segments;
 /// - 13: separate histogram columns in segments; queries for source versions and service statistics;
-/// - 14: rollups; changing a retention override no longer raises its floor to the default.
-pub const FEATURE_LEVEL: u32 = 14;
+/// - 14: rollups; changing a retention override no longer raises its floor to the default;
+/// - 15: sampling.
+pub const FEATURE_LEVEL: u32 = 15;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -65,6 +68,9 @@ pub struct ClusterState {
     /// Shard layouts added by shard count changes; see [`ClusterState::layouts`].
     pub later_layouts: Vec<ShardLayout>,
     pub tenants: BTreeMap<String, TenantEntry>,
+    /// The tenants that have or had a sampling policy.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sampling: BTreeMap<String, TenantSampling>,
     /// Time at which retention floors were last computed, in Unix nanoseconds, as confirmed by the clocks of
     /// a majority of storage nodes.
     pub time_unix_nano: u64,
@@ -124,6 +130,15 @@ impl ClusterState {
             }
             Command::OpenShards { from, told } => self.open_shards(from, &told),
             Command::SetLimits { tenant, expect, limits } => self.set_limits(tenant, &expect, limits),
+            Command::SetSampling { tenant, expect, policy, from_unix_nano } => {
+                self.set_sampling(tenant, &expect, *policy, from_unix_nano)
+            }
+            Command::AdjustSampling { tenant, expect_unix_nano, factor, from_unix_nano } => {
+                self.adjust_sampling(&tenant, expect_unix_nano, factor, from_unix_nano)
+            }
+            Command::AdvanceTailSampling { tenant, policy, time_unix_nano, counts } => {
+                self.advance_tail_sampling(&tenant, &policy, time_unix_nano, counts)
+            }
             Command::AddToken { tenant, hash } => self.add_token(tenant, hash),
             Command::RemoveToken { tenant, hash } => self.remove_token(&tenant, &hash),
             Command::RaiseFloor { tenant, signal, floor_unix_nano } => {

@@ -1,7 +1,10 @@
 //! Retention periods and the retention floors derived from them. A floor never decreases, even if the period
 //! is extended.
 
-use oteld_ids::rollup::{Resolution, retention_parent};
+use std::collections::BTreeMap;
+
+use oteld_ids::internal_tenant::{retention_parent, sampled_tenant};
+use oteld_ids::rollup::Resolution;
 use oteld_ids::{Signal, Window};
 
 use super::ClusterState;
@@ -35,7 +38,28 @@ impl ClusterState {
         self.own_floor(tenant, signal).unwrap_or_else(|| self.inherited_floor(tenant, signal))
     }
 
-    /// Returns the floor that applies to a tenant without its own: that of its rollup resolution, or the default.
+    /// Same as [`ClusterState::floor`], but at least the end of the tenant's tail-sampled windows. Stores hold no older rows
+    /// under this tenant's name.
+    pub fn storage_floor(&self, tenant: &str, signal: Signal) -> u64 {
+        let sampling = self.sampling.get(tenant).filter(|_| signal == Signal::Traces);
+        self.floor(tenant, signal).max(sampling.map_or(0, |sampling| sampling.tail_until_unix_nano))
+    }
+
+    /// Returns the [`ClusterState::storage_floor`] of each tenant that does not inherit it.
+    pub fn storage_floors(&self, signal: Signal) -> BTreeMap<String, u64> {
+        let own =
+            self.tenants.keys().filter_map(|tenant| Some((tenant.clone(), self.own_floor(tenant, signal)?)));
+        let mut floors = BTreeMap::from_iter(own);
+        for tenant in self.sampling.keys() {
+            let (expired, sampled) = (self.floor(tenant, signal), self.storage_floor(tenant, signal));
+            if expired < sampled {
+                floors.extend([(tenant.clone(), sampled), (sampled_tenant(tenant), expired)]);
+            }
+        }
+        floors
+    }
+
+    /// Returns the floor that applies to a tenant without its own: that of its [`retention_parent`], or the default.
     pub(super) fn inherited_floor(&self, tenant: &str, signal: Signal) -> u64 {
         let of_parent = retention_parent(tenant).and_then(|parent| self.own_floor(parent, signal));
         of_parent.or(self.floors.get(&signal).copied()).unwrap_or(0)
@@ -50,7 +74,7 @@ impl ClusterState {
 
     /// Returns the tenant's own retention floor in Unix nanoseconds, or `None` if the default applies. A
     /// tenant has its own if it overrides the retention period or its cutoff is later than the default.
-    pub fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
+    pub(super) fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
         let entry = self.tenants.get(tenant)?;
         let own = entry.floors.get(&signal).copied().unwrap_or(0);
         (entry.limits.retention_seconds.contains_key(&signal) || own > self.inherited_floor(tenant, signal))
@@ -58,10 +82,15 @@ impl ClusterState {
     }
 
     /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` is worth
-    /// proposing: it would raise a retention floor, or move the recorded time into another two-hour window.
+    /// proposing: it would raise a retention floor, make a window due for tail sampling, or move the recorded time
+    /// into another two-hour window.
     pub fn is_time_due(&self, unix_nano: u64) -> bool {
         self.time_unix_nano / Window::NANOS != unix_nano / Window::NANOS
             || !self.floors_due(unix_nano).is_empty()
+            || self
+                .sampling
+                .values()
+                .any(|of| of.tail_due_end(unix_nano) > of.tail_due_end(self.time_unix_nano))
     }
 
     /// Returns the retention floors to raise at time `unix_nano`, as `(tenant, signal, new floor)`. A tenant

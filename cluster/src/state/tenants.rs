@@ -117,7 +117,7 @@ impl ClusterState {
     }
 }
 
-fn check_text(what: &str, text: &str) -> Result<(), Rejected> {
+pub(super) fn check_text(what: &str, text: &str) -> Result<(), Rejected> {
     if text.is_empty() || text.len() > TEXT_LENGTH_MAX {
         let reason = format!("its name must have 1 to {TEXT_LENGTH_MAX} bytes");
         return Err(Rejected::Invalid(what.to_owned(), reason));

@@ -16,6 +16,7 @@ use oteld_cluster::state::{ClusterState, Limits, NodeState, Roles, Settings};
 use oteld_ids::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
+use oteld_sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
@@ -110,7 +111,33 @@ fn commands() -> Vec<Command> {
             lost: "what only node-1 and node-4 had".into(),
         },
     ]);
+    commands.extend(sampling_commands());
     commands
+}
+
+fn sampling_commands() -> [Command; 3] {
+    let rules = vec![Rule { service: "cart".into(), operation: Some("GET".into()), probability: 0.25 }];
+    let (rates, tenant) = (Rates { probability: 0.5, rules }, || "shop".to_owned());
+    let tail = TailPolicy { after_seconds: 86_400, slower_than_ms: Some(500), others: rates.clone() };
+    let adaptive = Some(AdaptivePolicy { stage: AdaptiveStage::Head, traces_per_second: 10 });
+    let policy =
+        Policy { remote: Some(rates.clone()), head: Some(rates), adaptive, tail: Some(tail.clone()) };
+    let counts = TailCounts { kept_traces: 1, dropped_traces: 2, kept_spans: 3, dropped_spans: 4 };
+    [
+        Command::SetSampling {
+            tenant: tenant(),
+            expect: Box::default(),
+            policy: policy.into(),
+            from_unix_nano: 10,
+        },
+        Command::AdjustSampling { tenant: tenant(), expect_unix_nano: 10, factor: 0.125, from_unix_nano: 20 },
+        Command::AdvanceTailSampling {
+            tenant: tenant(),
+            policy: tail,
+            time_unix_nano: 0..Window::NANOS,
+            counts,
+        },
+    ]
 }
 
 #[test]

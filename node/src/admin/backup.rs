@@ -86,7 +86,24 @@ impl Gatherer {
     }
 
     pub(super) async fn take_snapshot(&self, requested: TakeSnapshot) -> Result<StoreSnapshot, AdminError> {
-        let shards: BTreeSet<Shard> = requested.shards.into_iter().map(Shard).collect();
+        // If a window is tail sampled after the read barrier, the snapshot can have its floor but lack its retained traces.
+        let sampled_until =
+            || Vec::from_iter(self.meta.state().sampling.values().map(|of| of.tail_until_unix_nano));
+        let (before, snapshot) = (sampled_until(), self.request_snapshot(&requested).await?);
+        if !before.is_empty() {
+            // This updates the local metadata. If the meta group is down, tail sampling is paused.
+            let _ = self.meta.read().await;
+        }
+        if sampled_until() != before {
+            return Err(AdminError::Conflict(
+                "cannot use the snapshot: a window was tail sampled while it was taken".to_owned(),
+            ));
+        }
+        Ok(snapshot)
+    }
+
+    async fn request_snapshot(&self, requested: &TakeSnapshot) -> Result<StoreSnapshot, AdminError> {
+        let shards: BTreeSet<Shard> = requested.shards.iter().copied().map(Shard).collect();
         let backup = Bytes::copy_from_slice(&self.env.random.next_u128().to_be_bytes());
         let (mut client, replica, envelope) = self.store(&requested.node, &shards)?;
         let request = SnapshotRequest {
@@ -207,10 +224,7 @@ fn floors(state: &ClusterState) -> Vec<RetentionFloor> {
             floor_unix_nano,
         };
         floors.push(floor(None, state.floors.get(&signal).copied().unwrap_or(0)));
-        let tenants = state.tenants.keys();
-        floors.extend(
-            tenants.filter_map(|tenant| Some(floor(Some(tenant.clone()), state.own_floor(tenant, signal)?))),
-        );
+        floors.extend(state.storage_floors(signal).into_iter().map(|(tenant, own)| floor(Some(tenant), own)));
     }
     floors
 }

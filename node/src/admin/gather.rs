@@ -26,7 +26,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 pub struct Gatherer {
     pub(super) env: Env,
     pub(crate) own_name: Arc<str>,
-    pub(super) meta: MetaHandle,
+    pub(crate) meta: MetaHandle,
     pub(super) peers: Peers,
     own: OwnStatusSource,
     unreachable: watch::Receiver<Unreachable>,

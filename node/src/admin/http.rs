@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
@@ -15,6 +16,7 @@ use oteld_client::admin::backup::{
 use oteld_client::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
+use oteld_client::admin::sampling::{ChangeSampling, SAMPLING_PATH, SamplingStatus};
 use oteld_client::admin::{
     AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, CONFIRM_TIME_PATH, ChangeNode, ChangeRebalance,
     ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, CompareParameters,
@@ -50,6 +52,7 @@ pub fn router(gatherer: Gatherer) -> Router {
         .route(REPLICAS_PATH, post(change_replicas))
         .route(RETENTION_PATH, get(retention).post(change_retention))
         .route(CONFIRM_TIME_PATH, post(confirm_time))
+        .route(SAMPLING_PATH, get(sampling).post(change_sampling))
         .route(REBALANCE_PATH, get(rebalance).post(change_rebalance))
         .route(RECOVERY_PATH, post(recover_meta))
         .route(LOSSES_PATH, get(losses).post(accept_loss))
@@ -167,6 +170,19 @@ async fn confirm_time(
     Json(time): Json<ConfirmTime>,
 ) -> ApiResult<ChangeResponse> {
     respond(gatherer.confirm_time(time).await)
+}
+
+async fn sampling(State(gatherer): State<Gatherer>) -> Json<Vec<SamplingStatus>> {
+    Json(super::sampling::statuses(&gatherer.gather().await))
+}
+
+async fn change_sampling(
+    State(gatherer): State<Gatherer>,
+    change: Result<Json<ChangeSampling>, JsonRejection>,
+) -> ApiResult<ChangeResponse> {
+    let Json(change) =
+        respond(change.map(|body| body.0).map_err(|error| AdminError::Invalid(error.body_text())))?;
+    respond(gatherer.change_sampling(change).await)
 }
 
 async fn rebalance(State(gatherer): State<Gatherer>) -> Json<RebalanceStatus> {

@@ -8,6 +8,7 @@ mod orphans;
 pub mod recovery;
 mod settings;
 mod rollups;
+pub mod sampling;
 pub mod backup;
 pub mod compare;
 pub mod topology;

@@ -7,7 +7,8 @@ use oteld_cluster::command::Command;
 use oteld_cluster::retention::{parse_retention, retention_text};
 use oteld_cluster::state::ClusterState;
 use oteld_ids::Signal;
-use oteld_ids::rollup::{Resolution, owner_of};
+use oteld_ids::internal_tenant::owner_of;
+use oteld_ids::rollup::Resolution;
 
 use super::topology::AdminError;
 

@@ -209,9 +209,7 @@ fn retention_command(
     if change.tenant.as_ref().is_some_and(|tenant| tenant.is_empty() || tenant.contains('/')) {
         return Err(AdminError::Invalid("a tenant name must not be empty or contain a slash".to_owned()));
     }
-    if let Some(resolution) =
-        Resolution::ALL.into_iter().find(|resolution| resolution.name() == change.signal)
-    {
+    if let Some(resolution) = Resolution::from_name(&change.signal) {
         return rollups::retention_command(state, resolution, change);
     }
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == change.signal);

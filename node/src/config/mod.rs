@@ -42,6 +42,7 @@ pub struct Config {
     pub query: QueryConfig,
     pub statistics: StatisticsConfig,
     pub rollups: RollupConfig,
+    pub sampling: SamplingConfig,
     pub telemetry: TelemetryConfig,
 }
 
@@ -212,6 +213,16 @@ pub struct StatisticsConfig {
 #[serde(default)]
 pub struct RollupConfig {
     /// Interval at which this front looks for days whose rollups are missing or outdated. 0 disables that.
+    #[serde(with = "units::duration")]
+    pub interval: Duration,
+}
+
+/// Adaptive and tail sampling. `otelctl sampling` enables them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SamplingConfig {
+    /// Interval at which this front adjusts adaptive sampling and looks for windows to tail sample. Spans should arrive
+    /// within a third of it.
     #[serde(with = "units::duration")]
     pub interval: Duration,
 }
@@ -415,6 +426,12 @@ impl Default for StatisticsConfig {
 impl Default for RollupConfig {
     fn default() -> Self {
         RollupConfig { interval: Duration::from_mins(1) }
+    }
+}
+
+impl Default for SamplingConfig {
+    fn default() -> Self {
+        SamplingConfig { interval: Duration::from_secs(30) }
     }
 }
 

@@ -110,6 +110,7 @@ impl Config {
             ("query.timeout", self.query.timeout.as_millis() as u64),
             ("query.concurrency_max", self.query.concurrency_max as u64),
             ("query.memory_bytes_max", self.query.memory_bytes_max),
+            ("sampling.interval", self.sampling.interval.as_millis() as u64),
             ("telemetry.interval", self.telemetry.interval.as_millis() as u64),
         ] {
             if value == 0 {

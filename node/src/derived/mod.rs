@@ -1,22 +1,29 @@
-//! Background tasks of a front that derive data from stored rows: service statistics and rollups.
+//! Background tasks of a front that derive data from stored rows: service statistics, rollups and sampled traces.
 //!
 //! They use only the query path and the write path. Their writes are idempotent, so any number of fronts may run them.
 
 pub mod statistics;
 pub mod rollups;
+pub mod sampling;
 
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use oteld_query::analysis::Request;
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_store::model::{RequestId, Rows, Tenant};
+use oteld_store::model::{RequestId, Rows, Splits, Tenant};
 use tracing::{info, warn};
 
+use crate::cluster_view::ClusterView;
 use crate::read::analysis;
 use crate::read::leaf_client::ReadState;
+use crate::read::traces::MergedResult;
 use crate::write::{Ingest, WriteRequest};
+
+/// Size of a write, in bytes.
+const WRITE_BYTES: usize = 2 << 20;
 
 /// Reads and writes the cluster's data on behalf of a background task.
 #[derive(Clone)]
@@ -30,16 +37,29 @@ impl DataAccess {
         self.read.env.clock.now_unix_nanos()
     }
 
-    /// Fails if the reply may lack rows: data derived from it would be stored as complete.
     async fn query<R>(&self, tenant: &Tenant, request: R) -> Result<R::Reply, QueryError>
     where
         R: Request<Reply: Send + 'static> + 'static,
     {
-        let found = analysis::run(&self.read, tenant, request).await?;
-        match found.incomplete.is_empty() {
-            true => Ok(found.value),
-            false => Err(QueryError::new(QueryErrorKind::Unavailable, found.incomplete.join("; "))),
+        require_complete(analysis::run(&self.read, tenant, request).await?)
+    }
+
+    /// Writes rows, each with its size in bytes, in as many requests as they need.
+    async fn write_all<R>(
+        &self,
+        tenant: &Tenant,
+        rows: impl Iterator<Item = (R, usize)>,
+        to_rows: fn(Vec<R>) -> Rows,
+    ) -> Result<(), QueryError> {
+        let (mut pending, mut bytes) = (Vec::new(), 0);
+        for (row, row_bytes) in rows {
+            pending.push(row);
+            bytes += row_bytes;
+            if bytes >= WRITE_BYTES {
+                self.write(tenant, to_rows(take(&mut pending)), take(&mut bytes)).await?;
+            }
         }
+        self.write(tenant, to_rows(pending), bytes).await
     }
 
     /// Writes rows whose size is about `bytes`.
@@ -59,6 +79,19 @@ impl DataAccess {
         };
         self.ingest.write(request).await.map(drop).map_err(failed)
     }
+}
+
+/// Fails if a result may lack rows: data derived from it would be stored as complete.
+fn require_complete<T>(found: MergedResult<T>) -> Result<T, QueryError> {
+    match found.incomplete.is_empty() {
+        true => Ok(found.value),
+        false => Err(QueryError::new(QueryErrorKind::Unavailable, found.incomplete.join("; "))),
+    }
+}
+
+fn splits(view: &ClusterView) -> Result<Splits, QueryError> {
+    view.splits()
+        .ok_or_else(|| QueryError::new(QueryErrorKind::Unavailable, "the shard layout is not known yet"))
 }
 
 /// Logs and counts the failed rounds of a task.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use oteld_ids::internal_tenant::is_internal;
 use oteld_query::analysis::Merge;
 use oteld_query::analysis::versions::TenantsRequest;
 use oteld_query::promql::rollup::{
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{DataAccess, FailureLog};
+use super::{DataAccess, FailureLog, splits};
 use crate::cluster_view::ClusterView;
 
 /// The time, in rounds, that a front waits for each front ahead of it.
@@ -31,8 +32,6 @@ const UNFLUSHED_ROUNDS: u32 = 60;
 const TENANT_BUDGET: Duration = Duration::from_secs(30);
 /// A request that exceeds a query limit is divided, up to this many parts per shard.
 const SLICES_MAX: u32 = 1 << 12;
-/// Size of a write, in bytes.
-const WRITE_BYTES: usize = 2 << 20;
 
 /// Counters of the task.
 #[derive(Debug, Default)]
@@ -106,7 +105,7 @@ impl RollupWriter {
     ) -> Result<(), QueryError> {
         let mut tenants =
             self.data.query(&Tenant::default(), TenantsRequest { signal: Signal::Metrics }).await?.0;
-        tenants.retain(|name| Resolution::split_tenant(name).is_none());
+        tenants.retain(|name| !is_internal(name));
         progress.retain(|name, _| tenants.contains(name));
         let mut outcome = Ok(());
         for name in tenants {
@@ -209,8 +208,7 @@ impl RollupWriter {
 
     /// Returns each shard that can have points of a day, with the windows in which it was in use.
     fn shards(&self, day: Day) -> Result<Vec<(Range<Window>, Shard)>, QueryError> {
-        let unknown = || QueryError::new(QueryErrorKind::Unavailable, "the shard layout is not known yet");
-        let splits = self.view.splits().ok_or_else(unknown)?;
+        let splits = splits(&self.view)?;
         let (windows, split) =
             (Vec::from_iter(day.each_window()), |window: &Window| splits.at(window.start_unix_nano()));
         let of_layout = |same: &[Window]| {
@@ -226,21 +224,13 @@ impl RollupWriter {
         for slice in 0..request.slices {
             let new = self.data.query(tenant, BuildRequest { slice, ..request.clone() }).await?;
             for &resolution in &request.resolutions {
-                let (target, mut rows, mut bytes) = (rollup_tenant(tenant, resolution), Vec::new(), 0);
-                for (row, row_bytes) in new.rows(tenant, resolution) {
-                    rows.push(row);
-                    bytes += row_bytes;
-                    if bytes >= WRITE_BYTES {
-                        self.data
-                            .write(
-                                &target,
-                                Rows::Metrics(std::mem::take(&mut rows)),
-                                std::mem::take(&mut bytes),
-                            )
-                            .await?;
-                    }
-                }
-                self.data.write(&target, Rows::Metrics(rows), bytes).await?;
+                self.data
+                    .write_all(
+                        &rollup_tenant(tenant, resolution),
+                        new.rows(tenant, resolution),
+                        Rows::Metrics,
+                    )
+                    .await?;
             }
             total.merge(new.without_blocks());
         }

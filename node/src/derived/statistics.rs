@@ -4,16 +4,18 @@
 //! coordination, and skips a window that another front has just checked.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use oteld_ids::internal_tenant::is_internal;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, due_times,
 };
 use oteld_query::analysis::statistics::compute::ComputeRequest;
-use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
 use oteld_query::analysis::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
@@ -88,7 +90,8 @@ impl StatisticsWriter {
         signal: Signal,
         checks: &mut BTreeMap<String, CheckTimes>,
     ) -> Result<(), QueryError> {
-        let tenants = self.data.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
+        let mut tenants = self.data.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
+        tenants.retain(|name| !is_internal(name));
         checks.retain(|name, _| tenants.contains(name));
         let (deadline, mut outcome) = (Instant::now() + ROUND_BUDGET, Ok(()));
         // The first tenant gets most of the time, so they take turns.
@@ -160,30 +163,76 @@ impl StatisticsWriter {
         if outdated.is_empty() && was_complete && now > window.end_unix_nano() + RECENT_NANOS {
             return Ok(now);
         }
-        // A stack, so that the newest minutes come first.
-        let (mut chunks, mut is_complete) = (Vec::from_iter(outdated.chunks(CHUNK_MINUTES)), true);
+        let failure = self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?;
+        let is_complete = failure.is_none();
+        if let Some((minute, error)) = failure {
+            // The older minutes are probably no better, and each attempt is a scan.
+            self.count_skipped(tenant, signal, outdated.partition_point(|older| *older <= minute), &error);
+        }
+        let checkpoint = Checkpoint::of_window(now, is_complete);
+        let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
+        self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| checkpoint.checked_unix_nano())
+    }
+
+    /// Stores the outdated span statistics of a time range now, because spans that they depend on are about to be deleted.
+    /// Only a minute that exceeds a limit by itself is skipped.
+    pub(super) async fn store_spans(
+        &self,
+        tenant: &Tenant,
+        time_unix_nano: Range<u64>,
+    ) -> Result<(), QueryError> {
+        let (signal, now) = (Signal::Traces, self.data.now_unix_nanos());
+        if self.interval.is_zero() || time_unix_nano.end <= self.data.ingest.floor(tenant, Signal::Metrics) {
+            return Ok(());
+        }
+        let checkpoints = self
+            .data
+            .query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() })
+            .await?;
+        let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
+        let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
+        while let Some((minute, error)) =
+            self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?
+        {
+            if error.kind != QueryErrorKind::Limit {
+                return Err(error);
+            }
+            self.count_skipped(tenant, signal, 1, &error);
+            outdated.retain(|older| *older < minute);
+        }
+        Ok(())
+    }
+
+    fn count_skipped(&self, tenant: &Tenant, signal: Signal, minutes: usize, error: &QueryError) {
+        warn!(tenant = %tenant.0, signal = signal.name(), minutes, %error, "cannot store service statistics");
+        self.counters.minutes_skipped.fetch_add(minutes as u64, Ordering::Relaxed);
+    }
+
+    /// Stores the aggregates and checkpoints of sorted minutes, newest first. Stops at a minute that exceeds a query limit
+    /// or the timeout, and returns it.
+    async fn store_outdated(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        outdated: &[Minute],
+        fingerprints: &Fingerprints,
+        checked_unix_nano: u64,
+    ) -> Result<Option<(Minute, QueryError)>, QueryError> {
+        let mut chunks = Vec::from_iter(outdated.chunks(CHUNK_MINUTES));
         while let Some(minutes) = chunks.pop() {
             match self.store_minutes(tenant, signal, minutes).await {
                 Ok(()) => {
-                    let checkpoints = Checkpoints::of_minutes(minutes, &fingerprints, now);
+                    let checkpoints = Checkpoints::of_minutes(minutes, fingerprints, checked_unix_nano);
                     self.write(tenant, checkpoints.to_rows(tenant, signal)).await?;
                 }
                 Err(error) if !matches!(error.kind, QueryErrorKind::Limit | QueryErrorKind::Timeout) => {
                     return Err(error);
                 }
                 Err(_) if minutes.len() > 1 => chunks.extend(minutes.chunks(minutes.len().div_ceil(2))),
-                Err(error) => {
-                    // The older minutes are probably no better, and each attempt is a scan.
-                    let skipped = 1 + chunks.drain(..).map(<[Minute]>::len).sum::<usize>();
-                    warn!(tenant = %tenant.0, signal = signal.name(), minutes = skipped, %error, "cannot store service statistics");
-                    self.counters.minutes_skipped.fetch_add(skipped as u64, Ordering::Relaxed);
-                    is_complete = false;
-                }
+                Err(error) => return Ok(Some((minutes[0], error))),
             }
         }
-        let checkpoint = Checkpoint::of_window(now, is_complete);
-        let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
-        self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| checkpoint.checked_unix_nano())
+        Ok(None)
     }
 
     async fn store_minutes(

@@ -44,6 +44,10 @@ pub struct OwnStatus {
     pub lagging_shards: BTreeSet<Shard>,
     /// The node's `object_store.url`; `None` without the storage role, or if the node runs an older version.
     pub object_store_url: Option<String>,
+    /// The spans that head sampling dropped since the node started, by tenant.
+    pub head_dropped_spans: BTreeMap<String, u64>,
+    /// The writes that the node delayed or refused for lack of capacity since it started.
+    pub throttled_writes: u64,
 }
 
 impl OwnStatus {

@@ -11,7 +11,7 @@ pub mod tempo;
 pub mod api;
 pub(crate) mod analysis;
 mod result_cache;
-mod traces;
+pub(crate) mod traces;
 mod json_body;
 pub mod leaf_client;
 pub mod fan_out;

@@ -73,7 +73,7 @@ impl<T> MergedResult<T> {
 }
 
 /// Spans by trace id, sorted by start time, span id and kind.
-pub(super) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
+pub(crate) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
 
 /// Runs a trace search on all shards and merges the results.
 pub(super) async fn search(
@@ -90,7 +90,7 @@ pub(super) async fn search(
 }
 
 /// Fetches whole traces by id. Unknown ids are omitted from the result.
-pub(super) async fn by_id(
+pub(crate) async fn by_id(
     state: &ReadState,
     tenant: &Tenant,
     trace_ids: BTreeSet<[u8; 16]>,

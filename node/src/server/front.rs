@@ -9,10 +9,12 @@ use oteld_store::batch::SeriesCache;
 use oteld_store::scan::QueryMemory;
 use tokio_util::sync::CancellationToken;
 
+use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
 use crate::config::Config;
 use crate::derived::DataAccess;
 use crate::derived::rollups::RollupWriter;
+use crate::derived::sampling::{SamplingCounters, SamplingTasks};
 use crate::derived::statistics::StatisticsWriter;
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::read::fan_out::FanOut;
@@ -21,7 +23,9 @@ use crate::read::leaf_client::ReadState;
 use crate::read::slow_log::SlowLog;
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
+use crate::write::head_sampling::HeadSampler;
 use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
+use crate::write::remote_sampling;
 use crate::write::replicate::Replicator;
 use crate::write::restore::{self, Restore};
 use crate::write::retry_detection::{KnownFronts, RetryDetector};
@@ -36,6 +40,9 @@ pub(super) struct Front {
     pub restore: Restore,
     pub statistics: StatisticsWriter,
     pub rollups: RollupWriter,
+    pub head_sampler: Arc<HeadSampler>,
+    pub sampling: Arc<SamplingCounters>,
+    view: ClusterView,
 }
 
 impl Front {
@@ -85,6 +92,8 @@ impl Front {
             future_max: config.ingest.clock_skew_max,
         });
         receive.origins = config.ingest.cors_origins.clone().into();
+        let head_sampler = Arc::new(HeadSampler::new(view.clone()));
+        receive.sampler = Some(head_sampler.clone());
         let fan_out =
             FanOut::new(env.stages.clone(), view.clone(), peers.clone(), local, config.query.limits());
         let query_memory = fan_out.memory().clone();
@@ -100,11 +109,38 @@ impl Front {
         let statistics = StatisticsWriter { data: data.clone(), interval, counters };
         let (name, interval) = (config.node.name.clone(), config.rollups.interval);
         let rollups = RollupWriter { data, view: view.clone(), name, interval, counters: Arc::default() };
-        Front { receive, read, query_memory, slow_log, restore, statistics, rollups }
+        let (sampling, view) = (Arc::default(), view.clone());
+        Front {
+            receive,
+            read,
+            query_memory,
+            slow_log,
+            restore,
+            statistics,
+            rollups,
+            head_sampler,
+            sampling,
+            view,
+        }
     }
 
     /// Starts the enabled background tasks. They end when `stop` is cancelled.
-    pub(super) fn spawn_tasks(&self, env: &Env, stop: &CancellationToken) {
+    pub(super) fn spawn_tasks(
+        &self,
+        env: &Env,
+        config: &Config,
+        gatherer: &Gatherer,
+        stop: &CancellationToken,
+    ) {
+        let sampling = SamplingTasks {
+            data: self.statistics.data.clone(),
+            view: self.view.clone(),
+            gatherer: gatherer.clone(),
+            statistics: self.statistics.clone(),
+            interval: config.sampling.interval,
+            counters: self.sampling.clone(),
+        };
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(sampling.run()));
         if !self.statistics.interval.is_zero() {
             env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.statistics.clone().run()));
         }
@@ -124,15 +160,18 @@ impl Front {
         grpc_routes(self.receive.clone())
     }
 
-    /// Returns the OTLP/HTTP routes.
+    /// Returns the OTLP/HTTP and remote sampling routes.
     pub(super) fn http(&self) -> Router {
-        http_router(self.receive.clone())
+        http_router(self.receive.clone()).merge(remote_sampling::router(self.view.clone()))
     }
 
-    /// Returns the routes for the query APIs (with tracing), Prometheus remote write and restore.
+    /// Returns the routes for the query APIs (with tracing), Prometheus remote write, restore and remote sampling.
     pub(super) fn queries(&self) -> Router {
         let queries =
             http::router(self.read.clone(), self.slow_log.clone()).layer(axum::middleware::from_fn(traced));
-        queries.merge(remote_write_router(self.receive.clone())).merge(restore::router(self.restore.clone()))
+        queries
+            .merge(remote_write_router(self.receive.clone()))
+            .merge(restore::router(self.restore.clone()))
+            .merge(remote_sampling::router(self.view.clone()))
     }
 }

@@ -147,10 +147,10 @@ impl Node {
             return Err(error);
         }
         if config.has(Role::Meta) {
-            let refresh = metrics.cluster().refresh(gatherer);
+            let refresh = metrics.cluster().refresh(gatherer.clone());
             env.tasks.spawn(stop.clone().run_until_cancelled_owned(refresh));
         }
-        front.iter().for_each(|front| front.spawn_tasks(&env, &stop));
+        front.iter().for_each(|front| front.spawn_tasks(&env, &config, &gatherer, &stop));
         let asking = stop.clone();
         env.tasks.spawn(async move {
             asking.run_until_cancelled(detector.run()).await;

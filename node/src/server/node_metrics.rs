@@ -18,7 +18,6 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::config::{Config, Role};
-use crate::derived::rollups::RollupCounters;
 use crate::derived::statistics::StatisticsCounters;
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 use crate::server::cluster_metrics::ClusterMetrics;
@@ -185,6 +184,13 @@ impl Inner {
             catching_up: self.store.is_some() && lagging.as_ref().is_none_or(|shards| !shards.is_empty()),
             lagging_shards: lagging.unwrap_or_default(),
             object_store_url: self.store.is_some().then(|| self.config.object_store.url.clone()),
+            head_dropped_spans: self
+                .front
+                .iter()
+                .flat_map(|front| front.head_sampler.dropped_spans())
+                .collect(),
+            throttled_writes: store.as_ref().map_or(0, |status| status.throttled_appends)
+                + self.front.as_ref().map_or(0, |front| front.receive.admission.snapshot().overloaded),
         }
     }
 
@@ -308,28 +314,42 @@ fn add_derived(front: &Front, metrics: &mut Vec<Metric>) {
             Metric::counter("oteld.statistics.minutes", "{minute}", help, minutes).with("result", result),
         );
     }
-    let help = "Rounds in which this front could not update all service statistics.";
-    metrics.push(Metric::counter(
-        "oteld.statistics.failures",
-        "{round}",
-        help,
-        failures.load(Ordering::Relaxed),
-    ));
-    let RollupCounters { days_built, failures } = &*front.rollups.counters;
-    let help = "Days of a tenant's metrics whose rollups this front built or updated.";
-    metrics.push(Metric::counter(
-        "oteld.rollups.days_built",
-        "{day}",
-        help,
-        days_built.load(Ordering::Relaxed),
-    ));
-    let help = "Rounds in which this front could not update all rollups.";
-    metrics.push(Metric::counter(
-        "oteld.rollups.failures",
-        "{round}",
-        help,
-        failures.load(Ordering::Relaxed),
-    ));
+    let (rollups, sampling) = (&front.rollups.counters, &front.sampling);
+    for (name, unit, help, count) in [
+        (
+            "oteld.statistics.failures",
+            "{round}",
+            "Rounds in which this front could not update all service statistics.",
+            failures,
+        ),
+        (
+            "oteld.rollups.days_built",
+            "{day}",
+            "Days of a tenant's metrics whose rollups this front built or updated.",
+            &rollups.days_built,
+        ),
+        (
+            "oteld.rollups.failures",
+            "{round}",
+            "Rounds in which this front could not update all rollups.",
+            &rollups.failures,
+        ),
+        (
+            "oteld.sampling.failures",
+            "{round}",
+            "Rounds of adaptive or tail sampling that failed on this front.",
+            &sampling.failures,
+        ),
+    ] {
+        metrics.push(Metric::counter(name, unit, help, count.load(Ordering::Relaxed)));
+    }
+    let help = "Spans that this front dropped by sampling.";
+    let at_head = front.head_sampler.dropped_spans().values().sum();
+    for (stage, spans) in [("head", at_head), ("tail", sampling.tail_dropped_spans.load(Ordering::Relaxed))] {
+        metrics.push(
+            Metric::counter("oteld.sampling.dropped_spans", "{span}", help, spans).with("stage", stage),
+        );
+    }
 }
 
 fn socket_metrics(socket: &Connections, metrics: &mut Vec<Metric>) {

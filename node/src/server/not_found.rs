@@ -18,6 +18,7 @@ const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n  /jaeger/api/...          traces, for its Jaeger data source (URL http://HOST:PORT/jaeger)\
     \n  /api/v1/{traces,logs,metrics,errors,anomalies}  /spans   plain JSON, described in /api/v1/openapi.json\
     \n  /api/v1/write            Prometheus remote write\
+    \n  /sampling?service=NAME   Jaeger remote sampling\
     \n  /api/v1/admin/...        admin API, used by otelctl\
     \n  /health  /healthz  /readyz  /metrics\
     \n\nThe query APIs and remote write are on nodes with the front role. OTLP goes to ports 4317 (gRPC) and 4318 (HTTP).\n";

@@ -20,8 +20,8 @@ fn floors_of(state: &ClusterState) -> Floors {
         if let Some(floor) = state.floors.get(&signal) {
             floors.everyone.insert(signal, *floor);
         }
-        let tenants = state.tenants.keys();
-        let own = tenants.filter_map(|tenant| Some((Tenant::new(tenant), state.own_floor(tenant, signal)?)));
+        let own =
+            state.storage_floors(signal).into_iter().map(|(tenant, floor)| (Tenant::new(&tenant), floor));
         floors.own.insert(signal, own.collect());
     }
     floors.own.retain(|_, tenants| !tenants.is_empty());

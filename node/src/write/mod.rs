@@ -1,10 +1,12 @@
-//! The write path of a front node: receive → admit → decode → route → replicate. Admission, decoding and
-//! routing are in [`oteld_ingest`]. `retry_detection` distinguishes retries from separate requests with
+//! The write path of a front node: receive → admit → decode → sample → route → replicate. Admission, decoding
+//! and routing are in [`oteld_ingest`]. `retry_detection` distinguishes retries from separate requests with
 //! identical bodies.
 
 pub mod receive;
 pub mod retry_detection;
 pub mod request;
+pub mod head_sampling;
+pub mod remote_sampling;
 pub mod replicate;
 pub mod restore;
 

@@ -19,8 +19,8 @@ use http::{HeaderMap, StatusCode, header};
 use oteld_client::admin::ErrorBody;
 use oteld_client::admin::backup::{RESTORE_PATH, RestoreParameters, RestoreProgress, SEGMENT_TYPE};
 use oteld_env::Env;
-use oteld_ids::rollup::{owner_of, retention_parent};
-use oteld_store::model::{RequestId, Rows, Shard, Split, Tenant};
+use oteld_ids::internal_tenant::{find_floor, owner_of, sampled_tenant};
+use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -85,8 +85,8 @@ impl Selection {
     /// Returns the selected event times of a tenant, without those that had expired in the source cluster.
     fn times(&self, tenant: &Tenant) -> Range<u64> {
         let RestoreParameters { start_unix_nano, end_unix_nano, floor_unix_nano, .. } = self.parameters;
-        let of_parent = || self.tenant_floors.get(&Tenant::new(retention_parent(&tenant.0)?));
-        let floor = self.tenant_floors.get(tenant).or_else(of_parent).copied().unwrap_or(floor_unix_nano);
+        let floor =
+            find_floor(&tenant.0, |name| self.tenant_floors.get(name).copied()).unwrap_or(floor_unix_nano);
         start_unix_nano.max(floor)..end_unix_nano.unwrap_or(u64::MAX)
     }
 
@@ -272,6 +272,17 @@ impl Restore {
         }
     }
 
+    /// Returns the tenant that holds the rows of a page in this cluster. For spans, it depends on whether their window has
+    /// been tail sampled here, regardless of the source cluster.
+    fn destination(&self, source: Tenant, rows: &Rows) -> Tenant {
+        if rows.signal() != Signal::Traces || rows.is_empty() {
+            return source;
+        }
+        let owner = Tenant::new(owner_of(&source.0));
+        let is_sampled = rows.event_time_unix_nano(0) < self.ingest.floor(&owner, Signal::Traces);
+        if is_sampled { Tenant::new(&sampled_tenant(&owner.0)) } else { owner }
+    }
+
     /// Restores one segment page as one write request, and returns its row counts.
     async fn write_page(
         &self,
@@ -294,6 +305,7 @@ impl Restore {
         };
         retain_times(&mut rows, &selection.times(&tenant));
         let selected = rows.len() as u64;
+        let tenant = self.destination(tenant, &rows);
         let floor = self.ingest.floor(&tenant, rows.signal());
         retain_times(&mut rows, &(floor..u64::MAX));
         let counts = RestoreProgress {

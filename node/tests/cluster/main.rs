@@ -17,6 +17,8 @@ mod power;
 mod recovery;
 mod restart;
 mod retries;
+mod rollups;
+mod sampling;
 mod signals;
 mod statistics;
 mod status;
@@ -29,6 +31,5 @@ mod load;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod process;
-mod rollups;
 mod send;
 mod show;

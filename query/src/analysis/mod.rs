@@ -8,7 +8,7 @@ mod mask;
 mod drain;
 pub mod patterns;
 pub mod errors;
-mod trace;
+pub(crate) mod trace;
 pub mod breakdown;
 mod vector;
 mod vector_index;
@@ -25,7 +25,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::promql::rollup;
-use crate::{LeafCaches, LeafContext, Partitioning, QueryError, QueryErrorKind};
+use crate::{LeafCaches, LeafContext, Partitioning, QueryError, QueryErrorKind, sampling};
 use statistics::{checkpoints, compute, fingerprints, series};
 pub use trace::{Operation, TraceOverview};
 pub use vector::TraceVector;
@@ -89,6 +89,8 @@ analyses! {
     Stored: series::StoredRequest => series::StoredTotals,
     Coverage: rollup::CoverageRequest => rollup::Coverage,
     Rollups: rollup::BuildRequest => rollup::NewBlocks,
+    TraceCount: sampling::CountRequest => sampling::TraceCount,
+    Retained: sampling::SelectRequest => sampling::RetainedTraces,
 }
 
 impl LeafRequest {
@@ -98,6 +100,7 @@ impl LeafRequest {
             LeafRequest::Errors(_)
             | LeafRequest::Operations(_)
             | LeafRequest::Compute(_)
+            | LeafRequest::TraceCount(_)
             | LeafRequest::Stored(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             LeafRequest::Similar(_) => Partitioning::None,
@@ -105,9 +108,10 @@ impl LeafRequest {
             LeafRequest::Versions(_) | LeafRequest::Fingerprints(_) | LeafRequest::Coverage(_) => {
                 Partitioning::None
             }
-            LeafRequest::Tenants(_) | LeafRequest::Checkpoints(_) | LeafRequest::Rollups(_) => {
-                Partitioning::None
-            }
+            LeafRequest::Tenants(_)
+            | LeafRequest::Checkpoints(_)
+            | LeafRequest::Rollups(_)
+            | LeafRequest::Retained(_) => Partitioning::None,
         }
     }
 }
@@ -120,7 +124,7 @@ impl LeafReply {
             LeafReply::Compute(aggregates) | LeafReply::Stored(series::StoredTotals(aggregates)) => {
                 2 * aggregates.memory_bytes()
             }
-            LeafReply::Rollups(_) => 3 * wire_bytes,
+            LeafReply::Rollups(_) | LeafReply::Retained(_) => 3 * wire_bytes,
             _ => 6 * wire_bytes,
         }
     }
@@ -150,6 +154,8 @@ pub(crate) fn leaf(
             LeafReply::Coverage(rollup::coverage(context, request, &caches.row_counts)?)
         }
         LeafRequest::Rollups(request) => LeafReply::Rollups(rollup::build(context, request)?),
+        LeafRequest::TraceCount(request) => LeafReply::TraceCount(sampling::count(context, request)?),
+        LeafRequest::Retained(request) => LeafReply::Retained(sampling::select(context, request)?),
     })
 }
 

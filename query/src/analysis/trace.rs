@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use foldhash::HashSet;
+use oteld_sampling::TraceState;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{
     ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, Scalar, ScanBudget, ScanError,
@@ -28,7 +29,7 @@ pub(super) const MARGIN_NANOS: u64 = 60_000_000_000;
 const SPAN_BYTES: usize = 320;
 
 /// Spans without their attributes and events.
-pub(super) const BARE_SPANS: Projection<'static> =
+pub(crate) const BARE_SPANS: Projection<'static> =
     Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
 
 /// A span name within a service. The service is empty if the resource has no `service.name`.
@@ -57,20 +58,20 @@ pub struct TraceOverview {
 
 /// An operation's number within one query, and hashes that are equal in all queries and on all nodes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OperationId {
+pub(crate) struct OperationId {
     pub number: u32,
     pub hash: u64,
     pub service_hash: u64,
 }
 
 /// Numbers the operations of one query.
-pub(super) struct Operations<'a> {
+pub(crate) struct Operations<'a> {
     names: Groups<'a>,
     ids: Vec<OperationId>,
 }
 
 impl<'a> Operations<'a> {
-    pub(super) fn new(budget: &'a ScanBudget) -> Self {
+    pub(crate) fn new(budget: &'a ScanBudget) -> Self {
         Operations { names: Groups::new(budget), ids: Vec::new() }
     }
 
@@ -87,14 +88,19 @@ impl<'a> Operations<'a> {
         Ok(self.ids[number as usize])
     }
 
+    /// Returns the service and the span name.
+    pub(crate) fn names(&self, number: u32) -> (&str, &str) {
+        self.names.pairs(number).next().expect("a key has two fields")
+    }
+
     pub(super) fn get(&self, number: u32) -> Operation {
-        let (service, name) = self.names.pairs(number).next().expect("a key has two fields");
+        let (service, name) = self.names(number);
         Operation { service: service.to_owned(), name: name.to_owned() }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TimedSpan {
+pub(crate) struct TimedSpan {
     pub span_id: [u8; 8],
     pub parent_id: [u8; 8],
     pub kind: u8,
@@ -104,10 +110,12 @@ pub(super) struct TimedSpan {
     pub end: u64,
     /// The OTLP status code.
     pub status: u8,
+    /// The number of spans that this one represents after sampling.
+    pub weight: u32,
 }
 
 impl TimedSpan {
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.status == STATUS_ERROR
     }
 
@@ -118,7 +126,7 @@ impl TimedSpan {
 
 /// The spans of a trace, sorted by start, and their tree. Spans are identified by their index. There is at least one.
 #[derive(Debug, Default)]
-pub(super) struct Trace {
+pub(crate) struct Trace {
     pub id: [u8; 16],
     pub spans: Vec<TimedSpan>,
     pub parents: Vec<Option<usize>>,
@@ -145,6 +153,7 @@ impl Trace {
                 start: span.start_time_unix_nano,
                 end: span.start_time_unix_nano + duration_nanos(row),
                 status: span.status_code,
+                weight: TraceState::parse(&span.trace_state).weight(&span.trace_id),
             })
         };
         let spans: Vec<TimedSpan> = rows.iter().map(convert).collect::<Result<_, ScanError>>()?;
@@ -174,8 +183,13 @@ impl Trace {
         }
     }
 
-    pub(super) fn start(&self) -> u64 {
+    pub(crate) fn start(&self) -> u64 {
         self.spans[0].start
+    }
+
+    /// Returns the time from the first start to the last end, in nanoseconds.
+    pub(crate) fn duration(&self) -> u64 {
+        self.spans.iter().map(|span| span.end).fold(self.start(), u64::max) - self.start()
     }
 
     /// Returns the children of a span, sorted by start.
@@ -189,7 +203,7 @@ impl Trace {
     }
 
     /// Returns the real root if it is stored, and otherwise the longest span without a stored parent.
-    pub(super) fn main_root(&self) -> usize {
+    pub(crate) fn main_root(&self) -> usize {
         let rank = |span: &usize| (self.spans[*span].parent_id == [0; 8], self.spans[*span].duration());
         self.roots().max_by_key(rank).expect("an acyclic trace has a root")
     }
@@ -235,8 +249,7 @@ impl Trace {
             trace_id: self.id,
             root: operations.get(self.spans[self.main_root()].operation.number),
             start_unix_nano: self.start(),
-            duration_nanos: self.spans.iter().map(|span| span.end).fold(self.start(), u64::max)
-                - self.start(),
+            duration_nanos: self.duration(),
             spans: self.spans.len() as u64,
             failed_spans: self.spans.iter().filter(|span| span.has_failed()).count() as u64,
         }
@@ -250,7 +263,7 @@ pub(super) fn with_margin(time: &Range<u64>) -> Range<u64> {
 
 /// Visits the traces with a span that overlaps `time_unix_nano`, each with only such spans. If `only` is set, other
 /// traces may be omitted.
-pub(super) fn scan_traces(
+pub(crate) fn scan_traces(
     context: &LeafContext<'_>,
     time_unix_nano: Range<u64>,
     only: Option<&HashSet<[u8; 16]>>,
@@ -269,7 +282,8 @@ pub(super) fn scan_traces(
     vectorized::scan(context, &request, &mut |batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
         memory.resize(memory.bytes().max(batch.len() * SPAN_BYTES))?;
-        let (spans, ids) = (read_spans(&batch, &streams, operations)?, batch.trace_ids()?);
+        let ids = batch.trace_ids()?;
+        let spans = read_spans(&batch, &ids, &streams, operations)?;
         let mut rest = &spans[..];
         for of_trace in ids.chunk_by(|a, b| a == b) {
             trace.reset(of_trace[0], rest.split_off(..of_trace.len()).expect("each span has a trace id"));
@@ -281,6 +295,7 @@ pub(super) fn scan_traces(
 
 fn read_spans(
     batch: &ColumnBatch<'_>,
+    trace_ids: &[[u8; 16]],
     streams: &StreamFields,
     operations: &mut Operations<'_>,
 ) -> Result<Vec<TimedSpan>, ScanError> {
@@ -294,6 +309,7 @@ fn read_spans(
         .map(|code| if let Some(Scalar::Int(code)) = code { code as u8 } else { 0 });
     let (span_ids, parent_ids, kinds) = (batch.span_ids()?, batch.parent_ids()?, batch.kinds()?);
     let (starts, durations) = (batch.times()?, batch.durations()?);
+    let states = batch.field(Field::TraceState)?.map(|text| TraceState::parse(&scalar_text(text)));
     let span = |(row, index): (usize, u32)| TimedSpan {
         span_id: span_ids[row],
         parent_id: parent_ids[row],
@@ -302,6 +318,7 @@ fn read_spans(
         start: starts[row],
         end: starts[row].saturating_add(durations[row]),
         status: statuses[row],
+        weight: states[row].weight(&trace_ids[row]),
     };
     Ok(distinct.indices.into_vec().into_iter().enumerate().map(span).collect())
 }

@@ -10,8 +10,10 @@ use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::{Request, merge};
+use oteld_query::sampling::SelectRequest;
 use oteld_query::{LeafRequest, Limits, QueryError};
-use oteld_store::model::{Rows, Signal};
+use oteld_sampling::{Rates, TailPolicy};
+use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::scan::ScanBudget;
 
 use crate::harness::{Harness, SECOND, START};
@@ -62,6 +64,12 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
         run(&mut harness, FingerprintsRequest { signal, time_unix_nano: TIME }, |fingerprints, _| {
             Ok(fingerprints)
         });
+        let policy = TailPolicy { after_seconds: 3600, slower_than_ms: None, others: Rates::uniform(1.0) };
+        run(
+            &mut harness,
+            SelectRequest { window: Window::of(START), shard: Shard(0), policy, follows_sampled: false },
+            |retained, _| Ok(retained),
+        );
         let Some(Rows::Traces(rows)) = spans(8, 8, 8).next() else { unreachable!() };
         let (vector, _) = embed(&rows, &ScanBudget::unlimited()).unwrap();
         let request =

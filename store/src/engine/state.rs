@@ -97,6 +97,8 @@ pub(crate) struct Counters {
     pub tierings: u64,
     /// Number of shared objects replaced by copies without expired tenants.
     pub purges: u64,
+    /// Number of appends that arrived when a write stall was near.
+    pub throttled_appends: u64,
     /// Number of undecodable batches in the quarantine directory.
     pub quarantined: u64,
 }

@@ -19,6 +19,8 @@ pub struct StoreStatus {
     pub tiered_bytes: u64,
     /// Number of segments tiered to the object store since startup.
     pub tierings: u64,
+    /// Number of appends since startup that arrived when a write stall was near.
+    pub throttled_appends: u64,
     pub segments: u64,
     /// Bytes written to WAL files, including flushed files retained for peers.
     pub wal_bytes: u64,
@@ -69,6 +71,7 @@ impl StoreStatus {
             segment_bytes: state.segments.0.iter().map(|segment| segment.meta.local_bytes()).sum(),
             tiered_bytes: tiered.map(|tiered| tiered.object.bytes).sum(),
             tierings: state.counters.tierings,
+            throttled_appends: state.counters.throttled_appends,
             segments: state.segments.0.len() as u64,
             wal_bytes: state.log.bytes(),
             memtable_bytes: state.memtable_bytes(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::rollup::retention_parent;
+use oteld_ids::internal_tenant::find_floor;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Signal, Tenant, Window};
@@ -14,8 +14,8 @@ use crate::model::{Signal, Tenant, Window};
 pub struct Floors {
     /// Default retention floors, for tenants without an entry in `own`.
     pub everyone: BTreeMap<Signal, u64>,
-    /// Per-tenant retention floors. They override `everyone`, whether higher or lower. A tenant of rollups without
-    /// an entry uses that of its [`retention_parent`].
+    /// Per-tenant retention floors. They override `everyone`, whether higher or lower. An internal tenant without
+    /// an entry inherits one ([`find_floor`]).
     pub own: BTreeMap<Signal, BTreeMap<Tenant, u64>>,
     /// The cluster metadata version that these floors come from. Updates with an older version are ignored.
     pub version: u64,
@@ -24,10 +24,11 @@ pub struct Floors {
 impl Floors {
     /// Returns the event time, in Unix nanoseconds, before which a tenant's rows are expired.
     pub fn of(&self, signal: Signal, tenant: &Tenant) -> u64 {
-        let own = self.own.get(&signal).and_then(|tenants| {
-            tenants.get(tenant).or_else(|| tenants.get(&Tenant::new(retention_parent(&tenant.0)?)))
-        });
-        own.or(self.everyone.get(&signal)).copied().unwrap_or(0)
+        let own = self
+            .own
+            .get(&signal)
+            .and_then(|tenants| find_floor(&tenant.0, |name| tenants.get(name).copied()));
+        own.or(self.everyone.get(&signal).copied()).unwrap_or(0)
     }
 
     /// Returns the highest floor across tenants. No row at or after it has expired.
@@ -69,8 +70,10 @@ impl Floors {
         }
         for (signal, tenants) in &self.own {
             for (tenant, floor) in tenants {
-                if next.of(*signal, tenant) < *floor {
-                    next.own.entry(*signal).or_default().insert(tenant.clone(), *floor);
+                // An internal tenant must not inherit a floor that this loop has preserved for its parent.
+                let floor = newer.of(*signal, tenant).max(*floor);
+                if next.of(*signal, tenant) != floor {
+                    next.own.entry(*signal).or_default().insert(tenant.clone(), floor);
                 }
             }
         }
@@ -121,13 +124,20 @@ mod tests {
         assert_eq!(tenants.map(|tenant| floors.of(Signal::Logs, &Tenant::new(tenant))), [7, 5, 30, 30]);
     }
 
+    #[test]
+    fn sampled_spans_survive_metadata_that_was_recovered_from_an_older_copy() {
+        let mut known = floors(1, 10, &[("a", 90), ("a/sampled", 10)]);
+        known.raise(&floors(2, 20, &[]));
+        assert_eq!(["a", "a/sampled"].map(|tenant| known.of(Signal::Logs, &Tenant::new(tenant))), [90, 20]);
+    }
+
     proptest! {
         #[test]
         fn no_floor_ever_falls(
-            states in prop::collection::vec((0u64..6, 0u64..9, prop::collection::vec((0u8..3, 0u64..9), 0..3)), 1..20)
+            states in prop::collection::vec((0u64..6, 0u64..9, prop::collection::vec((0u8..4, 0u64..9), 0..3)), 1..20)
         ) {
             let mut known = Floors::default();
-            let tenants = ["a", "a/rollups-1h", "/rollups-1h"];
+            let tenants = ["a", "a/rollups-1h", "/rollups-1h", "a/sampled"];
             for (version, everyone, own) in states {
                 let own: Vec<(&str, u64)> = own.iter().map(|(t, floor)| (tenants[*t as usize], *floor)).collect();
                 let before = known.clone();

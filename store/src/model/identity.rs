@@ -1,9 +1,11 @@
 //! Ids and shard assignment. They determine placement and deduplication, so they must be stable across
 //! machines and versions.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
+use oteld_ids::internal_tenant::{owner_of, owner_of_sampled};
 use oteld_ids::{Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
@@ -16,6 +18,12 @@ use super::value::{AnyValue, Attributes};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Tenant(pub Arc<str>);
+
+impl Borrow<str> for Tenant {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
 
 impl Tenant {
     pub fn new(name: &str) -> Self {
@@ -137,7 +145,7 @@ impl Split {
     /// mid-trace.
     pub fn shard_of_trace(self, tenant: &Tenant, trace_id: &[u8; 16]) -> Shard {
         let mut hash = CanonicalHash::new(b"shard/traces");
-        hash.string(&tenant.0);
+        hash.string(owner_of(&tenant.0));
         hash.raw(trace_id);
         self.shard(hash)
     }
@@ -163,7 +171,7 @@ pub(crate) fn resource_sort_hash(resource: &Resource) -> u32 {
 fn series_route(tenant: &Tenant, resource: &Resource, spread: u64) -> u64 {
     let mut hash = CanonicalHash::new(b"shard/metrics");
     // Rollups share the shard of their series, so that one storage node can join them with the raw points.
-    hash.string(oteld_ids::rollup::owner_of(&tenant.0));
+    hash.string(owner_of(&tenant.0));
     hash.resource(resource);
     hash.number(spread);
     hash.finish_64()
@@ -252,7 +260,8 @@ impl ResourceIds {
     pub fn new(tenant: &Tenant, resource: &Resource) -> Self {
         let start = |domain: &[u8]| {
             let mut hash = CanonicalHash::new(domain);
-            hash.string(&tenant.0);
+            // Tail sampling copies spans between two tenants, and queries read both as one.
+            hash.string(owner_of_sampled(&tenant.0).unwrap_or(&tenant.0));
             hash.resource(resource);
             hash
         };

@@ -28,4 +28,4 @@ pub use text::value_text;
 pub use value::{AnyValue, Attributes};
 
 pub use oteld_ids::rollup::Resolution;
-pub use oteld_ids::{Shard, Signal, Window};
+pub use oteld_ids::{Shard, Signal, Window, internal_tenant};

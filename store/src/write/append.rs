@@ -101,6 +101,7 @@ impl Engine {
     async fn throttle(&self) {
         let delay = write_delay(self.state.lock().memtable_bytes(), self.options.memtable_bytes_max);
         if !delay.is_zero() {
+            self.state.lock().counters.throttled_appends += 1;
             // The lock is free when no flush is running, so the delay ends with the flush.
             let _ = tokio::time::timeout(delay, self.flushing.lock()).await;
         }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use oteld_client::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
 use oteld_client::admin::{ChangeRetention, RetentionStatus};
 use oteld_client::client::Client;
-use oteld_ids::rollup::{Resolution, owner_of, retention_parent};
+use oteld_ids::internal_tenant::{owner_of, retention_parent};
+use oteld_ids::rollup::Resolution;
 use serde::Serialize;
 
 use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS};
@@ -142,7 +143,7 @@ fn parameters_of(
 /// that the tenant inherited.
 fn selected_retention(all: &[RetentionStatus], selected: &RestoreParameters) -> Vec<RetentionStatus> {
     let select = |setting: &RetentionStatus| {
-        let is_rollup = Resolution::ALL.iter().any(|resolution| resolution.name() == setting.signal);
+        let is_rollup = Resolution::from_name(&setting.signal).is_some();
         let signal = if is_rollup { "metrics" } else { &setting.signal };
         let has_override =
             all.iter().any(|other| other.signal == setting.signal && other.tenant == selected.tenant);

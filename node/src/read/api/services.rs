@@ -42,19 +42,15 @@ impl Expired {
         let (resolution, _) = tier.filter(|_| time.start < end.start_unix_nano())?;
         time.start = align(time.start, resolution);
         if time.end < floor_unix_nano {
-            time.end = align(time.end - 1, resolution) + bucket_nanos(resolution);
+            time.end = align(time.end - 1, resolution) + resolution.nanos();
         }
         Some(Expired { resolution, end })
     }
 }
 
-fn bucket_nanos(resolution: Resolution) -> u64 {
-    resolution.millis() as u64 * 1_000_000
-}
-
 /// Rounds a time down to the start of a bucket.
 fn align(time_unix_nano: u64, resolution: Resolution) -> u64 {
-    time_unix_nano - time_unix_nano % bucket_nanos(resolution)
+    time_unix_nano - time_unix_nano % resolution.nanos()
 }
 
 /// Runs the requests for one signal, and collects their warnings and memory reservations.

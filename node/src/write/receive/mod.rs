@@ -22,6 +22,7 @@ use ::http::HeaderMap;
 use ::http::request::Parts;
 use bytes::Bytes;
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
+use oteld_query::sampling::sampled_tenant;
 use oteld_store::batch::SeriesCache;
 use oteld_store::model::identity::{SPLIT_VERSION, records_id_of, request_id_of, request_id_of_key};
 use oteld_store::model::{Rows, Signal, Tenant};
@@ -37,6 +38,7 @@ pub use self::remote_write::remote_write_router;
 use self::times::Clocks;
 pub use self::times::EventTimes;
 use crate::tenancy::RequestContext;
+use crate::write::head_sampling::HeadSampler;
 use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
 use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
 use oteld_ingest::Occurrence;
@@ -85,6 +87,8 @@ pub struct ReceiveState {
     pub retry_detector: RetryDetector,
     /// The series that need not be decoded. The replicator fills it.
     pub series_cache: Arc<SeriesCache>,
+    /// `None` keeps all spans.
+    pub sampler: Option<Arc<HeadSampler>>,
 }
 
 impl ReceiveState {
@@ -101,6 +105,7 @@ impl ReceiveState {
             times: None,
             origins: Arc::default(),
             series_cache: Arc::new(SeriesCache::new(0)),
+            sampler: None,
         }
     }
 
@@ -126,7 +131,10 @@ impl ReceiveState {
             let (ticket, prepared) = (Some(ticket), Some(prepared));
             LogWrite { state: self, export, body, body_charge, ticket, prepared }.run().await?
         } else {
-            self.write(prepared).await?.0
+            let dropped_spans = prepared.dropped_spans;
+            let (ingested, _) = self.write(prepared).await?;
+            self.sampler.iter().for_each(|sampler| sampler.count(&export.tenant, dropped_spans));
+            ingested
         };
         count.acknowledged(&ingested);
         Ok(ingested)
@@ -148,9 +156,12 @@ impl ReceiveState {
         };
         let (export, body, times) = (export.clone(), body.clone(), self.times.clone());
         let is_long = export.encoding != Encoding::Identity || body.len() > INLINE_BYTES_MAX;
-        let cache = self.series_cache.clone();
+        let (cache, sampler) = (self.series_cache.clone(), self.sampler.clone());
         let prepare = move || {
-            Ok((export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence, &cache)?, ticket))
+            let mut prepared =
+                export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence, &cache)?;
+            prepared.dropped_spans = sampler.map_or(0, |sampler| sampler.apply(&mut prepared.request));
+            Ok((prepared, ticket))
         };
         if is_long { self.tasks.blocking(prepare).await } else { prepare() }
     }
@@ -165,7 +176,10 @@ impl ReceiveState {
         match expired(&request.rows, floor) {
             0 => {}
             items => {
-                ingested.reject(items, format!("{items} rejected: older than the tenant's retention period"));
+                let is_sampled =
+                    self.ingest.floor(&sampled_tenant(&request.tenant), request.rows.signal()) < floor;
+                let limit = if is_sampled { "tail sampling period" } else { "retention period" };
+                ingested.reject(items, format!("{items} rejected: older than the tenant's {limit}"));
             }
         }
         Ok((ingested, self.ingest.write(request).await?))
@@ -193,6 +207,8 @@ struct PreparedWrite {
     occurrence: Occurrence,
     /// Whether any log record had no timestamp and was assigned the arrival time.
     uses_arrival_time: bool,
+    /// The spans that head sampling removed. They count as accepted, or the sender would log errors.
+    dropped_spans: u64,
 }
 
 impl Export {
@@ -261,7 +277,7 @@ impl Export {
         let (bytes, uses_arrival_time) = (message.len(), decoded.uses_arrival_time);
         let (tenant, age) = (tenant.clone(), ticket.age());
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };
-        Ok(PreparedWrite { request, ingested, occurrence, uses_arrival_time })
+        Ok(PreparedWrite { request, ingested, occurrence, uses_arrival_time, dropped_spans: 0 })
     }
 }
 

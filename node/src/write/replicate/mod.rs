@@ -83,7 +83,7 @@ impl Ingest for Replicator {
     }
 
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64 {
-        self.view.state().floor(&tenant.0, signal)
+        self.view.state().storage_floor(&tenant.0, signal)
     }
 
     fn split_version(&self) -> u32 {

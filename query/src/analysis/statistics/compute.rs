@@ -65,11 +65,11 @@ struct SpanCollector<'a> {
 
 impl SpanCollector<'_> {
     #[inline]
-    fn record(&mut self, subject: Subject, minute: Minute, duration_nanos: u64) {
+    fn record(&mut self, subject: Subject, minute: Minute, duration_nanos: u64, weight: u32) {
         let mut before = None;
         let entry = self.distributions.entry((subject, minute));
         let distribution = entry.and_modify(|known| before = Some(known.memory_bytes())).or_default();
-        distribution.record(duration_nanos);
+        distribution.record(duration_nanos, weight);
         self.bytes += distribution.memory_bytes() - before.unwrap_or(0);
     }
 
@@ -77,7 +77,12 @@ impl SpanCollector<'_> {
         for (span, parent) in trace.spans.iter().zip(&trace.parents) {
             let Some(minute) = minute_of(span.start) else { continue };
             let (server, kind, status) = (span.operation.number, span.kind, span.status);
-            self.record(Subject::Span { operation: server, kind, status }, minute, span.duration());
+            self.record(
+                Subject::Span { operation: server, kind, status },
+                minute,
+                span.duration(),
+                span.weight,
+            );
             let caller = match parent.map(|parent| &trace.spans[parent]) {
                 Some(parent) if parent.operation.service_hash == span.operation.service_hash => continue,
                 Some(parent) if reach(parent.start, parent.duration()).contains(&span.start) => Some(parent),
@@ -89,12 +94,14 @@ impl SpanCollector<'_> {
                 client: caller.map(|parent| parent.operation.number),
                 server,
             };
-            self.record(call(Measure::Calls), minute, span.duration());
+            // With consistent sampling, both spans are stored whenever the less probable one is.
+            let weight = caller.map_or(span.weight, |parent| parent.weight.max(span.weight));
+            self.record(call(Measure::Calls), minute, span.duration(), weight);
             if let Some(parent) = caller {
-                self.record(call(Measure::ClientCalls), minute, parent.duration());
+                self.record(call(Measure::ClientCalls), minute, parent.duration(), weight);
             }
             if span.has_failed() || caller.is_some_and(TimedSpan::has_failed) {
-                self.record(call(Measure::FailedCalls), minute, 0);
+                self.record(call(Measure::FailedCalls), minute, 0, weight);
             }
         }
         if self.bytes > self.memory.bytes() {

@@ -42,13 +42,14 @@ impl Distribution {
         distribution
     }
 
+    /// Adds `weight` events with the same duration.
     #[inline]
-    pub(super) fn record(&mut self, duration_nanos: u64) {
+    pub(super) fn record(&mut self, duration_nanos: u64, weight: u32) {
         let ms = duration_nanos as f64 / 1e6;
-        self.count += 1;
-        self.sum_ms += ms;
+        self.count += u64::from(weight);
+        self.sum_ms += ms * f64::from(weight);
         if duration_nanos > 0 {
-            *self.bucket((ms.log2() * f64::from(PER_DOUBLING)).ceil() as i32 - 1) += 1;
+            *self.bucket((ms.log2() * f64::from(PER_DOUBLING)).ceil() as i32 - 1) += u64::from(weight);
         }
     }
 
@@ -162,7 +163,7 @@ mod tests {
             let mut all = Distribution::default();
             for chunk in durations.chunks(30) {
                 let mut part = Distribution::default();
-                chunk.iter().for_each(|nanos| part.record(*nanos));
+                chunk.iter().for_each(|nanos| part.record(*nanos, 1));
                 all.add_exponential(&part.to_exponential());
             }
             let classic = all.to_explicit();

@@ -37,17 +37,28 @@ pub(super) struct Fingerprint {
     pub hash: u64,
     /// Whether any row belongs to the minute itself.
     pub has_rows: bool,
+    /// Covers only those rows.
+    #[serde(default)]
+    own_hash: u64,
 }
 
 impl Merge for Fingerprint {
     fn merge(&mut self, other: Self) {
         self.hash = self.hash.wrapping_add(other.hash);
+        self.own_hash = self.own_hash.wrapping_add(other.own_hash);
         self.has_rows |= other.has_rows;
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fingerprints(pub(super) BTreeMap<Minute, Fingerprint>);
+
+impl Fingerprints {
+    /// Returns each minute that has rows, with a fingerprint that other minutes do not affect.
+    pub fn of_rows(&self) -> Vec<(Minute, u64)> {
+        self.0.iter().filter(|(_, of)| of.has_rows).map(|(minute, of)| (*minute, of.own_hash)).collect()
+    }
+}
 
 impl Merge for Fingerprints {
     fn merge(&mut self, other: Self) {
@@ -110,7 +121,8 @@ fn scan_source(
             let hash = xxh3_64_with_seed(&time.to_le_bytes(), duration.unwrap_or(0));
             let affected = duration.map_or(time..time.saturating_add(1), |nanos| reach(time, nanos));
             for minute in (Minute::of(affected.start).0..=Minute::of(affected.end - 1).0).map(Minute) {
-                minutes.entry(minute).or_default().merge(Fingerprint { hash, has_rows: minute == own });
+                let (has_rows, own_hash) = if minute == own { (true, hash) } else { (false, 0) };
+                minutes.entry(minute).or_default().merge(Fingerprint { hash, has_rows, own_hash });
             }
         }
         memory.resize(minutes.len() * MINUTE_BYTES).map(|()| Flow::Continue)

@@ -1,0 +1,38 @@
+//! The sampling policy endpoints. See `docs/sampling.md`.
+
+use oteld_sampling::{Policy, TailCounts};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub const SAMPLING_PATH: &str = "/api/v1/admin/sampling";
+
+/// The sampling policy of one tenant, and its effect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SamplingStatus {
+    pub tenant: String,
+    pub policy: Policy,
+    /// The factor, up to 1, by which adaptive sampling currently multiplies the probabilities of its stage.
+    pub adaptive_factor: f64,
+    /// The spans that head sampling dropped on the reachable fronts, since each of them started.
+    pub head_dropped_spans: u64,
+    /// Spans that start before this time, in Unix nanoseconds, have been tail sampled; 0 if none have.
+    pub tail_until_unix_nano: u64,
+    pub tail: TailCounts,
+}
+
+/// Replaces a tenant's sampling policy.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeSampling {
+    /// Required, because the admin API ignores `X-Scope-OrgID`, and a default could delete the wrong tenant's traces.
+    pub tenant: String,
+    pub policy: Policy,
+    /// If present, the request fails unless this is the current policy.
+    pub expect: Option<Policy>,
+    /// Confirms a new or changed tail policy, which permanently deletes stored traces.
+    #[serde(default)]
+    pub may_delete: bool,
+    /// Confirms head rules with different probabilities, which can drop part of a trace.
+    #[serde(default)]
+    pub may_split_traces: bool,
+}

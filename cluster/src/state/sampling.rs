@@ -1,0 +1,205 @@
+//! The sampling policy of each tenant, and the progress of adaptive and tail sampling (`docs/adr/0031-sampling.md`).
+
+use std::ops::Range;
+
+use oteld_sampling::{AdaptiveStage, HeadSchedule, Policy, TailCounts, TailPolicy};
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
+use super::tenants::check_text;
+use crate::command::{Applied, Rejected};
+use crate::retention::floor_at;
+
+/// The sampling state of one tenant. It outlives the policy, because sampled spans do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TenantSampling {
+    pub policy: Policy,
+    pub head: HeadSchedule,
+    /// The factor by which adaptive sampling multiplies the probabilities of its stage; `None` means 1.
+    pub factor: Option<f64>,
+    /// The time in Unix nanoseconds at which the latest change of the policy or the factor took effect.
+    pub changed_unix_nano: u64,
+    /// Spans that start before this time, in Unix nanoseconds, are only in the tenant's
+    /// [`sampled_tenant`](oteld_ids::internal_tenant::sampled_tenant). It is the start of a window, and never decreases.
+    pub tail_until_unix_nano: u64,
+    pub tail_counts: TailCounts,
+}
+
+impl TenantSampling {
+    /// Returns the current factor of a stage's probabilities.
+    pub fn factor_of(&self, stage: AdaptiveStage) -> f64 {
+        self.factor
+            .filter(|_| self.policy.adaptive.is_some_and(|adaptive| adaptive.stage == stage))
+            .unwrap_or(1.0)
+    }
+
+    /// Returns the end of the last window that is old enough for tail sampling at a time; 0 if that stage is off.
+    pub(super) fn tail_due_end(&self, now_unix_nano: u64) -> u64 {
+        self.policy.tail.as_ref().map_or(0, |tail| floor_at(now_unix_nano, tail.after_seconds))
+    }
+
+    fn schedule(&mut self, from_unix_nano: u64) {
+        self.head.set_rates(from_unix_nano, self.policy.head.clone());
+        self.head.set_factor(from_unix_nano, self.factor_of(AdaptiveStage::Head));
+        self.changed_unix_nano = from_unix_nano;
+    }
+}
+
+impl ClusterState {
+    /// Returns a tenant's sampling policy, in which all stages are off by default.
+    pub fn sampling_policy(&self, tenant: &str) -> Policy {
+        self.sampling.get(tenant).map(|sampling| sampling.policy.clone()).unwrap_or_default()
+    }
+
+    /// Returns the start times, in Unix nanoseconds, of the spans that are due for tail sampling. The range consists of
+    /// whole windows, and may be empty. It depends on the cluster time, so no single clock can advance it.
+    pub fn tail_sampling_due(&self, tenant: &str) -> Range<u64> {
+        let Some(sampling) = self.sampling.get(tenant) else { return 0..0 };
+        sampling.tail_until_unix_nano..sampling.tail_due_end(self.time_unix_nano)
+    }
+
+    pub(super) fn set_sampling(
+        &mut self,
+        tenant: String,
+        expect: &Policy,
+        policy: Policy,
+        from_unix_nano: u64,
+    ) -> Result<Applied, Rejected> {
+        check_text("tenant", &tenant)?;
+        policy.validate().map_err(|error| Rejected::Invalid(error.field, error.reason))?;
+        let known = self.sampling_policy(&tenant);
+        if known == policy {
+            return Ok(Applied::Unchanged);
+        }
+        if known != *expect {
+            return Err(conflict(&tenant));
+        }
+        let sampling = self.sampling.entry(tenant).or_default();
+        if known.adaptive.map(|of| of.stage) != policy.adaptive.map(|of| of.stage) {
+            sampling.factor = None;
+        }
+        sampling.policy = policy;
+        sampling.schedule(from_unix_nano);
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn adjust_sampling(
+        &mut self,
+        tenant: &str,
+        expect_unix_nano: u64,
+        factor: f64,
+        from_unix_nano: u64,
+    ) -> Result<Applied, Rejected> {
+        if !(0.0..=1.0).contains(&factor) {
+            return Err(Rejected::Invalid(
+                "the sampling factor".to_owned(),
+                "it must be between 0 and 1".to_owned(),
+            ));
+        }
+        let is_expected = |sampling: &&mut TenantSampling| {
+            sampling.changed_unix_nano == expect_unix_nano && sampling.policy.adaptive.is_some()
+        };
+        let sampling = self.sampling.get_mut(tenant).filter(is_expected).ok_or_else(|| conflict(tenant))?;
+        sampling.factor = Some(factor);
+        sampling.schedule(from_unix_nano);
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn advance_tail_sampling(
+        &mut self,
+        tenant: &str,
+        policy: &TailPolicy,
+        time_unix_nano: Range<u64>,
+        counts: TailCounts,
+    ) -> Result<Applied, Rejected> {
+        let due = self.tail_sampling_due(tenant);
+        let sampling = self.sampling.get_mut(tenant).ok_or_else(|| conflict(tenant))?;
+        if time_unix_nano.end <= due.start {
+            return Ok(Applied::Unchanged);
+        }
+        if sampling.policy.tail.as_ref() != Some(policy)
+            || time_unix_nano.start != due.start
+            || time_unix_nano.end > due.end
+        {
+            return Err(conflict(tenant));
+        }
+        sampling.tail_until_unix_nano = time_unix_nano.end;
+        sampling.tail_counts += counts;
+        Ok(Applied::Done)
+    }
+}
+
+fn conflict(tenant: &str) -> Rejected {
+    Rejected::Differs { what: format!("the sampling state of tenant {tenant}"), actual: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_ids::{ClusterId, Signal, Window};
+    use oteld_sampling::{AdaptivePolicy, Rates, Threshold};
+
+    use super::*;
+    use crate::command::Command;
+
+    fn apply(state: &mut ClusterState, command: Command) -> Result<Applied, Rejected> {
+        state.apply(state.changed_at + 1, command)
+    }
+
+    fn set(state: &mut ClusterState, policy: Policy, from_unix_nano: u64) {
+        let (expect, policy) = (state.sampling_policy("t").into(), policy.into());
+        apply(state, Command::SetSampling { tenant: "t".into(), expect, policy, from_unix_nano }).unwrap();
+    }
+
+    #[test]
+    fn tail_sampling_raises_only_the_floor_of_the_unsampled_spans_and_only_when_due() {
+        let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+        state.settings.retention_seconds.insert(Signal::Traces, 100 * 7200);
+        apply(&mut state, Command::AdvanceTime { unix_nano: 1000 * Window::NANOS }).unwrap();
+        let tail = TailPolicy { after_seconds: 10 * 7200, slower_than_ms: None, others: Rates::uniform(0.5) };
+        set(&mut state, Policy { tail: Some(tail.clone()), ..Policy::default() }, 1);
+        let advance = |policy: &TailPolicy, start: u64, end: u64| Command::AdvanceTailSampling {
+            tenant: "t".into(),
+            policy: policy.clone(),
+            time_unix_nano: start * Window::NANOS..end * Window::NANOS,
+            counts: TailCounts { dropped_spans: 7, ..TailCounts::default() },
+        };
+        let outdated = TailPolicy { slower_than_ms: Some(1), ..tail.clone() };
+        for command in [advance(&tail, 0, 991), advance(&tail, 5, 990), advance(&outdated, 0, 990)] {
+            assert!(apply(&mut state, command).is_err());
+        }
+        assert_eq!(apply(&mut state, advance(&tail, 0, 990)), Ok(Applied::Done));
+        assert_eq!(apply(&mut state, advance(&tail, 0, 990)), Ok(Applied::Unchanged));
+        assert_eq!(state.sampling["t"].tail_counts.dropped_spans, 7);
+
+        let floors = |state: &ClusterState| {
+            let floors = state.storage_floors(Signal::Traces).into_iter();
+            Vec::from_iter(floors.map(|(tenant, floor)| format!("{tenant} {}", floor / Window::NANOS)))
+        };
+        set(&mut state, Policy::default(), 2);
+        assert_eq!(floors(&state), ["t 990", "t/sampled 900"]);
+        assert_eq!(state.floor("t", Signal::Traces), 900 * Window::NANOS);
+        apply(&mut state, Command::AdvanceTime { unix_nano: 1095 * Window::NANOS }).unwrap();
+        assert_eq!(floors(&state), [""; 0], "retention has passed the sampled spans");
+    }
+
+    #[test]
+    fn an_adjustment_applies_once_and_ends_with_its_policy() {
+        let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+        let fixed = Policy { head: Some(Rates::uniform(0.5)), ..Policy::default() };
+        let adaptive = Some(AdaptivePolicy { stage: AdaptiveStage::Head, traces_per_second: 5 });
+        set(&mut state, Policy { adaptive, ..fixed.clone() }, 10);
+        let adjust = Command::AdjustSampling {
+            tenant: "t".into(),
+            expect_unix_nano: 10,
+            factor: 0.5,
+            from_unix_nano: 20,
+        };
+        assert_eq!(apply(&mut state, adjust.clone()), Ok(Applied::Done));
+        assert!(apply(&mut state, adjust).is_err());
+        set(&mut state, fixed.clone(), 30);
+        set(&mut state, Policy { adaptive, ..fixed }, 40);
+        let thresholds = [10, 20, 30, 40].map(|time| state.sampling["t"].head.threshold(time, "a", "x"));
+        assert_eq!(thresholds, [0.5, 0.25, 0.5, 0.5].map(Threshold::of));
+    }
+}

@@ -1,0 +1,86 @@
+//! Reports and changes the sampling policies of tenants.
+
+use oteld_client::admin::ChangeResponse;
+use oteld_client::admin::sampling::{ChangeSampling, SamplingStatus};
+use oteld_cluster::command::Command;
+use oteld_cluster::state::{ClusterState, TenantSampling};
+use oteld_ids::Signal;
+use oteld_sampling::Policy;
+
+use super::gather::Gatherer;
+use super::topology::AdminError;
+use super::verdict::ClusterReport;
+use crate::tenancy::parse_tenant;
+
+/// Minimum cluster feature level that supports sampling.
+const SAMPLING_LEVEL: u32 = 15;
+
+/// A change of head sampling applies to the spans that start this much later. By then, every front should know of it.
+pub const CHANGE_DELAY_NANOS: u64 = 2_000_000_000;
+
+pub(super) fn statuses(report: &ClusterReport) -> Vec<SamplingStatus> {
+    let status = |(tenant, sampling): (&String, &TenantSampling)| SamplingStatus {
+        tenant: tenant.clone(),
+        policy: sampling.policy.clone(),
+        adaptive_factor: sampling.factor.unwrap_or(1.0),
+        head_dropped_spans: report.own.values().filter_map(|own| own.head_dropped_spans.get(tenant)).sum(),
+        tail_until_unix_nano: sampling.tail_until_unix_nano,
+        tail: sampling.tail_counts,
+    };
+    report.state.sampling.iter().map(status).collect()
+}
+
+impl Gatherer {
+    pub(super) async fn change_sampling(&self, change: ChangeSampling) -> Result<ChangeResponse, AdminError> {
+        if change.tenant.is_empty() {
+            return Err(AdminError::Invalid("`tenant` must not be empty".to_owned()));
+        }
+        let tenant = parse_tenant(&change.tenant);
+        let tenant =
+            tenant.map_err(|error| AdminError::Invalid(format!("invalid `tenant`: {error}")))?.0.to_string();
+        change.policy.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
+        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let current = state.sampling_policy(&tenant);
+        check_change(&state, &current, &change)
+            .map_err(|reason| AdminError::Conflict(format!("cannot change the sampling policy: {reason}")))?;
+        let message = describe(&state, &tenant, &current, &change.policy);
+        let from_unix_nano = self.env.clock.now_unix_nanos() + CHANGE_DELAY_NANOS;
+        let (expect, policy) = (current.into(), change.policy.into());
+        self.commit(Command::SetSampling { tenant, expect, policy, from_unix_nano }).await?;
+        Ok(ChangeResponse { message })
+    }
+}
+
+fn check_change(state: &ClusterState, current: &Policy, change: &ChangeSampling) -> Result<(), &'static str> {
+    let splits_traces = |policy: &Policy| policy.head.as_ref().is_some_and(|rates| !rates.is_uniform());
+    if state.feature_level < SAMPLING_LEVEL {
+        Err("some nodes run a version that does not support sampling; upgrade them first")
+    } else if change.expect.as_ref().is_some_and(|expect| expect != current) {
+        Err("it differs from `expect`, because it was changed concurrently; retry")
+    } else if change.policy.tail.is_some() && change.policy.tail != current.tail && !change.may_delete {
+        Err("`tail` permanently deletes stored traces; pass --yes (`may_delete`) to confirm")
+    } else if splits_traces(&change.policy) && !splits_traces(current) && !change.may_split_traces {
+        Err(
+            "`head.rules` apply to single spans, and can drop part of a trace. Rules of `remote` and `tail` keep traces \
+             whole; use those, or pass --partial-traces (`may_split_traces`)",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the message for the operator.
+fn describe(state: &ClusterState, tenant: &str, current: &Policy, new: &Policy) -> String {
+    let outcome = if current == new { "unchanged" } else { "updated" };
+    let mut message = format!("sampling policy of tenant {tenant} {outcome}");
+    if new.head != current.head {
+        message +=
+            &format!("; it applies to spans that start in {} s or later", CHANGE_DELAY_NANOS / 1_000_000_000);
+    }
+    let own = state.limits(tenant).retention_seconds.get(&Signal::Traces).copied();
+    let retention_seconds = own.unwrap_or(state.retention_seconds(Signal::Traces));
+    if new.tail.as_ref().is_some_and(|tail| (1..=tail.after_seconds).contains(&retention_seconds)) {
+        message += ". Warning: traces expire before tail sampling applies; see `otelctl retention list`";
+    }
+    message
+}

@@ -1,0 +1,184 @@
+//! Samples the due windows, oldest first: copies their retained traces to an internal tenant, and then raises the floor
+//! of the original. A failure before that last step deletes nothing.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use oteld_cluster::command::Command;
+use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::versions::VersionsRequest;
+use oteld_query::sampling::{MARGIN_NANOS, SelectRequest, sampled_tenant};
+use oteld_query::{QueryError, QueryErrorKind};
+use oteld_sampling::{TailCounts, TailPolicy};
+use oteld_store::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
+use tokio::time::Instant;
+use tracing::info;
+
+use super::SamplingTasks;
+use crate::derived::{FailureLog, require_complete, splits};
+use crate::read::traces;
+
+/// The longest wait for late spans to stop arriving, and the longest backoff after a failure, in rounds.
+const WAIT_ROUNDS_MAX: u32 = 60;
+/// A tenant gets this much time per round, or the time for one window if that is longer.
+const TENANT_BUDGET: Duration = Duration::from_secs(30);
+/// The number of spans per read.
+const READ_SPANS: u64 = 10_000;
+
+/// What a front remembers of a tenant between rounds.
+#[derive(Default)]
+struct Progress {
+    /// The rounds in which late spans were arriving. Once their window is sampled, fronts reject them.
+    waited_rounds: u32,
+    /// The last failure, and the remaining rounds of its backoff. Each attempt writes its copies again.
+    failure: Option<(QueryError, u32)>,
+    backoff_rounds: u32,
+}
+
+impl SamplingTasks {
+    pub(super) async fn run_tail(&self) {
+        let mut by_tenant = BTreeMap::<Tenant, Progress>::new();
+        let mut failures = FailureLog::new("tail-sampled traces", &self.counters.failures);
+        loop {
+            let (tenants, _) = self.next_round(|policy| policy.tail.is_some()).await;
+            by_tenant.retain(|tenant, _| tenants.contains(tenant));
+            for tenant in tenants {
+                let Progress { waited_rounds, failure, backoff_rounds } =
+                    by_tenant.entry(tenant.clone()).or_default();
+                if let Some((_, remaining @ 1..)) = failure {
+                    *remaining -= 1;
+                    continue;
+                }
+                *failure = self
+                    .sample_tenant(&tenant, waited_rounds)
+                    .await
+                    .err()
+                    .map(|error| (error, *backoff_rounds));
+                *backoff_rounds =
+                    if failure.is_some() { WAIT_ROUNDS_MAX.min(2 * *backoff_rounds + 1) } else { 0 };
+            }
+            let failure = by_tenant.values().find_map(|progress| progress.failure.clone());
+            failures.record(&failure.map_or(Ok(()), |(error, _)| Err(error)));
+        }
+    }
+
+    async fn sample_tenant(&self, tenant: &Tenant, waited_rounds: &mut u32) -> Result<(), QueryError> {
+        let (state, deadline, signal) = (self.view.state(), Instant::now() + TENANT_BUDGET, Signal::Traces);
+        let mut due = state.tail_sampling_due(&tenant.0);
+        let Some(policy) = state.sampling_policy(&tenant.0).tail.filter(|_| !due.is_empty()) else {
+            return Ok(());
+        };
+        let sources =
+            self.data.query(tenant, VersionsRequest { signal, time_unix_nano: due.clone() }).await?.0;
+        let idle_since = self.data.now_unix_nanos().saturating_sub(self.interval.as_nanos() as u64);
+        if *waited_rounds < WAIT_ROUNDS_MAX
+            && sources.iter().any(|source| source.modified_unix_nano > idle_since)
+        {
+            *waited_rounds += 1;
+            return Ok(());
+        }
+        let mut next_unix_nano = state.storage_floor(&tenant.0, signal);
+        while Instant::now() < deadline {
+            // The sources are sorted by their first time.
+            let source = sources.iter().find(|source| source.last_unix_nano >= next_unix_nano);
+            let window = source.map(|source| Window::of(source.first_unix_nano.max(next_unix_nano)));
+            let Some(window) = window.filter(|window| window.end_unix_nano() <= due.end) else {
+                *waited_rounds = 0;
+                break;
+            };
+            next_unix_nano = window.end_unix_nano();
+            let Some(counts) = self.copy_window(tenant, due.start, window, &policy).await? else { continue };
+            let (time_unix_nano, policy) = (due.start..next_unix_nano, policy.clone());
+            let advance =
+                Command::AdvanceTailSampling { tenant: tenant.0.to_string(), policy, time_unix_nano, counts };
+            if !self.commit(advance).await? {
+                break;
+            }
+            due.start = next_unix_nano;
+            let TailCounts { kept_spans, dropped_spans, .. } = counts;
+            self.counters.tail_dropped_spans.fetch_add(dropped_spans, Ordering::Relaxed);
+            info!(tenant = %tenant.0, window = window.0, kept_spans, dropped_spans, "tail sampled a window");
+        }
+        Ok(())
+    }
+
+    /// Stores everything that must outlive the spans of a window: its statistics, and the retained traces. Returns `None` if
+    /// it has no spans. Fails unless these are still the only spans from `sampled_until_unix_nano` to the window's end.
+    async fn copy_window(
+        &self,
+        tenant: &Tenant,
+        sampled_until_unix_nano: u64,
+        window: Window,
+        policy: &TailPolicy,
+    ) -> Result<Option<TailCounts>, QueryError> {
+        let Range { start, end } = window.start_unix_nano()..window.end_unix_nano();
+        let fingerprints = |from| {
+            self.data.query(tenant, FingerprintsRequest { signal: Signal::Traces, time_unix_nano: from..end })
+        };
+        let before = fingerprints(start).await?.of_rows();
+        if before.is_empty() {
+            return Ok(None);
+        }
+        // Calls at the start of the next window have their parents in this one.
+        self.statistics.store_spans(tenant, start..end + MARGIN_NANOS).await?;
+        let (splits, mut counts) = (splits(&self.view)?, TailCounts::default());
+        let split = splits.at(start);
+        let follows_sampled = sampled_until_unix_nano == start && splits.at(start.saturating_sub(1)) == split;
+        for shard in (split.first.0..split.first.0 + split.shards).map(Shard) {
+            let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled };
+            let mut retained = self.data.query(tenant, request).await?;
+            // Neighbouring ids share pages.
+            retained.traces.sort_unstable();
+            self.copy_traces(tenant, &retained.traces, start..end + MARGIN_NANOS).await?;
+            counts += retained.counts;
+        }
+        if fingerprints(sampled_until_unix_nano).await?.of_rows() != before {
+            let message =
+                format!("late spans of tenant {} arrived while their window was being sampled", tenant.0);
+            return Err(QueryError::new(QueryErrorKind::Unavailable, message));
+        }
+        Ok(Some(counts))
+    }
+
+    /// Copies the spans that start in `time`, given the id and span count of each trace. A read that is too large is divided
+    /// by trace, and then by time.
+    async fn copy_traces(
+        &self,
+        tenant: &Tenant,
+        traces: &[([u8; 16], u32)],
+        time: Range<u64>,
+    ) -> Result<(), QueryError> {
+        let mut reads = vec![(traces, time)];
+        while let Some((traces, time)) = reads.pop() {
+            let (is_divisible, middle) = (traces.len() > 1, time.start.midpoint(time.end));
+            if !is_divisible || traces.iter().map(|(_, spans)| u64::from(*spans)).sum::<u64>() <= READ_SPANS {
+                let ids = traces.iter().map(|(id, _)| *id).collect();
+                match traces::by_id(&self.data.read, tenant, ids, time.clone())
+                    .await
+                    .and_then(require_complete)
+                {
+                    Err(error) if error.kind == QueryErrorKind::Limit && middle > time.start => {}
+                    found => {
+                        let mut spans = Vec::from_iter(found?.into_values().flatten());
+                        spans.retain(|row| time.contains(&row.span.start_time_unix_nano));
+                        self.write_spans(&sampled_tenant(tenant), spans).await?;
+                        continue;
+                    }
+                }
+            }
+            if is_divisible {
+                reads.extend(traces.chunks(traces.len().div_ceil(2)).map(|half| (half, time.clone())));
+            } else {
+                reads.extend([(traces, time.start..middle), (traces, middle..time.end)]);
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_spans(&self, tenant: &Tenant, spans: Vec<SpanRow>) -> Result<(), QueryError> {
+        let sizes = Vec::from_iter(spans.iter().map(SpanRow::memory_bytes));
+        self.data.write_all(tenant, spans.into_iter().zip(sizes), Rows::Traces).await
+    }
+}

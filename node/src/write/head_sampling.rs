@@ -1,0 +1,106 @@
+//! Head sampling: drops spans between decoding and routing (`docs/adr/0031-sampling.md`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use oteld_query::traceql::trace::service_name;
+use oteld_sampling::{HeadSchedule, Threshold};
+use oteld_store::model::{RequestId, Rows, SpanRow, Tenant};
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::WriteRequest;
+use crate::cluster_view::ClusterView;
+
+/// Applies each tenant's head sampling schedule, and counts the dropped spans.
+pub struct HeadSampler {
+    view: ClusterView,
+    /// Has at most the tenants that an operator gave a policy.
+    dropped: Mutex<BTreeMap<String, u64>>,
+}
+
+impl HeadSampler {
+    pub fn new(view: ClusterView) -> Self {
+        HeadSampler { view, dropped: Mutex::default() }
+    }
+
+    /// Removes the unsampled spans from a request, and returns their number.
+    pub(super) fn apply(&self, request: &mut WriteRequest) -> u64 {
+        let Rows::Traces(rows) = &mut request.rows else { return 0 };
+        let (state, before) = (self.view.state(), rows.len());
+        if let Some(sampling) = state.sampling.get(&*request.tenant.0).filter(|of| !of.head.is_empty()) {
+            request.id = sample(&sampling.head, request.id, rows);
+        }
+        (before - rows.len()) as u64
+    }
+
+    /// Counts the spans that were dropped from an acknowledged request.
+    pub(super) fn count(&self, tenant: &Tenant, spans: u64) {
+        if spans > 0 {
+            *self.dropped.lock().entry(tenant.0.to_string()).or_default() += spans;
+        }
+    }
+
+    /// Returns the number of dropped spans since the front started, by tenant.
+    pub fn dropped_spans(&self) -> BTreeMap<String, u64> {
+        self.dropped.lock().clone()
+    }
+}
+
+/// Keeps the sampled spans, and records their thresholds in their `tracestate`. Returns the id of the remaining request.
+///
+/// A front with outdated metadata produces other rows. The id covers the thresholds, so that replicas never take
+/// different rows for duplicates (PROTOCOL, failure 8).
+fn sample(schedule: &HeadSchedule, id: RequestId, rows: &mut Vec<SpanRow>) -> RequestId {
+    let (mut decisions, mut is_changed) = (Xxh3Default::new(), false);
+    // Consecutive spans usually get the same `tracestate`.
+    let (mut last_input, mut last_output) = (None, Arc::default());
+    rows.retain_mut(|SpanRow { stream, span }| {
+        let threshold =
+            schedule.threshold(span.start_time_unix_nano, service_name(&stream.resource), &span.name);
+        decisions.update(&threshold.to_le_bytes());
+        if threshold == Threshold::default() {
+            return true;
+        }
+        is_changed = true;
+        let is_kept = threshold.keeps_at_head(&span.trace_id);
+        if is_kept {
+            let input = Some((threshold, span.trace_state.clone()));
+            if input != last_input {
+                (last_input, last_output) = (input, Arc::<str>::from(threshold.record_in(&span.trace_state)));
+            }
+            span.trace_state = last_output.clone();
+        }
+        is_kept
+    });
+    if is_changed { RequestId(id.0 ^ decisions.digest128()) } else { id }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_sampling::Rates;
+    use oteld_store::model::{Span, Stream, StreamId};
+
+    use super::*;
+
+    #[test]
+    fn two_attempts_share_an_id_only_if_they_have_the_same_rows() {
+        let stream = Arc::new(Stream { id: StreamId(1), resource: Arc::default(), scope: Arc::default() });
+        let row = |time: u8| {
+            let span = Span { trace_id: [time; 16], start_time_unix_nano: time.into(), ..Span::default() };
+            SpanRow { stream: stream.clone(), span }
+        };
+        let attempt = |changes: &[(u64, f64)]| {
+            let (mut schedule, mut rows) = (HeadSchedule::default(), (0..100).map(row).collect());
+            changes.iter().for_each(|(from, probability)| {
+                schedule.set_rates(*from, Some(Rates::uniform(*probability)))
+            });
+            (sample(&schedule, RequestId(7), &mut rows), rows)
+        };
+        assert_eq!(attempt(&[(100, 0.5)]), (RequestId(7), (0..100).map(row).collect()));
+        let (id, rows) = attempt(&[(0, 0.5)]);
+        assert!(rows.len() < 70 && rows.iter().all(|row| &*row.span.trace_state == "oteld=th:8"));
+        assert_eq!(attempt(&[(0, 0.5), (100, 0.1)]), (id, rows), "a later policy does not affect a retry");
+        assert!(![RequestId(7), attempt(&[(0, 0.500_001)]).0, attempt(&[(1, 0.5)]).0].contains(&id));
+    }
+}

@@ -1,0 +1,236 @@
+//! Tests head, adaptive and tail sampling on a replicated cluster.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::ctl::{has_otelctl, single_node};
+use crate::harness::Cluster;
+use crate::process::until;
+use crate::send::{Export, Front, Way, now, spans};
+
+const SECOND: u64 = 1_000_000_000;
+const WINDOW: u64 = 7200 * SECOND;
+
+async fn start_cluster() -> Cluster {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("sampling: { interval: 1s }");
+        // Tail sampling must store the statistics itself.
+        node.configure("statistics: { interval: 30d }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    cluster
+}
+
+/// Builds one span of each trace: the root in `shop`, or its child in `db`. Every tenth trace has a failed child, and the
+/// one after it a root of 5 s.
+fn batch(service: &str, traces: Range<u128>, start: impl Fn(u128) -> u64) -> Export {
+    let id = if service == "shop" { 1 } else { 2 };
+    let mut export = spans(service, 0, traces.clone().map(|trace| (id, start(trace))));
+    let Export::Traces(request) = &mut export else { unreachable!() };
+    for (span, trace) in request.resource_spans[0].scope_spans[0].spans.iter_mut().zip(traces) {
+        span.trace_id = trace.to_be_bytes().to_vec();
+        if id == 2 {
+            span.parent_span_id = 1_u64.to_be_bytes().to_vec();
+            span.status.get_or_insert_default().code = if trace % 10 == 0 { 2 } else { 0 };
+        } else if trace % 10 == 1 {
+            span.end_time_unix_nano += 5 * SECOND;
+        }
+    }
+    export
+}
+
+impl Front {
+    async fn ask_around_now(&self, path: &str) -> Result<Value, String> {
+        let end = (now() / SECOND + 7200).to_string();
+        self.ask(path, &[("start", "2d"), ("end", &end), ("limit", "1000")]).await
+    }
+
+    /// Returns the number of stored spans of each trace.
+    async fn trace_sizes(&self) -> Result<BTreeMap<u128, usize>, String> {
+        let mut sizes = BTreeMap::new();
+        for span in self.ask_around_now("/spans").await?["spans"].as_array().unwrap() {
+            *sizes
+                .entry(u128::from_str_radix(span["trace_id"].as_str().unwrap(), 16).unwrap())
+                .or_default() += 1;
+        }
+        Ok(sizes)
+    }
+
+    /// Returns the spans of both services and the calls between them, according to the service statistics.
+    async fn totals(&self) -> Value {
+        let body = self.ask_around_now("/api/v1/services/stats").await.unwrap();
+        json!([
+            body["services"][0]["spans"]["count"],
+            body["services"][1]["spans"]["count"],
+            body["dependencies"][0]["calls"]
+        ])
+    }
+
+    async fn sampling_until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        until(what, async || {
+            let status = self.ask("/api/v1/admin/sampling", &[]).await?[0].take();
+            if condition(&status) { Ok(status) } else { Err(status.to_string()) }
+        })
+        .await
+    }
+}
+
+impl Cluster {
+    /// Sets a policy, and waits until both fronts know it.
+    async fn set_sampling(&self, policy: Value) {
+        let (status, body) = self
+            .change("sampling", json!({ "tenant": "default", "policy": policy, "may_delete": true }))
+            .await;
+        assert_eq!(status, 200, "{body}");
+        let known = self.front(1).sampling_until("there is a policy", Value::is_object).await;
+        self.front(2)
+            .sampling_until("the policy is known", |status| status["policy"] == known["policy"])
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn head_sampling_keeps_whole_traces_through_any_front_and_weights_the_statistics() {
+    let cluster = start_cluster().await;
+    let rules = json!([{ "service": "db", "probability": 0.5 }]);
+    for (policy, status, field) in [
+        (json!({ "head": { "probability": 2 } }), 400, "head.probability"),
+        (json!({ "head": { "probability": "half" } }), 400, "head.probability"),
+        (json!({ "hed": {} }), 400, "hed"),
+        (json!({ "head": { "probability": 1, "rules": rules } }), 409, "may_split_traces"),
+        (json!({ "tail": { "after_seconds": 3600, "others": { "probability": 0 } } }), 409, "may_delete"),
+    ] {
+        let found = cluster.change("sampling", json!({ "tenant": "default", "policy": policy })).await;
+        assert!(found.0 == status && found.1.contains(field), "{found:?}");
+    }
+    let found = cluster.change("sampling", json!({ "policy": { "head": { "probability": 0 } } })).await;
+    assert!(found.0 == 400 && found.1.contains("tenant"), "{found:?}");
+    assert_eq!(cluster.front(1).ask("/api/v1/admin/sampling", &[]).await, Ok(json!([])));
+
+    cluster.set_sampling(json!({ "head": { "probability": 0.25 } })).await;
+    let start = now() + 2 * SECOND;
+    let [roots, children] = ["shop", "db"].map(|service| batch(service, 1..401, |_| start));
+    cluster.front(1).store(&roots, Way::Grpc).await;
+    cluster.front(2).store(&children, Way::Grpc).await;
+    let kept = cluster.front(1).trace_sizes().await.unwrap();
+    assert!((70..130).contains(&kept.len()) && kept.values().all(|spans| *spans == 2), "{kept:?}");
+    assert_eq!(cluster.front(2).totals().await, json!(vec![4 * kept.len(); 3]));
+    cluster
+        .front(1)
+        .sampling_until("the drops are counted", |status| {
+            status["head_dropped_spans"] == 800 - 2 * kept.len()
+        })
+        .await;
+
+    cluster.set_sampling(json!({})).await;
+    cluster.front(2).store(&roots, Way::HttpJson).await;
+    assert_eq!(
+        cluster.front(1).trace_sizes().await.unwrap(),
+        kept,
+        "a retry gets the decision of its first attempt"
+    );
+    cluster.front(2).store(&batch("shop", 500..510, |_| now() + 2 * SECOND), Way::Grpc).await;
+    assert_eq!(cluster.front(1).trace_sizes().await.unwrap().len(), kept.len() + 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adaptive_sampling_lowers_the_served_probability_and_recovers() {
+    let cluster = start_cluster().await;
+    let adaptive = json!({ "stage": "remote", "traces_per_second": 2 });
+    cluster.set_sampling(json!({ "remote": { "probability": 0.5 }, "adaptive": adaptive })).await;
+    let is_served = async |is_expected: fn(f64) -> bool| {
+        let body = cluster.front(2).ask("/sampling", &[("service", "shop")]).await?;
+        body["probabilisticSampling"]["samplingRate"]
+            .as_f64()
+            .filter(|rate| is_expected(*rate))
+            .ok_or(body.to_string())
+    };
+    // Ten traces per second. They are sent ahead of time, so that a slow machine does not lower the rate.
+    until("the probability falls", async || {
+        let tenth = u128::from(now() / (SECOND / 10));
+        cluster
+            .front(1)
+            .store(&batch("shop", tenth..tenth + 20, |trace| trace as u64 * (SECOND / 10)), Way::Grpc)
+            .await;
+        is_served(|rate| rate < 0.25).await
+    })
+    .await;
+    until("the probability recovers", async || is_served(|rate| rate == 0.5).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tail_sampling_retains_whole_traces_and_exact_statistics_despite_failed_nodes() {
+    let mut cluster = start_cluster().await;
+    let boundary = (now() / WINDOW - 6) * WINDOW;
+    // Half of the old traces have their root in one window, and its child in the next.
+    let start = |trace| {
+        if trace > 200 {
+            now()
+        } else if trace > 100 {
+            boundary - SECOND / 2
+        } else {
+            boundary - 3 * WINDOW
+        }
+    };
+    cluster.front(1).store(&batch("shop", 1..211, start), Way::Grpc).await;
+    cluster.front(2).store(&batch("db", 1..211, |trace| start(trace) + SECOND), Way::Grpc).await;
+    let tail = json!({ "after_seconds": 3600, "slower_than_ms": 3000, "others": { "probability": 0.25 } });
+    cluster.set_sampling(json!({ "tail": tail })).await;
+    cluster.storage[0].kill();
+    cluster.fronts[1].kill();
+    let front = cluster.front(1);
+    let status = front
+        .sampling_until("the windows are sampled", |status| {
+            status["tail_until_unix_nano"] == boundary + WINDOW
+        })
+        .await;
+    let [kept_spans, dropped_spans] =
+        ["kept_spans", "dropped_spans"].map(|name| status["tail"][name].as_u64().unwrap());
+    assert!(kept_spans + dropped_spans == 400 && (120..200).contains(&kept_spans), "{status}");
+    let kept = until("the dropped spans are gone", async || {
+        let sizes = front.trace_sizes().await?;
+        if sizes.values().sum::<usize>() as u64 == kept_spans + 20 {
+            Ok(sizes)
+        } else {
+            Err(format!("{sizes:?}"))
+        }
+    })
+    .await;
+    assert!(kept.values().all(|spans| *spans == 2), "{kept:?}");
+    assert!((1..211).filter(|trace| trace % 10 < 2 || *trace > 200).all(|trace| kept.contains_key(&trace)));
+    assert_eq!(front.tempo_spans(110).await.unwrap().len(), 2);
+    until("the statistics are exact", async || {
+        let totals = front.totals().await;
+        if totals == json!([210, 210, 210]) { Ok(()) } else { Err(totals.to_string()) }
+    })
+    .await;
+    let late = front.send(&batch("db", 300..301, |_| boundary), Way::HttpJson).await;
+    assert!(late.as_ref().is_err_and(|error| error.contains("tail sampling")), "{late:?}");
+    cluster.storage[0].start();
+    cluster.equal_replicas().await;
+
+    if has_otelctl() {
+        let (front, dir) = (cluster.front(1), TempDir::new().unwrap());
+        front.expect_ctl("sampling tail 0.5 --service shop", 1, &["--yes"]);
+        front.expect_ctl("sampling tail 0.5 --service shop --yes", 0, &["updated"]);
+        front.expect_ctl(
+            "sampling",
+            0,
+            &["shop", "slower than 3000 ms", &format!("({dropped_spans} spans)")],
+        );
+        front.expect_ctl("sampling off tail --service cart", 1, &["no such rule"]);
+        front.expect_ctl("sampling off tail", 0, &["updated"]);
+        let backup = dir.path().join("backup").display().to_string();
+        front.expect_ctl(&format!("backup {backup}"), 0, &[]);
+        let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
+        for target in [&restored, front] {
+            target.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
+            assert_eq!(target.trace_sizes().await.unwrap(), kept);
+        }
+    }
+}

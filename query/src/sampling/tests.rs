@@ -1,0 +1,179 @@
+//! After each window is tail sampled, queries must equal those of a store that never had the dropped spans.
+
+use std::collections::BTreeSet;
+
+use oteld_env::Random;
+use oteld_sampling::{Rates, Rule};
+use oteld_store::Floors;
+use oteld_store::model::{RequestId, Rows, Span, SpanRow};
+use oteld_store::scan::ScanBudget;
+
+use super::*;
+use crate::analysis::errors::ErrorsRequest;
+use crate::analysis::similar::{SimilarRequest, embed};
+use crate::test_store::{SHARDS, START, TestStore, pick, stream};
+use crate::traceql::trace::service_name;
+use crate::traceql::{self, NamesOf, NamesRequest, SearchRequest, TracesRequest};
+use crate::{LeafCaches, LeafReply, LeafRequest, analysis};
+
+const SECOND: u64 = 1_000_000_000;
+
+/// Returns traces around the ends of two windows. The first span encloses the others, and may have a missing parent.
+fn traces(random: &Random) -> Vec<Vec<SpanRow>> {
+    let streams = Vec::from_iter((0..9).map(|_| stream(random, &["a"])));
+    let trace = |trace: u128| {
+        let start =
+            START + random.in_range(1..3) * Window::NANOS - 8 * SECOND + random.in_range(0..10 * SECOND);
+        let span = |id: u64| Span {
+            trace_id: trace.to_be_bytes(),
+            span_id: id.to_be_bytes(),
+            parent_span_id: (if id == 1 && trace.is_multiple_of(3) { 99 } else { id / 2 }).to_be_bytes(),
+            name: format!("op{}", random.in_range(0..300)).into(),
+            status_code: if random.in_range(0..30) == 0 { 2 } else { 0 },
+            start_time_unix_nano: start + id * SECOND,
+            end_time_unix_nano: start + if id == 1 { random.in_range(6..16) } else { id + 1 } * SECOND,
+            ..Span::default()
+        };
+        (1..random.in_range(2..6))
+            .map(|id| SpanRow { stream: pick(random, &streams), span: span(id) })
+            .collect()
+    };
+    (1..500).map(trace).collect()
+}
+
+fn shard_of(row: &SpanRow) -> Shard {
+    Shard(u32::from(row.span.trace_id[15]) % SHARDS)
+}
+
+fn by_shard(rows: &[SpanRow], keep: impl Fn(&SpanRow) -> bool) -> Vec<(Shard, Rows)> {
+    let of_shard = |shard| {
+        Rows::Traces(rows.iter().filter(|row| shard_of(row) == shard && keep(row)).cloned().collect())
+    };
+    (0..SHARDS)
+        .map(Shard)
+        .map(|shard| (shard, of_shard(shard)))
+        .filter(|(_, rows)| !rows.is_empty())
+        .collect()
+}
+
+/// The model: decides on a whole trace at once.
+fn is_retained(policy: &TailPolicy, spans: &[SpanRow]) -> bool {
+    let SpanRow { stream, span: root } = &spans[0];
+    policy.retains(TraceFacts {
+        id: &root.trace_id,
+        has_failed: spans.iter().any(|row| row.span.status_code == 2),
+        duration_nanos: root.end_time_unix_nano - root.start_time_unix_nano,
+        root: Some((service_name(&stream.resource), &root.name)),
+    })
+}
+
+fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
+    let (trace_ids, time) = (rows.iter().map(|row| row.span.trace_id).collect(), || time.clone());
+    let search = |text, limit| {
+        let (query, trace_duration_nanos) = (traceql::parse(text, 99).unwrap(), (0, u64::MAX));
+        traceql::LeafRequest::Search(SearchRequest {
+            query,
+            time_unix_nano: time(),
+            trace_duration_nanos,
+            limit,
+            spans_per_trace: 9,
+        })
+    };
+    let names = |of| traceql::LeafRequest::Names(NamesRequest { of, time_unix_nano: time() });
+    let requests = [
+        traceql::LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano: time() }),
+        search("{}", 5),
+        search("{}", 999),
+        search("{ status = error }", 20),
+        names(NamesOf::Services),
+        names(NamesOf::Operations { service: "x".to_owned() }),
+    ];
+    let errors = ErrorsRequest { time_unix_nano: time(), ..ErrorsRequest::default() };
+    requests.into_iter().map(LeafRequest::Trace).chain([LeafRequest::Analysis(errors.into())]).collect()
+}
+
+/// Describes the replies, without the statistics that depend on how the rows are stored.
+fn results(store: &TestStore, request: &LeafRequest) -> Vec<String> {
+    store.on_leaves(&ScanBudget::unlimited(), |context| match crate::leaf(context, request).unwrap() {
+        LeafReply::Trace(traceql::LeafReply::Search(reply)) => format!("{:?}", reply.traces),
+        reply => format!("{reply:?}"),
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traces_are_retained_whole_and_queries_read_them_once() {
+    let (random, owner, budget) = (&Random::from_seed(1), Tenant::default(), ScanBudget::unlimited());
+    let rule =
+        |service: &str, probability| Rule { service: service.to_owned(), operation: None, probability };
+    let others = Rates { probability: 0.3, rules: vec![rule("x", 0.1), rule("y", 0.7)] };
+    let (policy, traces) =
+        (TailPolicy { after_seconds: 3600, slower_than_ms: Some(13_000), others }, traces(random));
+    let retained = BTreeSet::from_iter(
+        traces.iter().filter(|spans| is_retained(&policy, spans)).map(|spans| spans[0].span.trace_id),
+    );
+    assert!((150..350).contains(&retained.len()));
+    let (rows, caches) = (traces.concat(), LeafCaches::default());
+    let store =
+        TestStore::new(random, rows.iter().map(|row| (shard_of(row), Rows::Traces(vec![row.clone()])))).await;
+    let (vector, _) = embed(&traces[0], &budget).unwrap();
+    let similar = SimilarRequest {
+        trace_id: [0; 16],
+        vector,
+        time_unix_nano: 0..u64::MAX,
+        threshold: -1.0,
+        limit: 999,
+    };
+    let similar = LeafRequest::Analysis(similar.into());
+
+    for window in (0..3).map(|index| Window::of(START + index * Window::NANOS)) {
+        let mut selected = RetainedTraces::default();
+        for shard in (0..SHARDS).map(Shard) {
+            let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled: true };
+            let replies: Vec<_> = store.on_leaves(&budget, |context| select(context, &request).unwrap());
+            replies.into_iter().for_each(|reply| selected.merge(reply));
+        }
+        let in_window = rows.iter().filter(|row| Window::of(row.span.start_time_unix_nano) == window);
+        let (kept, dropped): (Vec<_>, Vec<_>) =
+            in_window.partition(|row| retained.contains(&row.span.trace_id));
+        assert_eq!(
+            [selected.counts.kept_spans, selected.counts.dropped_spans],
+            [kept.len() as u64, dropped.len() as u64]
+        );
+        let time = window.start_unix_nano()..window.end_unix_nano() + MARGIN_NANOS;
+        let copies = by_shard(&rows, |row| {
+            time.contains(&row.span.start_time_unix_nano)
+                && selected.traces.iter().any(|(id, _)| *id == row.span.trace_id)
+        });
+        store.append_to(&sampled_tenant(&owner), RequestId(window.0.into()), copies).await;
+
+        for floor in [window.start_unix_nano(), window.end_unix_nano()] {
+            let own = [(owner.clone(), floor), (sampled_tenant(&owner), 0)].into();
+            store
+                .store
+                .raise_floors(Floors { own: [(Signal::Traces, own)].into(), ..Floors::default() })
+                .await
+                .unwrap();
+            let model = TestStore::empty().await;
+            let exists = |row: &SpanRow| {
+                row.span.start_time_unix_nano >= floor || retained.contains(&row.span.trace_id)
+            };
+            model.append(RequestId(1), by_shard(&rows, exists)).await;
+            for time in
+                [0..u64::MAX, floor - 3 * SECOND..floor + SECOND, floor + 2 * SECOND..floor + 9 * SECOND]
+            {
+                for (index, request) in requests(&rows, time.clone()).iter().enumerate() {
+                    assert!(
+                        results(&store, request) == results(&model, request),
+                        "request {index} of {time:?}, floor {floor}"
+                    );
+                }
+            }
+            let replies = store.on_leaves(&budget, |context| caches.execute(context, &similar).unwrap());
+            let found = analysis::merge::<SimilarRequest>(replies).unwrap().0;
+            let ids = BTreeSet::from_iter(rows.iter().filter(|row| exists(row)).map(|row| row.span.trace_id));
+            assert_eq!(BTreeSet::from_iter(found.iter().map(|(_, trace)| trace.trace_id)), ids);
+            store.store.flush().await.unwrap();
+            store.store.compact().await.unwrap();
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Trace sampling policies, and the decisions that follow from them (`docs/adr/0031-sampling.md`).
+//!
+//! Every decision is a pure function of a policy and a trace, so all nodes and all retries decide alike.
+
+mod policy;
+mod threshold;
+mod schedule;
+mod adaptive;
+
+pub use adaptive::Observation;
+pub use policy::{AdaptivePolicy, AdaptiveStage, Policy, PolicyError, Rates, Rule, TailPolicy, TraceFacts};
+pub use schedule::{HeadSchedule, TailCounts};
+pub use threshold::{Threshold, TraceState};

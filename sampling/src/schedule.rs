@@ -1,0 +1,110 @@
+//! The sampling state that the cluster metadata records besides the policy.
+
+use std::ops::AddAssign;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Rates, Threshold};
+
+/// The number of versions that are remembered.
+const RATES_VERSIONS_MAX: usize = 8;
+const FACTOR_VERSIONS_MAX: usize = 64;
+
+/// The head sampling probabilities by event time. A span is sampled with those of its start time, so a retry gets the
+/// same decision even if they have changed since.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct HeadSchedule {
+    rates: Timeline<Option<Rates>>,
+    /// The adaptive factor; `None` means 1.
+    factors: Timeline<Option<f64>>,
+}
+
+impl HeadSchedule {
+    /// Sets the rates of the spans that start at or after `from_unix_nano`.
+    pub fn set_rates(&mut self, from_unix_nano: u64, rates: Option<Rates>) {
+        self.rates.set(from_unix_nano, rates, RATES_VERSIONS_MAX);
+    }
+
+    /// Sets the adaptive factor of the spans that start at or after `from_unix_nano`.
+    pub fn set_factor(&mut self, from_unix_nano: u64, factor: f64) {
+        self.factors.set(from_unix_nano, (factor < 1.0).then_some(factor), FACTOR_VERSIONS_MAX);
+    }
+
+    /// Returns true if head sampling has never been on.
+    pub fn is_empty(&self) -> bool {
+        self.rates.0.is_empty()
+    }
+
+    /// Returns the threshold of a span.
+    pub fn threshold(&self, start_unix_nano: u64, service: &str, name: &str) -> Threshold {
+        let Some(Some(rates)) = self.rates.at(start_unix_nano) else { return Threshold::default() };
+        let factor = self.factors.at(start_unix_nano).copied().flatten().unwrap_or(1.0);
+        Threshold::of(rates.probability_of(service, Some(name)) * factor)
+    }
+}
+
+/// Versions of a value, each with the time in Unix nanoseconds from which it applies. Before the first, it is the default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Timeline<T>(Vec<(u64, T)>);
+
+impl<T: Default + PartialEq> Timeline<T> {
+    fn at(&self, time_unix_nano: u64) -> Option<&T> {
+        self.0.iter().rfind(|(from, _)| *from <= time_unix_nano).map(|(_, value)| value)
+    }
+
+    fn set(&mut self, from_unix_nano: u64, value: T, versions_max: usize) {
+        // A version from a node whose clock was ahead must not override this one later.
+        self.0.retain(|(from, _)| *from < from_unix_nano);
+        if self.0.last().map_or(value != T::default(), |(_, last)| *last != value) {
+            self.0.push((from_unix_nano, value));
+        }
+        if self.0.len() > versions_max {
+            let (from, _) = self.0.remove(0);
+            self.0[0].0 = from;
+        }
+    }
+}
+
+/// The outcome of tail sampling.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TailCounts {
+    pub kept_traces: u64,
+    pub dropped_traces: u64,
+    pub kept_spans: u64,
+    pub dropped_spans: u64,
+}
+
+impl AddAssign for TailCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.kept_traces += other.kept_traces;
+        self.dropped_traces += other.dropped_traces;
+        self.kept_spans += other.kept_spans;
+        self.dropped_spans += other.dropped_spans;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_applies_only_to_later_spans() {
+        let mut schedule = HeadSchedule::default();
+        schedule.set_rates(5, None);
+        assert!(schedule.is_empty());
+        schedule.set_rates(10, Some(Rates::uniform(0.5)));
+        schedule.set_factor(20, 0.5);
+        schedule.set_rates(900, Some(Rates::uniform(0.0)));
+        schedule.set_rates(30, None);
+        let thresholds = [9, 10, 20, 30, 999].map(|time| schedule.threshold(time, "a", "x"));
+        assert_eq!(thresholds, [1.0, 0.5, 0.25, 1.0, 1.0].map(Threshold::of));
+    }
+
+    #[test]
+    fn the_oldest_remembered_version_replaces_the_forgotten_ones() {
+        let mut timeline = Timeline::default();
+        (1..=5).for_each(|version| timeline.set(10 * version, version, 3));
+        assert_eq!(timeline.0, [(10, 3), (40, 4), (50, 5)]);
+    }
+}
