@@ -200,7 +200,7 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
             name,
             roles,
             zone: String::new(),
-            memory_bytes_max: 0,
+            ..NodeConfig::default()
         },
         listen: ListenConfig {
             otlp_grpc: String::new(),

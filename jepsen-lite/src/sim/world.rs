@@ -443,7 +443,7 @@ fn config(name: &str, shape: &Shape) -> Config {
             roles: roles.into_iter().filter(|(has, _)| *has).map(|(_, role)| role).collect(),
             data_dir: DATA_DIR.into(),
             zone: String::new(),
-            memory_bytes_max: 0,
+            ..NodeConfig::default()
         },
         listen: ListenConfig {
             otlp_grpc: listen(4317),

@@ -44,7 +44,7 @@ impl World {
                 name: name_of(index),
                 roles: vec![Role::Storage, Role::Meta],
                 zone: String::new(),
-                memory_bytes_max: 0,
+                ..NodeConfig::default()
             },
             listen: ListenConfig {
                 otlp_grpc: String::new(),

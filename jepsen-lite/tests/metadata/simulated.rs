@@ -37,7 +37,13 @@ fn address_of(node: usize) -> String {
 fn config(node: usize) -> Config {
     let (name, roles) = (name_of(node), vec![Role::Storage, Role::Meta]);
     Config {
-        node: NodeConfig { name, roles, data_dir: "/data".into(), zone: String::new(), memory_bytes_max: 0 },
+        node: NodeConfig {
+            name,
+            roles,
+            data_dir: "/data".into(),
+            zone: String::new(),
+            ..NodeConfig::default()
+        },
         listen: ListenConfig {
             otlp_grpc: String::new(),
             otlp_http: String::new(),

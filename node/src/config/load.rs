@@ -1,4 +1,4 @@
-//! Merges the configuration layers: file, environment, flags. The error for an unknown key suggests a known one.
+//! Merges the configuration layers: profile, file, environment, flags. The error for an unknown key suggests a known one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -53,29 +53,38 @@ pub fn load(
     environment: impl IntoIterator<Item = (String, String)>,
     flags: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
-    let mut tree = defaults();
-    let known = leaves(&tree);
+    let (known, mut layers) = (leaves(&defaults()), Vec::new());
     if let Some(path) = file {
         let bytes =
             disk.read(path).map_err(|reason| ConfigError::Unreadable { path: path.to_owned(), reason })?;
         let not_yaml = |reason| ConfigError::NotYaml { path: path.to_owned(), reason };
         let overlay: Value = serde_yaml_ng::from_slice(&bytes).map_err(not_yaml)?;
         let source = path.display().to_string();
-        apply(&mut tree, flatten(overlay, &source)?, &source, &known)?;
+        layers.push((flatten(overlay, &source)?, source));
     }
-    apply(&mut tree, from_environment(environment, &known)?, "the environment", &known)?;
+    layers.push((from_environment(environment, &known)?, "the environment".to_owned()));
     let flags = flags.into_iter().map(|(key, text)| (key, Value::String(text)));
-    apply(&mut tree, flags.collect(), "the flags", &known)?;
-    let config: Config = serde_path_to_error::deserialize(tree).map_err(|error| ConfigError::Invalid {
-        key: error.path().to_string(),
-        reason: error.inner().to_string(),
-    })?;
+    layers.push((flags.collect(), "the flags".to_owned()));
+    let on_top_of = |base: Config| -> Result<Config, ConfigError> {
+        let mut tree = to_tree(&base);
+        layers.iter().try_for_each(|(settings, name)| apply(&mut tree, settings.clone(), name, &known))?;
+        serde_path_to_error::deserialize(tree).map_err(|error| ConfigError::Invalid {
+            key: error.path().to_string(),
+            reason: error.inner().to_string(),
+        })
+    };
+    // Any layer can select the profile, which is below all of them.
+    let config = on_top_of(on_top_of(Config::default())?.node.profile.defaults())?;
     config.check()?;
     Ok(config)
 }
 
 fn defaults() -> Value {
-    serde_json::to_value(Config::default()).expect("the defaults are plain data")
+    to_tree(&Config::default())
+}
+
+fn to_tree(config: &Config) -> Value {
+    serde_json::to_value(config).expect("a configuration is plain data")
 }
 
 /// Maps every dotted configuration key to its default value.
@@ -243,6 +252,33 @@ mod tests {
         assert_eq!(config.listen.otlp_grpc, "0.0.0.0:2");
         assert_eq!(config.node.roles, [Role::Meta, Role::Storage]);
         assert_eq!(config.node.name, "a");
+    }
+
+    #[test]
+    fn a_key_of_any_layer_overrides_the_profile() {
+        let config =
+            load_text("query: {concurrency_max: 32}", &[("OTELD_NODE_PROFILE", "low-memory")]).unwrap();
+        assert_eq!((config.query.concurrency_max, config.query.memory_bytes_max), (32, 256 << 20));
+        let error = load_text("node: {profile: fast}", &[]).expect_err("an unknown profile");
+        assert!(error.contains("`node.profile`") && error.contains("low-latency"), "{error}");
+    }
+
+    #[test]
+    fn the_tuning_guide_lists_the_keys_of_each_profile() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/tuning.md");
+        let document = String::from_utf8(RealDisk::new().read(&path).unwrap()).unwrap();
+        let rows = document.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
+        for (column, name) in
+            ["balanced", "low-memory", "low-latency", "high-throughput"].into_iter().enumerate()
+        {
+            let cells = rows.clone().map(|(key, cells)| {
+                (key.to_owned(), cells.split('|').nth(column).unwrap().trim().to_owned())
+            });
+            let documented =
+                load(&RealDisk::new(), None, [], cells.filter(|(_, value)| !value.is_empty())).unwrap();
+            let profile = load_text("", &[("OTELD_NODE_PROFILE", name)]).unwrap().node.profile;
+            assert_eq!(documented, profile.defaults(), "{name}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The configuration of one node: YAML file, then `OTELD_*` environment, then flags.
 
 mod units;
+mod profile;
 mod load;
 mod validate;
 mod memory;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use load::{ConfigError, load};
 pub use memory::BUDGET_BYTES_MIN;
+pub use profile::Profile;
 pub use validate::{check_address, check_origin};
 
 /// A role of a node, which can have any combination of roles.
@@ -58,6 +60,8 @@ pub struct NodeConfig {
     /// Failure domain. Replicas of a shard are spread over as many zones as possible. If empty, the node is
     /// its own zone.
     pub zone: String,
+    /// The set of defaults for memtable, cache and concurrency limits. Explicit keys override it.
+    pub profile: Profile,
     /// Memory budget that caps the other memory limits. 0 means half of the machine's or container's memory.
     #[serde(with = "units::size")]
     pub memory_bytes_max: u64,
@@ -148,6 +152,9 @@ pub struct StorageConfig {
     /// and are refused at twice this size.
     #[serde(with = "units::size")]
     pub memtable_bytes_max: u64,
+    /// Number of unflushed log and span parts, one per request and shard, that triggers a flush. Queries scan them without
+    /// an index.
+    pub memtable_parts_max: usize,
     /// Free disk space below which the node refuses writes.
     #[serde(with = "units::size")]
     pub min_free_bytes: u64,
@@ -322,6 +329,7 @@ impl Default for NodeConfig {
             roles: vec![Role::Front, Role::Storage, Role::Meta],
             data_dir: "./oteld-data".into(),
             zone: String::new(),
+            profile: Profile::default(),
             memory_bytes_max: 0,
         }
     }
@@ -393,6 +401,7 @@ impl Default for StorageConfig {
     fn default() -> Self {
         StorageConfig {
             memtable_bytes_max: 256 << 20,
+            memtable_parts_max: 1 << 16,
             min_free_bytes: 256 << 20,
             wal_retention_bytes: 256 << 20,
             query_memory_bytes_max: 1 << 30,

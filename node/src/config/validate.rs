@@ -110,6 +110,7 @@ impl Config {
             ("query.timeout", self.query.timeout.as_millis() as u64),
             ("query.concurrency_max", self.query.concurrency_max as u64),
             ("query.memory_bytes_max", self.query.memory_bytes_max),
+            ("storage.memtable_parts_max", self.storage.memtable_parts_max as u64),
             ("sampling.interval", self.sampling.interval.as_millis() as u64),
             ("telemetry.interval", self.telemetry.interval.as_millis() as u64),
         ] {

@@ -61,6 +61,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
         let options = StoreOptions {
             dir: current.clone(),
             memtable_bytes_max: config.memtable_bytes_max,
+            memtable_parts_max: config.memtable_parts_max,
             min_free_bytes: config.min_free_bytes,
             wal_retention_bytes: config.wal_retention_bytes,
             query_memory_bytes_max: config.query_memory_bytes_max,

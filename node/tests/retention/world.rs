@@ -88,7 +88,7 @@ impl Cluster {
                 name,
                 roles: if is_front { vec![Role::Front] } else { vec![Role::Storage, Role::Meta] },
                 zone: String::new(),
-                memory_bytes_max: 0,
+                ..NodeConfig::default()
             },
             listen: ListenConfig {
                 otlp_grpc: String::new(),
