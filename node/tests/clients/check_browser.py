@@ -90,11 +90,7 @@ def main():
             checks.equal(f"{name}: traces", len(traces), int(is_allowed))
     finally:
         oteld.stop()
-    if checks.failed:
-        print(f"FAIL: {checks.failed} checks\n--- output of oteld dev\n{oteld.output()}")
-        return 1
-    print("PASS: only pages from allowed origins can export")
-    return 0
+    return checks.report(oteld, "only pages from allowed origins can export")
 
 
 if __name__ == "__main__":

@@ -37,6 +37,14 @@ class Checks:
             self.failed += 1
             print(f"FAIL  {what}\n      got      {json.dumps(got)}\n      expected {json.dumps(expected)}")
 
+    def report(self, oteld, summary):
+        """Prints PASS with `summary`, or FAIL with the server's output. Returns the exit status."""
+        if self.failed:
+            print(f"FAIL: {self.failed} checks\n--- output of oteld dev\n{oteld.output()}")
+            return 1
+        print(f"PASS: {summary}")
+        return 0
+
 
 def start(binary, data_dir, *more):
     """Starts `oteld dev` with extra arguments `more`; returns the process, a query client and the OTLP addresses."""
@@ -136,11 +144,7 @@ def main():
     finally:
         status = oteld.stop()
     checks.equal("oteld dev exits cleanly on SIGTERM", status, 0)
-    if checks.failed:
-        print(f"FAIL: {checks.failed} checks\n--- output of oteld dev\n{oteld.output()}")
-        return 1
-    print("PASS: all items sent by the Python SDK over gRPC and HTTP are stored")
-    return 0
+    return checks.report(oteld, "all items sent by the Python SDK over gRPC and HTTP are stored")
 
 
 if __name__ == "__main__":

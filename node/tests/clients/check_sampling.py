@@ -50,11 +50,7 @@ def main():
         checks.equal("a tenant without a policy keeps all traces", sampled("other"), [TRACES] * 3 + [3 * TRACES])
     finally:
         oteld.stop()
-    if checks.failed:
-        print(f"FAIL: {checks.failed} checks\n--- output of oteld dev\n{oteld.output()}")
-        return 1
-    print("PASS: the SDK applies the served probabilities")
-    return 0
+    return checks.report(oteld, "the SDK applies the served probabilities")
 
 
 if __name__ == "__main__":
