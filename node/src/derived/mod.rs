@@ -1,6 +1,7 @@
 //! Background tasks of a front that derive data from stored rows: service statistics, rollups and sampled traces.
 //!
-//! They use only the query path and the write path. Their writes are idempotent, so any number of fronts may run them.
+//! They access rows only through the query path and the write path. Their writes are idempotent, and sampling commits its
+//! progress by compare-and-set, so any number of fronts may run them.
 
 pub mod statistics;
 pub mod rollups;

@@ -68,6 +68,7 @@ impl SamplingTasks {
         let (state, deadline, signal) = (self.view.state(), Instant::now() + TENANT_BUDGET, Signal::Traces);
         let mut due = state.tail_sampling_due(&tenant.0);
         let Some(policy) = state.sampling_policy(&tenant.0).tail.filter(|_| !due.is_empty()) else {
+            *waited_rounds = 0;
             return Ok(());
         };
         let sources =
