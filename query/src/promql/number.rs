@@ -19,12 +19,27 @@ pub fn format_float(value: f64) -> String {
 fn push_ordinary(text: &mut String, value: f64) -> bool {
     if value.to_bits() == 0 || ((1.0..1e15).contains(&value.abs()) && value as i64 as f64 == value) {
         text.push_str(itoa::Buffer::new().format(value as i64));
+    } else if let Some(thousandths) = thousandths(value) {
+        text.push_str(itoa::Buffer::new().format(thousandths / 1000));
+        text.push('.');
+        let mut fraction = thousandths % 1000;
+        while fraction > 0 {
+            text.push(char::from(b'0' + (fraction / 100) as u8));
+            fraction = fraction % 100 * 10;
+        }
     } else if (1e-4..1e15).contains(&value.abs()) {
         text.push_str(ryu::Buffer::new().format_finite(value));
     } else {
         return false;
     }
     true
+}
+
+/// Returns 1000 times a positive `value` with at most three decimals. ryu is slowest for such values, because it removes
+/// the trailing zeros one at a time.
+fn thousandths(value: f64) -> Option<u64> {
+    let scaled = (value * 1e3 + 0.5) as u64;
+    ((1e-3..1e12).contains(&value) && scaled as f64 / 1e3 == value).then_some(scaled)
 }
 
 /// Appends [`format_sample`] of `value`, without an allocation for ordinary magnitudes. The text needs no
@@ -65,6 +80,13 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
+        #[test]
+        fn short_decimals_match_the_standard_library(digits: i64, shift in 10..63_u32) {
+            let value = (digits >> shift) as f64 / 1e3;
+            proptest::prop_assert_eq!(format_float(value).len(), value.to_string().len());
+            proptest::prop_assert_eq!(format_float(value).parse(), Ok(value));
+        }
+
         #[test]
         fn formatted_floats_are_shortest_and_round_trip(digits: i64, shift in 0..63_u32, exponent in -22..4) {
             let value = (digits >> shift) as f64 * 10_f64.powi(exponent);
