@@ -225,7 +225,7 @@ impl SeriesCollector<'_> {
         let (stream, source) = (stream_of(found), self.sources.intern(found, budget)?);
         budget.reserve(labels.bytes() + samples.heap_bytes())?;
         grow(&mut self.series, 1, budget)?;
-        self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire(self.selector.packed) });
+        self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire(self.selector) });
         Ok(())
     }
 

@@ -116,6 +116,9 @@ pub struct Selector {
     /// Whether the front node supports the compact sample encoding in [`LeafSeries::packed`].
     #[serde(default)]
     pub packed: bool,
+    /// Whether the front node supports [`LeafSeries::packed_omitted`].
+    #[serde(default)]
+    pub packed_omitted: bool,
     /// An aggregation for storage nodes to compute instead of returning samples. Older storage nodes ignore it.
     #[serde(default)]
     pub aggregation: Option<PushedDown>,
@@ -231,6 +234,10 @@ pub struct LeafSeries {
     /// Summaries of the samples that rollups lack, sorted by time. Empty for raw samples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedSamples>,
+    /// Fixed-width encoding of `omitted`. Sent instead of it if the request sets [`Selector::packed_omitted`], and the
+    /// series has no native histograms.
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    pub packed_omitted: Bytes,
 }
 
 impl LeafSeries {
@@ -260,20 +267,25 @@ impl LeafSeries {
         let words = self.times.len() + self.values.len() + self.births.len() + self.histograms.len();
         let histograms: usize = self.histograms.iter().flatten().map(|histogram| histogram.bytes()).sum();
         let omitted: usize = self.omitted.iter().map(OmittedSamples::bytes).sum();
-        self.labels.bytes() + 8 * words + self.packed.len() + histograms + omitted
+        let unpacked = self.packed_omitted.len() / OmittedSamples::PACKED_BYTES * size_of::<OmittedSamples>();
+        self.labels.bytes() + 8 * words + self.packed.len() + histograms + omitted + unpacked
     }
 
     /// Copies the samples into their wire form, leaving the labels, stream and source unset.
-    fn to_wire(&self, packed: bool) -> LeafSeries {
+    fn to_wire(&self, selector: &Selector) -> LeafSeries {
         let LeafSeries { delta, histograms, births, omitted, .. } = self;
         let mut sent = LeafSeries {
             delta: *delta,
             histograms: histograms.clone(),
             births: births.clone(),
-            omitted: omitted.clone(),
             ..LeafSeries::default()
         };
-        if packed {
+        if selector.packed_omitted && histograms.is_empty() {
+            sent.packed_omitted = OmittedSamples::pack(omitted);
+        } else {
+            sent.omitted.clone_from(omitted);
+        }
+        if selector.packed {
             let mut bytes = Vec::with_capacity(16 * self.times.len());
             self.times.iter().for_each(|time| bytes.extend_from_slice(&time.to_le_bytes()));
             self.values.iter().for_each(|value| bytes.extend_from_slice(&value.to_le_bytes()));
@@ -285,6 +297,7 @@ impl LeafSeries {
     }
 
     fn unpack(&mut self) {
+        self.omitted.extend(OmittedSamples::unpack(&std::mem::take(&mut self.packed_omitted)));
         if self.packed.is_empty() {
             return;
         }

@@ -377,6 +377,7 @@ impl Planner<'_> {
             ends_old_versions,
             deferred,
             packed: true,
+            packed_omitted: true,
             aggregation: None,
             access,
             rollups: Vec::new(),

@@ -201,6 +201,7 @@ async fn selections_equal_the_model() {
             ends_old_versions: false,
             deferred: Vec::new(),
             packed: false,
+            packed_omitted: false,
             aggregation: None,
         }]);
         let replies: Vec<LeafReply> = store.on_leaves(&budget, |context| leaf(context, &request).unwrap());

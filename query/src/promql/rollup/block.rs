@@ -7,8 +7,8 @@ use oteld_store::column::{Effort, FormatError, Reader, Selection, floats, intege
 use super::super::LeafSeries;
 use super::super::native::{Buckets, NativeHistogram};
 use super::super::samples::Part;
-use super::OmittedSamples;
 use super::downsample::OMITTED_MIN;
+use super::{Access, OmittedSamples};
 
 const VERSION: u8 = 1;
 
@@ -192,9 +192,9 @@ pub(super) struct EncodedSeries<'a> {
 }
 
 impl EncodedSeries<'_> {
-    /// Decodes the series, without setting its `delta`. If `only_counter` is set, the summaries have only the fields that
-    /// counter functions read.
-    pub(super) fn decode(mut self, only_counter: bool) -> Result<LeafSeries, FormatError> {
+    /// Decodes the series, without setting its `delta`. The summaries have only the fields that `access` reads, and
+    /// [`Access::Latest`] reads no summaries.
+    pub(super) fn decode(mut self, access: Access) -> Result<LeafSeries, FormatError> {
         let (scale, has_histograms) = (Scale(self.reader.byte()?), self.reader.byte()? != 0);
         let (samples, summaries, births) = (self.reader.count()?, self.reader.count()?, self.reader.count()?);
         let neighbours = self.integers(summaries)?;
@@ -212,7 +212,12 @@ impl EncodedSeries<'_> {
         if times[0] < 0 || !times.is_sorted_by(|a, b| a < b) {
             return Err(self.reader.invalid());
         }
+        let series = LeafSeries { times, values, births, histograms, ..LeafSeries::default() };
+        if access == Access::Latest {
+            return Ok(series);
+        }
 
+        let times = &series.times;
         let (counts, resets, increases) =
             (self.integers(summaries)?, self.integers(summaries)?, self.floats(summaries)?);
         let mut omitted = Vec::with_capacity(summaries);
@@ -229,13 +234,13 @@ impl EncodedSeries<'_> {
                 ..OmittedSamples::default()
             });
         }
-        if !only_counter {
+        if access != Access::Counter {
             self.gauge_fields(&mut omitted, scale, |index| integers[neighbours[index] as usize])?;
             for of in omitted.iter_mut().take_while(|_| has_histograms) {
                 of.histogram_sum = self.histogram()?;
             }
         }
-        Ok(LeafSeries { times, values, births, histograms, omitted, ..LeafSeries::default() })
+        Ok(LeafSeries { omitted, ..series })
     }
 
     /// `neighbour` returns the scaled value of a summary's later neighbour.

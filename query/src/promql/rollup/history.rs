@@ -153,8 +153,12 @@ impl History {
             let labels = names.labels(&Labels::default(), *part);
             is_selected(&labels).then(|| (labels, LeafSeries { delta, ..LeafSeries::default() }))
         };
-        let only_counter =
-            selector.access == Access::Counter || selector.access == Access::Latest && selector.is_aligned();
+        // Interpolation needs the summaries.
+        let access = match selector.access {
+            Access::Latest if !selector.is_aligned() => Access::Gauge,
+            Access::Latest if delta => Access::Counter,
+            access => access,
+        };
         let mut parts: BTreeMap<Part, Option<(Labels, LeafSeries)>> = BTreeMap::new();
         for (mut block, until_ms) in self.readers().map_err(corrupt)? {
             if let Some(time_ms) = block.header.leading_marker_ms.filter(|time_ms| *time_ms < until_ms) {
@@ -164,7 +168,7 @@ impl History {
             }
             while let Some((part, encoded)) = block.next().map_err(corrupt)? {
                 if let Some((_, series)) = parts.entry(part).or_insert_with_key(new_series) {
-                    let more = encoded.decode(only_counter).map_err(corrupt)?;
+                    let more = encoded.decode(access).map_err(corrupt)?;
                     // Vectors double their capacity.
                     memory.add(2 * more.heap_bytes())?;
                     append(series, more, until_ms);
@@ -246,7 +250,8 @@ pub(crate) fn sum_deltas(
             for (mut block, _) in history.readers().map_err(|error| history.corrupt(error))? {
                 while let Some((part, encoded)) = block.next().map_err(|error| history.corrupt(error))? {
                     if matches!(part, Part::Value | Part::Native) {
-                        let series = encoded.decode(true).map_err(|error| history.corrupt(error))?;
+                        let series =
+                            encoded.decode(Access::Latest).map_err(|error| history.corrupt(error))?;
                         let [first, end] = [time_ms.start, time_ms.end]
                             .map(|ms| series.times.partition_point(|time| *time < ms));
                         let histogram = sum_of((first..end).filter_map(|sample| series.histogram(sample)));

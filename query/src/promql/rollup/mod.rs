@@ -23,6 +23,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::{Buf, Bytes};
 use chrono::DateTime;
 use oteld_store::model::{Resolution, Tenant, Window};
 use serde::{Deserialize, Serialize};
@@ -162,6 +163,37 @@ pub struct OmittedSamples {
 }
 
 impl OmittedSamples {
+    /// The size of one summary in the result of [`OmittedSamples::pack`].
+    pub(super) const PACKED_BYTES: usize = 60;
+
+    /// Encodes the numeric fields in little-endian order. MessagePack takes longer than the rest of a typical query.
+    pub(super) fn pack(all: &[Self]) -> Bytes {
+        let mut out = Vec::with_capacity(all.len() * Self::PACKED_BYTES);
+        for of in all {
+            out.extend(of.before_ms.to_le_bytes());
+            out.extend([of.count, of.hidden_changes, of.hidden_resets].map(u32::to_le_bytes).as_flattened());
+            let floats = [of.sum, of.squared_deviations, of.min, of.max, of.hidden_increase];
+            out.extend(floats.map(f64::to_le_bytes).as_flattened());
+        }
+        out.into()
+    }
+
+    /// Inverse of [`OmittedSamples::pack`].
+    pub(super) fn unpack(bytes: &[u8]) -> impl Iterator<Item = Self> {
+        bytes.chunks_exact(Self::PACKED_BYTES).map(|mut bytes| OmittedSamples {
+            before_ms: bytes.get_i64_le(),
+            count: bytes.get_u32_le(),
+            hidden_changes: bytes.get_u32_le(),
+            hidden_resets: bytes.get_u32_le(),
+            sum: bytes.get_f64_le(),
+            squared_deviations: bytes.get_f64_le(),
+            min: bytes.get_f64_le(),
+            max: bytes.get_f64_le(),
+            hidden_increase: bytes.get_f64_le(),
+            histogram_sum: None,
+        })
+    }
+
     /// Estimates the memory size.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.histogram_sum.as_deref().map_or(0, NativeHistogram::bytes)

@@ -241,7 +241,7 @@ proptest! {
             bytes[random.in_range(0..block.len() as u64) as usize] = random.in_range(0..256) as u8;
             let Ok(mut reader) = BlockReader::new(&bytes) else { continue };
             while let Ok(Some((_, series))) = reader.next() {
-                drop(series.decode(false));
+                drop(series.decode(Access::Gauge));
             }
         }
     }
