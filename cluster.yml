@@ -1,5 +1,6 @@
 # A demo cluster: three storage nodes that also form the meta group, two fronts, an object store and Grafana.
 #   docker compose -f cluster.yml up
+# It has no TLS or authentication, so its ports are published on 127.0.0.1 only. See docs/security.md.
 #
 #   send OTLP        front-1: localhost:4317 (gRPC), localhost:4318 (HTTP); front-2: localhost:14317, localhost:14318
 #   query            http://localhost:8081 (front-1), http://localhost:18081 (front-2)
@@ -64,12 +65,12 @@ services:
     <<: *front
     environment: { OTELD_NODE_NAME: front-1, OTELD_ADVERTISE: "front-1:7070" }
     volumes: ["./docker/config/front.yaml:/etc/oteld/node.yaml:ro", "front-1:/var/lib/oteld"]
-    ports: ["4317:4317", "4318:4318", "8081:8081"]
+    ports: ["127.0.0.1:4317:4317", "127.0.0.1:4318:4318", "127.0.0.1:8081:8081"]
   front-2:
     <<: *front
     environment: { OTELD_NODE_NAME: front-2, OTELD_ADVERTISE: "front-2:7070" }
     volumes: ["./docker/config/front.yaml:/etc/oteld/node.yaml:ro", "front-2:/var/lib/oteld"]
-    ports: ["14317:4317", "14318:4318", "18081:8081"]
+    ports: ["127.0.0.1:14317:4317", "127.0.0.1:14318:4318", "127.0.0.1:18081:8081"]
 
   # Holds tiered data and backups: docker compose -f cluster.yml exec storage-1 otelctl backup s3://backups
   # MinIO treats each directory as a bucket.
@@ -93,7 +94,7 @@ services:
       - ./docker/grafana/provisioning:/etc/grafana/provisioning:ro
       - ./docker/grafana/dashboards:/var/lib/grafana/dashboards:ro
       - grafana:/var/lib/grafana
-    ports: ["3000:3000"]
+    ports: ["127.0.0.1:3000:3000"]
     depends_on: [front-1]
 
 volumes:

@@ -27,11 +27,12 @@
 //! | `POST /api/v1/admin/losses` | [`AcceptLoss`] | [`ChangeResponse`] |
 //! | `POST /api/v1/admin/cluster/recovery` | [`RecoverMeta`] | [`ChangeResponse`] |
 //!
-//! For the backup endpoints, see [`backup`]; for tiered objects, see [`objects`].
+//! For the backup endpoints, see [`backup`]; for tiered objects, see [`objects`]; for tokens and tenants, see [`access`].
 //!
 //! Each node responds from its own view; unknown values are `null` or absent. Errors have a non-200 status and
 //! an [`ErrorBody`]. Fields are only ever added; readers ignore unknown fields.
 
+pub mod access;
 pub mod backup;
 pub mod objects;
 pub mod sampling;

@@ -21,9 +21,11 @@
 //! # }
 //! ```
 
+mod access;
 pub mod analysis;
 mod backup;
 pub mod cardinality;
+mod connect;
 
 use std::time::Duration;
 
@@ -35,6 +37,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thiserror::Error;
 
+pub use self::connect::Credentials;
 use crate::admin::sampling::{ChangeSampling, SAMPLING_PATH, SamplingStatus};
 use crate::admin::{
     self, AcceptLoss, ChangeNode, ChangeRebalance, ChangeReplicas, ChangeResponse, ChangeRetention,
@@ -56,6 +59,9 @@ pub struct Client {
 pub enum ClientError {
     #[error("invalid endpoint {endpoint:?}: {reason}")]
     Endpoint { endpoint: String, reason: String },
+    /// A local argument or file is unusable. No request was sent.
+    #[error("{0}")]
+    Invalid(String),
     /// Transport failure: the connection was refused, timed out or was interrupted.
     #[error("no response from {url}: {cause}")]
     NoResponse { url: String, cause: String },
@@ -71,7 +77,7 @@ impl ClientError {
     /// Describes the error without the request's URL.
     pub fn cause(&self) -> String {
         match self {
-            ClientError::Endpoint { .. } => self.to_string(),
+            ClientError::Endpoint { .. } | ClientError::Invalid(_) => self.to_string(),
             ClientError::NoResponse { cause, .. } | ClientError::Unexpected { cause, .. } => cause.clone(),
             ClientError::Refused { message, .. } => message.clone(),
         }
@@ -130,39 +136,6 @@ pub enum QueryTime {
 }
 
 impl Client {
-    /// Creates a client for `endpoint` (`http://host:port` or `host:port`) without connecting. `https://`,
-    /// for nodes behind a TLS proxy, requires the `otelctl` feature.
-    pub fn new(endpoint: &str, timeout: Duration) -> Result<Client, ClientError> {
-        Client::build(endpoint, |builder| builder.timeout(timeout).connect_timeout(timeout))
-    }
-
-    fn build(
-        endpoint: &str,
-        limit: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder,
-    ) -> Result<Client, ClientError> {
-        let bad = |reason: String| ClientError::Endpoint { endpoint: endpoint.to_owned(), reason };
-        let with_scheme = match endpoint.contains("://") {
-            true => endpoint.to_owned(),
-            false => format!("http://{endpoint}"),
-        };
-        let url =
-            Url::parse(&with_scheme).map_err(|error| bad(format!("{error}; expected http://host:port")))?;
-        // Nodes speak plain HTTP.
-        let is_tls = cfg!(feature = "otelctl") && url.scheme() == "https";
-        if url.scheme() != "http" && !is_tls {
-            return Err(bad(format!(
-                "the scheme {}:// is not supported; expected http://host:port",
-                url.scheme()
-            )));
-        }
-        let http = limit(reqwest::Client::builder()).no_proxy();
-        // Load system certificates only for TLS: minimal containers have none.
-        #[cfg(feature = "otelctl")]
-        let http = if is_tls { http } else { http.tls_certs_only([]) };
-        let http = http.build();
-        Ok(Client { http: http.map_err(|error| bad(error.to_string()))?, endpoint: url, tenant: None })
-    }
-
     /// Sets the tenant (`X-Scope-OrgID`) for requests. Without it, the server uses `default`.
     #[must_use]
     pub fn with_tenant(self, tenant: impl Into<String>) -> Client {

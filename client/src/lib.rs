@@ -9,3 +9,6 @@ pub mod rollups;
 pub mod services;
 #[cfg(feature = "http")]
 pub mod client;
+
+/// The DNS name that `otelctl cert` puts into node certificates, and the default of `tls.node_name`.
+pub const NODE_CERTIFICATE_NAME: &str = "node.oteld.internal";

@@ -5,7 +5,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
-use crate::admin::{self, ChangeResponse, objects, sampling};
+use crate::admin::{self, ChangeResponse, access, objects, sampling};
 use crate::{analysis, data, services};
 
 const JSON: &str = "application/json";
@@ -23,6 +23,7 @@ pub fn document() -> Value {
     add_cluster(&mut api);
     add_storage(&mut api);
     add_backup(&mut api);
+    add_access(&mut api);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -31,7 +32,14 @@ pub fn document() -> Value {
             "description": "The API on the query port (8081 by default), apart from the Prometheus, Loki, Tempo and Jaeger APIs.",
         },
         "paths": api.paths,
-        "components": { "schemas": api.schemas.take_definitions(true) },
+        "security": [{ "bearer": [] }, { "basic": [] }, {}],
+        "components": {
+            "schemas": api.schemas.take_definitions(true),
+            "securitySchemes": {
+                "bearer": { "type": "http", "scheme": "bearer" },
+                "basic": { "type": "http", "scheme": "basic", "description": "The password is the token." },
+            },
+        },
     })
 }
 
@@ -117,6 +125,16 @@ fn add_backup(api: &mut Builder) {
     let restore = restore.query::<RestoreParameters>().value;
     restore["requestBody"] = json!({ "required": true, "content": file });
     restore["responses"]["200"]["description"] = "One JSON object per line".into();
+}
+
+fn add_access(api: &mut Builder) {
+    use access::{TENANTS_PATH, TOKENS_PATH};
+    (api.tag, api.has_tenant) = ("access", false);
+    api.get::<Vec<access::TokenStatus>>(TOKENS_PATH, "List tokens");
+    api.post::<access::NewToken>(TOKENS_PATH, "Create a token").body::<access::CreateToken>();
+    api.post::<ChangeResponse>(access::REVOKE_PATH, "Revoke a token");
+    api.get::<access::TenantList>(TENANTS_PATH, "List the policies and usage of tenants");
+    api.change::<access::ChangeTenant>(TENANTS_PATH, "Replace the limits and redaction rules of a tenant");
 }
 
 struct Builder {

@@ -11,6 +11,7 @@ use std::ops::Range;
 use oteld_ids::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
+use oteld_policy::{HashKey, TenantPolicy, Token, TokenId};
 use oteld_sampling::{Policy, TailCounts, TailPolicy};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -19,18 +20,14 @@ use crate::state::types::{Limits, NodeState, Roles, Settings};
 
 /// Names of commands that no code proposes yet, so their encoding may still change. Before first using one,
 /// remove it from this list and add it to the compatibility test's golden files.
-pub const DRAFTS: [&str; 3] = ["AddToken", "RemoveToken", "RaiseFloor"];
+pub const DRAFTS: [&str; 1] = ["RaiseFloor"];
 
 /// A change to the cluster metadata, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Initializes the cluster with its id and settings; always the first command. `next_meta` is the first
     /// Raft member id not used by a founding member.
-    InitCluster {
-        cluster: ClusterId,
-        settings: Settings,
-        next_meta: MetaId,
-    },
+    InitCluster { cluster: ClusterId, settings: Settings, next_meta: MetaId },
     /// Registers a node, or updates the record of the node with the same name. Proposed at node startup.
     RegisterNode {
         name: String,
@@ -43,74 +40,34 @@ pub enum Command {
         feature_level: u32,
     },
     /// Compare-and-set of a node's state. A node can become `Removed` only if it holds no shard.
-    SetNodeState {
-        node: NodeId,
-        expect: NodeState,
-        to: NodeState,
-    },
+    SetNodeState { node: NodeId, expect: NodeState, to: NodeState },
     /// Allocates a Raft member id to a node. Idempotent per `incarnation`, the random id of the node's Raft
     /// directory.
-    AllocateMeta {
-        name: String,
-        incarnation: Incarnation,
-    },
+    AllocateMeta { name: String, incarnation: Incarnation },
     /// Sets the initial shard placement: shard `i` is assigned to the stores `sets[i]`.
-    PlaceShards {
-        sets: Vec<Vec<(NodeId, ReplicaId)>>,
-    },
+    PlaceShards { sets: Vec<Vec<(NodeId, ReplicaId)>> },
     /// Starts a shard move (PROTOCOL, M1). At epoch `expect + 1`, the shard gets a joint configuration of its
     /// current replica set and the set `new`.
-    StartMove {
-        shard: Shard,
-        expect: Epoch,
-        id: MoveId,
-        new: Vec<(NodeId, ReplicaId)>,
-    },
+    StartMove { shard: Shard, expect: Epoch, id: MoveId, new: Vec<(NodeId, ReplicaId)> },
     /// Records that a moving shard's old replicas are fenced: they now reject writes from earlier epochs
     /// (PROTOCOL, M2). Includes the WAL position of each fenced replica that has a complete copy of the
     /// shard.
-    RecordFence {
-        shard: Shard,
-        expect: Epoch,
-        id: MoveId,
-        positions: BTreeMap<ReplicaId, LogPrefix>,
-    },
+    RecordFence { shard: Shard, expect: Epoch, id: MoveId, positions: BTreeMap<ReplicaId, LogPrefix> },
     /// Completes a shard move (PROTOCOL, M3 and M4): epoch `expect + 1` has only the new replica set. `holds`
     /// lists the replicas that have durably caught up to the WAL positions recorded by `RecordFence`.
-    FinishMove {
-        shard: Shard,
-        expect: Epoch,
-        id: MoveId,
-        holds: BTreeSet<ReplicaId>,
-    },
+    FinishMove { shard: Shard, expect: Epoch, id: MoveId, holds: BTreeSet<ReplicaId> },
     /// Cancels a shard move (PROTOCOL, M6): epoch `expect + 1` has only the old replica set.
-    CancelMove {
-        shard: Shard,
-        expect: Epoch,
-        id: MoveId,
-    },
+    CancelMove { shard: Shard, expect: Epoch, id: MoveId },
     /// Advances the cluster time, from which retention floors are computed, and raises those cutoffs. The
     /// clocks of a majority of storage nodes must have reached the new time.
-    AdvanceTime {
-        unix_nano: u64,
-    },
+    AdvanceTime { unix_nano: u64 },
     /// Compare-and-set of a named setting; `None` means unset.
-    SetSetting {
-        name: String,
-        expect: Option<String>,
-        to: Option<String>,
-    },
+    SetSetting { name: String, expect: Option<String>, to: Option<String> },
     /// Compare-and-set of a tenant's limits.
-    SetLimits {
-        tenant: String,
-        expect: Limits,
-        limits: Limits,
-    },
+    SetLimits { tenant: String, expect: Limits, limits: Limits },
     /// Raises the cluster's feature level, enabling features of newer binaries. Every node must support the
     /// level.
-    RaiseFeatureLevel {
-        to: u32,
-    },
+    RaiseFeatureLevel { to: u32 },
 
     /// Operator override for a shard that permanently lost its quorum: forces `set` as the replica set at
     /// epoch `expect + 1`, even if acknowledged data is missing.
@@ -126,64 +83,40 @@ pub enum Command {
     /// Changes the shard count by adding a layout: a new set of shards that stores all time windows starting
     /// at `from`. Its shard `i` gets the replica set `sets[i]`. `expect` must equal the current total number
     /// of shards.
-    ChangeShardCount {
-        from: Window,
-        expect: u32,
-        sets: Vec<Vec<(NodeId, ReplicaId)>>,
-    },
+    ChangeShardCount { from: Window, expect: u32, sets: Vec<Vec<(NodeId, ReplicaId)>> },
 
     /// Completes a shard count change: enables writes to the new shards, which store time windows starting at
     /// `from`. `told` lists, for each shard of the previous layout, the replicas that have acknowledged the
     /// change.
-    OpenShards {
-        from: Window,
-        told: BTreeMap<Shard, BTreeSet<ReplicaId>>,
-    },
+    OpenShards { from: Window, told: BTreeMap<Shard, BTreeSet<ReplicaId>> },
 
     /// A batch of commands in one Raft log entry. They are applied in order, and each may be rejected
     /// independently.
-    Each {
-        commands: Vec<Command>,
-    },
+    Each { commands: Vec<Command> },
 
     /// Compare-and-set of a tenant's sampling policy. Its head stage applies to the spans that start from `from_unix_nano`.
-    SetSampling {
-        tenant: String,
-        expect: Box<Policy>,
-        policy: Box<Policy>,
-        from_unix_nano: u64,
-    },
+    SetSampling { tenant: String, expect: Box<Policy>, policy: Box<Policy>, from_unix_nano: u64 },
     /// Sets the factor of adaptive sampling, if the tenant's latest change took effect at `expect_unix_nano`.
-    AdjustSampling {
-        tenant: String,
-        expect_unix_nano: u64,
-        factor: f64,
-        from_unix_nano: u64,
-    },
+    AdjustSampling { tenant: String, expect_unix_nano: u64, factor: f64, from_unix_nano: u64 },
     /// Deletes a tenant's unsampled spans of a time range. The traces that `policy` retains must have been copied.
-    AdvanceTailSampling {
-        tenant: String,
-        policy: TailPolicy,
-        time_unix_nano: Range<u64>,
-        counts: TailCounts,
+    AdvanceTailSampling { tenant: String, policy: TailPolicy, time_unix_nano: Range<u64>, counts: TailCounts },
+
+    /// Stores the hash of a new token. `id` must follow the last id.
+    AddToken { id: TokenId, token: Box<Token> },
+    /// Revokes a token.
+    RemoveToken { id: TokenId },
+    /// Compare-and-set of the limits and redaction rules of a tenant, or of all tenants if `tenant` is `None`. The first
+    /// `hash_key` becomes the cluster's.
+    SetTenantPolicy {
+        tenant: Option<String>,
+        expect: Box<TenantPolicy>,
+        policy: Box<TenantPolicy>,
+        hash_key: HashKey,
     },
 
     // Drafts, see [`DRAFTS`].
-    /// Adds a bearer token for a tenant. `hash` is the token's SHA-256 in hexadecimal.
-    AddToken {
-        tenant: String,
-        hash: String,
-    },
-    RemoveToken {
-        tenant: String,
-        hash: String,
-    },
     /// Raises a retention floor, the event time below which rows are expired. A lower value has no effect.
-    RaiseFloor {
-        tenant: String,
-        signal: Signal,
-        floor_unix_nano: u64,
-    },
+    RaiseFloor { tenant: String, signal: Signal, floor_unix_nano: u64 },
 }
 
 /// The effect of an accepted command.

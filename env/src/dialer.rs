@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::net::{Conn, Net};
+use crate::tls::PeerTls;
 
 /// Period after a connect timeout during which further attempts fail immediately.
 const REDIAL_BACKOFF: Duration = Duration::from_millis(200);
@@ -15,6 +16,7 @@ const REDIAL_BACKOFF: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Dialer {
     net: Net,
+    tls: Option<PeerTls>,
     address: String,
     wait_max: Duration,
     /// When the last connection attempt timed out.
@@ -23,8 +25,8 @@ pub struct Dialer {
 
 impl Dialer {
     /// Creates a dialer for `address` (`host:port`) with the connect timeout `wait_max`.
-    pub fn new(net: Net, address: &str, wait_max: Duration) -> Self {
-        Dialer { net, address: address.to_owned(), wait_max, timed_out_at: Mutex::default() }
+    pub fn new(net: Net, tls: Option<PeerTls>, address: &str, wait_max: Duration) -> Self {
+        Dialer { net, tls, address: address.to_owned(), wait_max, timed_out_at: Mutex::default() }
     }
 
     /// Connects to the address, or fails immediately if an attempt has just timed out.
@@ -38,7 +40,7 @@ impl Dialer {
         let timed_out_at = *self.timed_out_at.lock();
         if timed_out_at.is_none_or(|at| at.elapsed() >= REDIAL_BACKOFF) {
             let deadline = Instant::now() + self.wait_max;
-            if let Ok(connected) = timeout_at(deadline, self.net.connect(&self.address)).await {
+            if let Ok(connected) = timeout_at(deadline, self.connect()).await {
                 return connected;
             }
             // Record the deadline, not the current time: this future may not have been polled for a while.
@@ -46,5 +48,14 @@ impl Dialer {
         }
         let reason = format!("connecting to {} timed out after {} s", self.address, self.wait_max.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, reason))
+    }
+
+    async fn connect(&self) -> io::Result<Conn> {
+        let conn = self.net.connect(&self.address).await?;
+        let Some(PeerTls { config, name }) = &self.tls else { return Ok(conn) };
+        let config = config.borrow().clone();
+        let failed =
+            |error: io::Error| io::Error::new(error.kind(), format!("TLS handshake failed: {error}"));
+        conn.connect_tls(config, name.clone()).await.map_err(failed)
     }
 }

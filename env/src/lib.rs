@@ -19,6 +19,7 @@ pub mod open_files;
 pub mod random;
 pub mod stages;
 pub mod tasks;
+pub mod tls;
 
 use std::sync::Arc;
 
@@ -34,7 +35,8 @@ pub use net::{Conn, Listener, Net};
 pub use objects::{Object, ObjectReads, ObjectStores, Objects, SimObjects};
 pub use random::Random;
 pub use stages::{Stage, Stages};
-pub use tasks::{Tasks, WorkQueue};
+pub use tasks::{Priority, Tasks, WorkQueue};
+pub use tls::PeerTls;
 
 /// A node's access to the clock, randomness, disk, object stores, network and tasks, real or simulated. Cheap
 /// to clone.
@@ -45,6 +47,8 @@ pub struct Env {
     pub disk: Arc<dyn Disk>,
     pub objects: ObjectStores,
     pub net: Net,
+    /// `None` if connections to other nodes are not encrypted.
+    pub peer_tls: Option<PeerTls>,
     pub tasks: Tasks,
     /// Latency histograms for the stages of the write and query paths.
     pub stages: Arc<Stages>,
@@ -59,6 +63,7 @@ impl Env {
             disk: Arc::new(RealDisk::new()),
             objects: ObjectStores::Uncached,
             net: Net::Tcp,
+            peer_tls: None,
             tasks: Tasks::threads(),
             stages: Arc::default(),
         }
@@ -68,6 +73,6 @@ impl Env {
     #[cfg(feature = "simulation")]
     pub fn simulated(clock: Clock, random: Random, disk: Arc<dyn Disk>, tasks: Tasks) -> Self {
         let (objects, stages) = Default::default();
-        Env { clock, random, disk, objects, net: Net::Turmoil, tasks, stages }
+        Env { clock, random, disk, objects, net: Net::Turmoil, peer_tls: None, tasks, stages }
     }
 }

@@ -64,10 +64,11 @@ pub enum Listener {
     Turmoil(turmoil::net::TcpListener),
 }
 
-/// A real or simulated TCP connection.
+/// A real or simulated TCP connection, with or without TLS.
 #[derive(Debug)]
 pub enum Conn {
     Tcp(tokio::net::TcpStream),
+    Tls(Box<tokio_rustls::TlsStream<Conn>>),
     #[cfg(feature = "simulation")]
     Turmoil(turmoil::net::TcpStream),
 }
@@ -134,6 +135,12 @@ impl AsyncRead for Conn {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
+            // Many clients close without `close_notify`. HTTP detects truncation itself, and retry detection would take
+            // the error for a lost response.
+            Conn::Tls(stream) => Pin::new(stream).poll_read(cx, buf).map(|read| match read {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+                read => read,
+            }),
             #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_read(cx, buf),
         }
@@ -144,6 +151,7 @@ impl AsyncWrite for Conn {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Conn::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
             #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
@@ -156,6 +164,7 @@ impl AsyncWrite for Conn {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Conn::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
@@ -164,6 +173,7 @@ impl AsyncWrite for Conn {
     fn is_write_vectored(&self) -> bool {
         match self {
             Conn::Tcp(stream) => stream.is_write_vectored(),
+            Conn::Tls(stream) => stream.is_write_vectored(),
             #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => stream.is_write_vectored(),
         }
@@ -172,6 +182,7 @@ impl AsyncWrite for Conn {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_flush(cx),
+            Conn::Tls(stream) => Pin::new(stream).poll_flush(cx),
             #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_flush(cx),
         }
@@ -180,6 +191,8 @@ impl AsyncWrite for Conn {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Conn::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
+            // A peer that has closed its socket responds to `close_notify` with a reset.
+            Conn::Tls(stream) => Pin::new(stream).poll_shutdown(cx).map(|_| Ok(())),
             #[cfg(feature = "simulation")]
             Conn::Turmoil(stream) => Pin::new(stream).poll_shutdown(cx),
         }

@@ -23,6 +23,41 @@ static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     writers.build().expect("building a runtime without I/O drivers cannot fail")
 });
 
+/// Thread pool for blocking work at [`Priority::Low`]. An unprivileged thread cannot raise its priority again, so these
+/// threads run nothing else.
+static LOW_PRIORITY: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
+    let mut pool = tokio::runtime::Builder::new_current_thread();
+    // On other systems, the nice value applies to the whole process. After a failure, the priority stays normal.
+    #[cfg(target_os = "linux")]
+    pool.on_thread_start(|| _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 19));
+    pool.thread_name("oteld-low").build().expect("building a runtime without I/O drivers cannot fail")
+});
+
+tokio::task_local! {
+    static PRIORITY: Priority;
+}
+
+/// The CPU priority of the work that a task passes to [`Tasks::blocking`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Priority {
+    #[default]
+    Normal,
+    /// Yields the CPU to other work, but runs at full speed on idle cores.
+    Low,
+}
+
+impl Priority {
+    /// Returns the priority of the innermost [`Priority::scope`].
+    pub fn current() -> Self {
+        PRIORITY.try_with(|priority| *priority).unwrap_or_default()
+    }
+
+    /// Runs `future` at this priority. Tasks that it spawns do not inherit it.
+    pub fn scope<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+        PRIORITY.scope(self, future)
+    }
+}
+
 /// Spawns async tasks and blocking work on the caller's runtime. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Tasks {
@@ -40,6 +75,13 @@ enum Blocking {
 type Work = Box<dyn FnOnce() -> WorkOutput + Send>;
 type WorkOutput = Box<dyn Any + Send>;
 type SpawnWork = fn(Work) -> JoinHandle<WorkOutput>;
+
+fn spawn_at_current_priority(work: Work) -> JoinHandle<WorkOutput> {
+    match Priority::current() {
+        Priority::Normal => tokio::task::spawn_blocking(work),
+        Priority::Low => LOW_PRIORITY.spawn_blocking(work),
+    }
+}
 
 fn spawn_write(work: Work) -> JoinHandle<WorkOutput> {
     WRITERS.spawn_blocking(work)
@@ -84,7 +126,7 @@ impl Tasks {
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
     {
-        self.run(work, tokio::task::spawn_blocking).await
+        self.run(work, spawn_at_current_priority).await
     }
 
     /// Returns the number of usable CPU cores. Fixed at two in simulations, so that a seed replays on any

@@ -6,6 +6,7 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, decode_protobuf, decode_remote_write};
 use oteld_ingest::route::route;
+use oteld_policy::{HashKey, RedactionRules, Redactor};
 use oteld_store::batch::{Batch, PartRows, SeriesCache, SeriesRef};
 use oteld_store::column::TableFormat;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
@@ -59,6 +60,7 @@ struct Front {
     protocol: Protocol,
     cache: SeriesCache,
     tenant: Tenant,
+    redactor: Option<Redactor>,
     now_unix_nano: u64,
 }
 
@@ -68,13 +70,19 @@ impl Front {
             protocol,
             cache: SeriesCache::new(cache_bytes),
             tenant: Tenant::default(),
+            redactor: None,
             now_unix_nano: MINUTE,
         }
     }
 
     fn decode(&self, message: &[u8]) -> Rows<SeriesRef> {
         let occurrence = Occurrence { id: RequestId(1), arrived_unix_nano: 1 };
-        let context = DecodeContext { tenant: &self.tenant, occurrence, series_cache: &self.cache };
+        let context = DecodeContext {
+            redactor: self.redactor.as_ref(),
+            tenant: &self.tenant,
+            occurrence,
+            series_cache: &self.cache,
+        };
         let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
         let decoded = match self.protocol {
             Protocol::Otlp => decode_protobuf(Signal::Metrics, context, message, ticket),
@@ -166,5 +174,22 @@ fn series_that_have_ended_leave_the_cache() {
         front.now_unix_nano += minutes * MINUTE;
         front.batch(&request(front.protocol, numbers, 1));
         assert_eq!(front.cache.usage().0, cached);
+    }
+}
+
+#[test]
+fn a_new_redaction_rule_applies_to_cached_series() {
+    for protocol in [Protocol::Otlp, Protocol::RemoteWrite] {
+        let (mut front, message) = (Front::new(protocol, 1 << 20), request(protocol, 4711..4712, 1));
+        let original = front.received(&message);
+        let rules =
+            RedactionRules { hash: ["n", "instance"].map(String::from).into(), ..RedactionRules::default() };
+        front.redactor = Redactor::new(&rules, HashKey::default(), "").ok();
+        let has_value = |rows: &[(Shard, Rows)]| {
+            ["\"4711\"", "\"9\""].iter().any(|value| format!("{rows:?}").contains(value))
+        };
+        assert!(has_value(&original) && !has_value(&front.received(&message)));
+        front.redactor = None;
+        assert_eq!(front.received(&message), original);
     }
 }

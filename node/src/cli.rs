@@ -143,7 +143,7 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
     let environment: BTreeMap<String, String> = std::env::vars().collect();
     let mut config = config::load(&*env.disk, options.config.as_deref(), environment, options.set)
         .map_err(|error| error.to_string())?;
-    let telemetry = telemetry::start(&config.telemetry, &config.node.name, "info")?;
+    let telemetry = telemetry::start(&env, &config, &config.node.name, "info")?;
     let (bytes, lowered) = config.share_memory(machine::memory_bytes());
     if !lowered.is_empty() {
         info!(bytes, lowered = lowered.join(", "), "lowered memory limits to fit the node's memory");

@@ -2,7 +2,7 @@
 //! deployment.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -61,6 +61,9 @@ pub struct DevOptions {
     /// `s3://bucket/folder`
     #[arg(long, value_name = "URL", value_parser = object_store)]
     pub object_store: Option<String>,
+    /// Enable TLS, mutual TLS, authentication and the audit log, with the directory that `otelctl cert init` created
+    #[arg(long, value_name = "DIR")]
+    pub secrets: Option<PathBuf>,
     /// Do not ingest the cluster's own telemetry
     #[arg(long)]
     pub no_self_telemetry: bool,
@@ -113,7 +116,7 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
     configs.iter_mut().for_each(|config| drop(config.share_memory(memory)));
     let front = configs.last().expect("there is always a front").clone();
-    let telemetry = telemetry::start(&front.telemetry, "oteld-dev", "warn").map_err(DevError::Telemetry)?;
+    let telemetry = telemetry::start(&env, &front, "oteld-dev", "warn").map_err(DevError::Telemetry)?;
     let mut nodes = Vec::new();
     for config in configs {
         config.check()?;
@@ -245,7 +248,23 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
             TelemetryConfig { endpoint: options.otlp_grpc.clone(), ..TelemetryConfig::default() };
     }
     configs.push(front);
+    if let Some(secrets) = &options.secrets {
+        configs.iter_mut().for_each(|config| secure(config, secrets));
+    }
     configs
+}
+
+fn secure(config: &mut Config, secrets: &Path) {
+    let file = |name| secrets.join(name).display().to_string();
+    let Config { node, tls, auth, audit, telemetry, .. } = config;
+    [tls.cert_file, tls.key_file, tls.ca_file] =
+        ["localhost/tls.crt", "localhost/tls.key", "localhost/ca.crt"].map(file);
+    auth.admin_token_file = file("admin.token");
+    audit.file = node.data_dir.join("audit.log").display().to_string();
+    if !telemetry.endpoint.is_empty() {
+        telemetry.endpoint = format!("https://{}", telemetry.endpoint.replace("0.0.0.0:", "127.0.0.1:"));
+        telemetry.token_file = file("admin.token");
+    }
 }
 
 /// Builds the startup banner with usage instructions. Node counts come from the metadata, which may date from
@@ -256,17 +275,27 @@ fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> Str
     let count =
         |has: fn(&Roles) -> bool| cluster.current_nodes().filter(|(_, node)| has(&node.roles)).count();
     let (nodes, members) = (count(|roles| roles.storage), count(|roles| roles.meta));
+    let (scheme, curl, setup) = match options.secrets.as_deref().map(Path::display) {
+        None => ("http", "curl -sS".to_owned(), String::new()),
+        Some(dir) => (
+            "https",
+            format!(r#"curl -sS --cacert {dir}/ca.crt -H "Authorization: Bearer $TOKEN""#),
+            format!(
+                "Create a token:\n  TOKEN=$(otelctl --endpoint {query} --secrets {dir} token create --tenant shop --scope write,read)\n\n"
+            ),
+        ),
+    };
     format!(
         r#"oteld is ready: {nodes} storage nodes ({replicas} replicas per shard), a meta group of {members} and a front; data in {}, retention: {retention}
 
-  send OTLP    gRPC http://{otlp_grpc}   HTTP http://{otlp_http}
-  query        http://{query}/prometheus  /loki  /jaeger  /tempo
+  send OTLP    gRPC {scheme}://{otlp_grpc}   HTTP {scheme}://{otlp_http}
+  query        {scheme}://{query}/prometheus  /loki  /jaeger  /tempo
 
-Send a log record:
-  curl -sS http://{otlp_http}/v1/logs -H 'Content-Type: application/json' -d '{{"resourceLogs":[{{"resource":{{"attributes":[{{"key":"service.name","value":{{"stringValue":"shop"}}}}]}},"scopeLogs":[{{"logRecords":[{{"timeUnixNano":"'$(date +%s%N)'","severityText":"INFO","body":{{"stringValue":"hello from curl"}}}}]}}]}}]}}'
+{setup}Send a log record:
+  {curl} {scheme}://{otlp_http}/v1/logs -H 'Content-Type: application/json' -d '{{"resourceLogs":[{{"resource":{{"attributes":[{{"key":"service.name","value":{{"stringValue":"shop"}}}}]}},"scopeLogs":[{{"logRecords":[{{"timeUnixNano":"'$(date +%s%N)'","severityText":"INFO","body":{{"stringValue":"hello from curl"}}}}]}}]}}]}}'
 
 Read it back:
-  curl -sS -G http://{query}/loki/api/v1/query_range --data-urlencode 'query={{service_name="shop"}}'
+  {curl} -G {scheme}://{query}/loki/api/v1/query_range --data-urlencode 'query={{service_name="shop"}}'
 
 The cluster also stores its own telemetry, even when idle (disable with --no-self-telemetry).
 Press Ctrl-C to stop; the data stays in the directory for the next run.

@@ -3,10 +3,14 @@
 pub mod config;
 pub mod faults;
 pub mod signals;
+pub mod tls;
 pub mod telemetry;
 pub mod tenancy;
 pub mod cluster_view;
 pub mod peers;
+mod rejection;
+pub mod auth;
+pub mod quota;
 
 pub mod storage;
 pub mod write;

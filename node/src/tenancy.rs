@@ -1,4 +1,6 @@
-//! Determines a request's tenant from the `X-Scope-OrgID` header, falling back to `default`.
+//! Tenant names, and the context in which authentication passes a request's tenant to its handler.
+
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
@@ -23,17 +25,30 @@ pub enum TenantError {
     BadCharacter,
 }
 
-/// The identity of a request, resolved once by the layer that [`with_context`] adds.
-#[derive(Clone, Debug)]
+/// The identity of a request, resolved once before its handler runs.
+#[derive(Clone)]
 pub struct RequestContext {
     /// An error is left to the handler, because each API has its own error format.
     tenant: Result<Tenant, TenantError>,
+    is_authorized: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl RequestContext {
-    /// Returns the context of a request. Panics if its route lacks the [`with_context`] layer.
+    pub fn new(
+        tenant: Result<Tenant, TenantError>,
+        is_authorized: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        RequestContext { tenant, is_authorized: Arc::new(is_authorized) }
+    }
+
+    /// Verifies the credentials again. A long-lived request must end when they expire or are revoked.
+    pub fn is_authorized(&self) -> bool {
+        (self.is_authorized)()
+    }
+
+    /// Returns the context of a request. Panics if its route does not require a per-tenant scope.
     pub fn of(extensions: &Extensions) -> &Self {
-        extensions.get().expect("routes that need a tenant are wrapped by `with_context`")
+        extensions.get().expect("routes that need a tenant require a per-tenant scope")
     }
 
     /// Returns the request's tenant, or the reason why its `X-Scope-OrgID` header is invalid.
@@ -42,19 +57,20 @@ impl RequestContext {
     }
 }
 
-/// Adds a layer that stores a [`RequestContext`] in the extensions of every request.
+/// Gives every request the [`RequestContext`] of its header, without authentication. For tests of handlers.
 pub fn with_context(router: Router) -> Router {
     router.route_layer(MapRequestLayer::new(|mut request: Request| {
-        let context = RequestContext { tenant: tenant_of(request.headers()) };
+        let context =
+            RequestContext::new(requested_tenant(request.headers()).map(Option::unwrap_or_default), || true);
         request.extensions_mut().insert(context);
         request
     }))
 }
 
-/// Extracts and validates the tenant from HTTP headers or gRPC metadata.
-fn tenant_of(headers: &HeaderMap) -> Result<Tenant, TenantError> {
-    let Some(value) = headers.get(TENANT_HEADER) else { return Ok(Tenant::default()) };
-    parse_tenant(value.to_str().map_err(|_| TenantError::NotAscii)?)
+/// Extracts and validates the tenant from HTTP headers or gRPC metadata; `None` if the request names none.
+pub fn requested_tenant(headers: &HeaderMap) -> Result<Option<Tenant>, TenantError> {
+    let Some(value) = headers.get(TENANT_HEADER).filter(|value| !value.is_empty()) else { return Ok(None) };
+    parse_tenant(value.to_str().map_err(|_| TenantError::NotAscii)?).map(Some)
 }
 
 /// Validates a tenant name from a client. An empty name means the default tenant.
@@ -78,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_without_the_header_is_the_default_tenant() {
-        assert_eq!(tenant_of(&HeaderMap::new()), Ok(Tenant::default()));
+    fn a_request_without_the_header_names_no_tenant() {
+        assert_eq!(requested_tenant(&HeaderMap::new()), Ok(None));
     }
 
     #[test]
@@ -87,7 +103,7 @@ mod tests {
         for name in ["a/../b", "..", "."] {
             let mut headers = HeaderMap::new();
             headers.insert(TENANT_HEADER, name.parse().expect("a header value"));
-            assert_eq!(tenant_of(&headers), Err(TenantError::BadCharacter), "{name}");
+            assert_eq!(requested_tenant(&headers), Err(TenantError::BadCharacter), "{name}");
         }
     }
 }

@@ -23,6 +23,10 @@ pub struct Limits {
     pub samples_max: usize,
     /// Maximum memory used by all queries on a front node combined, in bytes.
     pub memory_bytes_max: u64,
+    /// Maximum memory used by all queries of the tenant on each node, in bytes.
+    pub tenant_memory_bytes_max: Option<u64>,
+    /// Whether the query's scans yield the CPU to other work.
+    pub is_low_priority: bool,
     /// Maximum number of log lines or traces in a response.
     pub entries_max: usize,
     /// Maximum number of steps in a range query.
@@ -44,6 +48,8 @@ impl Default for Limits {
             series_max: 100_000,
             samples_max: 50_000_000,
             memory_bytes_max: 1 << 30,
+            tenant_memory_bytes_max: None,
+            is_low_priority: false,
             entries_max: 5_000,
             steps_max: 11_000,
             rows_scanned_max: 2_000_000_000,

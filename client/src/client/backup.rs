@@ -1,7 +1,5 @@
 //! Backup, restore and object repair requests, which transfer whole files and can take long.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use reqwest::{Body, Response, StatusCode, Url, header};
 
@@ -16,17 +14,7 @@ use crate::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
 
-/// Before it responds, a node may need minutes to flush for a snapshot or to download an object.
-const READ_TIMEOUT: Duration = Duration::from_secs(330);
-
 impl Client {
-    /// Like [`Client::new`], but for long transfers: there is no overall timeout, only a read timeout.
-    pub fn for_files(endpoint: &str) -> Result<Client, ClientError> {
-        Client::build(endpoint, |builder| {
-            builder.read_timeout(READ_TIMEOUT).connect_timeout(Duration::from_secs(30))
-        })
-    }
-
     /// Lists the cluster's objects and their last known state.
     pub async fn object_inventory(&self) -> Result<ObjectInventory, ClientError> {
         self.get(OBJECTS_PATH, &[]).await

@@ -6,11 +6,15 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
 use crate::cardinality::CardinalityArguments;
+use crate::cert::CertCommand;
+use crate::connection::Connection;
 use crate::diagnose::DiagnoseArguments;
 use crate::sampling::SamplingCommand;
 use crate::services::ServicesArguments;
 use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand};
+use crate::tenant::{RedactCommand, TenantCommand};
 use crate::time;
+use crate::token::TokenCommand;
 
 /// Inspect, administer and query an oteld cluster.
 #[derive(Parser)]
@@ -28,9 +32,6 @@ Exit status: 0 success, 1 the server rejected the request, 2 no response or inva
 Some commands differ; see their --help."
 )]
 pub(crate) struct Arguments {
-    /// Connect to this node's query port: `HOST:PORT` or `http://HOST:PORT`.
-    #[arg(long, global = true, env = "OTELCTL_ENDPOINT", default_value = "http://127.0.0.1:8081")]
-    pub(crate) endpoint: String,
     /// Select the output format.
     #[arg(short, long, global = true, value_enum, default_value = "table")]
     pub(crate) output: Output,
@@ -42,6 +43,8 @@ pub(crate) struct Arguments {
     pub(crate) timeout: Duration,
     #[command(subcommand)]
     pub(crate) command: Command,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -102,6 +105,27 @@ Examples:
     Sampling {
         #[command(subcommand)]
         command: Option<SamplingCommand>,
+    },
+    /// Create a certificate authority, node certificates and client certificates. Does not contact the cluster.
+    #[command(subcommand)]
+    Cert(CertCommand),
+    /// Create, list or revoke access tokens.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Show the usage of tenants, or change their limits.
+    Tenant {
+        #[command(subcommand)]
+        command: Option<TenantCommand>,
+    },
+    /// Show or change the rules that remove sensitive data before it is stored.
+    #[command(after_help = "\
+Examples:
+  otelctl redact drop --all-tenants '*.password' http.request.header.authorization
+  otelctl redact hash --tenant shop user.email
+  otelctl redact mask --tenant shop '[0-9]{4}([ -]?[0-9]{4}){3}'")]
+    Redact {
+        #[command(subcommand)]
+        command: Option<RedactCommand>,
     },
     /// Back up all data incrementally to a directory or bucket.
     Backup(BackupArguments),

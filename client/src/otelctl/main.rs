@@ -4,6 +4,8 @@ mod analysis;
 mod arguments;
 mod backup;
 mod cardinality;
+mod cert;
+mod connection;
 mod diagnose;
 mod explain;
 mod objects;
@@ -13,7 +15,9 @@ mod sampling;
 mod services;
 mod status_table;
 mod storage_arguments;
+mod tenant;
 mod time;
+mod token;
 mod topology;
 
 use std::process::ExitCode;
@@ -58,7 +62,12 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
-    let mut client = Client::new(&arguments.endpoint, arguments.timeout)?;
+    if let Command::Cert(command) = &arguments.command {
+        return cert::run(command, arguments.connection.secrets.as_deref())
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(ClientError::Invalid);
+    }
+    let mut client = arguments.connection.client(Some(arguments.timeout))?;
     if let Some(tenant) = &arguments.tenant {
         client = client.with_tenant(tenant);
     }
@@ -169,6 +178,10 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
         Command::Cardinality(selection) => cardinality::show(&client, selection, output).await?,
+        Command::Cert(_) => unreachable!("handled above"),
+        Command::Token(command) => token::run(&client, arguments, command).await?,
+        Command::Tenant { command } => tenant::limits(&client, arguments, command.as_ref()).await?,
+        Command::Redact { command } => tenant::redact(&client, arguments, command.as_ref()).await?,
         Command::Rollups => rollups::show(&client, output).await?,
         Command::Sampling { command } => return sampling::run(&client, arguments, command.as_ref()).await,
         Command::Services(arguments) => services::show(&client, arguments, output).await?,
@@ -253,6 +266,15 @@ fn advice(error: &ClientError) -> Option<&'static str> {
         ClientError::NoResponse { cause, .. } if cause == oteld_client::client::TIMED_OUT => {
             Some("To wait longer, pass --timeout SECONDS.")
         }
+        ClientError::NoResponse { cause, .. } if cause.to_lowercase().contains("certificate") => Some(
+            "Check --ca-file and the endpoint's host name, and --cert-file if the node requires a client certificate.",
+        ),
+        ClientError::NoResponse { cause, .. } if cause.contains("InvalidContentType") => {
+            Some("The node does not use TLS on this port; pass an http:// endpoint.")
+        }
+        ClientError::Refused { status: 401, .. } => {
+            Some("Pass a token with --token-file, --secrets or OTELCTL_TOKEN.")
+        }
         ClientError::NoResponse { .. } => Some(
             "Is a node running there? `oteld dev` starts a cluster whose query port is 8081.\n\
              To use another node, run otelctl --endpoint http://HOST:8081 …, or set OTELCTL_ENDPOINT.",
@@ -260,6 +282,6 @@ fn advice(error: &ClientError) -> Option<&'static str> {
         ClientError::Unexpected { .. } => Some(
             "Check that the endpoint is oteld's query port (8081 by default) and that the versions match.",
         ),
-        ClientError::Endpoint { .. } | ClientError::Refused { .. } => None,
+        ClientError::Endpoint { .. } | ClientError::Invalid(_) | ClientError::Refused { .. } => None,
     }
 }

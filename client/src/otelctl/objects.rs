@@ -33,7 +33,7 @@ pub(crate) async fn verify(
     quick: bool,
     selection: &Selection,
 ) -> Result<ExitCode, ClientError> {
-    let client = Client::for_files(&arguments.endpoint)?;
+    let client = arguments.connection.client(None)?;
     let mut inventory = client.object_inventory().await?;
     inventory.objects.retain(|object| selection.includes(&object.signal, object.start_unix_nano));
     let due = inventory.objects.iter_mut().filter(|object| !quick || is_suspect(object));
@@ -55,7 +55,7 @@ pub(crate) async fn forget(
     yes: bool,
     force: bool,
 ) -> Result<ExitCode, ClientError> {
-    let client = Client::for_files(&arguments.endpoint)?;
+    let client = arguments.connection.client(None)?;
     let ObjectInventory { mut objects, unreachable: mut errors, .. } = client.object_inventory().await?;
     objects.retain(|object| if names.is_empty() { is_suspect(object) } else { names.contains(&object.name) });
     errors.extend(verify_all(&client, objects.iter_mut().collect()).await);

@@ -51,7 +51,7 @@ pub struct MetaClient {
 
 impl MetaClient {
     pub fn new(net: Net) -> Self {
-        MetaClient { channels: Channels::new(net, &[]) }
+        MetaClient { channels: Channels::new(net, None, &[]) }
     }
 
     /// Proposes a command to the member at `address` (`host:port`), without retry or timeout. If the caller

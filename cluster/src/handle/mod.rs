@@ -184,7 +184,7 @@ impl MetaHandle {
         };
         let (saved, node_id) = env.tasks.blocking(load).await?;
         let inner = Arc::new(Inner {
-            channels: Channels::new(env.net, &options.members),
+            channels: Channels::new(env.net, env.peer_tls.clone(), &options.members),
             my,
             options,
             dir: dir.to_owned(),

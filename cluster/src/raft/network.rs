@@ -12,7 +12,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use oteld_env::{Dialer, Net};
+use oteld_env::{Dialer, Net, PeerTls};
 use oteld_ids::MetaId;
 use oteld_proto::meta::meta_client::MetaClient;
 use oteld_proto::meta::{RaftCall, RaftRequest};
@@ -38,14 +38,15 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct Channels {
     net: Net,
+    tls: Option<PeerTls>,
     addresses: Arc<Addresses>,
     open: Arc<Mutex<BTreeMap<String, Channel>>>,
 }
 
 impl Channels {
     /// Creates an empty pool. The configured `members` provide fallback addresses.
-    pub(crate) fn new(net: Net, members: &[Founder]) -> Self {
-        Channels { net, addresses: Arc::new(Addresses::new(members)), open: Arc::default() }
+    pub(crate) fn new(net: Net, tls: Option<PeerTls>, members: &[Founder]) -> Self {
+        Channels { net, tls, addresses: Arc::new(Addresses::new(members)), open: Arc::default() }
     }
 
     /// Returns a client for the member at `address` (`host:port`), which connects on first use.
@@ -68,7 +69,7 @@ impl Channels {
     }
 
     fn connect(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
-        let dialer = Arc::new(Dialer::new(self.net, address, CONNECT_TIMEOUT));
+        let dialer = Arc::new(Dialer::new(self.net, self.tls.clone(), address, CONNECT_TIMEOUT));
         let connector = tower::service_fn(move |_: Uri| {
             let dialer = dialer.clone();
             async move { dialer.dial().await.map(TokioIo::new) }

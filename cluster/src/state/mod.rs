@@ -7,6 +7,7 @@
 mod layouts;
 mod moves;
 mod nodes;
+mod policies;
 mod recovery;
 mod retention;
 mod sampling;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::{Applied, Command, Rejected};
 
 pub use layouts::SHARDS_MAX;
+pub use policies::Policies;
 pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
 pub use sampling::TenantSampling;
@@ -46,8 +48,9 @@ pub use types::{
 /// - 12: series sorted by resource in segments;
 /// - 13: separate histogram columns in segments; queries for source versions and service statistics;
 /// - 14: rollups; changing a retention override no longer raises its floor to the default;
-/// - 15: sampling.
-pub const FEATURE_LEVEL: u32 = 15;
+/// - 15: sampling;
+/// - 16: tokens, tenant limits and redaction.
+pub const FEATURE_LEVEL: u32 = 16;
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -71,6 +74,8 @@ pub struct ClusterState {
     /// The tenants that have or had a sampling policy.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sampling: BTreeMap<String, TenantSampling>,
+    #[serde(skip_serializing_if = "Policies::is_empty")]
+    pub policies: Policies,
     /// Time at which retention floors were last computed, in Unix nanoseconds, as confirmed by the clocks of
     /// a majority of storage nodes.
     pub time_unix_nano: u64,
@@ -139,8 +144,11 @@ impl ClusterState {
             Command::AdvanceTailSampling { tenant, policy, time_unix_nano, counts } => {
                 self.advance_tail_sampling(&tenant, &policy, time_unix_nano, counts)
             }
-            Command::AddToken { tenant, hash } => self.add_token(tenant, hash),
-            Command::RemoveToken { tenant, hash } => self.remove_token(&tenant, &hash),
+            Command::AddToken { id, token } => self.policies.add_token(id, *token),
+            Command::RemoveToken { id } => Ok(self.policies.remove_token(id)),
+            Command::SetTenantPolicy { tenant, expect, policy, hash_key } => {
+                self.policies.set(tenant, &expect, *policy, hash_key)
+            }
             Command::RaiseFloor { tenant, signal, floor_unix_nano } => {
                 self.raise_floor(tenant, signal, floor_unix_nano)
             }

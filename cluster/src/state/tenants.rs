@@ -50,30 +50,6 @@ impl ClusterState {
         Ok(Applied::Done)
     }
 
-    pub(super) fn add_token(&mut self, tenant: String, hash: String) -> Result<Applied, Rejected> {
-        check_text("tenant", &tenant)?;
-        if hash.len() != 64 || !hash.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
-            let reason = "a token hash must be 64 lower-case hexadecimal digits".to_owned();
-            return Err(Rejected::Invalid("the token's hash".to_owned(), reason));
-        }
-        let holder = self.tenants.iter().find(|(_, entry)| entry.tokens.contains(&hash));
-        match holder {
-            Some((name, _)) if *name == tenant => Ok(Applied::Unchanged),
-            Some((name, _)) => {
-                Err(Rejected::Differs { what: "the token's tenant".to_owned(), actual: Some(name.clone()) })
-            }
-            None => {
-                self.tenants.entry(tenant).or_default().tokens.insert(hash);
-                Ok(Applied::Done)
-            }
-        }
-    }
-
-    pub(super) fn remove_token(&mut self, tenant: &str, hash: &str) -> Result<Applied, Rejected> {
-        let removed = self.tenants.get_mut(tenant).is_some_and(|entry| entry.tokens.remove(hash));
-        Ok(if removed { Applied::Done } else { Applied::Unchanged })
-    }
-
     pub(super) fn raise_floor(
         &mut self,
         tenant: String,

@@ -1,6 +1,6 @@
 //! The data types of [`ClusterState`](super::ClusterState), some of which also appear in commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use oteld_ids::{Epoch, Incarnation, LogPrefix, MoveId, ReplicaId, Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ pub struct ShardLayout {
     pub is_open: bool,
 }
 
-/// A tenant's limits, retention floors and tokens.
+/// A tenant's retention periods and floors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TenantEntry {
@@ -127,17 +127,12 @@ pub struct TenantEntry {
     /// Retention floor per signal, in Unix nanoseconds: older rows have expired. See
     /// [`ClusterState::floor`](super::ClusterState::floor).
     pub floors: BTreeMap<Signal, u64>,
-    /// Hexadecimal SHA-256 hashes of the tenant's bearer tokens. Not used for authentication yet.
-    pub tokens: BTreeSet<String>,
 }
 
-/// Per-tenant limits; `None` means the node's default. Only the retention period is enforced so far.
+/// A tenant's retention overrides. Its other limits are in [`Policies`](super::Policies).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    pub ingest_bytes_per_second: Option<u64>,
-    pub series_max: Option<u64>,
-    pub query_bytes_max: Option<u64>,
     /// Retention period per signal in seconds, overriding the cluster default; 0 means forever.
     pub retention_seconds: BTreeMap<Signal, u64>,
 }

@@ -16,6 +16,7 @@ use oteld_cluster::state::{ClusterState, Limits, NodeState, Roles, Settings};
 use oteld_ids::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
+use oteld_policy::{Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token};
 use oteld_sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
 
 fn folder() -> PathBuf {
@@ -100,7 +101,7 @@ fn commands() -> Vec<Command> {
         Command::SetLimits {
             tenant: "shop".into(),
             expect: Limits::default(),
-            limits: Limits { retention_seconds: [(Signal::Logs, 604_800)].into(), ..Limits::default() },
+            limits: Limits { retention_seconds: [(Signal::Logs, 604_800)].into() },
         },
         Command::AdvanceTime { unix_nano: 1_790_000_000_000_000_000 },
         Command::AcceptDataLoss {
@@ -112,6 +113,7 @@ fn commands() -> Vec<Command> {
         },
     ]);
     commands.extend(sampling_commands());
+    commands.extend(policy_commands());
     commands
 }
 
@@ -138,6 +140,36 @@ fn sampling_commands() -> [Command; 3] {
             counts,
         },
     ]
+}
+
+fn policy_commands() -> [Command; 5] {
+    let grant = Grant {
+        name: "collector".into(),
+        tenant: Some("shop".into()),
+        scopes: Scope::ALL.into(),
+        created_unix_seconds: 1,
+        expires_unix_seconds: Some(2),
+    };
+    let token = Box::new(Token { hash: Secret::from("text").hash(), grant });
+    let add = |id| Command::AddToken { id, token: token.clone() };
+    let limits = Quota { ingest_items_per_second: Some(5), active_series: Some(0), ..Quota::default() };
+    let [drop, hash, mask] = ["password", "user.*", "[0-9]{16}"].map(|pattern| [pattern.to_owned()].into());
+    let policy = Box::new(TenantPolicy { limits, redaction: RedactionRules { drop, hash, mask } });
+    let set = |tenant, key| Command::SetTenantPolicy {
+        tenant,
+        expect: Box::default(),
+        policy: policy.clone(),
+        hash_key: HashKey([key; 16]),
+    };
+    [add(1), add(2), Command::RemoveToken { id: 2 }, set(None, 1), set(Some("shop".into()), 2)]
+}
+
+#[test]
+fn a_repeated_command_does_not_restore_a_revoked_token() {
+    let [kept, revoked, ..] = policy_commands();
+    let mut state = apply_all(commands());
+    assert!(!state.apply(100, kept).unwrap().is_change());
+    state.apply(101, revoked).unwrap_err();
 }
 
 #[test]

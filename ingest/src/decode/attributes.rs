@@ -73,19 +73,28 @@ impl<'a> Decoder<'a> {
     fn key_values(&mut self, values: &mut Attributes, mut reader: Reader<'_>) -> Result<(), DecodeError> {
         while let Some(key) = reader.key()? {
             match key.number {
-                1 => self.key_value(values, reader.message(key)?)?,
+                1 => {
+                    let entry = self.entry(reader.message(key)?)?;
+                    self.push(&mut values.0, entry)?;
+                }
                 _ => reader.skip(key)?,
             }
         }
         Ok(())
     }
 
-    /// Appends a `KeyValue` to `attributes`.
+    /// Appends a `KeyValue` to `attributes`, after redaction.
     pub(super) fn key_value(
         &mut self,
         attributes: &mut Attributes,
-        mut reader: Reader<'_>,
+        reader: Reader<'_>,
     ) -> Result<(), DecodeError> {
+        let attribute = self.entry(reader)?;
+        self.push_attribute(attributes, attribute)
+    }
+
+    #[inline]
+    fn entry(&mut self, mut reader: Reader<'_>) -> Result<(Arc<str>, AnyValue), DecodeError> {
         let mut name = "";
         let mut value = AnyValue::Empty;
         while let Some(key) = reader.key()? {
@@ -98,8 +107,7 @@ impl<'a> Decoder<'a> {
                 _ => reader.skip(key)?,
             }
         }
-        let name = self.string(name)?;
-        self.push(&mut attributes.0, (name, value))
+        Ok((self.string(name)?, value))
     }
 
     /// Moves the attributes of `buffer` into a list of their exact size, and keeps the buffer for the next item.
@@ -134,8 +142,8 @@ impl<'a> Decoder<'a> {
     pub(super) fn scope(&mut self, scope: &mut Scope, mut reader: Reader<'_>) -> Result<(), DecodeError> {
         while let Some(key) = reader.key()? {
             match key.number {
-                1 => scope.name = self.string(reader.string(key)?)?,
-                2 => scope.version = self.string(reader.string(key)?)?,
+                1 => scope.name = self.masked(reader.string(key)?)?,
+                2 => scope.version = self.masked(reader.string(key)?)?,
                 3 => self.key_value(&mut scope.attributes, reader.message(key)?)?,
                 4 => scope.dropped_attributes_count = reader.uint32(key)?,
                 _ => reader.skip(key)?,
@@ -158,7 +166,7 @@ impl<'a> Decoder<'a> {
             match key.number {
                 1 => self.resource(&mut resource, reader.message(key)?)?,
                 2 => self.push(&mut scopes, reader.message(key)?)?,
-                3 => resource.schema_url = self.string(reader.string(key)?)?,
+                3 => resource.schema_url = self.masked(reader.string(key)?)?,
                 _ => reader.skip(key)?,
             }
         }
@@ -181,7 +189,7 @@ impl<'a> Decoder<'a> {
             match key.number {
                 1 => self.scope(&mut scope, reader.message(key)?)?,
                 2 => self.push(&mut items, reader.message(key)?)?,
-                3 => scope.schema_url = self.string(reader.string(key)?)?,
+                3 => scope.schema_url = self.masked(reader.string(key)?)?,
                 _ => reader.skip(key)?,
             }
         }

@@ -52,7 +52,7 @@ impl Decoder<'_> {
             match key.number {
                 1 => record.time_unix_nano = reader.fixed64(key)?,
                 2 => severity = reader.int32(key)?,
-                3 => record.severity_text = self.string(reader.string(key)?)?,
+                3 => record.severity_text = self.masked(reader.string(key)?)?,
                 5 => self.any_value(&mut record.body, reader.message(key)?)?,
                 6 => self.key_value(&mut attributes, reader.message(key)?)?,
                 7 => record.dropped_attributes_count = reader.uint32(key)?,
@@ -60,10 +60,11 @@ impl Decoder<'_> {
                 9 => trace_id = id(reader.bytes(key)?),
                 10 => span_id = id(reader.bytes(key)?),
                 11 => record.observed_time_unix_nano = reader.fixed64(key)?,
-                12 => record.event_name = self.string(reader.string(key)?)?,
+                12 => record.event_name = self.masked(reader.string(key)?)?,
                 _ => reader.skip(key)?,
             }
         }
+        self.redact_value(&mut record.body)?;
         record.attributes = self.finish_attributes(attributes);
         let is_known = (0..=24).contains(&severity);
         record.severity_number = if is_known { severity as u8 } else { 0 };

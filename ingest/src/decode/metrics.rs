@@ -127,7 +127,7 @@ impl Decoder<'_> {
             while let Some(key) = reader.key()? {
                 match key.number {
                     1 => metric.name = self.string(reader.string(key)?)?,
-                    2 => metric.description = self.string(reader.string(key)?)?,
+                    2 => metric.description = self.masked(reader.string(key)?)?,
                     3 => metric.unit = self.string(reader.string(key)?)?,
                     12 => self.key_value(&mut metric.metadata, reader.message(key)?)?,
                     _ => reader.skip(key)?,

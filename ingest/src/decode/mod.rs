@@ -5,7 +5,7 @@
 //! keep the last value, and unknown fields are skipped. Fields that the data model cannot represent are
 //! dropped: `entity_refs`, and string-table indexes (`*_strindex`), which only profiles may use. Unknown enum
 //! numbers become 0 (unspecified). Log records without a timestamp get the arrival time supplied by the
-//! caller; everything else is a pure function of the bytes.
+//! caller; everything else is a pure function of the bytes and the redaction rules.
 //!
 //! These items are rejected and reported in `partial_success`:
 //! - points of unnamed metrics;
@@ -27,6 +27,7 @@ mod attributes;
 mod logs;
 mod metrics;
 mod points;
+mod redact;
 mod rejects;
 mod remote_write;
 mod series_key;
@@ -34,6 +35,7 @@ mod traces;
 
 use std::sync::Arc;
 
+use oteld_policy::Redactor;
 use oteld_store::batch::{SeriesCache, SeriesLookup, SeriesRef};
 use oteld_store::model::{Attributes, Rows, Signal, Tenant};
 use thiserror::Error;
@@ -76,6 +78,7 @@ pub struct DecodeContext<'a> {
     pub tenant: &'a Tenant,
     pub occurrence: Occurrence,
     pub series_cache: &'a SeriesCache,
+    pub redactor: Option<&'a Redactor>,
 }
 
 /// Decodes the protobuf bytes of an `Export{Metrics,Logs,Trace}ServiceRequest`. Memory is charged to `ticket`.
@@ -119,6 +122,7 @@ pub fn decode_remote_write(
 struct Decoder<'a> {
     tenant: &'a Tenant,
     occurrence: Occurrence,
+    redactor: Option<&'a Redactor>,
     strings: Strings,
     series: SeriesLookup<'a>,
     /// The key of the series that is being decoded.
@@ -132,14 +136,16 @@ struct Decoder<'a> {
 
 impl<'a> Decoder<'a> {
     fn new(
-        DecodeContext { tenant, occurrence, series_cache }: DecodeContext<'a>,
+        DecodeContext { tenant, occurrence, series_cache, redactor }: DecodeContext<'a>,
         ticket: &'a mut Ticket,
     ) -> Self {
-        let (strings, series) = (Strings::new(), series_cache.lookup(tenant));
+        let strings = Strings::new();
+        let series = series_cache.lookup(tenant).with_salt(redactor.map_or(0, Redactor::fingerprint));
         let (series_key, attributes, rejects) = Default::default();
         Decoder {
             tenant,
             occurrence,
+            redactor,
             strings,
             series,
             series_key,

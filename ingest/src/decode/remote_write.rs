@@ -168,7 +168,7 @@ fn labels<'m>(decoder: &mut Decoder<'_>, mut reader: Reader<'m>) -> Result<Label
             "instance" => labels.instance = value,
             _ => {
                 let attribute = (decoder.string(name)?, decoder.text(value)?);
-                decoder.push(&mut labels.others.0, attribute)?;
+                decoder.push_attribute(&mut labels.others, attribute)?;
             }
         }
     }
@@ -201,11 +201,15 @@ fn origin(decoder: &mut Decoder<'_>, job: &str, instance: &str) -> Result<Origin
         job.split_once('/').filter(|(namespace, service)| !namespace.is_empty() && !service.is_empty());
     let (namespace, service) = parts.unwrap_or(("", job));
     let (mut resource, scope) = (Resource::default(), Scope::default());
-    for (name, value) in
-        [("service.namespace", namespace), ("service.name", service), ("service.instance.id", instance)]
-    {
-        if !value.is_empty() {
-            let attribute = (decoder.string(name)?, decoder.text(value)?);
+    for (name, label, text) in [
+        ("service.namespace", "job", namespace),
+        ("service.name", "job", service),
+        ("service.instance.id", "instance", instance),
+    ] {
+        let mut value = decoder.text(text)?;
+        // A rule may name the attribute or the label.
+        if !text.is_empty() && decoder.redact_attribute(&[name, label], &mut value)? {
+            let attribute = (decoder.string(name)?, value);
             decoder.push(&mut resource.attributes.0, attribute)?;
         }
     }

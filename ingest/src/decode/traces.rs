@@ -48,9 +48,9 @@ impl Decoder<'_> {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,
                 2 => span_id = reader.bytes(key)?,
-                3 => span.trace_state = self.string(reader.string(key)?)?,
+                3 => span.trace_state = self.masked(reader.string(key)?)?,
                 4 => parent_span_id = reader.bytes(key)?,
-                5 => span.name = self.string(reader.string(key)?)?,
+                5 => span.name = self.masked(reader.string(key)?)?,
                 6 => span.kind = number_up_to(reader.int32(key)?, 5),
                 7 => span.start_time_unix_nano = reader.fixed64(key)?,
                 8 => span.end_time_unix_nano = reader.fixed64(key)?,
@@ -82,7 +82,7 @@ impl Decoder<'_> {
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => event.time_unix_nano = reader.fixed64(key)?,
-                2 => event.name = self.string(reader.string(key)?)?,
+                2 => event.name = self.masked(reader.string(key)?)?,
                 3 => self.key_value(&mut event.attributes, reader.message(key)?)?,
                 4 => event.dropped_attributes_count = reader.uint32(key)?,
                 _ => reader.skip(key)?,
@@ -100,7 +100,7 @@ impl Decoder<'_> {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,
                 2 => span_id = reader.bytes(key)?,
-                3 => link.trace_state = self.string(reader.string(key)?)?,
+                3 => link.trace_state = self.masked(reader.string(key)?)?,
                 4 => self.key_value(&mut link.attributes, reader.message(key)?)?,
                 5 => link.dropped_attributes_count = reader.uint32(key)?,
                 6 => link.flags = reader.fixed32(key)?,
@@ -114,7 +114,7 @@ impl Decoder<'_> {
     fn status(&mut self, span: &mut Span, mut reader: Reader<'_>) -> Result<(), DecodeError> {
         while let Some(key) = reader.key()? {
             match key.number {
-                2 => span.status_message = self.string(reader.string(key)?)?,
+                2 => span.status_message = self.masked(reader.string(key)?)?,
                 3 => span.status_code = number_up_to(reader.int32(key)?, 2),
                 _ => reader.skip(key)?,
             }

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use oteld_client::admin::backup::{
@@ -34,16 +35,22 @@ use super::verdict;
 /// Default minimum age of the rows in a replica comparison. Newer rows may still be replicating.
 const COMPARE_AGE_MIN: Duration = Duration::from_secs(60);
 
-/// Returns the admin API routes: status, replica comparison, topology changes, settings and backups.
-pub fn router(gatherer: Gatherer) -> Router {
+/// Returns the routes that report the state of the cluster.
+pub fn status_router(gatherer: Gatherer) -> Router {
     Router::new()
         .route(CLUSTER_STATUS_PATH, get(cluster_status))
         .route(NODES_PATH, get(nodes))
         .route(SHARDS_PATH, get(shards))
+        .route(STORAGE_PATH, get(storage))
+        .with_state(gatherer)
+}
+
+/// Returns the other admin API routes: replica comparison, topology changes, settings, access policies and backups.
+pub fn router(gatherer: Gatherer) -> Router {
+    super::access::router()
         .route(COMPARE_PATH, get(compare))
         .route(&format!("{NODES_PATH}/{{name}}"), post(change_node))
         .route(&format!("{SHARDS_PATH}/{{shard}}/move"), post(move_shard))
-        .route(STORAGE_PATH, get(storage))
         .route(ORPHANS_PATH, get(orphans).post(remove_orphans))
         .route(OBJECTS_PATH, get(object_inventory))
         .route(VERIFY_PATH, post(verify_object))
@@ -76,18 +83,24 @@ async fn shards(State(gatherer): State<Gatherer>) -> Json<Vec<ShardStatus>> {
     Json(verdict::shard_statuses(&gatherer.gather().await))
 }
 
-type ApiResult<T> = Result<Json<T>, (StatusCode, Json<ErrorBody>)>;
+pub(super) type ApiResult<T> = Result<Json<T>, AdminError>;
 
-fn respond<T>(result: Result<T, AdminError>) -> ApiResult<T> {
-    result.map(Json).map_err(|refused| {
-        let status = match refused {
+impl From<JsonRejection> for AdminError {
+    fn from(error: JsonRejection) -> Self {
+        AdminError::Invalid(error.body_text())
+    }
+}
+
+impl IntoResponse for AdminError {
+    fn into_response(self) -> Response {
+        let status = match self {
             AdminError::Invalid(_) => StatusCode::BAD_REQUEST,
             AdminError::NotFound(_) => StatusCode::NOT_FOUND,
             AdminError::Conflict(_) => StatusCode::CONFLICT,
             AdminError::Unavailable(_) | AdminError::NoResponse(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        (status, Json(ErrorBody { error: refused.to_string() }))
-    })
+        (status, Json(ErrorBody { error: self.to_string() })).into_response()
+    }
 }
 
 async fn change_node(
@@ -95,7 +108,7 @@ async fn change_node(
     Path(name): Path<String>,
     Json(ChangeNode { change }): Json<ChangeNode>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.change_node(&name, change).await)
+    gatherer.change_node(&name, change).await.map(Json)
 }
 
 async fn move_shard(
@@ -103,7 +116,7 @@ async fn move_shard(
     Path(shard): Path<u32>,
     Json(MoveShard { from, to }): Json<MoveShard>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.move_shard(Shard(shard), &from, &to).await)
+    gatherer.move_shard(Shard(shard), &from, &to).await.map(Json)
 }
 
 async fn storage(State(gatherer): State<Gatherer>) -> Json<Vec<StorageStatus>> {
@@ -111,29 +124,29 @@ async fn storage(State(gatherer): State<Gatherer>) -> Json<Vec<StorageStatus>> {
 }
 
 async fn orphans(State(gatherer): State<Gatherer>) -> ApiResult<Vec<OrphanedObjects>> {
-    respond(gatherer.orphans().await)
+    gatherer.orphans().await.map(Json)
 }
 
 async fn remove_orphans(State(gatherer): State<Gatherer>) -> ApiResult<Vec<OrphanedObjects>> {
-    respond(gatherer.remove_orphans().await)
+    gatherer.remove_orphans().await.map(Json)
 }
 
 async fn object_inventory(State(gatherer): State<Gatherer>) -> ApiResult<ObjectInventory> {
-    respond(gatherer.object_inventory().await)
+    gatherer.object_inventory().await.map(Json)
 }
 
 async fn verify_object(
     State(gatherer): State<Gatherer>,
     Json(request): Json<VerifyObject>,
 ) -> ApiResult<VerifiedObject> {
-    respond(gatherer.verify_object(request).await)
+    gatherer.verify_object(request).await.map(Json)
 }
 
 async fn forget_objects(
     State(gatherer): State<Gatherer>,
     Json(request): Json<ForgetObjects>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.forget_objects(request).await)
+    gatherer.forget_objects(request).await.map(Json)
 }
 
 async fn layouts(State(gatherer): State<Gatherer>) -> Json<Vec<ShardLayout>> {
@@ -144,14 +157,14 @@ async fn change_shard_count(
     State(gatherer): State<Gatherer>,
     Json(change): Json<ChangeShardCount>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.change_shard_count(change).await)
+    gatherer.change_shard_count(change).await.map(Json)
 }
 
 async fn change_replicas(
     State(gatherer): State<Gatherer>,
     Json(change): Json<ChangeReplicas>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.change_replicas(change).await)
+    gatherer.change_replicas(change).await.map(Json)
 }
 
 async fn retention(State(gatherer): State<Gatherer>) -> Json<Vec<RetentionStatus>> {
@@ -162,14 +175,14 @@ async fn change_retention(
     State(gatherer): State<Gatherer>,
     Json(change): Json<ChangeRetention>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.change_retention(change).await)
+    gatherer.change_retention(change).await.map(Json)
 }
 
 async fn confirm_time(
     State(gatherer): State<Gatherer>,
     Json(time): Json<ConfirmTime>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.confirm_time(time).await)
+    gatherer.confirm_time(time).await.map(Json)
 }
 
 async fn sampling(State(gatherer): State<Gatherer>) -> Json<Vec<SamplingStatus>> {
@@ -180,9 +193,7 @@ async fn change_sampling(
     State(gatherer): State<Gatherer>,
     change: Result<Json<ChangeSampling>, JsonRejection>,
 ) -> ApiResult<ChangeResponse> {
-    let Json(change) =
-        respond(change.map(|body| body.0).map_err(|error| AdminError::Invalid(error.body_text())))?;
-    respond(gatherer.change_sampling(change).await)
+    gatherer.change_sampling(change?.0).await.map(Json)
 }
 
 async fn rebalance(State(gatherer): State<Gatherer>) -> Json<RebalanceStatus> {
@@ -193,7 +204,7 @@ async fn change_rebalance(
     State(gatherer): State<Gatherer>,
     Json(ChangeRebalance { change }): Json<ChangeRebalance>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.change_rebalance(change).await)
+    gatherer.change_rebalance(change).await.map(Json)
 }
 
 async fn losses(State(gatherer): State<Gatherer>) -> Json<Vec<LostShard>> {
@@ -204,52 +215,50 @@ async fn accept_loss(
     State(gatherer): State<Gatherer>,
     Json(AcceptLoss { shards }): Json<AcceptLoss>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.accept_loss(&shards).await)
+    gatherer.accept_loss(&shards).await.map(Json)
 }
 
 async fn recover_meta(
     State(gatherer): State<Gatherer>,
     Json(requested): Json<RecoverMeta>,
 ) -> ApiResult<ChangeResponse> {
-    respond(gatherer.recover_meta(requested).await)
+    gatherer.recover_meta(requested).await.map(Json)
 }
 
 async fn backup_sources(
     State(gatherer): State<Gatherer>,
     Query(SourcesParameters { avoid }): Query<SourcesParameters>,
 ) -> ApiResult<BackupSources> {
-    respond(gatherer.backup_sources(&avoid.split(',').collect()).await)
+    gatherer.backup_sources(&avoid.split(',').collect()).await.map(Json)
 }
 
 async fn take_snapshot(
     State(gatherer): State<Gatherer>,
     Json(requested): Json<TakeSnapshot>,
 ) -> ApiResult<StoreSnapshot> {
-    respond(gatherer.take_snapshot(requested).await)
+    gatherer.take_snapshot(requested).await.map(Json)
 }
 
 async fn export_segments(
     State(gatherer): State<Gatherer>,
     Path((node, id)): Path<(String, String)>,
     Json(request): Json<ExportSegments>,
-) -> Result<Body, (StatusCode, Json<ErrorBody>)> {
-    let Json(exported) = respond(gatherer.export_segments(&node, &id, request).await)?;
-    Ok(exported)
+) -> Result<Body, AdminError> {
+    gatherer.export_segments(&node, &id, request).await
 }
 
 async fn record_backup(
     State(gatherer): State<Gatherer>,
     Json(backup): Json<CompletedBackup>,
 ) -> ApiResult<()> {
-    respond(gatherer.record_backup(backup.unix_nano).await)
+    gatherer.record_backup(backup.unix_nano).await.map(Json)
 }
 
 async fn segment_file(
     State(gatherer): State<Gatherer>,
     Path((node, id, segment)): Path<(String, String, u64)>,
-) -> Result<Body, (StatusCode, Json<ErrorBody>)> {
-    let Json(file) = respond(gatherer.segment_file(&node, &id, segment).await)?;
-    Ok(file)
+) -> Result<Body, AdminError> {
+    gatherer.segment_file(&node, &id, segment).await
 }
 
 async fn compare(
@@ -258,8 +267,7 @@ async fn compare(
 ) -> ApiResult<Vec<ShardComparison>> {
     let shards = compared.shards.map(|shards| shards.split(',').map(str::parse).collect());
     let shards: Option<BTreeSet<u32>> = shards.transpose().map_err(|error| {
-        let error = format!("`shards` must be a comma-separated list of numbers: {error}");
-        (StatusCode::BAD_REQUEST, Json(ErrorBody { error }))
+        AdminError::Invalid(format!("`shards` must be a comma-separated list of numbers: {error}"))
     })?;
     let before = compared.before_unix_nano.unwrap_or_else(|| {
         gatherer.env.clock.now_unix_nanos().saturating_sub(COMPARE_AGE_MIN.as_nanos() as u64)

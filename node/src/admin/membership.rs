@@ -114,6 +114,17 @@ pub(super) fn notes(gathered: &ClusterReport) -> Vec<String> {
         );
     }
     notes.extend(gathered.retention_waits.clone());
+    let mut nodes_by_warning = std::collections::BTreeMap::<&str, Vec<&str>>::new();
+    for own in gathered.own.values() {
+        own.security_warnings
+            .iter()
+            .for_each(|warning| nodes_by_warning.entry(warning).or_default().push(&own.name));
+    }
+    notes.extend(
+        nodes_by_warning
+            .iter()
+            .map(|(warning, nodes)| format!("security warning for {}: {warning}", nodes.join(", "))),
+    );
     notes
 }
 

@@ -2,6 +2,7 @@
 
 pub mod http;
 pub mod gather;
+mod access;
 mod objects;
 mod membership;
 mod orphans;

@@ -7,10 +7,10 @@ use oteld_cluster::state::{ClusterState, TenantSampling};
 use oteld_ids::Signal;
 use oteld_sampling::Policy;
 
+use super::access::check_tenant;
 use super::gather::Gatherer;
 use super::topology::AdminError;
 use super::verdict::ClusterReport;
-use crate::tenancy::parse_tenant;
 
 /// Minimum cluster feature level that supports sampling.
 const SAMPLING_LEVEL: u32 = 15;
@@ -32,12 +32,7 @@ pub(super) fn statuses(report: &ClusterReport) -> Vec<SamplingStatus> {
 
 impl Gatherer {
     pub(super) async fn change_sampling(&self, change: ChangeSampling) -> Result<ChangeResponse, AdminError> {
-        if change.tenant.is_empty() {
-            return Err(AdminError::Invalid("`tenant` must not be empty".to_owned()));
-        }
-        let tenant = parse_tenant(&change.tenant);
-        let tenant =
-            tenant.map_err(|error| AdminError::Invalid(format!("invalid `tenant`: {error}")))?.0.to_string();
+        let tenant = check_tenant(&change.tenant)?;
         change.policy.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
         let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
         let current = state.sampling_policy(&tenant);

@@ -2,6 +2,7 @@
 
 mod units;
 mod profile;
+mod security;
 mod load;
 mod validate;
 mod memory;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use load::{ConfigError, load};
 pub use memory::BUDGET_BYTES_MIN;
 pub use profile::Profile;
+pub use security::{AuditConfig, AuthConfig, OidcConfig, TlsConfig, TlsMode, is_secure_url};
 pub use validate::{check_address, check_origin};
 
 /// A role of a node, which can have any combination of roles.
@@ -36,6 +38,11 @@ pub struct Config {
     pub listen: ListenConfig,
     /// Address at which other nodes reach `listen.node`. If empty, the listen address is used.
     pub advertise: String,
+    pub tls: TlsConfig,
+    pub auth: AuthConfig,
+    pub oidc: OidcConfig,
+    pub audit: AuditConfig,
+    pub tenants: TenantsConfig,
     pub meta: MetaConfig,
     pub retention: RetentionConfig,
     pub ingest: IngestConfig,
@@ -73,12 +80,14 @@ pub struct NodeConfig {
 pub struct ListenConfig {
     /// Listen address for OTLP over gRPC, on fronts.
     pub otlp_grpc: String,
-    /// Listen address for OTLP over HTTP, on fronts.
+    /// Listen address for OTLP over HTTP and remote write, on fronts.
     pub otlp_http: String,
     /// Listen address for the admin API, `/readyz` and `/metrics`; on fronts also for queries and remote
     /// write.
     pub query: String,
-    /// Listen address for traffic between nodes. It has no authentication, so keep it on a private network.
+    /// If set, the admin API is served here instead of on `query`.
+    pub admin: String,
+    /// Listen address for traffic between nodes. Only mutual TLS protects it.
     pub node: String,
     /// Connection limit per listener; at the limit, a new connection replaces the longest-idle one. 0 means
     /// an eighth of the open file limit, at most 8192.
@@ -205,6 +214,15 @@ pub struct ObjectStoreConfig {
     pub scrub_interval: Duration,
 }
 
+/// Isolation between tenants. `otelctl tenant` sets their limits.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TenantsConfig {
+    /// Longest time for which a request of a noisy tenant delays its next one. 0 disables the detection of noisy tenants.
+    #[serde(with = "units::duration")]
+    pub pacing_interval: Duration,
+}
+
 /// Service statistics, which fronts derive from spans and logs and store as metrics.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -238,8 +256,10 @@ pub struct SamplingConfig {
 #[serde(default)]
 pub struct TelemetryConfig {
     /// OTLP/gRPC `host:port` that receives the node's own metrics, logs and traces, for example a front of
-    /// this cluster. If empty, nothing is exported.
+    /// this cluster. The prefix `https://` selects TLS. If empty, nothing is exported.
     pub endpoint: String,
+    /// A file whose first line is a token with the write scope, for the endpoint.
+    pub token_file: String,
     /// Interval between exports of the node's own metrics.
     #[serde(with = "units::duration")]
     pub interval: Duration,
@@ -297,6 +317,7 @@ impl QueryConfig {
             rows_scanned_max: self.rows_scanned_max,
             bytes_scanned_max: self.bytes_scanned_max,
             promoted_attributes: self.promote_resource_attributes.clone(),
+            ..Limits::default()
         }
     }
 }
@@ -341,6 +362,7 @@ impl Default for ListenConfig {
             otlp_grpc: "127.0.0.1:4317".into(),
             otlp_http: "127.0.0.1:4318".into(),
             query: "127.0.0.1:8081".into(),
+            admin: String::new(),
             node: "127.0.0.1:7070".into(),
             connections_max: 0,
         }
@@ -426,6 +448,12 @@ impl Default for ObjectStoreConfig {
     }
 }
 
+impl Default for TenantsConfig {
+    fn default() -> Self {
+        TenantsConfig { pacing_interval: Duration::from_millis(25) }
+    }
+}
+
 impl Default for StatisticsConfig {
     fn default() -> Self {
         StatisticsConfig { interval: Duration::from_mins(1) }
@@ -446,7 +474,18 @@ impl Default for SamplingConfig {
 
 impl Default for TelemetryConfig {
     fn default() -> Self {
-        TelemetryConfig { endpoint: String::new(), interval: Duration::from_secs(15) }
+        TelemetryConfig {
+            endpoint: String::new(),
+            token_file: String::new(),
+            interval: Duration::from_secs(15),
+        }
+    }
+}
+
+impl TelemetryConfig {
+    /// Returns the `host:port` of the endpoint.
+    pub fn address(&self) -> &str {
+        self.endpoint.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
     }
 }
 

@@ -62,6 +62,7 @@ impl Config {
         }
         self.check_addresses()?;
         self.check_limits()?;
+        self.check_security()?;
         if self.meta.members.is_empty() && !self.has(Role::Meta) {
             return invalid(
                 "meta.members",
@@ -81,12 +82,13 @@ impl Config {
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
-        let ListenConfig { otlp_grpc, otlp_http, query, node, .. } = &self.listen;
-        let endpoint = self.telemetry.endpoint.trim_start_matches("http://").trim_end_matches('/');
+        let ListenConfig { otlp_grpc, otlp_http, query, admin, node, .. } = &self.listen;
+        let endpoint = self.telemetry.address();
         for (key, address) in [
             ("listen.otlp_grpc", otlp_grpc.as_str()),
             ("listen.otlp_http", otlp_http),
             ("listen.query", query),
+            ("listen.admin", admin),
             ("listen.node", node),
             ("advertise", &self.advertise),
             ("telemetry.endpoint", endpoint),

@@ -95,7 +95,7 @@ impl Peers {
 
 fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
     let ping_after = if purpose == Purpose::Queries { QUERIES_PING_AFTER } else { PING_AFTER };
-    let dialer = Arc::new(Dialer::new(env.net, address, CONNECT_TIMEOUT));
+    let dialer = Arc::new(Dialer::new(env.net, env.peer_tls.clone(), address, CONNECT_TIMEOUT));
     let connector = tower::service_fn(move |_: Uri| {
         let dialer = dialer.clone();
         async move { dialer.dial().await.map(TokioIo::new) }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_client::admin::access::TenantUsage;
 use oteld_ids::{ReplicaId, Shard, Window};
 use oteld_store::SegmentUsage;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,12 @@ pub struct OwnStatus {
     pub head_dropped_spans: BTreeMap<String, u64>,
     /// The writes that the node delayed or refused for lack of capacity since it started.
     pub throttled_writes: u64,
+    /// Warnings about insecure settings and expiring certificates. They do not affect the cluster's verdict.
+    pub security_warnings: Vec<String>,
+    /// Whether the client listeners check credentials.
+    pub authenticates: bool,
+    /// The usage of this front, by tenant.
+    pub tenants: BTreeMap<String, TenantUsage>,
 }
 
 impl OwnStatus {

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use oteld_cluster::shard_map::{Member, ShardMap};
-use oteld_env::{Stage, Stages};
+use oteld_env::{Priority, Stage, Stages};
 use oteld_ids::{NodeId, ReplicaId};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{LeafRequest as WireRequest, Refusal, ShardEpoch};
@@ -42,6 +42,7 @@ const LAYOUT_TIMEOUT: Duration = Duration::from_millis(500);
 const SUSPECT_DURATION: Duration = Duration::from_secs(5);
 
 /// Distributes a query to the storage nodes and collects their results.
+#[derive(Clone)]
 pub struct FanOut {
     stages: Arc<Stages>,
     view: ClusterView,
@@ -50,7 +51,8 @@ pub struct FanOut {
     local: Arc<OnceLock<StorageParts>>,
     limits: Limits,
     memory: Arc<QueryMemory>,
-    suspects: Mutex<BTreeMap<NodeId, (Suspicion, Instant)>>,
+    applies_quotas: bool,
+    suspects: Arc<Mutex<BTreeMap<NodeId, (Suspicion, Instant)>>>,
 }
 
 /// Reason why a node is deprioritized for queries, least severe first.
@@ -116,7 +118,26 @@ impl FanOut {
         limits: Limits,
     ) -> Self {
         let memory = Arc::new(QueryMemory::new("query.memory_bytes_max", limits.memory_bytes_max));
-        FanOut { stages, view, connections, local, limits, memory, suspects: Mutex::default() }
+        FanOut {
+            stages,
+            view,
+            connections,
+            local,
+            limits,
+            memory,
+            applies_quotas: true,
+            suspects: Arc::default(),
+        }
+    }
+
+    /// Returns a client for oteld's own queries, which a tenant's limits must not stall.
+    #[must_use]
+    pub fn without_quotas(&self) -> Self {
+        FanOut { applies_quotas: false, ..self.clone() }
+    }
+
+    fn memory_limit(&self, tenant: &Tenant) -> Option<u64> {
+        self.view.state().policies.quota(&tenant.0).query_memory_bytes.filter(|_| self.applies_quotas)
     }
 
     /// Returns the memory pool for query results on this front node.
@@ -374,8 +395,12 @@ impl FanOut {
 
 #[async_trait]
 impl LeafClient for FanOut {
-    fn budget(&self) -> Arc<ScanBudget> {
-        Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, self.memory.clone()))
+    fn budget(&self, tenant: &Tenant) -> Arc<ScanBudget> {
+        Arc::new(ScanBudget::with_memory(
+            u64::MAX,
+            u64::MAX,
+            self.memory.share(tenant, self.memory_limit(tenant)),
+        ))
     }
 
     fn layout_start_unix_nano(&self, time_unix_nano: u64) -> u64 {
@@ -415,13 +440,16 @@ impl LeafClient for FanOut {
                 format!("cannot serialize the storage node query: {error}"),
             )
         };
+        let (tenant_memory_bytes_max, is_low_priority) =
+            (self.memory_limit(tenant), Priority::current() == Priority::Low);
+        let limits = Limits { tenant_memory_bytes_max, is_low_priority, ..self.limits.clone() };
         let wire = WireRequest {
             envelope: None,
             tenant: tenant.0.to_string(),
             eventual: options.eventual,
             timeout_ms: 0,
             request: Bytes::from(rmp_serde::to_vec_named(&request).map_err(internal)?),
-            limits: Bytes::from(rmp_serde::to_vec_named(&self.limits).map_err(internal)?),
+            limits: Bytes::from(rmp_serde::to_vec_named(&limits).map_err(internal)?),
             complete_ms_max: 0,
             may_divide: true,
             may_lack: false,
@@ -438,7 +466,7 @@ impl LeafClient for FanOut {
             complete_wait: READ_BARRIER_TIMEOUT,
             ..RetryState::default()
         };
-        let budget = self.budget();
+        let budget = self.budget(tenant);
         let mut answer = LeafResponses { budget: budget.clone(), ..LeafResponses::default() };
         let mut exhausted = Vec::new();
         while !pending.shards.is_empty() {

@@ -48,9 +48,9 @@ pub trait LeafClient: Send + Sync {
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError>;
 
-    /// Creates a budget in the front's memory pool. A query that reads no rows needs one too. The default is
-    /// for tests and has no limit.
-    fn budget(&self) -> Arc<ScanBudget> {
+    /// Creates a budget in the tenant's share of the front's memory pool. A query that reads no rows needs one too.
+    /// The default is for tests and has no limit.
+    fn budget(&self, _tenant: &Tenant) -> Arc<ScanBudget> {
         Arc::default()
     }
 

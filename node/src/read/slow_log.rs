@@ -78,6 +78,11 @@ impl Drop for Entry<'_> {
         };
         let (query, start, end) =
             (take(&["query", "q", "match[]"]), take(&["start"]), take(&["end", "time"]));
+        // oteld ignores credentials in parameters, but clients send them.
+        let is_secret = |name: &str| {
+            ["token", "key", "secret", "password", "auth"].iter().any(|word| name.contains(word))
+        };
+        pairs.retain(|(name, _)| !is_secret(&name.to_ascii_lowercase()));
         let parameters: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let stages = profile.stages.iter().map(|stage| format!("{}={}", stage.name, stage.elapsed_us / 1000));
         let slowest = profile.leaves.iter().max_by_key(|call| call.elapsed_us);

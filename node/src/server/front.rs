@@ -17,6 +17,7 @@ use crate::derived::rollups::RollupWriter;
 use crate::derived::sampling::{SamplingCounters, SamplingTasks};
 use crate::derived::statistics::StatisticsWriter;
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
+use crate::quota::{QuotaOptions, Tenants};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
@@ -24,10 +25,9 @@ use crate::read::slow_log::SlowLog;
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
 use crate::write::head_sampling::HeadSampler;
-use crate::write::receive::{EventTimes, ReceiveState, grpc_routes, http_router, remote_write_router};
-use crate::write::remote_sampling;
+use crate::write::receive::{EventTimes, ReceiveState};
 use crate::write::replicate::Replicator;
-use crate::write::restore::{self, Restore};
+use crate::write::restore::Restore;
 use crate::write::retry_detection::{KnownFronts, RetryDetector};
 use oteld_ingest::admit::{Admission, AdmitOptions};
 
@@ -92,6 +92,7 @@ impl Front {
             future_max: config.ingest.clock_skew_max,
         });
         receive.origins = config.ingest.cors_origins.clone().into();
+        receive.tenants = Arc::new(Tenants::new(view.changes(), quota_options(env, config)));
         let head_sampler = Arc::new(HeadSampler::new(view.clone()));
         receive.sampler = Some(head_sampler.clone());
         let fan_out =
@@ -99,12 +100,15 @@ impl Front {
         let query_memory = fan_out.memory().clone();
         let read = ReadState {
             env: env.clone(),
-            leaf_client: Arc::new(fan_out),
+            leaf_client: Arc::new(fan_out.clone()),
             limits: Arc::new(config.query.limits()),
             results: Arc::new(ResultCache::new(config.query.cache_bytes_max)),
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
-        let data = DataAccess { read: read.clone(), ingest };
+        let data = DataAccess {
+            read: ReadState { leaf_client: Arc::new(fan_out.without_quotas()), ..read.clone() },
+            ingest,
+        };
         let (interval, counters) = (config.statistics.interval, Arc::default());
         let statistics = StatisticsWriter { data: data.clone(), interval, counters };
         let (name, interval) = (config.node.name.clone(), config.rollups.interval);
@@ -130,8 +134,12 @@ impl Front {
         env: &Env,
         config: &Config,
         gatherer: &Gatherer,
+        peers: &Peers,
         stop: &CancellationToken,
     ) {
+        let tenants =
+            self.receive.tenants.clone().run(config.node.name.clone(), peers.clone(), env.tasks.clone());
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(tenants));
         let sampling = SamplingTasks {
             data: self.statistics.data.clone(),
             view: self.view.clone(),
@@ -155,23 +163,19 @@ impl Front {
         Arc::new(move |request| repeats.handle_claim(request))
     }
 
-    /// Returns the OTLP/gRPC routes.
-    pub(super) fn grpc(&self) -> Router {
-        grpc_routes(self.receive.clone())
-    }
-
-    /// Returns the OTLP/HTTP and remote sampling routes.
-    pub(super) fn http(&self) -> Router {
-        http_router(self.receive.clone()).merge(remote_sampling::router(self.view.clone()))
-    }
-
-    /// Returns the routes for the query APIs (with tracing), Prometheus remote write, restore and remote sampling.
+    /// Returns the routes of the query APIs, with tracing.
     pub(super) fn queries(&self) -> Router {
-        let queries =
-            http::router(self.read.clone(), self.slow_log.clone()).layer(axum::middleware::from_fn(traced));
-        queries
-            .merge(remote_write_router(self.receive.clone()))
-            .merge(restore::router(self.restore.clone()))
-            .merge(remote_sampling::router(self.view.clone()))
+        let queries = http::router(self.read.clone(), self.slow_log.clone(), self.receive.tenants.clone());
+        queries.route_layer(axum::middleware::from_fn(traced))
+    }
+}
+
+fn quota_options(env: &Env, config: &Config) -> QuotaOptions {
+    QuotaOptions {
+        cores: env.tasks.parallelism(),
+        queries_max: config.query.concurrency_max,
+        waiting_bytes_max: config.ingest.memory_bytes_max / 8,
+        write_wait_max: config.ingest.timeout / 2,
+        pacing_interval: config.tenants.pacing_interval,
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP/1 and HTTP/2 server with a connection limit, on top of the `Env` network abstraction.
+//! HTTP/1 and HTTP/2 server with TLS and a connection limit, on top of the `Env` network abstraction.
 
 use std::convert::Infallible;
 use std::io;
@@ -15,12 +15,15 @@ use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use oteld_env::{Conn, Env};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 use tracing::{debug, warn};
 
 use super::connections::{ConnectionPermit, Connections};
+use crate::auth::AuditLog;
+use crate::tls::{Audience, Tls};
 use crate::write::retry_detection::ClientConnection;
 
 /// Backoff after a failed `accept`, usually from file descriptor exhaustion. Prevents a busy loop.
@@ -36,6 +39,39 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time allowed for an evicted connection to shut down gracefully.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time allowed for a TLS handshake, from the connection's start.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The TLS settings of a listener.
+#[derive(Clone)]
+pub struct ListenerTls {
+    pub tls: Arc<Tls>,
+    pub audience: Audience,
+    /// Serves the connections that do not start a handshake.
+    pub plaintext: Router,
+    pub audit: AuditLog,
+}
+
+impl ListenerTls {
+    /// Performs the handshake if the client starts one. Returns the connection and its routes; `None` after a failure.
+    async fn negotiate(
+        self,
+        conn: Conn,
+        client: SocketAddr,
+        listener: &str,
+        router: Router,
+    ) -> Option<(Conn, Router)> {
+        if !conn.starts_tls().await.ok()? {
+            return Some((conn, self.plaintext));
+        }
+        let accepted = self.tls.accept(self.audience, conn).await;
+        Some((
+            accepted.inspect_err(|error| self.audit.handshake_failed(listener, client, error)).ok()?,
+            router,
+        ))
+    }
+}
+
 /// Serves `router` on `address` until `stop` is cancelled. Returns the bound address and a task that ends
 /// once all connections have closed.
 ///
@@ -45,6 +81,7 @@ pub async fn serve(
     env: &Env,
     address: &str,
     router: Router,
+    tls: Option<ListenerTls>,
     connections: Arc<Connections>,
     stop: CancellationToken,
 ) -> io::Result<(SocketAddr, tokio::task::JoinHandle<()>)> {
@@ -54,10 +91,22 @@ pub async fn serve(
     let task = env.tasks.spawn(async move {
         while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
             match accepted {
-                Ok((conn, _)) => {
+                Ok((conn, client)) => {
                     let Some(place) = connections.admit() else { continue };
-                    let served = serve_connection(conn, router.clone(), place, stop.clone());
-                    tasks.spawn(serving.track_future(served));
+                    let (router, tls, stop, what) = (router.clone(), tls.clone(), stop.clone(), connections.what);
+                    tasks.spawn(serving.track_future(async move {
+                        let negotiated = match tls {
+                            None => Some((conn, router)),
+                            Some(tls) => tokio::select! {
+                                done = timeout(HANDSHAKE_TIMEOUT, tls.negotiate(conn, client, what, router)) => done.ok().flatten(),
+                                () = place.evicted() => None,
+                                () = stop.cancelled() => None,
+                            },
+                        };
+                        if let Some((conn, router)) = negotiated {
+                            serve_connection(conn, client, router, place, stop).await;
+                        }
+                    }));
                 }
                 Err(error) => {
                     warn!(%error, %local, "cannot accept a connection");
@@ -73,7 +122,13 @@ pub async fn serve(
 }
 
 /// Serves a connection until it closes, times out or is evicted, or the node stops.
-async fn serve_connection(conn: Conn, router: Router, place: ConnectionPermit, stop: CancellationToken) {
+async fn serve_connection(
+    conn: Conn,
+    address: SocketAddr,
+    router: Router,
+    place: ConnectionPermit,
+    stop: CancellationToken,
+) {
     let place = Arc::new(place);
     let (started, client) = (place.clone(), Arc::new(ClientConnection::default()));
     let answered = client.clone();
@@ -81,6 +136,7 @@ async fn serve_connection(conn: Conn, router: Router, place: ConnectionPermit, s
         let (mut router, guard) = (router.clone(), started.request());
         let on_connection = client.request(request.version() == Version::HTTP_2);
         request.extensions_mut().insert(on_connection);
+        request.extensions_mut().insert(address);
         async move {
             let response: Response<Body> = router.call(request).await?;
             // The request stays in flight until its response is sent or dropped.

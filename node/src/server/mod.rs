@@ -5,10 +5,12 @@ pub mod listener;
 pub mod health;
 mod cluster_metrics;
 mod node_metrics;
+mod tenant_metrics;
 mod front;
 mod not_found;
 mod readiness;
 mod routes;
+mod security;
 mod startup;
 
 use std::io;
@@ -31,10 +33,11 @@ use tracing::{info, warn};
 use self::front::Front;
 use self::health::Readiness;
 use self::node_metrics::NodeMetrics;
+use self::security::Security;
 use self::startup::Startup;
 use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
-use crate::config::{Config, Role};
+use crate::config::{Config, ConfigError, Role};
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::FailureDetector;
 use crate::storage::join;
@@ -49,6 +52,8 @@ const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fro
 
 #[derive(Debug, Error)]
 pub enum StartError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     #[error("cannot listen on {address} for {what}: {error}; `{key}` sets the address")]
     Listen { what: &'static str, key: &'static str, address: String, error: io::Error },
     #[error("cannot open the store: {0}")]
@@ -64,6 +69,7 @@ pub struct Addresses {
     pub otlp_grpc: Option<SocketAddr>,
     pub otlp_http: Option<SocketAddr>,
     pub query: Option<SocketAddr>,
+    pub admin: Option<SocketAddr>,
 }
 
 /// A running node.
@@ -76,6 +82,8 @@ pub struct Node {
     env: Env,
     readiness: watch::Receiver<Readiness>,
     stop: CancellationToken,
+    security: Arc<Security>,
+    client_routes: Vec<(SocketAddr, axum::Router)>,
     servers: Vec<JoinHandle<()>>,
 }
 
@@ -89,8 +97,10 @@ impl Node {
     /// Like [`Node::start`], but with the given Raft log backend.
     pub async fn start_on(env: Env, config: Config, log: MetaLog) -> Result<Node, StartError> {
         let config = Arc::new(config);
+        let security = Security::load(&env, &config)?;
+        let peer_tls = security.tls.as_ref().and_then(|tls| tls.for_peers());
         // Give each node its own stage timers, since a process may run several nodes.
-        let env = Env { stages: Arc::default(), ..env };
+        let env = Env { stages: Arc::default(), peer_tls, ..env };
         let store = match config.has(Role::Storage) {
             true => Some(join::open(&env, &config).await?),
             false => None,
@@ -107,7 +117,8 @@ impl Node {
         if let Some(front) = &front {
             front.restore.clean_up().await;
         }
-        let metrics = NodeMetrics::new(&env, &config, store.clone(), parts.clone(), front.clone());
+        let metrics =
+            NodeMetrics::new(&env, &config, store.clone(), parts.clone(), front.clone(), security.clone());
         let stop = CancellationToken::new();
         let (ready, readiness) = watch::channel(Err("starting".to_owned()));
         let mut node = Node {
@@ -119,6 +130,8 @@ impl Node {
             env: env.clone(),
             readiness: readiness.clone(),
             stop: stop.clone(),
+            security,
+            client_routes: Vec::new(),
             servers: Vec::new(),
         };
         let claims = front.as_ref().map(|front| front.claim_handler());
@@ -141,24 +154,29 @@ impl Node {
             metrics.own_status(),
             unreachable.clone(),
         );
-        if let Err(error) = node.listen(&env, service, front.as_deref(), gatherer.clone()).await {
+        if let Err(error) = node.listen(&view, service, front.as_deref(), gatherer.clone()).await {
             // Listeners that already started would keep the store open and locked.
             node.stop().await;
             return Err(error);
         }
-        if config.has(Role::Meta) {
-            let refresh = metrics.cluster().refresh(gatherer.clone());
-            env.tasks.spawn(stop.clone().run_until_cancelled_owned(refresh));
-        }
-        front.iter().for_each(|front| front.spawn_tasks(&env, &config, &gatherer, &stop));
-        let asking = stop.clone();
-        env.tasks.spawn(async move {
-            asking.run_until_cancelled(detector.run()).await;
-        });
+        node.security.check_exposure(&config, node.addresses);
+        node.spawn_tasks(&gatherer, detector);
+        front.iter().for_each(|front| front.spawn_tasks(&env, &config, &gatherer, &peers, &stop));
         let start =
             Startup { env: env.clone(), config, store, meta, view, peers, parts, unreachable, stop, ready };
         env.tasks.spawn(start.run());
         Ok(node)
+    }
+
+    /// Starts the background tasks that do not depend on having joined the cluster.
+    fn spawn_tasks(&self, gatherer: &Gatherer, detector: FailureDetector) {
+        let Node { env, config, stop, .. } = self;
+        if config.has(Role::Meta) {
+            let refresh = self.metrics.cluster().refresh(gatherer.clone());
+            env.tasks.spawn(stop.clone().run_until_cancelled_owned(refresh));
+        }
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.security.clone().run()));
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(detector.run()));
     }
 
     pub fn name(&self) -> &str {
@@ -167,6 +185,11 @@ impl Node {
 
     pub fn addresses(&self) -> Addresses {
         self.addresses
+    }
+
+    /// The address and the routes of each client listener, so that a test can check the access rule of every route.
+    pub fn client_routes(&self) -> &[(SocketAddr, axum::Router)] {
+        &self.client_routes
     }
 
     /// The node's store; `None` without the storage role.
@@ -239,7 +262,7 @@ impl Node {
 
     /// Logs the addresses that the node listens on.
     pub fn announce(&self) {
-        let Addresses { node, otlp_grpc, otlp_http, query } = self.addresses;
+        let Addresses { node, otlp_grpc, otlp_http, query, admin } = self.addresses;
         let show = |address: Option<SocketAddr>| address.map_or("off".to_owned(), |a| a.to_string());
         info!(
             node = self.name(),
@@ -247,6 +270,9 @@ impl Node {
             otlp_grpc = show(otlp_grpc),
             otlp_http = show(otlp_http),
             query = show(query),
+            admin = show(admin.or(query)),
+            tls = self.config.tls.is_enabled(),
+            authentication = self.config.authenticates(),
             "listening"
         );
     }

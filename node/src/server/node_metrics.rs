@@ -23,6 +23,8 @@ use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 use crate::server::cluster_metrics::ClusterMetrics;
 use crate::server::connections::Connections;
 use crate::server::front::Front;
+use crate::server::security::Security;
+use crate::server::tenant_metrics;
 use crate::storage::service::StorageParts;
 use crate::telemetry::metrics::{Metric, MetricSource, to_text};
 use crate::telemetry::stages::StageCollector;
@@ -45,6 +47,7 @@ struct Inner {
     store: Option<Store>,
     parts: Arc<OnceLock<StorageParts>>,
     front: Option<Arc<Front>>,
+    security: Arc<Security>,
     cluster: ClusterMetrics,
     /// The sockets that the node listens on.
     sockets: Mutex<Vec<Arc<Connections>>>,
@@ -72,6 +75,7 @@ impl NodeMetrics {
         store: Option<Store>,
         parts: Arc<OnceLock<StorageParts>>,
         front: Option<Arc<Front>>,
+        security: Arc<Security>,
     ) -> Self {
         let (env, config) = (env.clone(), config.clone());
         let (cluster, sockets, accepted, segment_stats) = Default::default();
@@ -81,6 +85,7 @@ impl NodeMetrics {
             store,
             parts,
             front,
+            security,
             cluster,
             sockets,
             accepted,
@@ -128,7 +133,9 @@ impl Inner {
         let mut metrics = Vec::new();
         if let Some(front) = &self.front {
             front_metrics(front, &mut metrics);
+            tenant_metrics::append(&front.receive.tenants, &mut metrics);
         }
+        self.security.append_metrics(&mut metrics);
         if let Some(store) = &self.store {
             store_metrics(store, &mut metrics);
             object_store_metrics(store, &mut metrics);
@@ -191,6 +198,9 @@ impl Inner {
                 .collect(),
             throttled_writes: store.as_ref().map_or(0, |status| status.throttled_appends)
                 + self.front.as_ref().map_or(0, |front| front.receive.admission.snapshot().overloaded),
+            authenticates: self.config.authenticates(),
+            security_warnings: self.security.warnings(),
+            tenants: self.front.as_ref().map(|front| front.receive.tenants.usage()).unwrap_or_default(),
         }
     }
 
@@ -252,7 +262,12 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
             ("oteld.receive.body", "By", "Request bytes before decompression.", count.bytes_received),
             ("oteld.receive.items", "{item}", "Items acknowledged.", count.items_accepted),
             ("oteld.receive.items_rejected", "{item}", "Items rejected individually.", count.items_rejected),
-            ("oteld.receive.refused", "{request}", "Requests refused for size or memory.", count.refused),
+            (
+                "oteld.receive.refused",
+                "{request}",
+                "Requests refused for size, memory or rate.",
+                count.refused,
+            ),
             ("oteld.receive.invalid", "{request}", "Requests rejected as invalid.", count.invalid),
             (
                 "oteld.receive.replication_failures",

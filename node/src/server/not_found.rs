@@ -9,7 +9,7 @@ use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode, Uri};
 use serde_json::json;
 
-use crate::write::receive::body::drain;
+use crate::rejection::{DRAIN_BYTES_MAX, drain};
 
 const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n  /prometheus/api/v1/...   PromQL, for Grafana's Prometheus data source (URL http://HOST:PORT/prometheus)\
@@ -24,14 +24,11 @@ const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n\nThe query APIs and remote write are on nodes with the front role. OTLP goes to ports 4317 (gRPC) and 4318 (HTTP).\n";
 
 const OTLP_PATHS: &str = "This is oteld's OTLP/HTTP port. It accepts POST /v1/metrics, /v1/logs and /v1/traces, without \
-    a slash at the end; a client's endpoint setting is http://HOST:PORT, to which it adds these paths itself. Queries \
-    go to port 8081, and so does Prometheus remote write, to /api/v1/write.\n";
+    a slash at the end; a client's endpoint setting is http://HOST:PORT, to which it adds these paths itself. Prometheus \
+    remote write goes to /api/v1/write, and queries go to port 8081.\n";
 
 const GRPC_PORT: &str = "Request rejected: this oteld port accepts only gRPC. OTLP over HTTP goes to port 4318, \
     queries and Prometheus remote write (/api/v1/write) to port 8081.\n";
-
-/// Maximum bytes drained from a rejected request's body, so that the client gets to read the response.
-const REFUSED_BYTES_MAX: usize = 64 << 20;
 
 const SEND_OTLP: &str = "send OTLP to port 4317 (gRPC) or 4318 (HTTP)";
 
@@ -74,9 +71,27 @@ pub(super) async fn query_fallback(method: Method, uri: Uri) -> Response {
     }
 }
 
+/// Handles the admin API's paths on the query port, if the admin API has its own listener.
+pub(super) async fn admin_elsewhere() -> Response {
+    (StatusCode::NOT_FOUND, "the admin API is not served on this port: connect to `listen.admin`\n")
+        .into_response()
+}
+
+/// Handles unknown paths on the admin port.
+pub(super) async fn admin_fallback(uri: Uri) -> Response {
+    let text =
+        format!("no endpoint at {}: this is oteld's admin port; queries go to `listen.query`\n", uri.path());
+    (StatusCode::NOT_FOUND, text).into_response()
+}
+
 /// Handles unknown paths on the OTLP/HTTP port.
 pub(super) async fn otlp_fallback(uri: Uri) -> Response {
     (StatusCode::NOT_FOUND, format!("no endpoint at {}\n\n{OTLP_PATHS}", uri.path())).into_response()
+}
+
+/// Handles unknown methods on the OTLP/gRPC port.
+pub(super) async fn grpc_fallback() -> Response {
+    tonic::Status::unimplemented("").into_http()
 }
 
 /// Rejects non-gRPC POST requests. gRPC responds to unknown methods with HTTP 200, which other clients would
@@ -88,7 +103,7 @@ pub(super) async fn require_grpc(request: Request, next: Next) -> Response {
     {
         return next.run(request).await;
     }
-    drain(&mut request.into_body(), REFUSED_BYTES_MAX).await;
+    drain(&mut request.into_body(), DRAIN_BYTES_MAX).await;
     (StatusCode::UNSUPPORTED_MEDIA_TYPE, GRPC_PORT).into_response()
 }
 

@@ -1,61 +1,88 @@
-//! Assigns routes to the node's listeners, and binds them.
+//! Assigns routes and their scopes to the node's listeners, and binds them.
 
 use std::net::SocketAddr;
 
 use axum::middleware::from_fn;
-use axum::routing::get;
+use axum::routing::{any, get};
 use axum::{Json, Router};
 use oteld_client::data::OPENAPI_PATH;
 use oteld_client::openapi;
-use oteld_env::Env;
+use oteld_policy::Scope;
 
 use super::connections::{self, Connections};
 use super::front::Front;
-use super::{Node, StartError, health, listener, not_found};
+use super::listener::{self, ListenerTls};
+use super::{Addresses, Node, StartError, health, not_found};
+use crate::admin;
 use crate::admin::gather::Gatherer;
+use crate::auth::{Routes, tls_required};
+use crate::cluster_view::ClusterView;
 use crate::storage::service::NodeService;
+use crate::tls::Audience;
+use crate::write::receive::{cors, grpc_routes, http_router, remote_write_router};
+use crate::write::{remote_sampling, restore};
+
+const NODE_LISTENER: &str = "listen.node";
 
 impl Node {
     /// Binds all listeners enabled by the node's roles and configuration.
     pub(super) async fn listen(
         &mut self,
-        env: &Env,
+        view: &ClusterView,
         service: NodeService,
         front: Option<&Front>,
         gatherer: Gatherer,
     ) -> Result<(), StartError> {
-        let config = self.config.clone();
-        let between_nodes = health::grpc(env, self.readiness.clone())
-            .add_service(self.meta.service())
-            .add_service(service.into_server())
-            .into_axum_router()
-            .layer(from_fn(not_found::require_grpc));
-        let listen = &config.listen;
-        self.addresses.node =
-            self.serve(env, "other nodes", "listen.node", &listen.node, between_nodes).await?;
-        let mut queries = health::router(self.readiness.clone())
-            .route(OPENAPI_PATH, get(async || Json(openapi::document())))
-            .merge(self.metrics.router())
-            .merge(crate::admin::http::router(gatherer));
-        if let Some(front) = front {
-            // The health routes include the fallback that returns a gRPC status for unknown methods.
-            let grpc = health::grpc(env, self.readiness.clone()).into_axum_router().merge(front.grpc());
-            let grpc = grpc.layer(from_fn(not_found::require_grpc));
-            self.addresses.otlp_grpc =
-                self.serve(env, "OTLP/gRPC", "listen.otlp_grpc", &listen.otlp_grpc, grpc).await?;
-            let http = front.http().fallback(not_found::otlp_fallback);
-            self.addresses.otlp_http =
-                self.serve(env, "OTLP/HTTP", "listen.otlp_http", &listen.otlp_http, http).await?;
-            queries = queries.merge(front.queries());
+        let (listen, mut bound) = (self.config.listen.clone(), Addresses::default());
+        let grpc_health = health::grpc(&self.env, self.readiness.clone());
+        let between_nodes =
+            grpc_health.clone().add_service(self.meta.service()).add_service(service.into_server());
+        let between_nodes = between_nodes.into_axum_router().layer(from_fn(not_found::require_grpc));
+        bound.node = self.serve("other nodes", NODE_LISTENER, &listen.node, between_nodes).await?;
+
+        let empty = Routes::new(self.security.auth.clone(), view.clone());
+        let common = (empty.clone())
+            .public(
+                health::router(self.readiness.clone())
+                    .route(OPENAPI_PATH, get(async || Json(openapi::document()))),
+            )
+            .allow(Scope::Monitor, self.metrics.router());
+        let with_admin = |routes: Routes| {
+            let restore = front.map(|front| restore::router(front.restore.clone())).unwrap_or_default();
+            (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
+                .allow(Scope::Admin, admin::http::router(gatherer.clone()).merge(restore))
+        };
+        let mut queries = if listen.admin.is_empty() {
+            with_admin(common)
+        } else {
+            let admin = with_admin(common.clone()).finish(not_found::admin_fallback);
+            bound.admin = self.serve("administration", "listen.admin", &listen.admin, admin).await?;
+            common.public(Router::new().route("/api/v1/admin/{*path}", any(not_found::admin_elsewhere)))
+        };
+        if let Some(front @ Front { receive, .. }) = front {
+            let with_senders = |routes: Routes| {
+                (routes.allow(Scope::Write, remote_write_router(receive.clone())))
+                    .allow(Scope::Sampling, remote_sampling::router(view.clone()))
+            };
+            let grpc = empty
+                .clone()
+                .public(grpc_health.into_axum_router())
+                .allow(Scope::Write, grpc_routes(receive.clone()));
+            let grpc = grpc.finish(not_found::grpc_fallback).layer(from_fn(not_found::require_grpc));
+            bound.otlp_grpc = self.serve("OTLP/gRPC", "listen.otlp_grpc", &listen.otlp_grpc, grpc).await?;
+            let http = empty.allow(Scope::Write, http_router(receive.clone())).cors(cors(&receive.origins));
+            let http = with_senders(http).finish(not_found::otlp_fallback);
+            bound.otlp_http = self.serve("OTLP/HTTP", "listen.otlp_http", &listen.otlp_http, http).await?;
+            queries = with_senders(queries).allow(Scope::Read, front.queries());
         }
-        let queries = queries.fallback(not_found::query_fallback);
-        self.addresses.query = self.serve(env, "queries", "listen.query", &listen.query, queries).await?;
+        let queries = queries.finish(not_found::query_fallback);
+        bound.query = self.serve("queries", "listen.query", &listen.query, queries).await?;
+        self.addresses = bound;
         Ok(())
     }
 
     async fn serve(
         &mut self,
-        env: &Env,
         what: &'static str,
         key: &'static str,
         address: &str,
@@ -70,10 +97,21 @@ impl Node {
         };
         let connections = Connections::new(what, max);
         self.metrics.watch(connections.clone());
-        let served = listener::serve(env, address, router, connections, self.stop.clone()).await;
+        let audience = if key == NODE_LISTENER { Audience::Nodes } else { Audience::Clients };
+        let tls = self.security.tls.clone().map(|tls| {
+            // Container probes cannot present certificates.
+            let probes = || health::router(self.readiness.clone()).fallback(tls_required);
+            let plaintext = if tls.is_required(audience) { probes() } else { router.clone() };
+            ListenerTls { tls, audience, plaintext, audit: self.security.auth.audit.clone() }
+        });
+        let served =
+            listener::serve(&self.env, address, router.clone(), tls, connections, self.stop.clone()).await;
         let (local, task) =
             served.map_err(|error| StartError::Listen { what, key, address: address.to_owned(), error })?;
         self.servers.push(task);
+        if audience == Audience::Clients {
+            self.client_routes.push((local, router));
+        }
         Ok(Some(local))
     }
 }

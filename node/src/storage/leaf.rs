@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use oteld_env::{Env, Stage};
+use oteld_env::{Env, Priority, Stage};
 use oteld_proto::node::refusal::Reason;
 use oteld_proto::node::{LeafRequest, Refusal};
 use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
@@ -27,6 +27,12 @@ pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
     caches: Arc<LeafCaches>,
+    /// By [`Priority`], so that a query never waits for the scans of a noisy tenant.
+    permits: [ScanPermits; 2],
+}
+
+#[derive(Clone)]
+struct ScanPermits {
     /// Permits that limit the number of concurrent scans.
     scans: Arc<Semaphore>,
     /// Permits for the extra cores that a query may use to scan in parallel.
@@ -63,14 +69,11 @@ impl Drop for CancelOnDrop {
 impl Leaf {
     pub fn new(env: Env, barrier: ReadBarrier) -> Self {
         let cores = env.tasks.parallelism();
-        let (scans, idle_cores) = (Semaphore::new(cores * SCANS_PER_CORE), Semaphore::new(cores - 1));
-        Leaf {
-            env,
-            barrier,
-            caches: Arc::default(),
-            scans: Arc::new(scans),
-            idle_cores: Arc::new(idle_cores),
-        }
+        let permits = std::array::from_fn(|_| ScanPermits {
+            scans: Arc::new(Semaphore::new(cores * SCANS_PER_CORE)),
+            idle_cores: Arc::new(Semaphore::new(cores - 1)),
+        });
+        Leaf { env, barrier, caches: Arc::default(), permits }
     }
 
     /// Executes this storage node's share of a query. The result covers all acknowledged writes unless the
@@ -104,7 +107,9 @@ impl Leaf {
         let tenant = Tenant::new(&request.tenant);
         let is_mixed_up = tenant != Tenant::default() && oteld_env::mutant("tenant-not-in-scope");
         let tenant = if is_mixed_up { Tenant::default() } else { tenant };
-        let memory = self.barrier.store.query_memory().clone();
+        let memory = self.barrier.store.query_memory().share(&tenant, limits.tenant_memory_bytes_max);
+        let priority = if limits.is_low_priority { Priority::Low } else { Priority::Normal };
+        let permits = &self.permits[priority as usize];
         let (rows_max, bytes_max) = (limits.rows_scanned_max, limits.bytes_scanned_max);
         let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
         let _cancel = CancelOnDrop(budget.clone());
@@ -114,14 +119,14 @@ impl Leaf {
             refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
         };
         // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
-        let place = timeout_at(deadline, self.scans.clone().acquire_owned()).await.map_err(timed_out)?;
+        let place = timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?;
         progress.enter("scan");
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
         let partitioning =
             if request.may_divide && !may_lack { query.partitioning() } else { Partitioning::None };
-        let (parts, _cores) = self.partition(&pin, &shards, partitioning);
+        let (parts, _cores) = Self::partition(&permits.idle_cores, &pin, &shards, partitioning);
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
             let (shared, budget, caches) = (shared.clone(), budget.clone(), self.caches.clone());
@@ -141,7 +146,7 @@ impl Leaf {
             })
         });
         // Wait for cancelled scans too. Otherwise their memory could make the client's next query fail.
-        let results = timeout_at(deadline, join_all(works)).await.map_err(timed_out)?;
+        let results = timeout_at(deadline, priority.scope(join_all(works))).await.map_err(timed_out)?;
         let errors = results.iter().filter_map(|result| result.as_ref().err());
         if let Some(error) = errors.min_by_key(|error| error.kind == QueryErrorKind::Cancelled) {
             return Err(self.refuse_failed_scan(error));
@@ -154,7 +159,7 @@ impl Leaf {
     /// Partitions a scan among the idle cores. Returns the partitions and the extra cores'
     /// permits.
     fn partition(
-        &self,
+        idle_cores: &Arc<Semaphore>,
         pin: &Pin,
         shards: &[Shard],
         partitioning: Partitioning,
@@ -164,8 +169,7 @@ impl Leaf {
         } else {
             0
         };
-        let cores: Vec<_> =
-            (0..more).map_while(|_| self.idle_cores.clone().try_acquire_owned().ok()).collect();
+        let cores: Vec<_> = (0..more).map_while(|_| idle_cores.clone().try_acquire_owned().ok()).collect();
         let count = cores.len() + 1;
         let parts = (0..count).map(|index| match partitioning {
             Partitioning::ByLogPage => (pin.log_partition(index, count), shards.iter().copied().collect()),

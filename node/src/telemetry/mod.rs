@@ -5,6 +5,7 @@ pub mod metrics;
 pub mod requests;
 pub mod stages;
 mod delivery;
+mod transport;
 
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,12 +15,12 @@ use opentelemetry::KeyValue;
 use opentelemetry::metrics::{Meter, MeterProvider};
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_appender_tracing::layer::OpenTelemetryTracingBridge;
-use opentelemetry_otlp::{LogExporter, MetricExporter, SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{LogExporter, MetricExporter, SpanExporter};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::logs::SdkLoggerProvider;
 use opentelemetry_sdk::metrics::{PeriodicReader, SdkMeterProvider};
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
-use oteld_env::Stages;
+use oteld_env::{Env, Stages};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -27,7 +28,8 @@ use tracing_subscriber::{Layer, Registry};
 
 use self::delivery::MonitoredExporter;
 use self::metrics::{Kind, Metric};
-use crate::config::TelemetryConfig;
+use self::transport::Transport;
+use crate::config::Config;
 use crate::telemetry::metrics::MetricSource;
 
 /// Log filter applied unless `OTELD_LOG` is set. Silences openraft, which logs several errors per second for
@@ -50,19 +52,22 @@ struct Exporters {
 ///
 /// # Errors
 /// Fails if `OTELD_LOG` or the endpoint is invalid.
-pub fn start(config: &TelemetryConfig, service: &str, default_level: &str) -> Result<Telemetry, String> {
+pub fn start(env: &Env, config: &Config, service: &str, default_level: &str) -> Result<Telemetry, String> {
     let wanted = std::env::var("OTELD_LOG").unwrap_or_else(|_| format!("{default_level},{QUIET}"));
     let filter = wanted.parse::<Targets>().map_err(|error| format!("OTELD_LOG={wanted}: {error}"))?;
+    // A quieter log level must not silence the audit log by accident.
+    let filter =
+        if wanted.contains("audit=") { filter } else { filter.with_target("audit", tracing::Level::INFO) };
     let to_stderr = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         .with_filter(filter);
-    if config.endpoint.is_empty() {
+    if config.telemetry.endpoint.is_empty() {
         Registry::default().with(to_stderr).try_init().map_err(|error| error.to_string())?;
         return Ok(Telemetry { exporters: None });
     }
-    let exporters = Exporters::start(config, service)
-        .map_err(|error| format!("telemetry.endpoint {}: {error}", config.endpoint))?;
+    let exporters = Exporters::start(env, config, service)
+        .map_err(|error| format!("telemetry.endpoint {}: {error}", config.telemetry.endpoint))?;
     // Export only oteld's events: exporting the transport's logs would create a feedback loop.
     let own = || Targets::new().with_target("oteld", tracing::Level::INFO);
     let logs = OpenTelemetryTracingBridge::new(&exporters.loggers).with_filter(own());
@@ -139,24 +144,18 @@ fn register(meter: &Meter, metric: &Metric, node: Arc<str>, source: MetricSource
 }
 
 impl Exporters {
-    fn start(
-        config: &TelemetryConfig,
-        service: &str,
-    ) -> Result<Exporters, opentelemetry_otlp::ExporterBuildError> {
-        let endpoint = match config.endpoint.contains("://") {
-            true => config.endpoint.clone(),
-            false => format!("http://{}", config.endpoint),
-        };
+    fn start(env: &Env, config: &Config, service: &str) -> Result<Exporters, Box<dyn std::error::Error>> {
+        let transport = Transport::new(env, config)?;
         let resource = Resource::builder()
             .with_service_name("oteld")
             .with_attribute(KeyValue::new("service.instance.id", service.to_owned()))
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .build();
-        let metrics = MetricExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
-        let logs = LogExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
-        let spans = SpanExporter::builder().with_tonic().with_endpoint(&endpoint).build()?;
-        let interval = config.interval.max(Duration::from_millis(100));
-        let reader = PeriodicReader::builder(MonitoredExporter::new(metrics, &endpoint))
+        let metrics = transport.apply(MetricExporter::builder().with_tonic()).build()?;
+        let logs = transport.apply(LogExporter::builder().with_tonic()).build()?;
+        let spans = transport.apply(SpanExporter::builder().with_tonic()).build()?;
+        let interval = config.telemetry.interval.max(Duration::from_millis(100));
+        let reader = PeriodicReader::builder(MonitoredExporter::new(metrics, &config.telemetry.endpoint))
             .with_interval(interval)
             .build();
         Ok(Exporters {

@@ -1,6 +1,6 @@
 //! Serves sampling probabilities to SDKs, in the JSON form of Jaeger's `SamplingStrategyResponse`.
 
-use axum::extract::{Path, Query, State};
+use axum::extract::{Query, State};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use http::{StatusCode, Uri};
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cluster_view::ClusterView;
-use crate::tenancy::{RequestContext, parse_tenant, with_context};
+use crate::tenancy::RequestContext;
 
 /// Returns the routes. Some samplers cannot send headers, so the tenant may also be in the path.
 pub fn router(view: ClusterView) -> Router {
@@ -18,18 +18,16 @@ pub fn router(view: ClusterView) -> Router {
     for path in ["/sampling", "/api/sampling", "//sampling"] {
         router = router.route(path, get(serve)).route(&format!("/tenants/{{tenant}}{path}"), get(serve));
     }
-    with_context(router.with_state(view))
+    router.with_state(view)
 }
 
 async fn serve(
     State(view): State<ClusterView>,
     Extension(context): Extension<RequestContext>,
-    tenant: Option<Path<String>>,
     uri: Uri,
 ) -> Result<Json<Value>, (StatusCode, String)> {
-    let tenant = tenant.map_or_else(|| context.tenant(), |Path(name)| parse_tenant(&name));
     let (tenant, state) =
-        (tenant.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?, view.state());
+        (context.tenant().map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?, view.state());
     if state.cluster.is_none() {
         // After an error, an SDK keeps its last probabilities.
         return Err((

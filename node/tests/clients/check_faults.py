@@ -68,20 +68,15 @@ class Node:
             raise SystemExit(f"FAIL: {command}: {answer}")
         return answer
 
-    def count(self, metric):
-        """Sums all series of a metric on /metrics."""
-        lines = (self.queries.text("/metrics") or "").splitlines()
-        return sum(float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith((f"{metric} ", f"{metric}{{")))
-
 
 class Exporter:
     """An exporter process and the export results that it reports."""
 
-    def __init__(self, name, command):
+    def __init__(self, name, command, environment=None):
         self.name = name
         # Number of exports and acknowledgements per (signal, item).
         self.sent, self.stored = collections.Counter(), collections.Counter()
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment)
         self.reader = threading.Thread(target=self.read)
         self.reader.start()
 
@@ -102,17 +97,21 @@ class Exporter:
         self.reader.join()
 
 
-def exporters(node, options):
-    grpc, http = f"http://{node.grpc}", f"http://{node.http}"
-    python, javascript = [sys.executable, HERE / "exporter.py", "--name"], ["node", options.modules / "exporter.js"]
-    commands = {
+def sdk_commands(grpc, http, modules):
+    """Returns the commands of the Python and JavaScript exporters for two endpoint URLs, by name."""
+    python, javascript = [sys.executable, HERE / "exporter.py", "--name"], ["node", modules / "exporter.js"]
+    return {
         "python-grpc": [*python, "python-grpc", "--grpc", grpc],
         "python-http": [*python, "python-http", "--http", http],
         "javascript-grpc": [*javascript, "javascript-grpc", "grpc", grpc],
         "javascript-proto": [*javascript, "javascript-proto", "proto", http],
         "javascript-json": [*javascript, "javascript-json", "http", http],
-        "rust-grpc": [options.rust, "rust-grpc", grpc],
     }
+
+
+def exporters(node, options):
+    grpc, http = f"http://{node.grpc}", f"http://{node.http}"
+    commands = sdk_commands(grpc, http, options.modules) | {"rust-grpc": [options.rust, "rust-grpc", grpc]}
     return [Exporter(name, command) for name, command in commands.items()]
 
 
@@ -126,12 +125,12 @@ def fill(node):
 
 def overload(node, otelload):
     """Overloads the node while its disk is slow; returns whether it rejected requests."""
-    refused = node.count("oteld_receive_refused_total")
+    refused = node.queries.count("oteld_receive_refused_total")
     node.hurt(do="disk", fault="slow", on="sync", ms=1000, count=None)
     load = [otelload, "logs", "--endpoint", f"http://{node.grpc}", "--connections", "8", "--in-flight", "8"]
     output = subprocess.run([*load, "--duration", str(2 * FAULT_SECONDS)], capture_output=True, text=True, check=False)
     node.hurt(do="heal")
-    if node.count("oteld_receive_refused_total") > refused:
+    if node.queries.count("oteld_receive_refused_total") > refused:
         return True
     print(output.stdout, output.stderr)
     return False
@@ -159,16 +158,16 @@ def faults(node, options):
     time.sleep(CALM_SECONDS)
 
 
-def found(node, name):
+def found(queries, name):
     """Counts the items of an exporter that the query APIs return."""
     items = collections.Counter()
     last = {"start": int(time.time()) - 1800, "end": int(time.time()) + 60, "limit": 5000}
-    body = node.queries.get("/loki/api/v1/query_range", query=f'{{service_name="{name}"}}', **last)
+    body = queries.get("/loki/api/v1/query_range", query=f'{{service_name="{name}"}}', **last)
     for stream in body["data"]["result"]:
         items.update(("logs", line) for _, line, *_ in stream["values"])
-    traces = node.queries.get("/jaeger/api/traces", service=name, lookback="30m", limit=5000)
+    traces = queries.get("/jaeger/api/traces", service=name, lookback="30m", limit=5000)
     items.update(("traces", span["operationName"]) for trace in traces["data"] for span in trace["spans"])
-    body = node.queries.get("/prometheus/api/v1/query", query=f'items_total{{job="{name}"}}[30m]')
+    body = queries.get("/prometheus/api/v1/query", query=f'items_total{{job="{name}"}}[30m]')
     for series in body["data"]["result"]:
         items.update(("metrics", round(seconds * 1000)) for seconds, _ in series["values"])
     return items
@@ -207,7 +206,7 @@ def main():
                 program.finish()
             for program in programs:
                 program.wait()
-            wrong = sum(check(program, found(node, program.name)) for program in programs)
+            wrong = sum(check(program, found(node.queries, program.name)) for program in programs)
         finally:
             for program in programs:
                 program.process.kill()

@@ -40,7 +40,7 @@ class Checks:
     def report(self, oteld, summary):
         """Prints PASS with `summary`, or FAIL with the server's output. Returns the exit status."""
         if self.failed:
-            print(f"FAIL: {self.failed} checks\n--- output of oteld dev\n{oteld.output()}")
+            print(f"FAIL: {self.failed} checks\n--- output of oteld\n{oteld.output()}")
             return 1
         print(f"PASS: {summary}")
         return 0

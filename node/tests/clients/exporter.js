@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 // Emits logs, spans and a counter with the default OpenTelemetry JavaScript SDK until stdin closes.
 //
-//     exporter.js NAME http|proto|grpc http://host:port
+//     exporter.js NAME http|proto|grpc http[s]://host:port
 //
 // Prints each export's outcome in the format of exporter.py. Starts by logging one line twenty times, one record per
 // request: JavaScript's clock has millisecond resolution, so these requests are byte-identical.
@@ -48,7 +48,7 @@ async function main() {
   for (let n = 0; n < EQUAL_LINES; n += 1) {
     single.getLogger('exporter').emit({ severityNumber: SeverityNumber.INFO, body: `${name} again` });
   }
-  await single.forceFlush();
+  await Promise.allSettled([single.forceFlush()]);
 
   const logs = new LoggerProvider({
     resource,

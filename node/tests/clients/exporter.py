@@ -58,13 +58,13 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--name", required=True, help="service.name, also the prefix of every item")
     to = parser.add_mutually_exclusive_group(required=True)
-    to.add_argument("--grpc", help="OTLP/gRPC endpoint, http://host:port")
-    to.add_argument("--http", help="OTLP/HTTP endpoint, http://host:port")
+    to.add_argument("--grpc", help="OTLP/gRPC endpoint, http[s]://host:port")
+    to.add_argument("--http", help="OTLP/HTTP endpoint, http[s]://host:port")
     options = parser.parse_args()
     # Export failures are expected, so silence the SDK's logs.
     logging.disable(logging.CRITICAL)
     if options.grpc:
-        exporters = [kind(endpoint=options.grpc, insecure=True) for kind in (GrpcLogs, GrpcSpans, GrpcMetrics)]
+        exporters = [kind(endpoint=options.grpc) for kind in (GrpcLogs, GrpcSpans, GrpcMetrics)]
     else:
         kinds = [(HttpLogs, "logs"), (HttpSpans, "traces"), (HttpMetrics, "metrics")]
         exporters = [kind(endpoint=f"{options.http}/v1/{path}") for kind, path in kinds]

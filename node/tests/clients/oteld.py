@@ -73,18 +73,26 @@ def start_s3(work, bucket):
 
 
 class Queries:
-    """A client for the query APIs."""
+    """A client for the query APIs. `tls` is an `ssl.SSLContext`."""
 
-    def __init__(self, address):
-        self.address = address
+    def __init__(self, address, tls=None, token=None):
+        self.address, self.url = address, f"{'https' if tls else 'http'}://{address}"
+        self.opener = opener(tls)
+        if token:
+            self.opener.addheaders.append(("Authorization", f"Bearer {token}"))
 
     def text(self, path):
         """Returns the response body of a GET request, or `None` if the request fails."""
         try:
-            with opener().open(f"http://{self.address}{path}", timeout=30) as response:
+            with self.opener.open(f"{self.url}{path}", timeout=30) as response:
                 return response.read().decode()
         except OSError:
             return None
+
+    def count(self, metric):
+        """Sums all series of a metric on /metrics."""
+        lines = (self.text("/metrics") or "").splitlines()
+        return sum(float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith((f"{metric} ", f"{metric}{{")))
 
     def rows(self):
         """Returns the row count and hash of each shard of a single-node cluster."""
@@ -92,10 +100,10 @@ class Queries:
         return [(shard["replicas"][0]["rows"], shard["replicas"][0]["hash"]) for shard in shards]
 
     def get(self, path, **parameters):
-        url = f"http://{self.address}{path}?{urllib.parse.urlencode(parameters)}"
+        url = f"{self.url}{path}?{urllib.parse.urlencode(parameters)}"
         request = urllib.request.Request(url, headers={"Accept": "application/json"})
         try:
-            with opener().open(request, timeout=30) as response:
+            with self.opener.open(request, timeout=30) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             return {"status": error.code, "body": error.read().decode(errors="replace")}
@@ -108,9 +116,9 @@ class Queries:
         return [sample["value"][1] for sample in body["data"]["result"]]
 
 
-def opener():
+def opener(tls=None):
     """Returns a URL opener that bypasses proxies, because all servers are local."""
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    return urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
 
 
 def free_ports(count):

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests oteld with the unmodified OpenTelemetry SDKs for Python, JavaScript and Rust: round trips of every item type,
-# durability under faults, and exports from a browser. Also tests backup and tiering with an S3-compatible server, and
-# Prometheus remote write. Exit status: 0 passed, 1 failed.
+# durability under faults, TLS and tokens, and exports from a browser. Also tests backup and tiering with an S3-compatible
+# server, and Prometheus remote write. Exit status: 0 passed, 1 failed.
 #
 # Environment: OTELD_BINARIES   directory with oteld, otelctl, otelload and examples/exporter (default: built by cargo, dev profile)
 #              PROMETHEUS       Prometheus binary (default: skip the remote write test)
@@ -34,6 +34,8 @@ npm ci --prefix "$work/javascript" --ignore-scripts --no-audit --no-fund --logle
 "$venv/bin/python" "$here/check_history.py" --binaries "$binaries" --work "$work/history"
 "$venv/bin/python" "$here/check_faults.py" --oteld "$binaries/oteld" --otelload "$binaries/otelload" \
   --rust "$binaries/examples/exporter" --modules "$work/javascript"
+"$venv/bin/python" "$here/check_security.py" --binaries "$binaries" --modules "$work/javascript" \
+  --work "$work/security" ${PROMETHEUS:+--prometheus "$PROMETHEUS"}
 
 if [ -n "${PROMETHEUS:-}" ]; then
   "$venv/bin/python" "$here/check_prometheus.py" --oteld "$binaries/oteld" --prometheus "$PROMETHEUS" \

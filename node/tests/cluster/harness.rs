@@ -77,6 +77,12 @@ impl Node {
         std::fs::write(&self.config, text.replace("ingest: { ", &format!("ingest: {{ {setting}, "))).unwrap();
     }
 
+    /// Replaces text in the configuration for the node's next start.
+    pub(crate) fn reconfigure(&self, old: &str, new: &str) {
+        std::fs::write(&self.config, std::fs::read_to_string(&self.config).unwrap().replace(old, new))
+            .unwrap();
+    }
+
     /// Suspends the running node with SIGSTOP.
     pub(crate) fn freeze(&self) {
         self.process.as_ref().unwrap().freeze();
@@ -231,6 +237,13 @@ impl Cluster {
     /// Returns a client for the front with the 1-based index `number`.
     pub(crate) fn front(&self, number: usize) -> &Front {
         &self.fronts[number - 1].address
+    }
+
+    /// Returns the files of all nodes, including their logs, that contain `text`.
+    pub(crate) fn files_with(&self, text: &str) -> String {
+        let found =
+            std::process::Command::new("grep").args(["-rlF", text]).arg(self.dir.path()).output().unwrap();
+        String::from_utf8(found.stdout).unwrap()
     }
 
     /// All nodes: storage nodes, then fronts.

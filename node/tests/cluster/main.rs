@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "drives real processes from outside")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that fails says where")]
 
+mod access;
 mod answers;
 mod api;
 mod backup;
@@ -13,6 +14,7 @@ mod limits;
 mod membership;
 mod moves;
 mod objects;
+mod oidc;
 mod power;
 mod recovery;
 mod restart;
@@ -23,6 +25,8 @@ mod signals;
 mod statistics;
 mod status;
 mod tail;
+mod tenants;
+mod tls;
 mod upgrade;
 
 mod ctl;
@@ -31,5 +35,6 @@ mod load;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod process;
+mod secure;
 mod send;
 mod show;

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::dev::{Ports, terminate, until_ready};
 use crate::process::{PATIENCE, Process};
-use crate::send::{now, post};
+use crate::send::{Front, now, post};
 
 #[tokio::test]
 async fn lines_come_by_themselves() {
@@ -25,16 +25,7 @@ async fn lines_come_by_themselves() {
     };
     send("before").await;
 
-    let url = format!("{}/loki/api/v1/tail", front.query);
-    let request = front.http.get(url).query(&[("query", r#"{service_name="unknown_service"}"#)]);
-    let request = request
-        .header("connection", "Upgrade")
-        .header("upgrade", "websocket")
-        .header("sec-websocket-version", "13")
-        .header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
-    let answer = request.send().await.unwrap();
-    assert_eq!(answer.status(), 101);
-    let mut socket = answer.upgrade().await.unwrap();
+    let mut socket = open_tail(&front).await;
     let mut received = Vec::new();
     for line in ["before", "first", "second"] {
         if line != "before" {
@@ -54,4 +45,17 @@ async fn lines_come_by_themselves() {
     let mut rest = Vec::new();
     tokio::time::timeout(PATIENCE, socket.read_to_end(&mut rest)).await.expect("the tail ends").unwrap();
     terminate(process).await;
+}
+
+pub(crate) async fn open_tail(front: &Front) -> reqwest::Upgraded {
+    let url = format!("{}/loki/api/v1/tail", front.query);
+    let request = front.http.get(url).query(&[("query", r#"{service_name="unknown_service"}"#)]);
+    let request = request
+        .header("connection", "Upgrade")
+        .header("upgrade", "websocket")
+        .header("sec-websocket-version", "13")
+        .header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
+    let answer = request.send().await.unwrap();
+    assert_eq!(answer.status(), 101);
+    answer.upgrade().await.unwrap()
 }

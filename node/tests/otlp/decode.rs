@@ -20,7 +20,8 @@ fn decode(signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError>
 fn decode_cached(earlier: &[u8], message: &[u8]) -> Result<DecodedRequest, DecodeError> {
     let (admission, cache, tenant) =
         (Admission::new(AdmitOptions::default()), SeriesCache::new(1 << 20), Tenant::default());
-    let context = DecodeContext { tenant: &tenant, occurrence: REQUEST, series_cache: &cache };
+    let context =
+        DecodeContext { redactor: None, tenant: &tenant, occurrence: REQUEST, series_cache: &cache };
     let decode = |message| decode_protobuf(Signal::Metrics, context, message, &mut admission.ticket());
     for DecodedRequest { rows, .. } in
         [earlier, message].into_iter().filter_map(|message| decode(message).ok())

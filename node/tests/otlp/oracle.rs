@@ -20,6 +20,7 @@ use prost::Message;
 /// Calls `decode` for the default tenant, with a disabled series cache.
 pub(crate) fn uncached<T>(decode: impl FnOnce(DecodeContext<'_>) -> T) -> T {
     decode(DecodeContext {
+        redactor: None,
         tenant: &Tenant::default(),
         occurrence: REQUEST,
         series_cache: &SeriesCache::new(0),

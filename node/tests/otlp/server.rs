@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use oteld::write::receive::{ReceiveOptions, ReceiveState, grpc_routes, http_router, remote_write_router};
+use oteld::write::receive::{
+    ReceiveOptions, ReceiveState, cors, grpc_routes, http_router, remote_write_router,
+};
 use oteld::write::{Ingest, WriteError, WriteOutcome, WriteRequest};
 use oteld_env::Tasks;
 use oteld_ingest::admit::{Admission, AdmitOptions};
@@ -67,8 +69,11 @@ impl Server {
         state.origins = origins.iter().map(ToString::to_string).collect();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let router = http_router(state.clone()).merge(grpc_routes(state.clone()));
-        let router = router.merge(remote_write_router(state.clone()));
+        let router = cors(&state.origins)
+            .into_iter()
+            .fold(http_router(state.clone()), axum::Router::route_layer)
+            .merge(grpc_routes(state.clone()));
+        let router = oteld::tenancy::with_context(router.merge(remote_write_router(state.clone())));
         tokio::spawn(async move { axum::serve(listener, router).await });
         Server { ingest, state, addr }
     }

@@ -68,8 +68,14 @@ impl CacheMiss {
 pub(super) struct CachedList {
     pub(super) definition: Arc<Definition>,
     tenant: Tenant,
-    /// The fingerprint and the routing hash of each series.
-    series: Box<[(Fingerprint, u64)]>,
+    series: Box<[CachedSeries]>,
+}
+
+#[derive(Debug, PartialEq)]
+struct CachedSeries {
+    fingerprint: Fingerprint,
+    route: u64,
+    short_id: u64,
 }
 
 impl CachedList {
@@ -95,7 +101,16 @@ impl SeriesRef {
     pub fn route(&self, router: &mut SeriesRouter<'_>) -> u64 {
         match &self.0 {
             Reference::Decoded(series, _) => router.route(series),
-            Reference::Cached(list, position) => list.series[*position as usize].1,
+            Reference::Cached(list, position) => list.series[*position as usize].route,
+        }
+    }
+
+    /// Returns the low 64 bits of the series id.
+    #[inline]
+    pub fn short_id(&self) -> u64 {
+        match &self.0 {
+            Reference::Decoded(series, _) => series.id.0 as u64,
+            Reference::Cached(list, position) => list.series[*position as usize].short_id,
         }
     }
 }
@@ -146,7 +161,7 @@ impl State {
     fn find(&self, tenant: &Tenant, fingerprint: Fingerprint) -> Option<(&Arc<CachedList>, u32)> {
         let is_match = |handle: &u32| {
             let (list, position) = resolve(&self.lists, *handle);
-            list.series[position as usize].0 == fingerprint && list.tenant == *tenant
+            list.series[position as usize].fingerprint == fingerprint && list.tenant == *tenant
         };
         let handle = self.handles.find(self.hasher.hash_one(fingerprint), is_match)?;
         Some(resolve(&self.lists, *handle))
@@ -157,12 +172,12 @@ impl State {
         self.lists.push(list.clone());
         self.bytes += LIST_OVERHEAD_BYTES + list.definition.bytes.len();
         self.bytes += size_of_val(&*list.series) + HANDLE_BYTES * list.len();
-        for (position, (fingerprint, _)) in (0..).zip(&list.series) {
+        for (position, CachedSeries { fingerprint, .. }) in (0..).zip(&list.series) {
             // A concurrent request may have defined the same series.
             if self.find(&list.tenant, *fingerprint).is_none() {
                 let rehash = |handle: &u32| {
                     let (list, position) = resolve(&self.lists, *handle);
-                    self.hasher.hash_one(list.series[position as usize].0)
+                    self.hasher.hash_one(list.series[position as usize].fingerprint)
                 };
                 self.handles.insert_unique(self.hasher.hash_one(fingerprint), first + position, rehash);
             }
@@ -178,7 +193,7 @@ impl SeriesCache {
 
     /// Starts the lookups of one request.
     pub fn lookup<'a>(&'a self, tenant: &'a Tenant) -> SeriesLookup<'a> {
-        SeriesLookup { cache: self, tenant, last: None, count: 0 }
+        SeriesLookup { cache: self, tenant, last: None, count: 0, salt: 0 }
     }
 
     /// Returns the number of cached series, and their estimated memory usage in bytes.
@@ -259,7 +274,8 @@ fn build_list(
         }
         positions.push(*numbers.entry(miss.fingerprint).or_insert_with(|| {
             table.push(decoded);
-            series.push((miss.fingerprint, router.route(decoded)));
+            let (route, short_id) = (router.route(decoded), row.series.short_id());
+            series.push(CachedSeries { fingerprint: miss.fingerprint, route, short_id });
             series.len() as u32 - 1
         }));
     }
@@ -275,19 +291,26 @@ pub struct SeriesLookup<'a> {
     /// The list and position of the latest hit.
     last: Option<(Arc<CachedList>, u32)>,
     count: u32,
+    salt: u64,
 }
 
 impl SeriesLookup<'_> {
+    /// Finds only the series that were cached with the same `salt`, which identifies the rules for decoding a key.
+    #[must_use]
+    pub fn with_salt(self, salt: u64) -> Self {
+        SeriesLookup { salt, ..self }
+    }
+
     /// Finds the series that `key` describes. Equal keys must decode to equal series. Does not allocate.
     #[inline]
     pub fn find(&mut self, key: &[u8]) -> Result<SeriesRef, CacheMiss> {
         let hash = xxh3_128(key);
-        let fingerprint = [hash as u64, (hash >> 64) as u64];
+        let fingerprint = [hash as u64 ^ self.salt, (hash >> 64) as u64];
         self.count += 1;
         // Senders repeat their order, so the next series of the list is usually right. That avoids the lock and
         // two cache misses.
         if let Some((list, position)) = &mut self.last
-            && list.series.get(*position as usize + 1).is_some_and(|(next, _)| *next == fingerprint)
+            && list.series.get(*position as usize + 1).is_some_and(|next| next.fingerprint == fingerprint)
         {
             *position += 1;
             return Ok(SeriesRef(Reference::Cached(list.clone(), *position)));

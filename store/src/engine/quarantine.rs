@@ -157,6 +157,7 @@ mod tests {
             random: random.clone(),
             disk: Arc::new(disk.clone()),
             net: Net::Tcp,
+            peer_tls: None,
             tasks: Tasks::inline(),
             stages: Arc::default(),
             objects: ObjectStores::default(),

@@ -1,9 +1,13 @@
 //! Resource limits and usage accounting for scans.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::{Profile, ScanError};
+use crate::model::Tenant;
 
 /// Memory pool shared by all queries on a storage node or front node. Accounts for their intermediate and
 /// final results.
@@ -13,11 +17,49 @@ pub struct QueryMemory {
     setting: &'static str,
     bytes_max: u64,
     bytes: AtomicU64,
+    /// The node's pool, if this is a tenant's share of it.
+    parent: Option<Arc<QueryMemory>>,
+    /// The shares that running queries use, by tenant and limit.
+    shares: Mutex<BTreeMap<(Tenant, u64), Weak<QueryMemory>>>,
 }
 
 impl QueryMemory {
     pub fn new(setting: &'static str, bytes_max: u64) -> Self {
-        QueryMemory { setting, bytes_max, bytes: AtomicU64::new(0) }
+        QueryMemory { setting, bytes_max, bytes: AtomicU64::new(0), parent: None, shares: Mutex::default() }
+    }
+
+    /// Returns the pool for a tenant whose queries together may use `bytes_max` bytes of this pool; `None` means all of it.
+    pub fn share(self: &Arc<Self>, tenant: &Tenant, bytes_max: Option<u64>) -> Arc<Self> {
+        let Some(bytes_max) = bytes_max.filter(|bytes| *bytes < self.bytes_max) else { return self.clone() };
+        let mut shares = self.shares.lock();
+        shares.retain(|_, share| share.strong_count() > 0);
+        let slot = shares.entry((tenant.clone(), bytes_max)).or_default();
+        let share = slot.upgrade().unwrap_or_else(|| {
+            let share = QueryMemory::new("otelctl tenant set --query-memory", bytes_max);
+            Arc::new(QueryMemory { parent: Some(self.clone()), ..share })
+        });
+        *slot = Arc::downgrade(&share);
+        share
+    }
+
+    /// Adds `bytes`, even if it fails, for a query that then holds `own` bytes.
+    fn reserve(&self, bytes: u64, own: u64) -> Result<(), ScanError> {
+        let in_parent = self.parent.as_ref().map_or(Ok(()), |parent| parent.reserve(bytes, own));
+        let held = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
+        let QueryMemory { setting, bytes_max: limit, .. } = *self;
+        match held > limit {
+            // Elsewhere it would not fit either.
+            true if own > limit / 2 => Err(ScanError::TooLarge { limit, setting }),
+            true => Err(ScanError::Busy { limit, setting }),
+            false => in_parent,
+        }
+    }
+
+    fn release(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        if let Some(parent) = &self.parent {
+            parent.release(bytes);
+        }
     }
 
     /// Returns the number of bytes currently reserved by all queries.
@@ -50,7 +92,7 @@ struct Usage {
 
 impl Drop for Usage {
     fn drop(&mut self) {
-        self.memory.bytes.fetch_sub(self.held.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.memory.release(self.held.load(Ordering::Relaxed));
     }
 }
 
@@ -97,7 +139,7 @@ impl MemoryReservation<'_> {
         }
         self.bytes -= bytes;
         self.budget.used.held.fetch_sub(bytes as u64, Ordering::Relaxed);
-        self.budget.used.memory.bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+        self.budget.used.memory.release(bytes as u64);
     }
 }
 
@@ -188,14 +230,7 @@ impl ScanBudget {
         let (memory, bytes) = (&self.used.memory, bytes as u64);
         let own = self.used.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         self.used.peak.fetch_max(own, Ordering::Relaxed);
-        let held = memory.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
-        let QueryMemory { setting, bytes_max: limit, .. } = **memory;
-        match held > limit {
-            // Elsewhere it would not fit either.
-            true if own > limit / 2 => Err(ScanError::TooLarge { limit, setting }),
-            true => Err(ScanError::Busy { limit, setting }),
-            false => Ok(()),
-        }
+        memory.reserve(bytes, own)
     }
 
     /// The size of the memory pool that this query shares with others, in bytes.
@@ -231,5 +266,23 @@ impl ScanBudget {
     /// Stored bytes read so far.
     pub fn bytes(&self) -> u64 {
         self.used.bytes.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_is_limited_by_its_share_and_by_the_pool() {
+        let pool = Arc::new(QueryMemory::new("pool", 100));
+        let query = |tenant| ScanBudget::with_memory(0, 0, pool.share(&Tenant::new(tenant), Some(60)));
+        let running = query("a");
+        running.reserve(50).unwrap();
+        assert!(matches!(query("a").reserve(20), Err(ScanError::Busy { limit: 60, .. })));
+        query("b").reserve(50).unwrap();
+        assert!(matches!(query("b").reserve(51), Err(ScanError::TooLarge { limit: 100, .. })));
+        drop(running);
+        assert_eq!(pool.bytes(), 0);
     }
 }

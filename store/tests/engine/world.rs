@@ -147,6 +147,7 @@ impl World {
             random: self.random.clone(),
             disk: Arc::new(self.disk.clone()),
             net: Net::Tcp,
+            peer_tls: None,
             tasks: Tasks::inline(),
             stages: Arc::default(),
             objects: ObjectStores::default(),

@@ -39,7 +39,7 @@ pub(super) async fn create(
     options: &BackupArguments,
     target: &Target,
 ) -> Result<Problems, BackupError> {
-    let client = Client::for_files(&arguments.endpoint)?;
+    let client = arguments.connection.client(None)?;
     let lock = Lock::acquire(target).await?;
     let outcome = tokio::select! {
         outcome = create_locked(&client, arguments, options, target, &lock) => outcome,

@@ -50,7 +50,7 @@ pub(super) async fn import(
     options: &ImportArguments,
 ) -> Result<Problems, BackupError> {
     let parameters = upload::parameters(arguments, &options.selection)?;
-    let (source, client) = (Target::open(&options.url, false)?, Client::for_files(&arguments.endpoint)?);
+    let (source, client) = (Target::open(&options.url, false)?, arguments.connection.client(None)?);
     let own = client.backup_sources(&[]).await?;
     let listing = source.list("").await?;
     let objects = listing.iter().filter_map(|(name, bytes)| BucketObject::parse(name, *bytes));

@@ -35,7 +35,7 @@ pub(super) async fn restore(
     let source = Target::open(&options.source, false)?;
     let catalog = Catalog::load(&source).await?;
     let (name, backup) = select(&catalog, options, &source.name)?;
-    let client = Client::for_files(&arguments.endpoint)?;
+    let client = arguments.connection.client(None)?;
     restore_retention(&client, &backup.cluster, &common, options).await?;
 
     let is_selected =

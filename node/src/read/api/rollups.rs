@@ -22,7 +22,7 @@ pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoPa
         body =
             Rollups { resolutions: policy.tiers.iter().map(of_tier).collect(), warnings: found.incomplete };
     }
-    Ok(respond(&body, &body.warnings, state.leaf_client.budget())?)
+    Ok(respond(&body, &body.warnings, state.leaf_client.budget(tenant))?)
 }
 
 fn describe(

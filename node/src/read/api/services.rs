@@ -134,7 +134,7 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
     let ((mut totals, span_minutes), (of_logs, log_minutes)) =
         tokio::try_join!(traces.totals(&time), logs.totals(&time))?;
     let warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
-    let (held, budget) = ([traces.budgets, logs.budgets], context.state.leaf_client.budget());
+    let (held, budget) = ([traces.budgets, logs.budgets], context.state.leaf_client.budget(&context.tenant));
     // The part of the last minute that is still in the future would lower the rates.
     let elapsed_end =
         if time.contains(&context.now_unix_nano) { context.now_unix_nano + 1 } else { time.end };

@@ -60,7 +60,7 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     }
     let found = match plan.request() {
         Some(request) => query_leaves(&state, &parameters, request).await?,
-        None => LogReplies { budget: state.leaf_client.budget(), ..LogReplies::default() },
+        None => LogReplies { budget: state.leaf_client.budget(&parameters.tenant), ..LogReplies::default() },
     };
     let _merging = time_stage(&state.env.stages, Stage::Merge);
     let (limits, categorized) = (state.limits.clone(), parameters.categorized);

@@ -17,7 +17,7 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode, Uri};
 use oteld_query::logql::{
     self, Direction, Entry, Labels, LeafRequest, Plan, QueryParameters, QueryResult, QueryTime,
 };
@@ -28,7 +28,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{query_leaves, respond};
+use crate::auth::is_cross_origin;
 use crate::read::leaf_client::ReadState;
+use crate::tenancy::RequestContext;
 
 /// Maximum concurrent tails per front. Each tail polls the cluster outside the query concurrency limit.
 const TAILS_MAX: usize = 32;
@@ -68,11 +70,15 @@ pub(super) fn route() -> MethodRouter<ReadState> {
 async fn tail(
     State(state): State<ReadState>,
     Extension(permits): Extension<Arc<Semaphore>>,
-    headers: HeaderMap,
+    Extension(context): Extension<RequestContext>,
+    (headers, uri): (HeaderMap, Uri),
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    reject_cross_origin(&headers)?;
+    // Browsers do not apply the same-origin policy to WebSockets.
+    if is_cross_origin(&headers, &uri) {
+        return Err(LokiError::status(StatusCode::FORBIDDEN, "cross-origin tail requests are not allowed"));
+    }
     let upgrade = upgrade.map_err(|error| {
         LokiError::bad(format!("tailing requires a WebSocket connection: {}", error.body_text()))
     })?;
@@ -95,21 +101,15 @@ async fn tail(
         )
     };
     let permit = permits.try_acquire_owned().map_err(|_| busy())?;
-    let follower =
-        Follower { state, parameters, plan, cursor: Cursor::new(times.start, delay), _permit: permit };
+    let follower = Follower {
+        state,
+        context,
+        parameters,
+        plan,
+        cursor: Cursor::new(times.start, delay),
+        _permit: permit,
+    };
     Ok(upgrade.max_message_size(MESSAGE_BYTES_MAX).on_upgrade(|socket| follower.follow(socket)))
-}
-
-/// Rejects cross-origin requests. Browsers do not apply the same-origin policy to WebSockets, so the server
-/// must check `Origin`.
-fn reject_cross_origin(headers: &HeaderMap) -> Result<(), LokiError> {
-    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
-    let of_page = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
-    let requested = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    if of_page.is_some() && of_page == requested {
-        return Ok(());
-    }
-    Err(LokiError::status(StatusCode::FORBIDDEN, "cross-origin tail requests are not allowed"))
 }
 
 fn nanos(duration: Duration) -> u64 {
@@ -119,6 +119,7 @@ fn nanos(duration: Duration) -> u64 {
 /// State of one live tail connection.
 struct Follower {
     state: ReadState,
+    context: RequestContext,
     parameters: Parameters,
     plan: Plan,
     cursor: Cursor,
@@ -132,6 +133,10 @@ impl Follower {
         let mut answered = Instant::now();
         let mut sent = Instant::now();
         while Instant::now() < end {
+            if !self.context.is_authorized() {
+                return close(socket, close_code::POLICY, "the credentials have expired or were revoked")
+                    .await;
+            }
             let message = match self.next_message().await {
                 Ok(message) => {
                     answered = Instant::now();

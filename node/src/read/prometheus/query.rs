@@ -161,11 +161,11 @@ pub(in crate::read) async fn execute<T: Send + 'static>(
     let mut execution = Execution::new(plan);
     loop {
         // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
-        let waiting = state.leaf_client.budget();
+        let waiting = state.leaf_client.budget(tenant);
         waiting.reserve(execution.bytes())?;
         let answer = match execution.request() {
             Some(request) => state.leaf_client.query(tenant, LeafRequest::Prom(request), options).await?,
-            None => LeafResponses { budget: state.leaf_client.budget(), ..LeafResponses::default() },
+            None => LeafResponses { budget: state.leaf_client.budget(tenant), ..LeafResponses::default() },
         };
         drop(waiting);
         let _merging = time_stage(&state.env.stages, Stage::Merge);

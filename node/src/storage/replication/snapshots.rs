@@ -406,6 +406,7 @@ mod tests {
             random: random.clone(),
             disk: Arc::new(SimDisk::new(Random::from_seed(2), 1 << 30)),
             net: Net::Tcp,
+            peer_tls: None,
             tasks: Tasks::queued(random.clone(), queue.clone()),
             stages: Arc::default(),
             objects: ObjectStores::default(),

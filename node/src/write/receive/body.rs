@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http_body_util::BodyExt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::failure::Failure;
@@ -50,10 +50,6 @@ const ZSTD_BUFFER_TOO_SMALL: usize = 70_usize.wrapping_neg();
 /// Minimum growth of the decompression buffer, in bytes.
 const STEP: usize = 32 << 10;
 
-/// Timeout for discarding the body of a rejected request. Kept short, so that an exporter that has already
-/// waited for memory still gets the error before its own timeout.
-const DRAIN_TIME: Duration = Duration::from_secs(3);
-
 /// Receives a whole body of at most `bytes_max` bytes. `announced` returns the message size that the start of the
 /// body declares, or 0.
 pub(super) async fn receive(
@@ -88,23 +84,6 @@ pub(super) async fn receive(
         ticket.charge_body(data.len()).await?;
         whole.push(data);
     }
-}
-
-/// Discards the rest of a rejected body, up to `bytes_max` and a timeout. Otherwise a client that is still
-/// sending would see a connection reset instead of the response.
-pub async fn drain(body: &mut Body, bytes_max: usize) {
-    let drained = async {
-        let mut left = bytes_max;
-        while let Some(Ok(frame)) = body.frame().await {
-            let length = frame.data_ref().map_or(0, Bytes::len);
-            if length > left {
-                return;
-            }
-            left -= length;
-        }
-    };
-    // Draining is best effort, so a timeout is not an error.
-    timeout(DRAIN_TIME, drained).await.ok();
 }
 
 /// Assembles a body from its frames. A single-frame body is not copied.

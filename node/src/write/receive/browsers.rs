@@ -12,16 +12,18 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// Builds the CORS layer for `origins` (`*` allows any). It handles preflights and exposes every response,
 /// including errors: an exporter that cannot read the response resends data that was already accepted.
-pub(super) fn cors(origins: &[String]) -> CorsLayer {
+/// Returns `None` if no origin is allowed.
+pub fn cors(origins: &[String]) -> Option<CorsLayer> {
     let allowed = match origins.iter().any(|origin| origin == "*") {
         true => AllowOrigin::any(),
         false => AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok())),
     };
-    CorsLayer::new()
+    let layer = CorsLayer::new()
         .allow_origin(allowed)
         .allow_methods([Method::POST])
         // Allow any header that the page sends: tenant, authentication, trace context.
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([RETRY_AFTER])
-        .max_age(PREFLIGHT_MAX_AGE)
+        .max_age(PREFLIGHT_MAX_AGE);
+    (!origins.is_empty()).then_some(layer)
 }

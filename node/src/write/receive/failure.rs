@@ -10,6 +10,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt, pb};
 
+use crate::quota::Throttled;
 use crate::write::request::WriteError;
 use oteld_ingest::admit::{AdmitError, RETRY_AFTER};
 use oteld_ingest::decode::DecodeError;
@@ -97,6 +98,12 @@ impl From<AdmitError> for Failure {
             }
         };
         Failure { stage: Stage::Admit, ..failure }
+    }
+}
+
+impl From<Throttled> for Failure {
+    fn from(error: Throttled) -> Self {
+        Failure { stage: Stage::Admit, ..Failure::unavailable(error.to_string()) }
     }
 }
 

@@ -22,12 +22,12 @@ use oteld_store::model::Signal;
 use prost::Message;
 use tonic::Code;
 
-use super::body::{Encoding, drain, receive};
+use super::body::{Encoding, receive};
 use super::failure::Failure;
 use super::http::ExportResponse;
 use super::metrics::Protocol;
 use super::{Export, ReceiveState};
-use crate::tenancy::with_context;
+use crate::rejection::drain;
 use crate::write::request::IngestOutcome;
 
 /// Size of the gRPC message header: the compressed flag and the length.
@@ -51,7 +51,7 @@ pub fn grpc_routes(state: ReceiveState) -> Router {
     ] {
         router = router.route(method, route(signal));
     }
-    with_context(router.with_state(state))
+    router.with_state(state)
 }
 
 async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Response {

@@ -15,12 +15,11 @@ use prost::Message;
 use serde_json::json;
 use tonic::Code;
 
-use super::body::{Encoding, drain, receive};
-use super::browsers::cors;
+use super::body::{Encoding, receive};
 use super::failure::Failure;
 use super::metrics::{Counters, Protocol};
 use super::{Export, ReceiveState};
-use crate::tenancy::with_context;
+use crate::rejection::drain;
 use crate::write::request::{IngestOutcome, Rejection};
 
 pub(super) const PROTOBUF: &str = "application/x-protobuf";
@@ -33,14 +32,11 @@ pub fn http_router(state: ReceiveState) -> Router {
             handle(&state, signal, request).await
         })
     };
-    let origins = state.origins.clone();
-    let router = Router::new()
+    Router::new()
         .route("/v1/metrics", route(Signal::Metrics))
         .route("/v1/logs", route(Signal::Logs))
         .route("/v1/traces", route(Signal::Traces))
-        .with_state(state);
-    let router = with_context(router);
-    if origins.is_empty() { router } else { router.layer(cors(&origins)) }
+        .with_state(state)
 }
 
 async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Response {

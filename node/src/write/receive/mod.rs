@@ -29,6 +29,7 @@ use oteld_store::model::{Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::body::Encoding;
+pub use self::browsers::cors;
 use self::failure::Failure;
 pub use self::grpc::grpc_routes;
 pub use self::http::http_router;
@@ -37,6 +38,7 @@ pub use self::metrics::{Protocol, ReceiveCount, ReceiveMetrics};
 pub use self::remote_write::remote_write_router;
 use self::times::Clocks;
 pub use self::times::EventTimes;
+use crate::quota::{Tenants, WritePermit};
 use crate::tenancy::RequestContext;
 use crate::write::head_sampling::HeadSampler;
 use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
@@ -55,6 +57,9 @@ pub const IDEMPOTENCY_KEY_LENGTH_MAX: usize = 128;
 /// Largest body decoded directly on the async runtime, in bytes. Larger bodies go to the blocking pool, as do
 /// compressed ones, whose real size is not known in advance.
 const INLINE_BYTES_MAX: usize = 16 << 10;
+
+/// Delay of the response to a throttled request. It slows down senders that ignore `Retry-After`.
+const THROTTLED_DELAY: Duration = Duration::from_secs(1);
 
 /// Options of the receivers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +94,7 @@ pub struct ReceiveState {
     pub series_cache: Arc<SeriesCache>,
     /// `None` keeps all spans.
     pub sampler: Option<Arc<HeadSampler>>,
+    pub tenants: Arc<Tenants>,
 }
 
 impl ReceiveState {
@@ -106,11 +112,26 @@ impl ReceiveState {
             origins: Arc::default(),
             series_cache: Arc::new(SeriesCache::new(0)),
             sampler: None,
+            tenants: Arc::new(Tenants::with_policies(Default::default())),
         }
     }
 
     /// Decodes and writes a request body. Returns once its rows are durable.
-    async fn export(
+    async fn export(&self, export: Export, body: Bytes, ticket: Ticket) -> Result<IngestOutcome, Failure> {
+        let (tenant, bytes, age) = (export.tenant.clone(), body.len(), ticket.age());
+        self.metrics.of(export.signal, export.protocol).received(bytes);
+        let write =
+            |permit| Box::pin(self.export_admitted(Export { permit: Some(permit), ..export }, body, ticket));
+        match self.tenants.run_write(&tenant, bytes, age, write).await {
+            Ok(outcome) => outcome,
+            Err(throttled) => {
+                tokio::time::sleep(THROTTLED_DELAY).await;
+                Err(throttled.into())
+            }
+        }
+    }
+
+    async fn export_admitted(
         &self,
         mut export: Export,
         body: Bytes,
@@ -118,7 +139,6 @@ impl ReceiveState {
     ) -> Result<IngestOutcome, Failure> {
         let _whole = self.stages.time(Stage::Receive);
         let count = self.metrics.of(export.signal, export.protocol);
-        count.received(body.len());
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;
         export.split_version = self.ingest.split_version();
@@ -126,6 +146,10 @@ impl ReceiveState {
         let (prepared, mut ticket) = self.prepare(&export, &body, ticket, None).await?;
         ticket.release_unused();
         count.decoded(prepared.request.bytes);
+        export
+            .permit
+            .iter()
+            .for_each(|permit| permit.charge(prepared.ingested.accepted, prepared.request.bytes));
         // Points and spans need no retry detection: storage deduplicates them by their keys.
         let ingested = if export.signal == Signal::Logs && !prepared.request.rows.is_empty() {
             let (ticket, prepared) = (Some(ticket), Some(prepared));
@@ -197,6 +221,8 @@ struct Export {
     client: Option<ConnectionRequest>,
     /// The cluster's version of the sharding algorithm, on which the ids of log records depend.
     split_version: u32,
+    /// Set once the request is admitted.
+    permit: Option<WritePermit>,
 }
 
 /// A request that is ready to be written.
@@ -226,6 +252,7 @@ impl Export {
             idempotency_key,
             client,
             split_version: SPLIT_VERSION,
+            permit: None,
         })
     }
 
@@ -256,7 +283,8 @@ impl Export {
             Some(_) => Occurrence { id: records_id_of(id, digest, self.split_version), ..occurrence },
             None => occurrence,
         };
-        let context = DecodeContext { tenant, occurrence: records, series_cache };
+        let redactor = self.permit.as_ref().and_then(|permit| permit.redactor.as_deref());
+        let context = DecodeContext { tenant, occurrence: records, series_cache, redactor };
         let mut decoded = match self.protocol {
             Protocol::Grpc | Protocol::HttpProtobuf => {
                 decode::decode_protobuf(signal, context, &message, ticket)?
@@ -266,7 +294,7 @@ impl Export {
         };
         let accepted = decoded.rows.len() as u64;
         let mut ingested = IngestOutcome { accepted, rejection: decoded.rejection };
-        let id = match times::validate(&mut decoded.rows, times, clocks)? {
+        let mut id = match times::validate(&mut decoded.rows, times, clocks)? {
             None => id,
             Some(strange) => {
                 let id = strange.id_of_rest(id);
@@ -274,6 +302,16 @@ impl Export {
                 id
             }
         };
+        let mut variant = redactor.map_or(0, |redactor| redactor.fingerprint());
+        if let (Some(permit), Rows::Metrics(rows)) = (&self.permit, &mut decoded.rows)
+            && let Some((points, hash, message)) = permit.limit_series(rows)
+        {
+            ingested.reject(points, message);
+            variant ^= hash;
+        }
+        // Another attempt may produce other rows, which replicas must not take for duplicates (PROTOCOL, failure 8). The low
+        // bits select the shard of log records, and stay the same.
+        id.0 ^= u128::from(variant) << 64;
         let (bytes, uses_arrival_time) = (message.len(), decoded.uses_arrival_time);
         let (tenant, age) = (tenant.clone(), ticket.age());
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };

@@ -13,7 +13,6 @@ use super::body::Encoding;
 use super::failure::Failure;
 use super::http::{PROTOBUF, export, refuse, retry_after, unsupported};
 use super::metrics::Protocol;
-use crate::tenancy::with_context;
 use crate::write::request::IngestOutcome;
 
 /// Serves remote write at Prometheus's standard path, and also under the `/prometheus` prefix.
@@ -24,7 +23,7 @@ pub fn remote_write_router(state: ReceiveState) -> Router {
         )
     };
     let router = Router::new().route("/api/v1/write", route()).route("/prometheus/api/v1/write", route());
-    with_context(router.with_state(state))
+    router.with_state(state)
 }
 
 async fn handle(state: &ReceiveState, request: Request) -> Response {

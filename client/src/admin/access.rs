@@ -1,0 +1,109 @@
+//! The endpoints for tokens, tenant limits and redaction rules. See `docs/security.md` and `docs/tenants.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+
+use oteld_policy::{Grant, Scope, Secret, TenantPolicy, TokenId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub const TOKENS_PATH: &str = "/api/v1/admin/tokens";
+pub const REVOKE_PATH: &str = "/api/v1/admin/tokens/{id}/revoke";
+pub const TENANTS_PATH: &str = "/api/v1/admin/tenants";
+
+/// Issues a token. The scopes `write`, `read` and `sampling` need either `tenant` or `all_tenants`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CreateToken {
+    /// A description for listings and the audit log.
+    pub name: String,
+    pub tenant: Option<String>,
+    pub all_tenants: bool,
+    pub scopes: BTreeSet<Scope>,
+    /// If absent, the token does not expire.
+    pub lifetime_seconds: Option<NonZeroU32>,
+}
+
+/// A token without its text.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TokenStatus {
+    pub id: TokenId,
+    #[serde(flatten)]
+    pub grant: Grant,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NewToken {
+    /// The cluster stores only its hash, and cannot show it again.
+    pub token: Secret,
+    #[serde(flatten)]
+    pub status: TokenStatus,
+    pub warnings: Vec<String>,
+}
+
+/// Replaces the policy of `tenant`, or with `all_tenants` the defaults.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeTenant {
+    pub tenant: Option<String>,
+    #[serde(default)]
+    pub all_tenants: bool,
+    pub policy: TenantPolicy,
+    /// If present, the request fails unless this is the current policy.
+    pub expect: Option<TenantPolicy>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TenantList {
+    /// A tenant's own limits override these, and its redaction rules add to these.
+    pub defaults: TenantPolicy,
+    /// The tenants that have a policy, or sent a request in the last hour.
+    pub tenants: BTreeMap<String, TenantStatus>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TenantStatus {
+    pub policy: TenantPolicy,
+    pub usage: TenantUsage,
+}
+
+/// A tenant's usage of the reachable fronts. A front resets the counters when it restarts, or the tenant is idle for an hour.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TenantUsage {
+    /// The points, log records and spans of admitted requests, including retries.
+    pub received_items: u64,
+    /// The uncompressed size of admitted requests.
+    pub received_bytes: u64,
+    pub delayed_writes: u64,
+    pub refused_writes: u64,
+    /// The highest count of any front. Series are counted only if they are limited.
+    pub active_series: u64,
+    /// The points of series beyond the limit.
+    pub rejected_points: u64,
+    pub queries: u64,
+    pub query_microseconds: u64,
+    pub refused_queries: u64,
+    pub running_queries: u64,
+    pub queued_queries: u64,
+    /// Whether a front paces the tenant to protect other tenants.
+    pub is_noisy: bool,
+}
+
+impl TenantUsage {
+    /// Adds the usage of another front.
+    pub fn merge(&mut self, other: TenantUsage) {
+        self.received_items += other.received_items;
+        self.received_bytes += other.received_bytes;
+        self.delayed_writes += other.delayed_writes;
+        self.refused_writes += other.refused_writes;
+        self.rejected_points += other.rejected_points;
+        self.queries += other.queries;
+        self.query_microseconds += other.query_microseconds;
+        self.refused_queries += other.refused_queries;
+        self.running_queries += other.running_queries;
+        self.queued_queries += other.queued_queries;
+        self.active_series = self.active_series.max(other.active_series);
+        self.is_noisy |= other.is_noisy;
+    }
+}

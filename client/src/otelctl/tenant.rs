@@ -1,0 +1,240 @@
+//! `otelctl tenant` and `otelctl redact`. Each change edits a tenant's policy, and replaces it by compare-and-set.
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use oteld_client::admin::access::{ChangeTenant, TenantList, TenantStatus};
+use oteld_client::client::{Client, ClientError};
+use oteld_policy::{Quota, RedactionRules, TenantPolicy};
+
+use crate::arguments::Arguments;
+use crate::status_table::table;
+use crate::{matches_tenant, print};
+
+#[derive(Subcommand)]
+pub(crate) enum TenantCommand {
+    /// List the limits and the usage of tenants (the default).
+    List,
+    /// Change limits. Each takes a number, `unlimited`, or `default` to inherit it from --all-tenants.
+    #[command(after_help = "\
+Examples:
+  otelctl tenant set shop --ingest-rate 50000 --active-series 200000
+  otelctl tenant set --all-tenants --ingest-bytes 10MiB --concurrent-queries 8 --query-memory 256MiB")]
+    Set {
+        /// The tenant; same as --tenant.
+        name: Option<String>,
+        /// Change the defaults, which apply to each tenant without a limit of its own.
+        #[arg(long)]
+        all_tenants: bool,
+        #[command(flatten)]
+        limits: LimitArguments,
+    },
+}
+
+#[derive(Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct LimitArguments {
+    /// Limit the points, log records and spans per second, on all fronts together.
+    #[arg(long, value_name = "ITEMS", value_parser = parse_count)]
+    ingest_rate: Option<Limit>,
+    /// Limit the uncompressed bytes per second, on all fronts together.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    ingest_bytes: Option<Limit>,
+    /// Reject the points of new series while a front has this many active series.
+    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    active_series: Option<Limit>,
+    /// Queue further queries while a front runs this many.
+    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    concurrent_queries: Option<Limit>,
+    /// Limit the memory of all running queries, on each node.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    query_memory: Option<Limit>,
+}
+
+/// The value of a field of [`Quota`].
+#[derive(Clone, Copy)]
+struct Limit(Option<u64>);
+
+#[derive(Subcommand)]
+pub(crate) enum RedactCommand {
+    /// List the rules (the default).
+    List,
+    /// Remove the attributes with these keys; `*` matches any text. Series that differ only in them collide.
+    Drop(RuleArguments),
+    /// Replace the values of the attributes with these keys by a keyed hash; `*` matches any text.
+    Hash(RuleArguments),
+    /// Replace the matches of these regular expressions by `***`, in log bodies, attribute values and span names.
+    Mask(RuleArguments),
+    /// Remove the rules with these patterns. The data is then stored unchanged.
+    Remove(RuleArguments),
+}
+
+#[derive(Args)]
+pub(crate) struct RuleArguments {
+    #[arg(required = true)]
+    patterns: Vec<String>,
+    /// Change the rules that apply to every tenant, instead of the rules of --tenant.
+    #[arg(long)]
+    all_tenants: bool,
+}
+
+pub(crate) async fn limits(
+    client: &Client,
+    arguments: &Arguments,
+    command: Option<&TenantCommand>,
+) -> Result<(), ClientError> {
+    let Some(TenantCommand::Set { name, all_tenants, limits: new }) = command else {
+        return list(client, arguments, render_limits).await;
+    };
+    change(
+        client,
+        name.as_ref().or(arguments.tenant.as_ref()),
+        *all_tenants,
+        |TenantPolicy { limits, .. }| {
+            for (field, new) in [
+                (&mut limits.ingest_items_per_second, new.ingest_rate),
+                (&mut limits.ingest_bytes_per_second, new.ingest_bytes),
+                (&mut limits.active_series, new.active_series),
+                (&mut limits.concurrent_queries, new.concurrent_queries),
+                (&mut limits.query_memory_bytes, new.query_memory),
+            ] {
+                *field = new.map_or(*field, |Limit(limit)| limit);
+            }
+            Ok(())
+        },
+    )
+    .await
+}
+
+pub(crate) async fn redact(
+    client: &Client,
+    arguments: &Arguments,
+    command: Option<&RedactCommand>,
+) -> Result<(), ClientError> {
+    use RedactCommand::{Drop, Hash, Mask, Remove};
+    let Some(command @ (Drop(rules) | Hash(rules) | Mask(rules) | Remove(rules))) = command else {
+        return list(client, arguments, render_rules).await;
+    };
+    change(client, arguments.tenant.as_ref(), rules.all_tenants, |policy| {
+        let RedactionRules { drop, hash, mask } = &mut policy.redaction;
+        for pattern in rules.patterns.iter().cloned() {
+            match command {
+                Drop(_) => drop.extend([pattern]),
+                Hash(_) => hash.extend([pattern]),
+                Mask(_) => mask.extend([pattern]),
+                _ if drop.remove(&pattern) | hash.remove(&pattern) | mask.remove(&pattern) => {}
+                _ => return Err("no rule has this pattern; see `otelctl redact list`"),
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn list(
+    client: &Client,
+    arguments: &Arguments,
+    render: fn(&TenantList) -> String,
+) -> Result<(), ClientError> {
+    let mut list = client.tenants().await?;
+    list.tenants.retain(|tenant, _| matches_tenant(arguments, Some(tenant)));
+    print(arguments.output, &list, || render(&list));
+    Ok(())
+}
+
+async fn change(
+    client: &Client,
+    tenant: Option<&String>,
+    all_tenants: bool,
+    edit: impl FnOnce(&mut TenantPolicy) -> Result<(), &'static str>,
+) -> Result<(), ClientError> {
+    let TenantList { defaults, mut tenants } = client.tenants().await?;
+    let current = tenant.map_or(defaults, |tenant| tenants.remove(tenant).unwrap_or_default().policy);
+    let mut change =
+        ChangeTenant { tenant: tenant.cloned(), all_tenants, policy: current.clone(), expect: Some(current) };
+    edit(&mut change.policy).map_err(|reason| ClientError::Invalid(reason.to_owned()))?;
+    println!("{}", client.change_tenant(&change).await?.message);
+    Ok(())
+}
+
+fn policies(list: &TenantList) -> impl Iterator<Item = (&str, &TenantPolicy)> {
+    [("<all>", &list.defaults)]
+        .into_iter()
+        .chain(list.tenants.iter().map(|(name, status)| (&**name, &status.policy)))
+}
+
+fn render_limits(list: &TenantList) -> String {
+    let mut limits = table(
+        &["LIMITS", "ITEMS/S", "BYTES/S", "ACTIVE SERIES", "QUERIES", "QUERY MEMORY"],
+        &[1, 2, 3, 4, 5],
+    );
+    for (tenant, policy) in policies(list) {
+        let cells = Quota::or(policy.limits, list.defaults.limits).named().map(|(name, limit)| match limit {
+            None => "-".to_owned(),
+            Some(bytes) if name.contains("bytes") => ByteSize(bytes).to_string(),
+            Some(count) => count.to_string(),
+        });
+        limits.add_row([&[tenant.to_owned()], &cells[..]].concat());
+    }
+    let header = [
+        "USAGE",
+        "BYTES",
+        "ACTIVE SERIES",
+        "ITEMS",
+        "REFUSED WRITES",
+        "REJECTED POINTS",
+        "QUERIES",
+        "REFUSED QUERIES",
+    ];
+    let mut usages = table(&header, &[1, 2, 3, 4, 5, 6, 7]);
+    for (tenant, TenantStatus { usage, policy }) in &list.tenants {
+        let name = if usage.is_noisy { format!("{tenant} (noisy)") } else { tenant.clone() };
+        let series = policy
+            .limits
+            .or(list.defaults.limits)
+            .active_series
+            .map_or("-".to_owned(), |_| usage.active_series.to_string());
+        let counts = [
+            usage.received_items,
+            usage.refused_writes,
+            usage.rejected_points,
+            usage.queries,
+            usage.refused_queries,
+        ];
+        usages.add_row(
+            [
+                &[name, ByteSize(usage.received_bytes).to_string(), series][..],
+                &counts.map(|count| count.to_string()),
+            ]
+            .concat(),
+        );
+    }
+    format!("{}\n\n{}", limits.trim_fmt(), usages.trim_fmt())
+}
+
+fn render_rules(list: &TenantList) -> String {
+    let mut rules = table(&["TENANT", "ACTION", "PATTERN"], &[]);
+    for (tenant, TenantPolicy { redaction: RedactionRules { drop, hash, mask }, .. }) in policies(list) {
+        for (action, patterns) in [("drop", drop), ("hash", hash), ("mask", mask)] {
+            rules.add_rows(patterns.iter().map(|pattern| [tenant, action, pattern]));
+        }
+    }
+    rules.trim_fmt()
+}
+
+fn parse_count(text: &str) -> Result<Limit, String> {
+    parse_limit(text, text.parse().ok(), "a positive number")
+}
+
+fn parse_size(text: &str) -> Result<Limit, String> {
+    parse_limit(text, text.parse().ok().map(|ByteSize(bytes)| bytes), "a positive size such as 10MiB")
+}
+
+/// Rejects 0, which could mean either nothing or everything.
+fn parse_limit(text: &str, number: Option<u64>, expected: &str) -> Result<Limit, String> {
+    match (text, number) {
+        ("default", _) => Ok(Limit(None)),
+        ("unlimited", _) => Ok(Limit(Some(0))),
+        (_, Some(1..)) => Ok(Limit(number)),
+        _ => Err(format!("expected {expected}, `unlimited` or `default`")),
+    }
+}

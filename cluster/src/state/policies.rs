@@ -1,0 +1,95 @@
+//! Token hashes, tenant limits and redaction rules. Every node enforces them from its own copy of the metadata.
+
+use std::collections::BTreeMap;
+
+use oteld_policy::{HashKey, Quota, RedactionRules, TenantPolicy, Token, TokenId, Tokens};
+use serde::{Deserialize, Serialize};
+
+use super::tenants::check_text;
+use crate::command::{Applied, Rejected};
+
+/// Every change of the metadata sends all tokens to every node.
+const TOKENS_MAX: usize = 10_000;
+
+/// The access policies of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policies {
+    pub tokens: Tokens,
+    pub defaults: TenantPolicy,
+    /// The tenants whose own policy is not empty.
+    pub by_tenant: BTreeMap<String, TenantPolicy>,
+    /// Never changes once it is set, so that the hash of a value stays the same.
+    pub hash_key: Option<HashKey>,
+}
+
+impl Policies {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Policies::default()
+    }
+
+    /// Returns a tenant's own policy, or the defaults if `tenant` is `None`.
+    pub fn get(&self, tenant: Option<&str>) -> TenantPolicy {
+        tenant.map_or(Some(&self.defaults), |tenant| self.by_tenant.get(tenant)).cloned().unwrap_or_default()
+    }
+
+    /// Returns the limits in effect for a tenant. An absent limit means unlimited.
+    pub fn quota(&self, tenant: &str) -> Quota {
+        self.by_tenant.get(tenant).map(|own| own.limits).unwrap_or_default().or(self.defaults.limits)
+    }
+
+    /// Returns a tenant's own redaction rules together with the default rules.
+    pub fn redaction(&self, tenant: &str) -> RedactionRules {
+        self.get(Some(tenant)).redaction.union(&self.defaults.redaction)
+    }
+
+    pub(super) fn add_token(&mut self, id: TokenId, token: Token) -> Result<Applied, Rejected> {
+        let Tokens { by_id, last_id } = &mut self.tokens;
+        if by_id.get(&id) == Some(&token) {
+            return Ok(Applied::Unchanged);
+        }
+        if id.checked_sub(1) != Some(*last_id) {
+            return Err(Rejected::Differs {
+                what: "the last token id".to_owned(),
+                actual: Some(last_id.to_string()),
+            });
+        }
+        if by_id.len() >= TOKENS_MAX {
+            let reason =
+                format!("the cluster already has {TOKENS_MAX} tokens; revoke expired and unused ones");
+            return Err(Rejected::Invalid("the token".to_owned(), reason));
+        }
+        by_id.insert(id, token);
+        *last_id = id;
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn remove_token(&mut self, id: TokenId) -> Applied {
+        self.tokens.by_id.remove(&id).map_or(Applied::Unchanged, |_| Applied::Done)
+    }
+
+    /// The proposer validates the patterns. Members with different versions of the regex library could disagree.
+    pub(super) fn set(
+        &mut self,
+        tenant: Option<String>,
+        expect: &TenantPolicy,
+        policy: TenantPolicy,
+        hash_key: HashKey,
+    ) -> Result<Applied, Rejected> {
+        tenant.iter().try_for_each(|tenant| check_text("tenant", tenant))?;
+        let current = self.get(tenant.as_deref());
+        if current == policy {
+            return Ok(Applied::Unchanged);
+        }
+        if current != *expect {
+            return Err(Rejected::Differs { what: "the tenant policy".to_owned(), actual: None });
+        }
+        self.hash_key.get_or_insert(hash_key);
+        match tenant {
+            None => self.defaults = policy,
+            Some(tenant) if policy == TenantPolicy::default() => drop(self.by_tenant.remove(&tenant)),
+            Some(tenant) => drop(self.by_tenant.insert(tenant, policy)),
+        }
+        Ok(Applied::Done)
+    }
+}

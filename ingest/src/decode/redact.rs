@@ -1,0 +1,106 @@
+//! Applies redaction rules during decoding, before series and stream ids are derived from the attributes.
+
+use std::sync::Arc;
+
+use oteld_policy::{KeyAction, MASK};
+use oteld_store::model::{AnyValue, Attributes};
+
+use super::{ARC_BYTES, DecodeError, Decoder};
+
+impl Decoder<'_> {
+    /// Appends the redacted form of an attribute, unless a rule drops it.
+    #[inline]
+    pub(super) fn push_attribute(
+        &mut self,
+        attributes: &mut Attributes,
+        (key, mut value): (Arc<str>, AnyValue),
+    ) -> Result<(), DecodeError> {
+        if self.redactor.is_none() || self.redact_attribute(&[&key], &mut value)? {
+            self.push(&mut attributes.0, (key, value))?;
+        }
+        Ok(())
+    }
+
+    /// Redacts an attribute that is known by any of `keys`. Returns false if it must be dropped.
+    pub(super) fn redact_attribute(
+        &mut self,
+        keys: &[&str],
+        value: &mut AnyValue,
+    ) -> Result<bool, DecodeError> {
+        self.redact_entry(keys, keys[0], value)
+    }
+
+    /// Redacts a value without a key, such as a log body.
+    #[inline]
+    pub(super) fn redact_value(&mut self, value: &mut AnyValue) -> Result<(), DecodeError> {
+        if self.redactor.is_none() { Ok(()) } else { self.redact_at("", value) }
+    }
+
+    /// Same as [`Decoder::string`], but applies the masks.
+    #[inline]
+    pub(super) fn masked(&mut self, text: &str) -> Result<Arc<str>, DecodeError> {
+        match self.redactor.and_then(|redactor| redactor.mask(text.as_bytes())) {
+            Some(masked) => self.string(&String::from_utf8_lossy(&masked)),
+            None => self.string(text),
+        }
+    }
+
+    fn redact_entry(&mut self, keys: &[&str], path: &str, value: &mut AnyValue) -> Result<bool, DecodeError> {
+        let Some(redactor) = self.redactor else { return Ok(true) };
+        match keys.iter().filter_map(|key| redactor.action(key)).min() {
+            Some(KeyAction::Drop) => return Ok(false),
+            Some(KeyAction::Hash) => self.hash(value)?,
+            None => self.redact_at(path, value)?,
+        }
+        Ok(true)
+    }
+
+    /// An entry of a nested map matches by its own key or by its dotted path, which is how queries name it.
+    fn redact_at(&mut self, path: &str, value: &mut AnyValue) -> Result<(), DecodeError> {
+        let Some(redactor) = self.redactor else { return Ok(()) };
+        match value {
+            AnyValue::String(text) => {
+                if let Some(masked) = redactor.mask(text.as_bytes()) {
+                    *text = self.string(&String::from_utf8_lossy(&masked))?;
+                }
+            }
+            AnyValue::Bytes(bytes) => {
+                if let Some(masked) = redactor.mask(bytes) {
+                    self.ticket.charge(masked.capacity() + ARC_BYTES)?;
+                    *bytes = masked.into();
+                }
+            }
+            AnyValue::Array(values) => values.iter_mut().try_for_each(|value| self.redact_at(path, value))?,
+            AnyValue::KeyValues(Attributes(entries)) => {
+                for (key, mut value) in std::mem::take(entries) {
+                    // The charge also bounds the time for a long path with many entries.
+                    self.ticket.charge(path.len())?;
+                    let path = if path.is_empty() { key.to_string() } else { format!("{path}.{key}") };
+                    if self.redact_entry(&[&key, &path], &path, &mut value)? {
+                        entries.push((key, value));
+                    }
+                }
+            }
+            AnyValue::Empty | AnyValue::Bool(_) | AnyValue::Int(_) | AnyValue::Double(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Hashes the text of a value, so that an id has the same hash as an integer attribute and as a label.
+    fn hash(&mut self, value: &mut AnyValue) -> Result<(), DecodeError> {
+        let Some(redactor) = self.redactor else { return Ok(()) };
+        let hash = match value {
+            AnyValue::Empty => return Ok(()),
+            AnyValue::Array(values) => return values.iter_mut().try_for_each(|value| self.hash(value)),
+            // The keys may be sensitive too.
+            AnyValue::KeyValues(_) => MASK.to_owned(),
+            AnyValue::String(text) => redactor.hash(text.as_bytes()),
+            AnyValue::Bytes(bytes) => redactor.hash(bytes),
+            AnyValue::Bool(value) => redactor.hash(value.to_string().as_bytes()),
+            AnyValue::Int(value) => redactor.hash(value.to_string().as_bytes()),
+            AnyValue::Double(value) => redactor.hash(value.to_string().as_bytes()),
+        };
+        *value = AnyValue::String(self.string(&hash)?);
+        Ok(())
+    }
+}

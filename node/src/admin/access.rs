@@ -1,0 +1,155 @@
+//! The admin API for tokens, tenant limits and redaction rules.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use oteld_client::admin::ChangeResponse;
+use oteld_client::admin::access::{
+    ChangeTenant, CreateToken, NewToken, REVOKE_PATH, TENANTS_PATH, TOKENS_PATH, TenantList, TenantStatus,
+    TokenStatus,
+};
+use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::handle::ProposeError;
+use oteld_cluster::state::ClusterState;
+use oteld_policy::{Grant, HashKey, Token, TokenId};
+
+use super::gather::Gatherer;
+use super::http::ApiResult;
+use super::topology::AdminError;
+use crate::auth::AuditDetail;
+use crate::tenancy::parse_tenant;
+
+/// Minimum cluster feature level that supports access policies.
+const POLICIES_LEVEL: u32 = 16;
+
+pub(super) fn router() -> Router<Gatherer> {
+    Router::new()
+        .route(TOKENS_PATH, get(list_tokens).post(create_token))
+        .route(REVOKE_PATH, post(revoke_token))
+        .route(TENANTS_PATH, get(list_tenants).post(change_tenant))
+}
+
+async fn list_tokens(State(gatherer): State<Gatherer>) -> Json<Vec<TokenStatus>> {
+    let status = |(id, token): (&TokenId, &Token)| TokenStatus { id: *id, grant: token.grant.clone() };
+    Json(gatherer.meta.state().policies.tokens.by_id.iter().map(status).collect())
+}
+
+async fn create_token(
+    State(gatherer): State<Gatherer>,
+    request: Result<Json<CreateToken>, JsonRejection>,
+) -> Result<(Extension<AuditDetail>, Json<NewToken>), AdminError> {
+    let CreateToken { name, tenant, all_tenants, scopes, lifetime_seconds } = request?.0;
+    let is_cluster_wide = tenant.is_none() && !scopes.iter().any(|scope| scope.is_per_tenant());
+    let tenant = select_tenant(tenant, all_tenants || is_cluster_wide)?;
+    let created_unix_seconds = gatherer.env.clock.now_unix_nanos() / 1_000_000_000;
+    let expires_unix_seconds =
+        lifetime_seconds.map(|seconds| created_unix_seconds + u64::from(seconds.get()));
+    let grant = Grant { name, tenant, scopes, created_unix_seconds, expires_unix_seconds };
+    grant.validate().map_err(AdminError::Invalid)?;
+    let (id, token) = loop {
+        let state = gatherer.read_policies().await?;
+        let random = [(); 2].map(|()| gatherer.env.random.next_u128());
+        let (id, secret) = state.policies.tokens.next(state.cluster.unwrap_or_default().0, random);
+        let token = Box::new(Token { hash: secret.hash(), grant: grant.clone() });
+        match gatherer.meta.propose(Command::AddToken { id, token }).await {
+            // A concurrent request got this id.
+            Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
+            Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
+                return Err(AdminError::Conflict(reason));
+            }
+            outcome => break outcome.map(|_| (id, secret))?,
+        }
+    };
+    // The token exists, so a failure to update this node's copy must not withhold it.
+    _ = gatherer.meta.read().await;
+    let warnings = Vec::from_iter(gatherer.unauthenticated_nodes().await);
+    let response = NewToken { token, status: TokenStatus { id, grant }, warnings };
+    Ok((Extension(AuditDetail(format!("created token {id}"))), Json(response)))
+}
+
+async fn revoke_token(State(gatherer): State<Gatherer>, Path(id): Path<String>) -> ApiResult<ChangeResponse> {
+    let last_id = gatherer.read_policies().await?.policies.tokens.last_id;
+    let id = id.parse().ok().filter(|id| (1..=last_id).contains(id));
+    let id =
+        id.ok_or_else(|| AdminError::NotFound("no token has this id; see `otelctl token list`".to_owned()))?;
+    gatherer.commit(Command::RemoveToken { id }).await?;
+    Ok(Json(ChangeResponse { message: format!("token {id} is revoked") }))
+}
+
+async fn list_tenants(State(gatherer): State<Gatherer>) -> Json<TenantList> {
+    let report = gatherer.gather().await;
+    let mut tenants = BTreeMap::<String, TenantStatus>::new();
+    for (tenant, usage) in report.own.into_values().flat_map(|own| own.tenants) {
+        tenants.entry(tenant).or_default().usage.merge(usage);
+    }
+    for (tenant, policy) in report.state.policies.by_tenant {
+        tenants.entry(tenant).or_default().policy = policy;
+    }
+    Json(TenantList { defaults: report.state.policies.defaults, tenants })
+}
+
+async fn change_tenant(
+    State(gatherer): State<Gatherer>,
+    request: Result<Json<ChangeTenant>, JsonRejection>,
+) -> ApiResult<ChangeResponse> {
+    let ChangeTenant { tenant, all_tenants, policy, expect } = request?.0;
+    let (tenant, rules) = (select_tenant(tenant, all_tenants)?, policy.redaction.clone());
+    gatherer.env.tasks.blocking(move || rules.validate()).await.map_err(AdminError::Invalid)?;
+    let current = gatherer.read_policies().await?.policies.get(tenant.as_deref());
+    let subject = tenant.as_ref().map_or("all tenants".to_owned(), |tenant| format!("tenant {tenant}"));
+    let mut message =
+        format!("policy of {subject} {}", if current == policy { "unchanged" } else { "updated" });
+    if current.redaction != policy.redaction {
+        message += "; redaction applies to the data that arrives from now on, not to stored data";
+    }
+    let hash_key = HashKey(gatherer.env.random.next_u128().to_le_bytes());
+    let (expect, policy) = (expect.unwrap_or(current).into(), policy.into());
+    gatherer.commit(Command::SetTenantPolicy { tenant, expect, policy, hash_key }).await?;
+    Ok(Json(ChangeResponse { message }))
+}
+
+impl Gatherer {
+    /// Returns the latest metadata. Fails unless all nodes can enforce policies.
+    async fn read_policies(&self) -> Result<Arc<ClusterState>, AdminError> {
+        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let reason = "cannot change tokens, limits or redaction: some nodes run a version that does not support them; upgrade them first";
+        if state.feature_level < POLICIES_LEVEL {
+            Err(AdminError::Conflict(reason.to_owned()))
+        } else {
+            Ok(state)
+        }
+    }
+
+    /// Returns a warning if any reachable node ignores tokens.
+    async fn unauthenticated_nodes(&self) -> Option<String> {
+        let names = Vec::from_iter(
+            self.gather().await.own.into_values().filter(|own| !own.authenticates).map(|own| own.name),
+        );
+        (!names.is_empty()).then(|| {
+            format!("tokens are not checked on {}; set `auth.admin_token_file` there", names.join(", "))
+        })
+    }
+}
+
+/// A missing `tenant` must not mean all tenants by accident.
+fn select_tenant(tenant: Option<String>, all_tenants: bool) -> Result<Option<String>, AdminError> {
+    if tenant.is_some() == all_tenants {
+        return Err(AdminError::Invalid(
+            "give either --tenant (`tenant`) or --all-tenants (`all_tenants`)".to_owned(),
+        ));
+    }
+    tenant.as_deref().map(check_tenant).transpose()
+}
+
+/// Validates the `tenant` field of a request.
+pub(super) fn check_tenant(name: &str) -> Result<String, AdminError> {
+    match parse_tenant(name) {
+        _ if name.is_empty() => Err(AdminError::Invalid("`tenant` must not be empty".to_owned())),
+        Ok(_) => Ok(name.to_owned()),
+        Err(error) => Err(AdminError::Invalid(format!("invalid `tenant`: {error}"))),
+    }
+}

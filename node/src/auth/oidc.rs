@@ -1,0 +1,210 @@
+//! Verifies the JWTs of an OpenID Connect provider (RFC 7519), and keeps its signing keys current (RFC 7517).
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
+use oteld_env::Env;
+use oteld_policy::{Scope, Secret};
+use reqwest::{Certificate, Client, redirect};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::{Denial, Principal};
+use crate::config::{ConfigError, OidcConfig, is_secure_url};
+use crate::tenancy::parse_tenant;
+use crate::tls::read_certificates;
+
+/// Distinguishes oteld's scopes from a provider's generic roles, such as `admin`.
+const SCOPE_PREFIX: &str = "oteld:";
+
+/// A withdrawn key is accepted for up to this long.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Any client can trigger a refresh, by naming an unknown key.
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+
+type FetchError = Box<dyn Error + Send + Sync>;
+
+/// The trusted provider.
+pub struct Oidc {
+    config: OidcConfig,
+    http: Client,
+    keys: watch::Sender<KeySet>,
+    refresh_requested: Notify,
+    fetches_started: AtomicU64,
+}
+
+#[derive(Default)]
+struct KeySet {
+    /// The keys of the last successful fetch, with their ids.
+    keys: Vec<(Option<String>, DecodingKey)>,
+    fetches_completed: u64,
+    /// The failure of the last fetch.
+    error: Option<String>,
+}
+
+impl Oidc {
+    pub(super) fn new(env: &Env, config: &OidcConfig) -> Result<Self, ConfigError> {
+        let mut roots = read_certificates(env, "oidc.ca_file", &config.ca_file)?;
+        if roots.is_empty() {
+            roots = rustls_native_certs::load_native_certs().certs;
+        }
+        let roots = roots.iter().filter_map(|root| Certificate::from_der(root).ok());
+        // A redirect could lead to an unencrypted URL.
+        let http =
+            Client::builder().tls_certs_only(roots).redirect(redirect::Policy::none()).timeout(FETCH_TIMEOUT);
+        let http = http
+            .build()
+            .map_err(|error| ConfigError::Invalid { key: "oidc.ca_file".into(), reason: describe(&error) })?;
+        let (keys, refresh_requested, fetches_started) = Default::default();
+        Ok(Oidc { config: config.clone(), http, keys, refresh_requested, fetches_started })
+    }
+
+    /// Fetches the keys periodically and on request, until it is cancelled. While the provider is down, the last keys apply.
+    pub async fn run(&self) {
+        loop {
+            self.fetches_started.fetch_add(1, Ordering::SeqCst);
+            let fetched = self.fetch_keys().await;
+            self.keys.send_modify(|set| {
+                set.fetches_completed += 1;
+                set.error = fetched.map(|keys| set.keys = keys).err().map(|error| describe(&*error));
+            });
+            sleep(REFRESH_INTERVAL_MIN).await;
+            _ = timeout(REFRESH_INTERVAL, self.refresh_requested.notified()).await;
+        }
+    }
+
+    /// Waits for a fetch that starts after this call. Returns whether it succeeded.
+    pub(super) async fn refresh(&self) -> bool {
+        let earlier = self.fetches_started.load(Ordering::SeqCst);
+        self.refresh_requested.notify_one();
+        self.keys
+            .subscribe()
+            .wait_for(|set| set.fetches_completed > earlier)
+            .await
+            .is_ok_and(|set| set.error.is_none())
+    }
+
+    /// Describes the failure of the latest fetch, if it failed.
+    pub fn problem(&self) -> Option<String> {
+        self.keys
+            .borrow()
+            .error
+            .as_ref()
+            .map(|error| format!("cannot fetch the signing keys of `oidc.issuer`: {error}"))
+    }
+
+    async fn fetch_keys(&self) -> Result<Vec<(Option<String>, DecodingKey)>, FetchError> {
+        let OidcConfig { issuer, jwks_url, .. } = &self.config;
+        let set = if jwks_url.is_empty() {
+            let provider = self
+                .get(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
+                .await?;
+            if provider["issuer"] != **issuer {
+                return Err(format!("the provider's issuer is {}", provider["issuer"]).into());
+            }
+            let url = provider["jwks_uri"].as_str().filter(|url| is_secure_url(url));
+            self.get(url.ok_or("the provider's `jwks_uri` is not an https:// URL")?).await?
+        } else {
+            self.get(jwks_url).await?
+        };
+        // Providers also publish encryption keys, and types that the library lacks. A published HMAC key is not secret.
+        let signing_key = |key: &Value| {
+            let key = Jwk::deserialize(key)
+                .ok()
+                .filter(|key| matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature)))?;
+            let decoding =
+                DecodingKey::from_jwk(&key).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
+            Some((key.common.key_id, decoding))
+        };
+        Ok(set["keys"]
+            .as_array()
+            .ok_or("the response is not a JSON Web Key Set")?
+            .iter()
+            .filter_map(signing_key)
+            .collect())
+    }
+
+    async fn get(&self, url: &str) -> Result<Value, FetchError> {
+        let (mut response, mut body) = (self.http.get(url).send().await?, Vec::new());
+        if !response.status().is_success() {
+            return Err(format!("{url} returned {}", response.status()).into());
+        }
+        while let Some(chunk) = response.chunk().await? {
+            body.extend_from_slice(&chunk);
+            if body.len() > DOCUMENT_BYTES_MAX {
+                return Err(format!("{url} returned more than {DOCUMENT_BYTES_MAX} bytes").into());
+            }
+        }
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    pub(super) fn verify(&self, token: &Secret) -> Result<Principal, Denial> {
+        let header = jsonwebtoken::decode_header(token.expose()).map_err(to_denial)?;
+        let mut verdict = Err(Denial::UnknownKey);
+        for (_, key) in
+            self.keys.borrow().keys.iter().filter(|(id, _)| header.kid.is_none() || *id == header.kid)
+        {
+            // The key determines the algorithms, not the token.
+            let mut validation = Validation::new_for_family(key.family());
+            validation.set_required_spec_claims(&["exp", "iss", "aud"]);
+            validation.set_issuer(&[&self.config.issuer]);
+            validation.set_audience(&[&self.config.audience]);
+            validation.validate_nbf = true;
+            verdict = verdict.or_else(|_| {
+                jsonwebtoken::decode::<Value>(token.expose(), key, &validation).map_err(to_denial)
+            });
+        }
+        verdict.map(|token| principal(&self.config, &token.claims))
+    }
+}
+
+fn principal(config: &OidcConfig, claims: &Value) -> Principal {
+    let words = strings(claims, &config.scope_claim).flat_map(str::split_whitespace);
+    let named: Vec<&str> = words.filter_map(|word| word.strip_prefix(SCOPE_PREFIX)).collect();
+    let scopes: BTreeSet<Scope> = match named.is_empty() {
+        true => config.default_scopes.iter().copied().collect(),
+        false => named.iter().filter_map(|name| name.parse().ok()).collect(),
+    };
+    let names = strings(claims, &config.tenant_claim).filter(|name| !name.is_empty());
+    let tenants: Vec<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();
+    let tenants = Some(tenants).filter(|tenants| !tenants.is_empty() || !scopes.contains(&Scope::Admin));
+    Principal {
+        name: format!("jwt {}", claims["sub"].as_str().unwrap_or("without a subject")),
+        scopes,
+        tenants,
+    }
+}
+
+/// Returns the string or strings of a claim. `name` is the claim's name, or else a dotted path such as `realm_access.roles`.
+fn strings<'a>(claims: &'a Value, name: &str) -> impl Iterator<Item = &'a str> {
+    let claim = claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |value, key| &value[key]));
+    claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().filter_map(Value::as_str)
+}
+
+/// The library's own messages can quote the token.
+fn to_denial(error: jsonwebtoken::errors::Error) -> Denial {
+    Denial::Jwt(match error.kind() {
+        ErrorKind::ExpiredSignature => "it has expired",
+        ErrorKind::ImmatureSignature => "it is not valid yet",
+        ErrorKind::InvalidIssuer => "its `iss` is not `oidc.issuer`",
+        ErrorKind::InvalidAudience => "its `aud` does not include `oidc.audience`",
+        ErrorKind::MissingRequiredClaim(_) => "it needs the claims `exp`, `iss` and `aud`",
+        ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => {
+            "its signature does not match the issuer's key"
+        }
+        _ => "it is malformed, or its algorithm is not supported",
+    })
+}
+
+fn describe(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", describe(cause)))
+}

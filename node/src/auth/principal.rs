@@ -1,0 +1,49 @@
+//! The identity of a caller, and the pure decision of what it may do.
+
+use std::collections::BTreeSet;
+
+use oteld_policy::{Grant, Scope, TokenId};
+use oteld_store::model::Tenant;
+
+use super::Denial;
+
+/// A caller whose credentials were verified.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Principal {
+    /// Identifies the caller in the audit log.
+    pub name: String,
+    pub scopes: BTreeSet<Scope>,
+    /// `None` means every tenant.
+    pub tenants: Option<Vec<Tenant>>,
+}
+
+impl Principal {
+    pub(super) fn of_all_tenants(name: &str, scopes: &[Scope]) -> Self {
+        Principal { name: name.to_owned(), scopes: scopes.iter().copied().collect(), tenants: None }
+    }
+
+    pub(super) fn of_token(id: TokenId, Grant { name, tenant, scopes, .. }: &Grant) -> Self {
+        let name = if name.is_empty() { format!("token {id}") } else { format!("token {id} ({name})") };
+        Principal {
+            name,
+            scopes: scopes.clone(),
+            tenants: tenant.as_deref().map(|name| vec![Tenant::new(name)]),
+        }
+    }
+
+    pub(super) fn has(&self, scope: Scope) -> bool {
+        self.scopes.iter().any(|own| own.includes(scope))
+    }
+
+    /// Returns the tenant of a request. The request can only choose among the principal's tenants.
+    pub(super) fn select_tenant(&self, requested: Option<Tenant>) -> Result<Tenant, Denial> {
+        match (self.tenants.as_deref(), requested) {
+            (None, requested) => Ok(requested.unwrap_or_default()),
+            (Some([]), _) => Err(Denial::NoTenant),
+            (Some([only]), None) => Ok(only.clone()),
+            (Some(_), None) => Err(Denial::AmbiguousTenant),
+            (Some(own), Some(requested)) if own.contains(&requested) => Ok(requested),
+            (Some(_), Some(_)) => Err(Denial::OtherTenant),
+        }
+    }
+}

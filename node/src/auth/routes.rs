@@ -1,0 +1,129 @@
+//! A router to which routes can be added only together with the scope that they need.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{FromRequestParts, RawPathParams, Request, State};
+use axum::handler::Handler;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use http::request::Parts;
+use oteld_policy::Scope;
+use tower_http::cors::CorsLayer;
+
+use super::audit::AuditRecord;
+use super::{Authenticator, Denial, credentials, origin};
+use crate::cluster_view::ClusterView;
+use crate::tenancy::{RequestContext, parse_tenant, requested_tenant};
+
+/// The routes of one client listener.
+#[derive(Clone)]
+pub struct Routes {
+    auth: Arc<Authenticator>,
+    view: ClusterView,
+    router: Router,
+}
+
+/// The access check of a group of routes.
+struct Guard {
+    auth: Arc<Authenticator>,
+    view: ClusterView,
+    /// `None` accepts a caller with any scope.
+    scope: Option<Scope>,
+}
+
+impl Routes {
+    pub fn new(auth: Arc<Authenticator>, view: ClusterView) -> Self {
+        Routes { auth, view, router: Router::new() }
+    }
+
+    /// Adds routes that need no credentials. They must not depend on a tenant.
+    #[must_use]
+    pub fn public(self, routes: Router) -> Self {
+        Routes { router: self.router.merge(routes), ..self }
+    }
+
+    /// Adds routes for the callers with `scope`. If the scope is per tenant, the handlers get a [`RequestContext`], for the
+    /// path parameter `{tenant}` or else for `X-Scope-OrgID`.
+    #[must_use]
+    pub fn allow(self, scope: Scope, routes: Router) -> Self {
+        let routes = routes.route_layer(from_fn_with_state(self.guard(Some(scope)), check));
+        Routes { router: self.router.merge(routes), ..self }
+    }
+
+    /// Applies CORS to the routes added so far. It runs first, because preflight requests have no credentials.
+    #[must_use]
+    pub fn cors(self, cors: Option<CorsLayer>) -> Self {
+        Routes { router: cors.into_iter().fold(self.router, Router::route_layer), ..self }
+    }
+
+    /// Returns the router. `not_found` handles the other paths, for callers that have any scope.
+    pub fn finish<T: 'static>(self, not_found: impl Handler<T, ()>) -> Router {
+        let not_found = not_found.layer(from_fn_with_state(self.guard(None), check));
+        self.router.fallback(not_found)
+    }
+
+    fn guard(&self, scope: Option<Scope>) -> Arc<Guard> {
+        Arc::new(Guard { auth: self.auth.clone(), view: self.view.clone(), scope })
+    }
+}
+
+async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    let mut record =
+        AuditRecord { client: head.extensions.get::<SocketAddr>().copied(), ..AuditRecord::default() };
+    let verdict = guard.authorize(&mut head, &mut record.principal).await;
+    let (request, audit) = (Request::from_parts(head, body), &guard.auth.audit);
+    match verdict {
+        Ok(()) if guard.scope == Some(Scope::Admin) => {
+            Box::pin(audit.run_admin_request(record, request, next)).await
+        }
+        Ok(()) => next.run(request).await,
+        Err(denial) => {
+            audit.denied(record, &request, &denial);
+            Box::pin(denial.respond(request)).await
+        }
+    }
+}
+
+impl Guard {
+    /// Checks a request, and adds its context. Sets `name` once the caller is known, even if the request is then denied.
+    async fn authorize(self: &Arc<Self>, head: &mut Parts, name: &mut String) -> Result<(), Denial> {
+        let Guard { auth, view, scope } = &**self;
+        if scope.is_some_and(|scope| !scope.is_per_tenant())
+            && (origin::is_cross_origin(&head.headers, &head.uri)
+                || !auth.is_enabled && origin::may_be_rebound(&head.headers))
+        {
+            return Err(Denial::CrossOrigin);
+        }
+        // Without authentication, the header is meant for a proxy.
+        let secret = if auth.is_enabled { credentials::parse(&head.headers)? } else { None };
+        let mut principal = auth.authenticate(view, secret.as_ref()).await?;
+        *name = std::mem::take(&mut principal.name);
+        match *scope {
+            Some(scope) if principal.has(scope) => {}
+            Some(scope) if secret.is_some() => return Err(Denial::Scope(scope)),
+            None if secret.is_some() || !principal.scopes.is_empty() => {}
+            _ => return Err(Denial::Missing),
+        }
+        if auth.is_enabled && secret.is_none() {
+            auth.audit.count_anonymous();
+        }
+        if scope.is_some_and(Scope::is_per_tenant) {
+            let parameters = RawPathParams::from_request_parts(head, &()).await;
+            let requested = match parameters.iter().flatten().find(|(key, _)| *key == "tenant") {
+                Some((_, name)) => parse_tenant(name).map(Some),
+                None => requested_tenant(&head.headers),
+            };
+            let tenant = match requested {
+                Ok(requested) => Ok(principal.select_tenant(requested)?),
+                Err(invalid) => Err(invalid),
+            };
+            let guard = self.clone();
+            let is_authorized = move || guard.auth.verify(&guard.view, secret.as_ref()).is_ok();
+            head.extensions.insert(RequestContext::new(tenant, is_authorized));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! The configuration of TLS, authentication and the audit log. See `docs/security.md`.
+
+use oteld_policy::Scope;
+use reqwest::Url;
+use rustls::pki_types::DnsName;
+use serde::{Deserialize, Serialize};
+
+use super::{Config, ConfigError};
+
+/// PEM files, which are reloaded when they change. TLS is enabled if `cert_file` is set.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TlsConfig {
+    /// The node's certificate chain, for server and client authentication.
+    pub cert_file: String,
+    pub key_file: String,
+    /// The certificate authorities that issue node certificates.
+    pub ca_file: String,
+    /// The DNS name that marks a certificate as a node's. Other certificates of the same authority cannot join the cluster.
+    pub node_name: String,
+    /// Use of TLS between nodes.
+    pub node_mode: TlsMode,
+    /// Use of TLS on the other listeners.
+    pub client_mode: TlsMode,
+    /// The certificate chain for clients, if it differs from `cert_file`.
+    pub public_cert_file: String,
+    pub public_key_file: String,
+    /// If set, clients must present a certificate from one of these authorities.
+    pub client_ca_file: String,
+}
+
+/// A step of the migration to TLS. Nodes at adjacent steps can communicate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TlsMode {
+    /// Accept TLS and plaintext; connect in plaintext.
+    Allow,
+    /// Accept TLS and plaintext; connect with TLS.
+    Prefer,
+    Require,
+}
+
+/// Authentication is enabled if `admin_token_file` or `oidc.issuer` is set.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuthConfig {
+    /// A file with one admin token per line, which is reloaded when it changes.
+    pub admin_token_file: String,
+    /// The scopes of requests without credentials, for every tenant.
+    pub anonymous_scopes: Vec<Scope>,
+}
+
+/// Verification of JWTs from an OpenID Connect provider.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OidcConfig {
+    /// The required `iss` claim.
+    pub issuer: String,
+    /// The required `aud` claim.
+    pub audience: String,
+    /// The location of the signing keys. If empty, it is discovered from the issuer.
+    pub jwks_url: String,
+    /// The certificate authorities of the provider. If empty, the system's are used.
+    pub ca_file: String,
+    /// The claim with a tenant or a list of tenants.
+    pub tenant_claim: String,
+    /// The claim with scopes such as `oteld:read`.
+    pub scope_claim: String,
+    /// The scopes of a JWT that names none.
+    pub default_scopes: Vec<Scope>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuditConfig {
+    /// A file to which audit records are appended as JSON lines, in addition to the node's log.
+    pub file: String,
+}
+
+impl Default for TlsConfig {
+    fn default() -> Self {
+        TlsConfig {
+            cert_file: String::new(),
+            key_file: String::new(),
+            ca_file: String::new(),
+            node_name: oteld_client::NODE_CERTIFICATE_NAME.into(),
+            node_mode: TlsMode::Require,
+            client_mode: TlsMode::Require,
+            public_cert_file: String::new(),
+            public_key_file: String::new(),
+            client_ca_file: String::new(),
+        }
+    }
+}
+
+impl Default for OidcConfig {
+    fn default() -> Self {
+        OidcConfig {
+            issuer: String::new(),
+            audience: String::new(),
+            jwks_url: String::new(),
+            ca_file: String::new(),
+            tenant_claim: "tenant".into(),
+            scope_claim: "scope".into(),
+            default_scopes: Vec::new(),
+        }
+    }
+}
+
+impl TlsConfig {
+    pub fn is_enabled(&self) -> bool {
+        !self.cert_file.is_empty()
+    }
+}
+
+impl Config {
+    /// Returns whether the client listeners check credentials.
+    pub fn authenticates(&self) -> bool {
+        !self.auth.admin_token_file.is_empty() || !self.oidc.issuer.is_empty()
+    }
+
+    /// Rejects incomplete settings, which would silently leave the node unprotected.
+    pub(super) fn check_security(&self) -> Result<(), ConfigError> {
+        let invalid =
+            |key: &str, reason: &str| Err(ConfigError::Invalid { key: key.into(), reason: reason.into() });
+        let Config { tls, auth, oidc, .. } = self;
+        let (has_tls, has_oidc) = (*tls != TlsConfig::default(), *oidc != OidcConfig::default());
+        for (key, value, is_needed, cause) in [
+            ("tls.cert_file", &tls.cert_file, has_tls, "another `tls` key"),
+            ("tls.key_file", &tls.key_file, has_tls, "another `tls` key"),
+            ("tls.ca_file", &tls.ca_file, has_tls, "another `tls` key"),
+            ("tls.public_cert_file", &tls.public_cert_file, !tls.public_key_file.is_empty(), "its key"),
+            (
+                "tls.public_key_file",
+                &tls.public_key_file,
+                !tls.public_cert_file.is_empty(),
+                "its certificate",
+            ),
+            ("oidc.issuer", &oidc.issuer, has_oidc, "another `oidc` key"),
+            ("oidc.audience", &oidc.audience, has_oidc, "another `oidc` key"),
+        ] {
+            if is_needed && value.is_empty() {
+                return invalid(key, &format!("is required, because {cause} is set"));
+            }
+        }
+        if DnsName::try_from(&*tls.node_name).is_err() {
+            return invalid("tls.node_name", "must be a DNS name");
+        }
+        if !auth.anonymous_scopes.is_empty() && !self.authenticates() {
+            return invalid(
+                "auth.anonymous_scopes",
+                "has no effect without `auth.admin_token_file` or `oidc.issuer`",
+            );
+        }
+        for (key, scopes) in
+            [("auth.anonymous_scopes", &auth.anonymous_scopes), ("oidc.default_scopes", &oidc.default_scopes)]
+        {
+            if scopes.contains(&Scope::Admin) {
+                return invalid(key, "cannot include `admin`");
+            }
+        }
+        let (key, url) = if oidc.jwks_url.is_empty() {
+            ("oidc.issuer", &oidc.issuer)
+        } else {
+            ("oidc.jwks_url", &oidc.jwks_url)
+        };
+        if has_oidc && !is_secure_url(url) {
+            return invalid(
+                key,
+                "must be an https:// URL, or an http:// URL on loopback, without credentials",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether signing keys from `url` cannot be replaced in transit, and the URL is safe to log.
+pub fn is_secure_url(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| {
+        let is_local = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
+        (url.scheme() == "https" || url.scheme() == "http" && is_local) && !url.authority().contains('@')
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_env::RealDisk;
+
+    #[test]
+    fn incomplete_security_settings_are_rejected() {
+        for (flags, key) in [
+            ("tls.client_ca_file=ca", "tls.cert_file"),
+            ("tls.cert_file=a tls.key_file=b", "tls.ca_file"),
+            ("auth.anonymous_scopes=write", "auth.anonymous_scopes"),
+            ("auth.admin_token_file=a auth.anonymous_scopes=admin", "auth.anonymous_scopes"),
+            ("oidc.issuer=https://id.example", "oidc.audience"),
+            ("oidc.issuer=http://id.example oidc.audience=a", "oidc.issuer"),
+        ] {
+            let flags = flags
+                .split(' ')
+                .filter_map(|flag| flag.split_once('='))
+                .map(|(key, value)| (key.into(), value.into()));
+            let error = super::super::load(&RealDisk::new(), None, [], flags).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("`{key}`")), "{error}");
+        }
+    }
+}

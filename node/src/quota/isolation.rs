@@ -1,0 +1,143 @@
+//! Detects noisy tenants and paces their requests, so that they do not fill the queues that all tenants share: run queues,
+//! batch queues and the WAL. This needs no configured limits.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
+
+/// A tenant is protected from noisy tenants for this long after its last request.
+pub(super) const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time constant of the moving average of requests in flight, in seconds.
+const LOAD_SECONDS: f64 = 1.0;
+/// No tenant with a lower load is noisy.
+const NOISY_LOAD_MIN: f64 = 0.5;
+/// Tenants within this factor of the highest load are treated alike, so that none of them starves.
+const SIMILAR_LOAD_RATIO: f64 = 3.0;
+
+/// The writes or the queries of one tenant.
+pub(super) struct Lane {
+    load: Mutex<Load>,
+    /// Limits the total weight of the requests that started within the last interval and are still running.
+    window: Semaphore,
+    window_size: usize,
+    interval: Duration,
+}
+
+struct Load {
+    /// Running and waiting requests.
+    in_flight: u32,
+    average: f64,
+    /// The time of the last change of `in_flight`.
+    updated: Option<Instant>,
+    is_noisy: bool,
+}
+
+impl Load {
+    fn current(&self) -> f64 {
+        let (target, elapsed) =
+            (f64::from(self.in_flight), self.updated.map(|at| at.elapsed()).unwrap_or_default());
+        target + (self.average - target) * (-elapsed.as_secs_f64() / LOAD_SECONDS).exp()
+    }
+
+    fn add(&mut self, requests: i32) {
+        (self.average, self.updated) = (self.current(), Some(Instant::now()));
+        self.in_flight = self.in_flight.saturating_add_signed(requests);
+    }
+}
+
+/// Counts a request towards its tenant's load until it is dropped.
+pub(super) struct InFlight<'a>(&'a Lane);
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.load.lock().add(-1);
+    }
+}
+
+impl Lane {
+    pub(super) fn new(window_size: usize, interval: Duration) -> Self {
+        let load = Mutex::new(Load { in_flight: 0, average: 0.0, updated: None, is_noisy: false });
+        Lane { load, window: Semaphore::new(window_size), window_size, interval }
+    }
+
+    pub(super) fn enter(&self) -> InFlight<'_> {
+        self.load.lock().add(1);
+        InFlight(self)
+    }
+
+    pub(super) fn idle_time(&self) -> Duration {
+        let load = self.load.lock();
+        if load.in_flight > 0 {
+            Duration::ZERO
+        } else {
+            load.updated.map_or(Duration::MAX, |at| at.elapsed())
+        }
+    }
+
+    pub(super) fn is_noisy(&self) -> bool {
+        let load = self.load.lock();
+        load.is_noisy && load.current() >= NOISY_LOAD_MIN
+    }
+
+    /// If the tenant is noisy, waits until a request of `weight` may start, and returns its part of the window.
+    pub(super) async fn pace(&self, weight: usize) -> Option<SemaphorePermit<'_>> {
+        if !self.is_noisy() {
+            return None;
+        }
+        self.window.acquire_many(weight.min(self.window_size) as u32).await.ok()
+    }
+
+    /// Runs a request. It holds its part of the window for one interval at most, which guarantees the tenant a minimum
+    /// throughput however long its requests wait for disks or other nodes.
+    pub(super) async fn run<T>(
+        &self,
+        slot: Option<SemaphorePermit<'_>>,
+        request: impl Future<Output = T>,
+    ) -> T {
+        let mut request = pin!(request);
+        if let Some(_slot) = slot
+            && let Ok(output) = timeout(self.interval, &mut request).await
+        {
+            return output;
+        }
+        request.await
+    }
+}
+
+/// Marks the noisy ones among the lanes of all active tenants.
+pub(super) fn classify<'a>(lanes: impl Iterator<Item = &'a Lane>) {
+    let lanes = Vec::from_iter(lanes);
+    let loads = Vec::from_iter(lanes.iter().map(|lane| lane.load.lock().current()));
+    lanes.iter().zip(noisy(&loads)).for_each(|(lane, is_noisy)| lane.load.lock().is_noisy = is_noisy);
+}
+
+/// A tenant is noisy if its load is among the highest, and another tenant's is not.
+fn noisy(loads: &[f64]) -> impl Iterator<Item = bool> {
+    let threshold = loads.iter().copied().fold(0.0, f64::max) / SIMILAR_LOAD_RATIO;
+    let has_quiet_tenant = loads.iter().any(|load| *load < threshold);
+    loads.iter().map(move |load| has_quiet_tenant && *load >= threshold.max(NOISY_LOAD_MIN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_heaviest_tenants_are_noisy_and_only_beside_a_quiet_one() {
+        let cases: [(&[f64], usize); 6] = [
+            (&[64.0], 0),
+            (&[64.0, 40.0], 0),
+            (&[0.4, 0.0], 0),
+            (&[0.9, 0.0], 1),
+            (&[64.0, 4.0, 0.0], 1),
+            (&[64.0, 40.0, 1.0], 2),
+        ];
+        for (loads, count) in cases {
+            assert!(noisy(loads).eq((0..loads.len()).map(|index| index < count)), "{loads:?}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! A front's state of each tenant: usage, limits and isolation (`docs/adr/0033-tenant-limits-and-redaction.md`).
+
+mod rate;
+mod series;
+mod fair_queue;
+mod isolation;
+mod writes;
+mod queries;
+mod exchange;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_client::admin::access::TenantUsage;
+use oteld_cluster::state::ClusterState;
+use oteld_policy::{Quota, RedactionRules, Redactor};
+use oteld_store::model::Tenant;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use self::fair_queue::FairQueue;
+use self::isolation::Lane;
+use self::rate::RateLimiter;
+use self::series::ActiveSeries;
+pub use self::writes::{Throttled, WritePermit};
+
+/// Limit on the tenants with a state of their own. Further tenants without a policy share one, because clients can invent
+/// tenant names.
+const TENANTS_MAX: usize = 5_000;
+/// The name of that shared state, which is not a valid tenant name.
+const OTHER_TENANTS: &str = "<other>";
+
+/// A tenant's state, including its counters, is discarded after this time without requests.
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+const CLASSIFICATION_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The node's capacities, which tenants share.
+#[derive(Clone, Copy, Debug)]
+pub struct QuotaOptions {
+    pub cores: usize,
+    pub queries_max: usize,
+    /// Limit on the request bodies of one tenant that are waiting, in bytes.
+    pub waiting_bytes_max: usize,
+    /// Longest delay of a write, from its arrival.
+    pub write_wait_max: Duration,
+    /// `tenants.pacing_interval`.
+    pub pacing_interval: Duration,
+}
+
+impl Default for QuotaOptions {
+    fn default() -> Self {
+        let (write_wait_max, pacing_interval) = (Duration::from_secs(4), Duration::from_millis(25));
+        QuotaOptions {
+            cores: 2,
+            queries_max: 32,
+            waiting_bytes_max: 64 << 20,
+            write_wait_max,
+            pacing_interval,
+        }
+    }
+}
+
+/// The tenants that recently used this front.
+pub struct Tenants {
+    metadata: watch::Receiver<Arc<ClusterState>>,
+    options: QuotaOptions,
+    states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
+    classified_at: Mutex<Instant>,
+    queries: FairQueue,
+}
+
+struct TenantState {
+    usage: Mutex<TenantUsage>,
+    rate: Mutex<RateLimiter>,
+    series: Mutex<ActiveSeries>,
+    writes: Lane,
+    queries: Lane,
+    waiting_bytes: tokio::sync::Semaphore,
+    /// The compiled rules, with the tenant and the rules that they were compiled from.
+    redactor: Mutex<Option<(Tenant, RedactionRules, Arc<Redactor>)>>,
+}
+
+impl TenantState {
+    fn idle_time(&self) -> Duration {
+        self.writes.idle_time().min(self.queries.idle_time())
+    }
+}
+
+impl Tenants {
+    pub fn new(metadata: watch::Receiver<Arc<ClusterState>>, options: QuotaOptions) -> Self {
+        let (states, classified_at) = (Mutex::default(), Mutex::new(Instant::now()));
+        Tenants { metadata, options, states, classified_at, queries: FairQueue::new(options.queries_max) }
+    }
+
+    /// Creates the tenants of a cluster with fixed policies. For tests of handlers.
+    pub fn with_policies(policies: oteld_cluster::state::Policies) -> Self {
+        let state = ClusterState { cluster: Some(Default::default()), policies, ..ClusterState::default() };
+        Tenants::new(watch::channel(Arc::new(state)).1, QuotaOptions::default())
+    }
+
+    /// Returns each tenant's usage of this front.
+    pub fn usage(&self) -> BTreeMap<String, TenantUsage> {
+        let usage = |(tenant, state): (Tenant, Arc<TenantState>)| {
+            let (running_queries, queued_queries) = self.queries.lengths(&tenant);
+            let is_noisy = state.writes.is_noisy() || state.queries.is_noisy();
+            (
+                tenant.0.to_string(),
+                TenantUsage { running_queries, queued_queries, is_noisy, ..*state.usage.lock() },
+            )
+        };
+        self.all().into_iter().map(usage).collect()
+    }
+
+    /// Returns the limits in effect for a tenant.
+    pub fn quota(&self, tenant: &str) -> Quota {
+        self.metadata.borrow().policies.quota(tenant)
+    }
+
+    fn all(&self) -> BTreeMap<Tenant, Arc<TenantState>> {
+        self.states.lock().clone()
+    }
+
+    fn state(&self, tenant: &Tenant) -> Arc<TenantState> {
+        let mut states = self.states.lock();
+        let has_own = states.len() < TENANTS_MAX
+            || states.contains_key(tenant)
+            || self.metadata.borrow().policies.by_tenant.contains_key(&*tenant.0);
+        let state = states
+            .entry(if has_own { tenant.clone() } else { Tenant::new(OTHER_TENANTS) })
+            .or_insert_with(|| {
+                let QuotaOptions { cores, waiting_bytes_max, pacing_interval, .. } = self.options;
+                let (usage, rate, series, redactor) = Default::default();
+                let [writes, queries] = [writes::WINDOW_BYTES_PER_CORE * cores, cores.div_ceil(2)]
+                    .map(|window| Lane::new(window, pacing_interval));
+                let waiting_bytes = tokio::sync::Semaphore::new(waiting_bytes_max);
+                Arc::new(TenantState { usage, rate, series, writes, queries, waiting_bytes, redactor })
+            });
+        state.clone()
+    }
+
+    /// Updates which tenants are noisy, if that is due.
+    fn classify(&self) {
+        let Some(mut last) = self.classified_at.try_lock() else { return };
+        if last.elapsed() >= CLASSIFICATION_INTERVAL && !self.options.pacing_interval.is_zero() {
+            *last = Instant::now();
+            let states = self.all();
+            let active = states.values().filter(|state| state.idle_time() < isolation::ACTIVITY_TIMEOUT);
+            isolation::classify(active.clone().map(|state| &state.writes));
+            isolation::classify(active.map(|state| &state.queries));
+        }
+    }
+
+    /// Discards idle tenants and series. Blocks.
+    fn expire(&self) {
+        self.states
+            .lock()
+            .retain(|_, state| Arc::strong_count(state) > 1 || state.idle_time() < IDLE_TIMEOUT);
+        for (tenant, state) in self.all() {
+            let mut series = state.series.lock();
+            match self.quota(&tenant.0).active_series {
+                Some(_) => series.next_minute(),
+                None => *series = ActiveSeries::default(),
+            }
+            state.usage.lock().active_series = series.len();
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Admits queries: fair queueing within the limits of the tenant and the front, and a low priority for noisy tenants.
+
+use std::time::Duration;
+
+use oteld_env::Priority;
+use oteld_store::model::Tenant;
+use tokio::time::{Instant, timeout};
+
+use super::{Tenants, Throttled};
+
+/// Shorter than typical client timeouts, so that the client sees the error.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limit on the waiting queries of one tenant. Each occupies a connection or a stream.
+const QUEUE_LENGTH_MAX: u64 = 1024;
+
+impl Tenants {
+    /// Waits for a permit, and then runs `query`. Fails without polling it if the queue is full or times out.
+    pub async fn run_query<T>(
+        &self,
+        tenant: &Tenant,
+        query: impl Future<Output = T>,
+    ) -> Result<T, Throttled> {
+        let (state, limit) = (self.state(tenant), self.quota(&tenant.0).concurrent_queries);
+        let _in_flight = state.queries.enter();
+        self.classify();
+        let admission = async {
+            (self.queries.acquire(tenant, limit.unwrap_or(u64::MAX)).await, state.queries.pace(1).await)
+        };
+        let wait =
+            if self.queries.lengths(tenant).1 < QUEUE_LENGTH_MAX { QUEUE_TIMEOUT } else { Duration::ZERO };
+        let Ok((_permit, slot)) = timeout(wait, admission).await else {
+            state.usage.lock().refused_queries += 1;
+            let setting = match limit.is_some_and(|limit| self.queries.lengths(tenant).0 >= limit) {
+                true => "the tenant's limit with `otelctl tenant set --concurrent-queries`",
+                false => "`query.concurrency_max`",
+            };
+            return Err(Throttled(format!(
+                "query timed out after {} s in the queue: too many concurrent queries; retry later, or raise {setting}",
+                wait.as_secs()
+            )));
+        };
+        state.usage.lock().queries += 1;
+        let (priority, started) =
+            (if slot.is_some() { Priority::Low } else { Priority::Normal }, Instant::now());
+        let output = state.queries.run(slot, priority.scope(query)).await;
+        state.usage.lock().query_microseconds += started.elapsed().as_micros() as u64;
+        Ok(output)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use oteld_cluster::state::Policies;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Runs a query of `seconds`, and returns its priority.
+    async fn run(tenants: &Tenants, tenant: &str, seconds: u64) -> Result<Priority, Throttled> {
+        let query = async {
+            sleep(Duration::from_secs(seconds)).await;
+            Priority::current()
+        };
+        tenants.run_query(&Tenant::new(tenant), query).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queued_query_runs_or_times_out() {
+        let mut policies = Policies::default();
+        policies.defaults.limits.concurrent_queries = Some(1);
+        let tenants = Tenants::with_policies(policies);
+        // The third would begin after 30 s.
+        let outcomes = join_all((0..3).map(|_| run(&tenants, "a", 15))).await;
+        assert!(
+            matches!(&outcomes[..], [Ok(_), Ok(_), Err(error)] if error.0.contains("--concurrent-queries"))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_does_not_delay_another_tenant_and_loses_its_priority() {
+        let (tenants, started) = (Tenants::with_policies(Policies::default()), Instant::now());
+        let quiet = async {
+            sleep(Duration::from_secs(1)).await;
+            (run(&tenants, "quiet", 1).await.unwrap(), started.elapsed())
+        };
+        let (flood, quiet) = tokio::join!(join_all((0..64).map(|_| run(&tenants, "flood", 5))), quiet);
+        assert_eq!(quiet, (Priority::Normal, Duration::from_secs(2)));
+        assert_eq!(
+            Vec::from_iter(flood.into_iter().flatten()),
+            [[Priority::Normal; 32], [Priority::Low; 32]].concat()
+        );
+    }
+}

@@ -1,0 +1,196 @@
+//! Admits writes: delays them to the tenant's rate, and rejects new series beyond its limit.
+//!
+//! A request waits after its body has arrived. On HTTP/2, an unread body would block the other requests of its connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_policy::{Quota, Redactor};
+use oteld_store::batch::SeriesRef;
+use oteld_store::model::{MetricRow, Tenant};
+use parking_lot::Mutex;
+use thiserror::Error;
+use tokio::time::{Instant, sleep, timeout_at};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::rate::Cost;
+use super::{TenantState, Tenants};
+
+/// The pacing window of a noisy tenant's writes, in uncompressed bytes per core.
+pub(super) const WINDOW_BYTES_PER_CORE: usize = 128 << 10;
+/// The fixed cost of a request, as the number of bytes that take the same time to process.
+const REQUEST_OVERHEAD_BYTES: usize = 16 << 10;
+
+/// A request was refused, and should be retried later.
+#[derive(Debug, Error)]
+#[error("{0}")]
+pub struct Throttled(pub(super) String);
+
+/// The policies of an admitted write. They stay the same if its body is decoded again.
+pub struct WritePermit {
+    state: Arc<TenantState>,
+    quota: Quota,
+    pub redactor: Option<Arc<Redactor>>,
+    body_bytes: usize,
+    /// The cost that the rate limiter has been charged.
+    charged: Mutex<Cost>,
+}
+
+impl Tenants {
+    /// Waits until the tenant may write a body that began to arrive `age` ago, and then runs `write`.
+    pub async fn run_write<F: Future>(
+        &self,
+        tenant: &Tenant,
+        body_bytes: usize,
+        age: Duration,
+        write: impl FnOnce(WritePermit) -> F,
+    ) -> Result<F::Output, Throttled> {
+        let (state, quota) = (self.state(tenant), self.quota(&tenant.0));
+        let _in_flight = state.writes.enter();
+        self.classify();
+        let wait_max = self.options.write_wait_max.saturating_sub(age);
+        let deadline = Instant::now() + wait_max;
+        let (estimate, delay) = {
+            let mut rate = state.rate.lock();
+            let (estimate, delay) =
+                (rate.cost_per_byte.map(|cost| cost * body_bytes as f64), rate.delay(&quota));
+            rate.charge(estimate);
+            (estimate, delay)
+        };
+        let mut permit = WritePermit {
+            state: state.clone(),
+            quota,
+            redactor: None,
+            body_bytes,
+            charged: Mutex::new(estimate),
+        };
+        let mut slot = None;
+        if !delay.is_zero() || state.writes.is_noisy() {
+            let refuse = || state.refuse(tenant, (!delay.is_zero()).then_some(&quota));
+            // Waiting bodies occupy the memory budget of all tenants.
+            let bytes = (body_bytes + REQUEST_OVERHEAD_BYTES).min(self.options.waiting_bytes_max);
+            let waiting = state.waiting_bytes.try_acquire_many(bytes.try_into().unwrap_or(u32::MAX));
+            let _waiting = waiting.ok().filter(|_| delay <= wait_max).ok_or_else(refuse)?;
+            if !delay.is_zero() {
+                state.usage.lock().delayed_writes += 1;
+                sleep(delay).await;
+            }
+            let pacing = state.writes.pace(estimate[1] as usize + REQUEST_OVERHEAD_BYTES);
+            slot =
+                timeout_at(deadline + self.options.write_wait_max / 4, pacing).await.map_err(|_| refuse())?;
+        }
+        permit.redactor = self.redactor(tenant, &state)?;
+        Ok(state.writes.run(slot, write(permit)).await)
+    }
+
+    /// Fails if the rules are unknown or cannot be applied, because the data must not be stored without them.
+    fn redactor(&self, tenant: &Tenant, state: &TenantState) -> Result<Option<Arc<Redactor>>, Throttled> {
+        let metadata = self.metadata.borrow().clone();
+        if metadata.cluster.is_none() {
+            return Err(Throttled("unavailable: this front has not joined the cluster yet".to_owned()));
+        }
+        let rules = metadata.policies.redaction(&tenant.0);
+        let Some(key) = metadata.policies.hash_key.filter(|_| !rules.is_empty()) else { return Ok(None) };
+        let mut cached = state.redactor.lock();
+        if cached.as_ref().is_none_or(|(owner, source, _)| (owner, source) != (tenant, &rules)) {
+            let redactor = Redactor::new(&rules, key, &tenant.0);
+            let redactor =
+                redactor.map_err(|error| Throttled(format!("cannot apply the redaction rules: {error}")))?;
+            *cached = Some((tenant.clone(), rules, Arc::new(redactor)));
+        }
+        Ok(cached.as_ref().map(|(.., redactor)| redactor.clone()))
+    }
+}
+
+impl TenantState {
+    /// Counts a refused write. `exceeded` has the limits if they are the cause.
+    fn refuse(&self, Tenant(tenant): &Tenant, exceeded: Option<&Quota>) -> Throttled {
+        self.usage.lock().refused_writes += 1;
+        let Some(quota) = exceeded else {
+            return Throttled(format!(
+                "tenant {tenant} exceeds its share of this front; retry later, or add fronts"
+            ));
+        };
+        let rates = [(quota.ingest_items_per_second, "items"), (quota.ingest_bytes_per_second, "bytes")];
+        let rates =
+            Vec::from_iter(rates.iter().filter_map(|(rate, unit)| Some(format!("{} {unit}", (*rate)?))));
+        Throttled(format!(
+            "tenant {tenant} exceeds its ingest rate limit of {} per second; retry later, or raise it with `otelctl tenant set`",
+            rates.join(" and ")
+        ))
+    }
+}
+
+impl WritePermit {
+    /// Replaces the estimated cost by that of the decoded request. Call it once.
+    pub fn charge(&self, items: u64, bytes: usize) {
+        let cost = [items as f64, bytes as f64];
+        let mut rate = self.state.rate.lock();
+        rate.charge(std::mem::take(&mut *self.charged.lock()).map(|estimate| -estimate));
+        rate.charge(cost);
+        rate.cost_per_byte = cost.map(|cost| cost / self.body_bytes.max(1) as f64);
+        let mut usage = self.state.usage.lock();
+        usage.received_items += items;
+        usage.received_bytes += bytes as u64;
+    }
+
+    /// Removes the points of new series beyond the tenant's limit. If there were any, returns their number, a hash of their
+    /// series, and a message for the client.
+    pub fn limit_series(&self, rows: &mut Vec<MetricRow<SeriesRef>>) -> Option<(u64, u64, String)> {
+        let limit = self.quota.active_series?;
+        let (mut active, mut points, mut hash) = (self.state.series.lock(), 0, 0);
+        rows.retain(|row| {
+            let series = row.series.short_id();
+            let is_admitted = active.admit(series, limit);
+            if !is_admitted {
+                (points, hash) = (points + 1, xxh3_64_with_seed(&series.to_le_bytes(), hash));
+            }
+            is_admitted
+        });
+        let mut usage = self.state.usage.lock();
+        usage.active_series = active.len();
+        usage.rejected_points += points;
+        (points > 0).then(|| {
+            let remedy = "see `otelctl cardinality`, or raise it with `otelctl tenant set --active-series`";
+            (points, hash, format!("{points} rejected: new series beyond the tenant's limit of {limit} active series; {remedy}"))
+        })
+    }
+}
+
+impl Drop for WritePermit {
+    /// Refunds the estimate of a request that was refused, cancelled or invalid.
+    fn drop(&mut self) {
+        self.state.rate.lock().charge(self.charged.get_mut().map(|estimate| -estimate));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use oteld_cluster::state::Policies;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn any_number_of_senders_together_get_the_tenants_rate() {
+        for (senders, items) in [(1, 10), (3, 700), (200, 50)] {
+            let mut policies = Policies::default();
+            policies.defaults.limits.ingest_items_per_second = Some(100);
+            let (tenants, tenant, started) =
+                (Tenants::with_policies(policies), Tenant::default(), Instant::now());
+            let send = async |_| {
+                while started.elapsed().as_secs() < 300 {
+                    let write = async |permit: WritePermit| permit.charge(items, 1000);
+                    if let Err(refusal) = tenants.run_write(&tenant, 1000, Duration::ZERO, write).await {
+                        assert!(refusal.0.contains("limit of 100 items per second"), "{refusal}");
+                        sleep(Duration::from_secs(2)).await;
+                    }
+                }
+            };
+            join_all((0..senders).map(send)).await;
+            let usage = tenants.usage()["default"];
+            assert!((30_000..31_500).contains(&usage.received_items), "{usage:?}");
+            assert_eq!(usage.refused_writes > 0, senders > 1, "a write waits before it is refused");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Responses to requests that are rejected before a handler runs, in a form that the clients of every API understand.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::{CONTENT_TYPE, EXPECT, RETRY_AFTER};
+use http_body_util::BodyExt;
+use serde_json::json;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+/// Maximum bytes that are drained from a request that no handler accepts.
+pub(crate) const DRAIN_BYTES_MAX: usize = 64 << 20;
+
+/// Timeout for discarding the body of a rejected request. Kept short, so that an exporter that has already
+/// waited for memory still gets the error before its own timeout.
+const DRAIN_TIME: Duration = Duration::from_secs(3);
+
+/// Discards the body of `request`, and returns an error: a gRPC status or JSON. Status 503 invites a retry.
+pub(crate) async fn reject(request: Request, status: StatusCode, message: &str) -> Response {
+    let (head, mut body) = request.into_parts();
+    // With `Expect: 100-continue`, reading the body would prompt the client to send it.
+    if !head.headers.contains_key(EXPECT) {
+        drain(&mut body, DRAIN_BYTES_MAX).await;
+    }
+    let (code, kind) = match status {
+        StatusCode::UNAUTHORIZED => (Code::Unauthenticated, "unauthorized"),
+        StatusCode::FORBIDDEN => (Code::PermissionDenied, "forbidden"),
+        StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, "unavailable"),
+        _ => (Code::FailedPrecondition, "bad_data"),
+    };
+    if head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        return Status::new(code, message).into_http();
+    }
+    // The error fields of Prometheus, of Loki and OTLP, and of Jaeger.
+    let mut body = json!({ "status": "error", "errorType": kind, "error": message, "message": message });
+    if head.uri.path().starts_with("/jaeger/") {
+        body["errors"] = json!([{ "code": status.as_u16(), "msg": message }]);
+    }
+    let retry =
+        (code == Code::Unavailable).then_some([(RETRY_AFTER, oteld_ingest::admit::RETRY_AFTER.as_secs())]);
+    (status, retry, Json(body)).into_response()
+}
+
+/// Discards the rest of a rejected body, up to `bytes_max` and a timeout. Otherwise a client that is still
+/// sending would see a connection reset instead of the response.
+pub(crate) async fn drain(body: &mut Body, bytes_max: usize) {
+    let drained = async {
+        let mut left = bytes_max;
+        while let Some(Ok(frame)) = body.frame().await {
+            let length = frame.data_ref().map_or(0, Bytes::len);
+            if length > left {
+                return;
+            }
+            left -= length;
+        }
+    };
+    // Draining is best effort, so a timeout is not an error.
+    timeout(DRAIN_TIME, drained).await.ok();
+}

@@ -1,0 +1,46 @@
+//! The usage and limits of each tenant on a front.
+
+use oteld_client::admin::access::TenantUsage;
+use oteld_store::model::Tenant;
+
+use crate::quota::Tenants;
+use crate::telemetry::metrics::Metric;
+
+pub(super) fn append(tenants: &Tenants, metrics: &mut Vec<Metric>) {
+    let mut by_tenant = tenants.usage();
+    // The exporter registers only the metrics that exist at startup.
+    by_tenant.entry(Tenant::default().0.to_string()).or_default();
+    for (tenant, usage) in by_tenant {
+        let limits = tenants.quota(&tenant).named().map(|(name, limit)| {
+            Metric::gauge(
+                "oteld.tenant.limit",
+                "",
+                "The tenant's limits; 0 means unlimited.",
+                limit.unwrap_or(0),
+            )
+            .with("limit", name)
+        });
+        metrics
+            .extend(of_usage(usage).into_iter().chain(limits).map(|metric| metric.with("tenant", &tenant)));
+    }
+}
+
+fn of_usage(usage: TenantUsage) -> Vec<Metric> {
+    let counter = |name, help, value| Metric::counter(name, "", help, value);
+    let gauge = |name, help, value| Metric::gauge(name, "", help, value);
+    let query_time = Metric::counter("oteld.tenant.query_time", "s", "Duration of completed queries.", 0);
+    vec![
+        counter("oteld.tenant.received_items", "Items of admitted requests.", usage.received_items),
+        Metric::counter("oteld.tenant.received", "By", "Uncompressed bytes admitted.", usage.received_bytes),
+        counter("oteld.tenant.delayed_writes", "Writes delayed by a rate limit.", usage.delayed_writes),
+        counter("oteld.tenant.refused_writes", "Writes refused by a limit or pacing.", usage.refused_writes),
+        gauge("oteld.tenant.active_series", "Active series; 0 unless they are limited.", usage.active_series),
+        counter("oteld.tenant.rejected_points", "Points beyond the series limit.", usage.rejected_points),
+        counter("oteld.tenant.queries", "Queries started.", usage.queries),
+        Metric { value: usage.query_microseconds as f64 / 1e6, ..query_time },
+        counter("oteld.tenant.refused_queries", "Queries refused by the queue.", usage.refused_queries),
+        gauge("oteld.tenant.running_queries", "Queries that hold a permit.", usage.running_queries),
+        gauge("oteld.tenant.queued_queries", "Queries that wait for a permit.", usage.queued_queries),
+        gauge("oteld.tenant.noisy", "1 while the tenant is paced to protect others.", usage.is_noisy.into()),
+    ]
+}

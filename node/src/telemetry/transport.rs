@@ -1,0 +1,81 @@
+//! The connection and the credentials of the exporters.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use opentelemetry_otlp::WithTonicConfig;
+use oteld_env::{Conn, Env};
+use oteld_policy::Secret;
+use rustls::pki_types::ServerName;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Request, Status};
+
+use crate::config::Config;
+use crate::tls::{exporter_config, read_secret};
+
+/// The default of OTLP exporters.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reads the certificates for each connection and the token for each export, so that both can be replaced.
+pub(super) struct Transport {
+    env: Env,
+    config: Arc<Config>,
+    channel: Channel,
+}
+
+impl Transport {
+    pub(super) fn new(env: &Env, config: &Config) -> Result<Self, tonic::transport::Error> {
+        let (env, config) = (env.clone(), Arc::new(config.clone()));
+        let scheme = if uses_tls(&config) { "https" } else { "http" };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{}", config.telemetry.address()))?;
+        let target = (env.clone(), config.clone());
+        let connector = tower::service_fn(move |uri| connect(target.0.clone(), target.1.clone(), uri));
+        let channel =
+            endpoint.timeout(TIMEOUT).connect_timeout(TIMEOUT).connect_with_connector_lazy(connector);
+        Ok(Transport { env, config, channel })
+    }
+
+    /// Makes an exporter use this transport.
+    pub(super) fn apply<B: WithTonicConfig>(&self, exporter: B) -> B {
+        let (env, path) = (self.env.clone(), self.config.telemetry.token_file.clone());
+        exporter.with_channel(self.channel.clone()).with_interceptor(move |mut request: Request<()>| {
+            if !path.is_empty() {
+                request
+                    .metadata_mut()
+                    .insert("authorization", bearer(&env, &path).map_err(Status::unauthenticated)?);
+            }
+            Ok(request)
+        })
+    }
+}
+
+fn uses_tls(config: &Config) -> bool {
+    config.telemetry.endpoint.starts_with("https://")
+}
+
+async fn connect(env: Env, config: Arc<Config>, uri: Uri) -> io::Result<TokioIo<Conn>> {
+    let mut conn = env.net.connect(config.telemetry.address()).await?;
+    if uses_tls(&config) {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let tls = env.tasks.clone().blocking(move || exporter_config(&env, &config.tls)).await;
+        conn = conn
+            .connect_tls(
+                tls.map_err(io::Error::other)?,
+                ServerName::try_from(host).map_err(io::Error::other)?,
+            )
+            .await?;
+    }
+    Ok(TokioIo::new(conn))
+}
+
+fn bearer(env: &Env, path: &str) -> Result<AsciiMetadataValue, String> {
+    let text = read_secret(env, "telemetry.token_file", path).map_err(|error| error.to_string())?;
+    let token = Secret::in_file(&String::from_utf8_lossy(&text)).next();
+    let header = token.and_then(|token| format!("Bearer {}", token.expose()).parse().ok());
+    let mut value: AsciiMetadataValue = header.ok_or("`telemetry.token_file` does not contain a token")?;
+    value.set_sensitive(true);
+    Ok(value)
+}

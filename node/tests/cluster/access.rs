@@ -1,0 +1,235 @@
+//! Tests authorization: every route against every scope, and the life cycle of tokens on a cluster with TLS.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use oteld::config::Config;
+use oteld::server::Node;
+use oteld_client::admin::access::TOKENS_PATH;
+use oteld_env::Env;
+use oteld_policy::Scope;
+use reqwest::{Method, RequestBuilder};
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::io::AsyncReadExt;
+
+use crate::ctl::{has_otelctl, single_node};
+use crate::harness::{Cluster, client};
+use crate::ports::free_ports;
+use crate::process::{PATIENCE, until};
+use crate::secure::{Secrets, create_token, responds};
+use crate::send::{Front, Way, logs, now};
+use crate::tail::open_tail;
+
+const ADMIN_TOKEN: &str = "the-admin-token-of-this-test-cluster";
+
+/// The specification: the scopes that may call a route; `None` if it is public. A new route must be added here.
+fn permitted(path: &str) -> Option<&'static str> {
+    let is_in = |list: &str, text: &str| list.split_whitespace().any(|word| word == text);
+    let api = ["/api/v1/", "/prometheus/api/v1/", "/loki/api/v1/", "/jaeger/api/", "/tempo/api/"];
+    let call = api.iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or(path);
+    let queries = "query query_range query_exemplars format_query label labels series metadata status rules alerts \
+        alertmanagers tail detected_labels detected_field detected_fields index patterns drilldown-limits services \
+        operations traces dependencies metrics logs errors anomalies rollups search echo v2 v3";
+    Some(match call {
+        _ if is_in(
+            "/health /healthz /readyz openapi.json admin/{*path} /grpc.health.v1.Health/{*rest}",
+            call,
+        ) =>
+        {
+            return None;
+        }
+        _ if is_in("/metrics admin/cluster/status admin/nodes admin/shards admin/storage", call) => {
+            "monitor admin"
+        }
+        _ if call.starts_with("admin/") => "admin",
+        _ if is_in("write /v1/metrics /v1/logs /v1/traces", call) || call.ends_with("/Export") => {
+            "write admin"
+        }
+        _ if call.ends_with("/sampling") => "sampling write admin",
+        _ if call == "/spans" || is_in(queries, call.split('/').next().unwrap()) => "read admin",
+        "/" | "/{*__private__axum_fallback}" => "write read sampling monitor admin",
+        _ => panic!("the access rule of {path} is not specified"),
+    })
+}
+
+/// Returns the paths of a router, including those of its fallback. axum lists them only in its debug output.
+fn paths(router: &axum::Router) -> BTreeSet<String> {
+    format!("{router:?}").split('"').filter(|text| text.starts_with('/')).map(str::to_owned).collect()
+}
+
+/// Returns 401 or 403 if the request is denied. Requests have no body, so a permitted one changes nothing.
+async fn denial(request: RequestBuilder) -> Option<u16> {
+    let response = request.send().await.unwrap();
+    match response.headers().get("grpc-status").map(|code| code.as_bytes()) {
+        Some(b"16") => Some(401),
+        Some(b"7") => Some(403),
+        _ => Some(response.status().as_u16()).filter(|status| [401, 403].contains(status)),
+    }
+}
+
+async fn start_node(dir: &TempDir, has_admin_listener: bool) -> Node {
+    let (mut config, token_file) = (Config::default(), dir.path().join("token"));
+    std::fs::write(&token_file, ADMIN_TOKEN).unwrap();
+    config.auth.admin_token_file = token_file.display().to_string();
+    (config.node.data_dir, config.meta.replication_factor, config.meta.shards) =
+        (dir.path().join("data"), 1, 1);
+    let listen = &mut config.listen;
+    [listen.node, listen.query, listen.otlp_grpc, listen.otlp_http, listen.admin] =
+        free_ports().map(|port| format!("127.0.0.1:{port}"));
+    listen.admin.retain(|_| has_admin_listener);
+    let node = Node::start(Env::real(), config).await.unwrap();
+    node.ready().await;
+    node
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_admits_exactly_its_scopes_and_no_other_tenant() {
+    for has_admin_listener in [false, true] {
+        let (dir, http) = (TempDir::new().unwrap(), client());
+        let node = start_node(&dir, has_admin_listener).await;
+        let (admin, mut tokens) = (node.addresses().admin.or(node.addresses().query).unwrap(), Vec::new());
+        for scope in Scope::ALL {
+            let body = json!({ "scopes": [scope], "tenant": scope.is_per_tenant().then_some("shop") });
+            let request =
+                http.post(format!("http://{admin}{TOKENS_PATH}")).bearer_auth(ADMIN_TOKEN).json(&body);
+            tokens.push((scope, create_token(request).await));
+        }
+        let mut count = 0;
+        for (address, router) in node.client_routes() {
+            for path in paths(router) {
+                assert!(*address == admin || permitted(&path) != Some("admin"), "{path}");
+                check_route(&http, *address, Some(*address) == node.addresses().otlp_grpc, &path, &tokens)
+                    .await;
+                count += 1;
+            }
+        }
+        assert!(count > 120, "only {count} routes were found");
+        node.stop().await;
+    }
+}
+
+async fn check_route(
+    http: &reqwest::Client,
+    address: SocketAddr,
+    is_grpc: bool,
+    path: &str,
+    tokens: &[(Scope, String)],
+) {
+    for method in [Method::GET, Method::POST, Method::OPTIONS] {
+        let request = |tenant: &str| {
+            let parts =
+                Vec::from_iter(path.split('/').map(|part| if part.starts_with('{') { tenant } else { part }));
+            let request = http.request(method.clone(), format!("http://{address}{}", parts.join("/")));
+            let request =
+                if path.contains("{tenant}") { request } else { request.header("x-scope-orgid", tenant) };
+            if is_grpc { request.header("content-type", "application/grpc") } else { request }
+        };
+        let scopes = permitted(path);
+        for unknown in [request("shop"), request("shop").bearer_auth("wrong")] {
+            assert_eq!(denial(unknown).await, scopes.map(|_| 401), "{method} {path}");
+        }
+        let Some(scopes) = scopes else { continue };
+        for (scope, token) in tokens {
+            let expected = (!scopes.contains(&scope.to_string())).then_some(403);
+            assert_eq!(
+                denial(request("shop").basic_auth("any", Some(token))).await,
+                expected,
+                "{scope}: {method} {path}"
+            );
+            if scope.is_per_tenant() && !scopes.contains("monitor") {
+                assert_eq!(
+                    denial(request("bank").bearer_auth(token)).await,
+                    Some(403),
+                    "{scope}: {method} {path}"
+                );
+            }
+        }
+    }
+}
+
+fn build_info(front: &Front) -> RequestBuilder {
+    front.http.get(format!("{}/api/v1/status/buildinfo", front.query))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_are_revoked_expire_and_outlast_the_meta_group_without_leaking() {
+    if !has_otelctl() {
+        return;
+    }
+    let (secrets, mut cluster) = (Secrets::new(), Cluster::prepare());
+    for node in cluster.nodes_mut() {
+        let (token, audit) = (secrets.path("admin.token"), node.log().with_extension("audit"));
+        node.configure(&format!(
+            "{}\nauth: {{ admin_token_file: {token} }}\naudit: {{ file: {audit:?} }}",
+            secrets.tls_section("")
+        ));
+        node.start();
+    }
+    cluster.all_ready().await;
+    let (admin, other) =
+        (secrets.connect(cluster.front(1), &secrets.read("admin.token")), cluster.front(2).clone());
+    let create = |lifetime: Option<u32>| {
+        let body = json!({ "tenant": "shop", "scopes": ["read", "write"], "lifetime_seconds": lifetime });
+        create_token(admin.http.post(admin.query.clone() + TOKENS_PATH).json(&body))
+    };
+    let tokens: [String; 3] = tokio::join!(create(None), create(None), create(Some(1))).into();
+    let [kept, revoked, expiring] = tokens.each_ref().map(|token| secrets.connect(&other, token));
+
+    // The token selects the tenant.
+    let time = now();
+    kept.store(&logs("cart", [(time, "paid".to_owned())]), Way::HttpProtobuf).await;
+    assert_eq!(revoked.lines("cart", time..time + 1).await.unwrap().len(), 1);
+    assert_eq!(admin.lines("cart", time..time + 1).await.unwrap().len(), 0);
+    responds(build_info(&other), "requires TLS").await;
+
+    let (mut tail, id) = (open_tail(&revoked).await, tokens[1].split('_').nth(2).unwrap());
+    let ctl = |line: &str, expected| {
+        admin.expect_ctl(&format!("--secrets {} {line}", secrets.path("")), 0, &[expected])
+    };
+    ctl(&format!("token revoke {id}"), "is revoked");
+    responds(build_info(&revoked), "was revoked").await;
+    responds(build_info(&expiring), "has expired").await;
+    _ = tokio::time::timeout(PATIENCE, tail.read_to_end(&mut Vec::new())).await.expect("the tail ends");
+    ctl("token list", "(expired)");
+    ctl("redact mask --all-tenants leaked-password", "updated");
+    ctl(&format!("backup {}", secrets.path("backup")), "");
+
+    let audit = std::fs::read_to_string(cluster.fronts[0].log().with_extension("audit")).unwrap();
+    for part in
+        [r#""principal":"admin token""#, "created token 3", "/revoke", "GET /api/v1/admin/backup/snapshots/"]
+    {
+        assert!(audit.contains(part) && !audit.contains("leaked-password"), "{part}: {audit}");
+    }
+    for (text, file) in [("was revoked", "front-2.audit"), ("leaked-password", "front-2/meta")] {
+        until("the front has saved it", async || cluster.files_with(text).find(file).ok_or(file.to_owned()))
+            .await;
+    }
+
+    cluster.nodes_mut().for_each(|node| node.kill());
+    cluster.fronts[1].start();
+    responds(build_info(&kept), "200 OK").await;
+    responds(build_info(&revoked), "401").await;
+    cluster.fronts[0].wipe();
+    cluster.fronts[0].start();
+    responds(build_info(&secrets.connect(cluster.front(1), &tokens[0])), "503 Service").await;
+    for token in tokens.into_iter().chain([secrets.read("admin.token")]) {
+        assert_eq!(cluster.files_with(token.trim().rsplit('_').next().unwrap()), "");
+    }
+}
+
+#[tokio::test]
+async fn pages_of_other_origins_cannot_call_the_admin_api() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("node"), &["ingest.cors_origins=*"]).await;
+    let request = || front.http.post(format!("{}/api/v1/admin/storage/orphans", front.query));
+    for foreign in [
+        request().header("origin", "http://127.0.0.1:1"),
+        request().header("origin", "null"),
+        request().header("sec-fetch-site", "same-site"),
+        request().header("origin", "http://site.example").header("host", "site.example"),
+    ] {
+        assert_eq!(denial(foreign).await, Some(403));
+    }
+    assert_eq!(denial(request().header("origin", &front.query)).await, None);
+}

@@ -1,0 +1,242 @@
+//! Access tokens: their text, their stored hashes, and their verification.
+//!
+//! A token reads `oteld_CLUSTER_ID_SECRET`. Ids are consecutive, so a node can tell a token that is newer than its copy of
+//! the metadata from a revoked one. The secret has 256 random bits, so a fast hash without a salt protects it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::de::{IntoDeserializer, value};
+use serde::{Deserialize, Serialize};
+
+const PREFIX: &str = "oteld_";
+const NAME_BYTES_MAX: usize = 200;
+
+/// A class of requests that credentials can permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Scope {
+    /// Send a tenant's telemetry. Includes `sampling`.
+    Write,
+    /// Query a tenant's telemetry.
+    Read,
+    /// Fetch a tenant's remote sampling probabilities.
+    Sampling,
+    /// Read `/metrics` and the cluster status.
+    Monitor,
+    /// Everything, for every tenant.
+    Admin,
+}
+
+impl Scope {
+    pub const ALL: [Scope; 5] = [Scope::Write, Scope::Read, Scope::Sampling, Scope::Monitor, Scope::Admin];
+
+    /// Returns whether this scope permits the requests of `other`.
+    pub fn includes(self, other: Scope) -> bool {
+        self == other || self == Scope::Admin || (self, other) == (Scope::Write, Scope::Sampling)
+    }
+
+    /// Returns whether each request of this scope concerns a single tenant.
+    pub fn is_per_tenant(self) -> bool {
+        matches!(self, Scope::Write | Scope::Read | Scope::Sampling)
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for Scope {
+    type Err = value::Error;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        Scope::deserialize(name.into_deserializer())
+    }
+}
+
+/// The text of a token or JWT. Its `Debug` output omits the text. Cheap to clone.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Secret(Arc<str>);
+
+impl Secret {
+    /// Returns the tokens in the text of a file: one per line, apart from empty lines and `#` comments.
+    pub fn in_file(text: &str) -> impl Iterator<Item = Secret> {
+        text.lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .map(Secret::from)
+    }
+
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    pub fn hash(&self) -> TokenHash {
+        TokenHash(blake3::hash(self.0.as_bytes()).into())
+    }
+}
+
+impl From<&str> for Secret {
+    fn from(text: &str) -> Self {
+        Secret(text.trim().into())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+/// The BLAKE3 hash of a [`Secret`]. Comparisons take constant time.
+#[derive(Clone, Copy, Debug, Eq, Serialize, Deserialize)]
+pub struct TokenHash([u8; 32]);
+
+impl PartialEq for TokenHash {
+    fn eq(&self, other: &Self) -> bool {
+        blake3::Hash::from(self.0) == other.0
+    }
+}
+
+/// The number of a token, from 1. It is not secret.
+pub type TokenId = u64;
+
+/// What a token permits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Grant {
+    /// A description for listings and the audit log.
+    pub name: String,
+    /// If absent, the token is valid for every tenant.
+    pub tenant: Option<String>,
+    pub scopes: BTreeSet<Scope>,
+    pub created_unix_seconds: u64,
+    /// If absent, the token does not expire.
+    pub expires_unix_seconds: Option<u64>,
+}
+
+impl Grant {
+    /// Fails with a message that names the invalid field.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {
+            return Err(format!("`name` must be one line of at most {NAME_BYTES_MAX} bytes"));
+        }
+        if self.scopes.is_empty() {
+            return Err("`scopes` must not be empty".to_owned());
+        }
+        match self.scopes.iter().find(|scope| self.tenant.is_some() && !scope.is_per_tenant()) {
+            Some(scope) => Err(format!(
+                "the {scope} scope covers the whole cluster, so the token cannot have a `tenant`"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    pub fn is_expired(&self, now_unix_seconds: u64) -> bool {
+        self.expires_unix_seconds.is_some_and(|expiry| expiry <= now_unix_seconds)
+    }
+}
+
+/// The stored form of a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    pub hash: TokenHash,
+    pub grant: Grant,
+}
+
+/// The reason why a token is not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenError {
+    Unknown,
+    OtherCluster,
+    Revoked(TokenId),
+    Expired(TokenId),
+    /// The token may have been created after this copy of the metadata.
+    TooNew,
+}
+
+/// The tokens of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tokens {
+    pub by_id: BTreeMap<TokenId, Token>,
+    /// The highest id so far, including revoked tokens.
+    pub last_id: TokenId,
+}
+
+impl Tokens {
+    /// Returns the id and the text of the next token. `random` must come from a cryptographic generator.
+    pub fn next(&self, cluster: u128, [high, low]: [u128; 2]) -> (TokenId, Secret) {
+        let id = self.last_id + 1;
+        (id, Secret(format!("{PREFIX}{:08x}_{id}_{high:032x}{low:032x}", cluster as u32).into()))
+    }
+
+    /// Looks up a token. `cluster` is `None` while the node has no metadata.
+    pub fn verify(
+        &self,
+        cluster: Option<u128>,
+        secret: &Secret,
+        now_unix_seconds: u64,
+    ) -> Result<(TokenId, &Grant), TokenError> {
+        let (issuer, id) = parse(secret.expose()).ok_or(TokenError::Unknown)?;
+        if cluster.is_some_and(|cluster| cluster as u32 != issuer) {
+            return Err(TokenError::OtherCluster);
+        }
+        match self.by_id.get(&id) {
+            None if id > self.last_id => Err(TokenError::TooNew),
+            None => Err(TokenError::Revoked(id)),
+            Some(token) if token.hash != secret.hash() => Err(TokenError::Unknown),
+            Some(token) if token.grant.is_expired(now_unix_seconds) => Err(TokenError::Expired(id)),
+            Some(token) => Ok((id, &token.grant)),
+        }
+    }
+}
+
+fn parse(text: &str) -> Option<(u32, TokenId)> {
+    let (cluster, rest) = text.strip_prefix(PREFIX)?.split_once('_')?;
+    Some((u32::from_str_radix(cluster, 16).ok()?, rest.split_once('_')?.0.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn issued() -> (Tokens, Secret) {
+        let (id, secret) = Tokens::default().next(7, [11, 13]);
+        let grant = Grant {
+            name: String::new(),
+            tenant: None,
+            scopes: [Scope::Read].into(),
+            created_unix_seconds: 0,
+            expires_unix_seconds: Some(100),
+        };
+        (Tokens { by_id: [(id, Token { hash: secret.hash(), grant })].into(), last_id: id }, secret)
+    }
+
+    #[test]
+    fn a_token_is_valid_from_its_creation_until_it_expires_or_is_revoked() {
+        let (mut tokens, secret) = issued();
+        assert_eq!(Tokens::default().verify(None, &secret, 0), Err(TokenError::TooNew));
+        assert_eq!(Tokens::default().verify(Some(7), &secret, 0), Err(TokenError::TooNew));
+        assert_eq!(Tokens::default().verify(Some(8), &secret, 0), Err(TokenError::OtherCluster));
+        assert!(tokens.verify(Some(7), &secret, 99).is_ok());
+        assert_eq!(tokens.verify(Some(7), &secret, 100), Err(TokenError::Expired(1)));
+        tokens.by_id.clear();
+        assert_eq!(tokens.verify(Some(7), &secret, 0), Err(TokenError::Revoked(1)));
+    }
+
+    proptest! {
+        #[test]
+        fn any_edit_invalidates_a_token(at in 0..81_usize, removed in 0..2_usize, inserted in "[0-9a-fA-F_+]?") {
+            let (tokens, secret) = issued();
+            let mut text = secret.expose().to_owned();
+            text.replace_range(at..at + removed, &inserted);
+            prop_assert_eq!(tokens.verify(Some(7), &text.as_str().into(), 0).is_ok(), text == secret.expose());
+        }
+    }
+}
