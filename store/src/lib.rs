@@ -85,3 +85,9 @@ pub use store::Store;
 pub use tiering::orphans::ReplicaObjects;
 pub use tiering::repair::ObjectReference;
 pub use write::append::AppendOutcome;
+
+/// Compares a computed checksum with a stored one. Builds for fuzzing accept any checksum, so that mutated input
+/// reaches the decoders.
+fn checksum_matches<T: PartialEq>(computed: T, stored: T) -> bool {
+    cfg!(fuzzing) || computed == stored
+}

@@ -146,7 +146,7 @@ impl Layout {
         let checksum = reader.u64()?;
         let len = u32::from_le_bytes([prefix[8], prefix[9], prefix[10], prefix[11]]) as usize;
         let header = reader.take(len)?;
-        if header_checksum(prefix, header) != checksum {
+        if !crate::checksum_matches(header_checksum(prefix, header), checksum) {
             return Err(FormatError::Checksum { what: "batch header" });
         }
         let layout = Layout::parse_variable(format, signal, Reader::new(header, "batch header"))?;

@@ -124,27 +124,32 @@ impl Batch {
     /// but does not decode rows or look up definitions referenced by hash. Allocates at most a small multiple
     /// of the header size.
     pub fn parse(bytes: Bytes) -> Result<Batch, FormatError> {
-        let (layout, header_len) = Layout::parse(&bytes)?;
+        let (mut layout, header_len) = Layout::parse(&bytes)?;
         let payload = layout.payload_len().and_then(|len| header_len.checked_add(len));
         if payload != Some(bytes.len()) {
             return Err(FormatError::Truncated { what: "batch" });
         }
         let mut at = header_len;
         let mut definitions = Vec::with_capacity(layout.definitions.len());
-        for reference in &layout.definitions {
+        for reference in &mut layout.definitions {
             let Some(len) = reference.len else {
                 definitions.push(None);
                 continue;
             };
             let definition = Definition::new(reference.kind, bytes.slice(at..at + len));
-            if definition.hash != reference.hash {
+            if cfg!(fuzzing) {
+                // The hash is also the definition's name, so ignoring a mismatch is not enough.
+                reference.hash = definition.hash;
+            } else if definition.hash != reference.hash {
                 return Err(FormatError::Checksum { what: "definition" });
             }
             definitions.push(Some(Arc::new(definition)));
             at += len;
         }
         let body = &bytes[at..];
-        if xxh3_64(body) != layout.body_checksum && !oteld_env::mutant("torn-tail-taken-as-valid") {
+        if !crate::checksum_matches(xxh3_64(body), layout.body_checksum)
+            && !oteld_env::mutant("torn-tail-taken-as-valid")
+        {
             return Err(FormatError::Checksum { what: "batch rows" });
         }
         let batch = Batch::assemble(bytes.clone(), layout, definitions);

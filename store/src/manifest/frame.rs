@@ -57,7 +57,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     if !header.starts_with(MAGIC) {
         return Err(corrupt("bad magic number"));
     }
-    if checksum.get_u64_le() != xxh3_64(framed) {
+    if !crate::checksum_matches(xxh3_64(framed), checksum.get_u64_le()) {
         return Err(corrupt("checksum mismatch"));
     }
     header.advance(MAGIC.len());

@@ -401,7 +401,7 @@ impl Footer {
         if reader.array()? != MAGIC {
             return Err(FormatError::Magic { what: "a segment" });
         }
-        if reader.u64()? != xxh3_64(&bytes[..FOOTER_LEN as usize - 8]) {
+        if !crate::checksum_matches(xxh3_64(&bytes[..FOOTER_LEN as usize - 8]), reader.u64()?) {
             return Err(FormatError::Checksum { what: "footer" });
         }
         let known = VERSIONS.into_iter().find(|(known, _)| version == [*known, 0, 0, 0]);

@@ -358,7 +358,7 @@ impl SegmentFile {
             hash.update(&piece);
             at += piece.len() as u64;
         }
-        if hash.digest() == self.info.checksum {
+        if crate::checksum_matches(hash.digest(), self.info.checksum) {
             Ok(())
         } else {
             // Otherwise the cache would outlive a repair of the object.
@@ -378,7 +378,7 @@ pub(super) fn read_section(
 ) -> Result<Vec<u8>, SegmentError> {
     let mut bytes = crate::column::zeroed_buffer(section.len as usize);
     file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
-    let is_right = |bytes: &[u8]| xxh3_64(bytes) == section.checksum;
+    let is_right = |bytes: &[u8]| crate::checksum_matches(xxh3_64(bytes), section.checksum);
     if !is_right(&bytes) && file.invalidate_cached(offset, section.len) {
         file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
     }

@@ -119,7 +119,8 @@ fn seal(mut bytes: [u8; HEADER_BYTES]) -> [u8; HEADER_BYTES] {
 
 fn check<'a>(bytes: &'a [u8; HEADER_BYTES], magic: &[u8; 8]) -> Option<&'a [u8]> {
     let (fields, checksum) = bytes.split_at(CHECKSUM_AT);
-    let valid = fields.starts_with(magic) && checksum == xxh3_64(fields).to_le_bytes();
+    let valid =
+        fields.starts_with(magic) && crate::checksum_matches(&xxh3_64(fields).to_le_bytes()[..], checksum);
     valid.then(|| &fields[magic.len()..])
 }
 
