@@ -186,9 +186,9 @@ fn files_below(folders: &[String], extension: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Every Rust file of the workspace, relative to the root, sorted.
+/// Every Rust file of the workspace and the fuzz targets, relative to the root, sorted.
 fn rust_files() -> Vec<PathBuf> {
-    let files = files_below(&members(), "rs");
+    let files = files_below(&[members(), vec!["fuzz".to_owned()]].concat(), "rs");
     assert!(files.len() > 50, "the walk found {} files only", files.len());
     files
 }

@@ -1,0 +1,4 @@
+//! Fuzzes TraceQL queries.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &str| oteld_fuzz::query::traceql(data));

@@ -1,0 +1,65 @@
+//! Decodes write requests, and checks that their rows round-trip through a batch.
+
+use oteld_ingest::Occurrence;
+use oteld_ingest::admit::{Admission, AdmitOptions, Ticket};
+use oteld_ingest::decode::{
+    DecodeContext, DecodeError, DecodedRequest, decode_json, decode_protobuf, decode_remote_write,
+};
+use oteld_ingest::route::route;
+use oteld_store::batch::{Batch, PartRows, SeriesCache};
+use oteld_store::canonical::row_bytes;
+use oteld_store::column::TableFormat;
+use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
+
+pub fn protobuf(signal: Signal, data: &[u8]) {
+    round_trip(|context, ticket| decode_protobuf(signal, context, data, ticket));
+}
+
+pub fn json(data: &[u8]) {
+    for signal in Signal::ALL {
+        round_trip(|context, ticket| decode_json(signal, context, data, ticket));
+    }
+}
+
+pub fn remote_write(data: &[u8]) {
+    round_trip(|context, ticket| decode_remote_write(context, data, ticket));
+}
+
+fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedRequest, DecodeError>) {
+    let (tenant, request, series_cache) = (&Tenant::default(), RequestId(1), &SeriesCache::new(1 << 20));
+    let occurrence = Occurrence { id: request, arrived_unix_nano: 1 };
+    let context = DecodeContext { tenant, occurrence, series_cache };
+    let decode = || decode(context, &mut Admission::new(AdmitOptions::default()).ticket());
+    let Ok(DecodedRequest { rows, .. }) = decode() else { return };
+    if rows.is_empty() {
+        return;
+    }
+    let signal = rows.signal();
+    let expected = canonical(rows.clone().materialize().expect("accepted rows are valid"));
+    let check = |rows| {
+        let splits = Splits { first: Split { version: 2, first: Shard(0), shards: 2 }, later: Vec::new() };
+        let part =
+            |(shard, rows)| PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 1, rows };
+        let mut parts: Vec<_> = route(tenant, request, &splits, rows).into_iter().map(part).collect();
+        let all: Vec<usize> = (0..parts.len()).collect();
+        series_cache.define(&mut parts, 1);
+        let sent = Batch::encode_cached(TableFormat::default(), signal, parts).bytes_for(&|_| false);
+        let received = Batch::parse(sent).and_then(|batch| batch.decode_parts(&all));
+        assert!(canonical(received.expect("a replica decodes the batch")) == expected, "the rows changed");
+    };
+    check(rows);
+    if signal == Signal::Metrics {
+        check(decode().expect("the request decodes with cached series").rows);
+    }
+}
+
+/// Returns the rows in a form that ignores their order and treats NaN as equal to itself.
+fn canonical(rows: Rows) -> Vec<Vec<u8>> {
+    let mut rows: Vec<_> = match rows {
+        Rows::Metrics(rows) => rows.iter().map(row_bytes).collect(),
+        Rows::Logs(rows) => rows.iter().map(row_bytes).collect(),
+        Rows::Traces(rows) => rows.iter().map(row_bytes).collect(),
+    };
+    rows.sort();
+    rows
+}
