@@ -21,7 +21,7 @@ jobs:
           fetch-depth: 0 # the upgrade test builds the last commit of the previous feature level
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
-      - run: sudo .ci/install build
+      - run: sudo .ci/install build c++
       - run: .ci/long
 
   advisories:
