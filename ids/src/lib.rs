@@ -244,7 +244,7 @@ impl Window {
 
     /// Returns the inclusive start of the time window in Unix nanoseconds.
     pub fn start_unix_nano(self) -> u64 {
-        self.0 * Window::NANOS
+        self.0.saturating_mul(Window::NANOS)
     }
 
     /// Returns the exclusive end of the time window in Unix nanoseconds.
@@ -277,5 +277,11 @@ mod tests {
         assert_eq!(json, "\"fffffffffffffffffffffffffffffffa\"");
         assert_eq!(serde_json::from_str::<ReplicaId>(&json).expect("deserializes"), id);
         assert!(serde_json::from_str::<ReplicaId>("\"fffa\"").is_err());
+    }
+
+    #[test]
+    fn the_bounds_of_an_out_of_range_window_saturate() {
+        let window = Window(u64::MAX);
+        assert_eq!((window.start_unix_nano(), window.end_unix_nano()), (u64::MAX, u64::MAX));
     }
 }
