@@ -7,6 +7,7 @@ use oteld_env::{Disk, DiskFile};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::SegmentError;
+use crate::column::FormatError;
 
 /// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -33,6 +34,11 @@ impl Output {
         let file = disk.open(path, true).map_err(SegmentError::io("create", path))?;
         file.set_len(0).map_err(SegmentError::io("truncate", path))?;
         Ok(Output { file, path: path.to_owned(), buffer: Vec::new(), written: 0, hash: Xxh3::new() })
+    }
+
+    /// Fails unless `is_valid`. Not an assertion, because a merge takes its rows from files that may be corrupt.
+    pub(super) fn check(&self, is_valid: bool, what: &'static str) -> Result<(), SegmentError> {
+        if is_valid { Ok(()) } else { Err(SegmentError::corrupt(&self.path)(FormatError::Invalid { what })) }
     }
 
     /// Returns the xxh3 of everything written so far.

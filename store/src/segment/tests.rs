@@ -496,13 +496,18 @@ fn pages_stay_small_wherever_a_sender_puts_its_megabytes() {
 }
 
 #[test]
-#[should_panic(expected = "order of their keys")]
-fn rows_out_of_order_are_refused() {
-    let fixture = Fixture::new();
-    let rows = rows_of(5, Signal::Logs, &[5]);
-    let mut writer = fixture.create(TableFormat::ById, Signal::Logs, WINDOW);
-    for ((shard, tenant, _), row) in rows.into_iter().rev() {
-        writer.push(shard, &tenant, row).unwrap();
+fn rows_out_of_order_or_outside_the_window_are_refused() {
+    for (window, groups, reason) in [
+        (WINDOW, &[5][..], "key order"),
+        (WINDOW, &[1, 1][..], "tenant order"),
+        (Window(1), &[1][..], "window"),
+    ] {
+        let fixture = Fixture::new();
+        let mut writer = fixture.create(TableFormat::ById, Signal::Logs, window);
+        let mut rows = rows_of(5, Signal::Logs, groups).into_iter().rev();
+        let error =
+            rows.find_map(|((shard, tenant, _), row)| writer.push(shard, &tenant, row).err()).unwrap();
+        assert!(error.to_string().contains(reason), "{error}");
     }
 }
 

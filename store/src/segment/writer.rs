@@ -157,9 +157,11 @@ impl SegmentWriter {
 
     /// Appends a log record or span.
     ///
+    /// # Errors
+    /// Fails if the row sorts before the previous row by (shard, tenant, [`RowKey`]), or is in another window.
+    ///
     /// # Panics
-    /// If the row sorts before the previous row by (shard, tenant, [`RowKey`]), or belongs to a different
-    /// signal or window.
+    /// If the row belongs to a different signal.
     pub(crate) fn push_record(
         &mut self,
         shard: Shard,
@@ -246,10 +248,10 @@ impl SegmentWriter {
         last_time: u64,
     ) -> Result<(), SegmentError> {
         let windows = [key.time_unix_nano, last_time].map(Window::of);
-        assert_eq!(windows, [self.window; 2], "row is outside the segment's window");
+        self.output.check(windows == [self.window; 2], "window of an input row")?;
         match self.groups.last().map(|group| (group.shard, &group.tenant)) {
             Some(last) if last == (shard, tenant) => {
-                assert!(self.last <= Some(key), "rows must come in order of their keys");
+                self.output.check(self.last <= Some(key), "key order of the input rows")?;
                 if self.page.weight >= METRIC_PAGE_BYTES_MIN
                     && self.last.is_some_and(|last| !last.has_metric_of(&key))
                 {
@@ -257,7 +259,8 @@ impl SegmentWriter {
                 }
             }
             last => {
-                assert!(last < Some((shard, tenant)), "rows must come in order of shard and tenant");
+                self.output
+                    .check(last < Some((shard, tenant)), "shard and tenant order of the input rows")?;
                 self.start_group(shard, tenant)?;
             }
         }
