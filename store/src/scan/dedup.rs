@@ -136,14 +136,17 @@ impl WindowState<'_> {
     }
 }
 
+/// Limits the size of a bitmap, which a single large position would otherwise grow to 512 MiB.
+const BITMAP_BITS_MAX: u32 = 1 << 14;
+
 /// The log records seen so far, each identified by its request id and its position in that request. Stores
-/// one bitmap of positions per request.
+/// one bitmap per request and block of `BITMAP_BITS_MAX` positions.
 #[derive(Debug, Default)]
 struct DedupSet {
-    slots: HashMap<RequestId, usize>,
-    /// One bitmap per write request. Bit `n` is set if the request's `n`th log record has been seen.
+    slots: HashMap<(RequestId, u32), usize>,
+    /// One bitmap per block. Bit `n` is set if the block's `n`th log record has been seen.
     ordinals: Vec<Vec<u64>>,
-    last: Option<(RequestId, usize)>,
+    last: Option<((RequestId, u32), usize)>,
     /// Estimated memory usage.
     bytes: usize,
 }
@@ -151,15 +154,16 @@ struct DedupSet {
 impl DedupSet {
     /// Inserts a record key. Returns false if it was already present.
     fn insert(&mut self, request: RequestId, ordinal: u32) -> bool {
+        let (block, ordinal) = ((request, ordinal / BITMAP_BITS_MAX), ordinal % BITMAP_BITS_MAX);
         let slot = match self.last {
-            Some((last, slot)) if last == request => slot,
-            _ => *self.slots.entry(request).or_insert_with(|| {
+            Some((last, slot)) if last == block => slot,
+            _ => *self.slots.entry(block).or_insert_with(|| {
                 self.ordinals.push(Vec::new());
                 self.bytes += 128;
                 self.ordinals.len() - 1
             }),
         };
-        self.last = Some((request, slot));
+        self.last = Some((block, slot));
         let (word, bit) = ((ordinal / u64::BITS) as usize, 1 << (ordinal % u64::BITS));
         let words = &mut self.ordinals[slot];
         if words.len() <= word {
@@ -188,5 +192,16 @@ mod tests {
                 prop_assert_eq!(seen.insert(RequestId(request), ordinal), model.insert((request, ordinal)));
             }
         }
+    }
+
+    #[test]
+    fn large_ordinals_take_little_memory() {
+        let mut seen = DedupSet::default();
+        for is_new in [true, false] {
+            for ordinal in [0, BITMAP_BITS_MAX, u32::MAX] {
+                assert_eq!(seen.insert(RequestId(1), ordinal), is_new);
+            }
+        }
+        assert!(seen.bytes < 8 << 10, "{}", seen.bytes);
     }
 }
