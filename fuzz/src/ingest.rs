@@ -28,7 +28,7 @@ pub fn remote_write(data: &[u8]) {
 fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedRequest, DecodeError>) {
     let (tenant, request, series_cache) = (&Tenant::default(), RequestId(1), &SeriesCache::new(1 << 20));
     let occurrence = Occurrence { id: request, arrived_unix_nano: 1 };
-    let context = DecodeContext { tenant, occurrence, series_cache };
+    let context = DecodeContext { redactor: None, tenant, occurrence, series_cache };
     let decode = || decode(context, &mut Admission::new(AdmitOptions::default()).ticket());
     let Ok(DecodedRequest { rows, .. }) = decode() else { return };
     if rows.is_empty() {

@@ -257,6 +257,11 @@ impl Ticket {
         self.unspent = self.held - charged;
     }
 
+    /// Deducts the time that the request waited elsewhere from its wait for memory.
+    pub fn add_wait(&mut self, waited: Duration) {
+        self.waited += waited;
+    }
+
     /// Time since the request arrived.
     pub fn age(&self) -> Duration {
         self.arrived.elapsed()

@@ -263,6 +263,8 @@ fn secure(config: &mut Config, secrets: &Path) {
     audit.file = node.data_dir.join("audit.log").display().to_string();
     if !telemetry.endpoint.is_empty() {
         telemetry.endpoint = format!("https://{}", telemetry.endpoint.replace("0.0.0.0:", "127.0.0.1:"));
+        // The slow query log quotes the queries of all tenants.
+        telemetry.tenant = "oteld".to_owned();
         telemetry.token_file = file("admin.token");
     }
 }

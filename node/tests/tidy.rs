@@ -79,7 +79,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("faults", ""),
             ("signals", ""),
             ("tls", "config"),
-            ("telemetry", "config tls"),
+            ("telemetry", "config tls tenancy"),
             ("tenancy", ""),
             ("cluster_view", ""),
             ("peers", "cluster_view"),

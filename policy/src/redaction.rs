@@ -18,7 +18,7 @@ const PATTERN_BYTES_MAX: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RedactionRules {
-    /// Keys of the attributes to remove. Case is ignored, `.`, `_` and `-` are equivalent, and `*` matches any text.
+    /// Keys of the attributes to remove. Case is ignored, all punctuation is equivalent, and `*` matches any text.
     pub drop: BTreeSet<String>,
     /// Keys of the attributes whose values are replaced by a keyed hash, in the same syntax.
     pub hash: BTreeSet<String>,
@@ -145,7 +145,11 @@ impl Redactor {
 
 fn compile_keys(globs: &BTreeSet<String>) -> Result<Regex, String> {
     // Users copy keys from PromQL and LogQL, which show `user.email` as `user_email`.
-    let literal = |text: &str| text.split(['.', '_', '-']).map(regex::escape).join("[._-]");
+    let literal = |text: &str| {
+        text.split(|c: char| c.is_ascii() && !c.is_alphanumeric())
+            .map(regex::escape)
+            .join("[[:ascii:]&&[:^alnum:]]")
+    };
     let alternatives = globs.iter().map(|glob| glob.split('*').map(literal).join(".*")).join("|");
     let compiled = RegexBuilder::new(&format!("(?is)^(?:{alternatives})$")).build();
     compiled.map_err(|_| "the patterns of `drop` or `hash` are too large".to_owned())
@@ -179,6 +183,7 @@ mod tests {
         for (key, action) in [
             ("DB_Password", Some(KeyAction::Drop)),
             ("user.password", Some(KeyAction::Drop)),
+            ("User Email", Some(KeyAction::Hash)),
             ("user.email", Some(KeyAction::Hash)),
             ("db.password.length", None),
             ("users", None),

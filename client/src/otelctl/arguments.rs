@@ -120,7 +120,7 @@ Examples:
     /// Show or change the rules that remove sensitive data before it is stored.
     #[command(after_help = "\
 Examples:
-  otelctl redact drop --all-tenants '*.password' http.request.header.authorization
+  otelctl redact drop --all-tenants '*password' http.request.header.authorization
   otelctl redact hash --tenant shop user.email
   otelctl redact mask --tenant shop '[0-9]{4}([ -]?[0-9]{4}){3}'")]
     Redact {

@@ -58,6 +58,12 @@ pub fn check_url(url: &str) -> Result<(), String> {
 
 /// Parses an object store URL; see [`check_url`] for the supported forms.
 pub(super) fn parse(url: &str) -> Result<StoreLocation<'_>, String> {
+    // Errors and logs quote the URL.
+    if !url.starts_with("file://") && url.contains(['@', '?']) {
+        return Err(
+            "an object store URL must not contain `@` or `?`; pass credentials in the environment".to_owned()
+        );
+    }
     let forms = "s3://bucket/folder, gs://bucket/folder, az://container/folder, file:///directory";
     find(url).ok_or_else(|| format!("`{url}` is not a valid object store URL: expected one of {forms}"))
 }

@@ -50,6 +50,9 @@ impl Decoder<'_> {
         match keys.iter().filter_map(|key| redactor.action(key)).min() {
             Some(KeyAction::Drop) => return Ok(false),
             Some(KeyAction::Hash) => self.hash(value)?,
+            // A mask for card numbers also matches a bound such as 0.30000000000000004.
+            None if matches!((path, &*value), ("le" | "quantile", AnyValue::String(text)) if text.parse::<f64>().is_ok()) =>
+                {}
             None => self.redact_at(path, value)?,
         }
         Ok(true)

@@ -31,6 +31,8 @@ const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
+const WRONG_SIGNATURE: &str = "its signature does not match the issuer's key";
+
 type FetchError = Box<dyn Error + Send + Sync>;
 
 /// The trusted provider.
@@ -163,7 +165,11 @@ impl Oidc {
                 jsonwebtoken::decode::<Value>(token.expose(), key, &validation).map_err(to_denial)
             });
         }
-        verdict.map(|token| principal(&self.config, &token.claims))
+        match verdict {
+            // Without a key id, only the signature reveals that the provider has a new key.
+            Err(Denial::Jwt(WRONG_SIGNATURE)) if header.kid.is_none() => Err(Denial::UnknownKey),
+            verdict => verdict.map(|token| principal(&self.config, &token.claims)),
+        }
     }
 }
 
@@ -176,7 +182,7 @@ fn principal(config: &OidcConfig, claims: &Value) -> Principal {
     };
     let names = strings(claims, &config.tenant_claim).filter(|name| !name.is_empty());
     let tenants: Vec<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();
-    let tenants = Some(tenants).filter(|tenants| !tenants.is_empty() || !scopes.contains(&Scope::Admin));
+    let tenants = Some(tenants).filter(|_| !scopes.contains(&Scope::Admin));
     Principal {
         name: format!("jwt {}", claims["sub"].as_str().unwrap_or("without a subject")),
         scopes,
@@ -198,9 +204,7 @@ fn to_denial(error: jsonwebtoken::errors::Error) -> Denial {
         ErrorKind::InvalidIssuer => "its `iss` is not `oidc.issuer`",
         ErrorKind::InvalidAudience => "its `aud` does not include `oidc.audience`",
         ErrorKind::MissingRequiredClaim(_) => "it needs the claims `exp`, `iss` and `aud`",
-        ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => {
-            "its signature does not match the issuer's key"
-        }
+        ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => WRONG_SIGNATURE,
         _ => "it is malformed, or its algorithm is not supported",
     })
 }

@@ -124,10 +124,8 @@ fn flatten(document: Value, source: &str) -> Result<Vec<(String, Value)>, Config
     let entries = |key: &str, value| match value {
         Value::Object(map) => Ok(map),
         Value::Null => Ok(Map::new()),
-        other => Err(ConfigError::Invalid {
-            key: key.into(),
-            reason: format!("expected a section with keys, found `{other}`"),
-        }),
+        // The value could be a secret.
+        _ => Err(ConfigError::Invalid { key: key.into(), reason: "expected a section with keys".to_owned() }),
     };
     let (defaults, mut settings) = (defaults(), Vec::new());
     for (name, value) in entries(source, document)? {

@@ -260,6 +260,8 @@ pub struct TelemetryConfig {
     pub endpoint: String,
     /// A file whose first line is a token with the write scope, for the endpoint.
     pub token_file: String,
+    /// The tenant that receives the telemetry. If empty, it is the token's tenant or `default`.
+    pub tenant: String,
     /// Interval between exports of the node's own metrics.
     #[serde(with = "units::duration")]
     pub interval: Duration,
@@ -477,6 +479,7 @@ impl Default for TelemetryConfig {
         TelemetryConfig {
             endpoint: String::new(),
             token_file: String::new(),
+            tenant: String::new(),
             interval: Duration::from_secs(15),
         }
     }

@@ -130,6 +130,9 @@ impl Config {
 /// # Errors
 /// Returns a message with the expected format.
 pub fn check_address(address: &str) -> Result<(), String> {
+    if address.contains('@') {
+        return Err("an address must not contain credentials".to_owned());
+    }
     let bad = || format!("`{address}` is not of the form host:port, such as 127.0.0.1:4317");
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     let is_ipv6 = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some();

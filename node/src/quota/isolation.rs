@@ -33,7 +33,8 @@ struct Load {
     average: f64,
     /// The time of the last change of `in_flight`.
     updated: Option<Instant>,
-    is_noisy: bool,
+    /// The load above which the tenant is noisy.
+    threshold: f64,
 }
 
 impl Load {
@@ -60,7 +61,7 @@ impl Drop for InFlight<'_> {
 
 impl Lane {
     pub(super) fn new(window_size: usize, interval: Duration) -> Self {
-        let load = Mutex::new(Load { in_flight: 0, average: 0.0, updated: None, is_noisy: false });
+        let load = Mutex::new(Load { in_flight: 0, average: 0.0, updated: None, threshold: f64::INFINITY });
         Lane { load, window: Semaphore::new(window_size), window_size, interval }
     }
 
@@ -80,7 +81,8 @@ impl Lane {
 
     pub(super) fn is_noisy(&self) -> bool {
         let load = self.load.lock();
-        load.is_noisy && load.current() >= NOISY_LOAD_MIN
+        // The average would react too late to a burst, whose queries would all keep their normal priority.
+        load.current().max(f64::from(load.in_flight) - 1.0) > load.threshold
     }
 
     /// If the tenant is noisy, waits until a request of `weight` may start, and returns its part of the window.
@@ -108,18 +110,23 @@ impl Lane {
     }
 }
 
-/// Marks the noisy ones among the lanes of all active tenants.
+/// Updates the thresholds of the lanes of all active tenants.
 pub(super) fn classify<'a>(lanes: impl Iterator<Item = &'a Lane>) {
-    let lanes = Vec::from_iter(lanes);
-    let loads = Vec::from_iter(lanes.iter().map(|lane| lane.load.lock().current()));
-    lanes.iter().zip(noisy(&loads)).for_each(|(lane, is_noisy)| lane.load.lock().is_noisy = is_noisy);
+    let mut lanes = Vec::from_iter(lanes.map(|lane| (lane.load.lock().current(), lane)));
+    lanes.sort_by(|a, b| b.0.total_cmp(&a.0));
+    let loads = Vec::from_iter(lanes.iter().map(|(load, _)| *load));
+    for (index, (_, lane)) in lanes.iter().enumerate() {
+        lane.load.lock().threshold = threshold(&loads, index);
+    }
 }
 
-/// A tenant is noisy if its load is among the highest, and another tenant's is not.
-fn noisy(loads: &[f64]) -> impl Iterator<Item = bool> {
-    let threshold = loads.iter().copied().fold(0.0, f64::max) / SIMILAR_LOAD_RATIO;
-    let has_quiet_tenant = loads.iter().any(|load| *load < threshold);
-    loads.iter().map(move |load| has_quiet_tenant && *load >= threshold.max(NOISY_LOAD_MIN))
+/// A tenant is noisy if its load is among the highest, and another tenant's is not. Returns the load above which that holds
+/// for the tenant `own`. `loads` is in descending order.
+fn threshold(loads: &[f64], own: usize) -> f64 {
+    let mut others = loads[..own].iter().chain(&loads[own + 1..]);
+    let Some(highest) = others.next() else { return f64::INFINITY };
+    let (lowest, similar) = (others.next_back().unwrap_or(highest), highest / SIMILAR_LOAD_RATIO);
+    NOISY_LOAD_MIN.max(if *lowest < similar { similar } else { lowest * SIMILAR_LOAD_RATIO })
 }
 
 #[cfg(test)]
@@ -137,7 +144,10 @@ mod tests {
             (&[64.0, 40.0, 1.0], 2),
         ];
         for (loads, count) in cases {
-            assert!(noisy(loads).eq((0..loads.len()).map(|index| index < count)), "{loads:?}");
+            assert!(
+                (0..loads.len()).all(|own| (loads[own] > threshold(loads, own)) == (own < count)),
+                "{loads:?}"
+            );
         }
     }
 }

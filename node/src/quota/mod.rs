@@ -17,11 +17,11 @@ use oteld_cluster::state::ClusterState;
 use oteld_policy::{Quota, RedactionRules, Redactor};
 use oteld_store::model::Tenant;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use self::fair_queue::FairQueue;
-use self::isolation::Lane;
+use self::isolation::{InFlight, Lane};
 use self::rate::RateLimiter;
 use self::series::ActiveSeries;
 pub use self::writes::{Throttled, WritePermit};
@@ -37,22 +37,25 @@ const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 const CLASSIFICATION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The node's capacities, which tenants share.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct QuotaOptions {
     pub cores: usize,
     pub queries_max: usize,
-    /// Limit on the request bodies of one tenant that are waiting, in bytes.
+    /// Limit on the request bodies of one tenant that are waiting, in bytes. All tenants together get three times that.
     pub waiting_bytes_max: usize,
     /// Longest delay of a write, from its arrival.
     pub write_wait_max: Duration,
     /// `tenants.pacing_interval`.
     pub pacing_interval: Duration,
+    /// No tenant is paced for the sake of oteld's own telemetry.
+    pub telemetry_tenant: String,
 }
 
 impl Default for QuotaOptions {
     fn default() -> Self {
         let (write_wait_max, pacing_interval) = (Duration::from_secs(4), Duration::from_millis(25));
         QuotaOptions {
+            telemetry_tenant: String::new(),
             cores: 2,
             queries_max: 32,
             waiting_bytes_max: 64 << 20,
@@ -69,6 +72,7 @@ pub struct Tenants {
     states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
     classified_at: Mutex<Instant>,
     queries: FairQueue,
+    waiting_bytes: Semaphore,
 }
 
 struct TenantState {
@@ -77,7 +81,7 @@ struct TenantState {
     series: Mutex<ActiveSeries>,
     writes: Lane,
     queries: Lane,
-    waiting_bytes: tokio::sync::Semaphore,
+    waiting_bytes: Semaphore,
     /// The compiled rules, with the tenant and the rules that they were compiled from.
     redactor: Mutex<Option<(Tenant, RedactionRules, Arc<Redactor>)>>,
 }
@@ -91,7 +95,9 @@ impl TenantState {
 impl Tenants {
     pub fn new(metadata: watch::Receiver<Arc<ClusterState>>, options: QuotaOptions) -> Self {
         let (states, classified_at) = (Mutex::default(), Mutex::new(Instant::now()));
-        Tenants { metadata, options, states, classified_at, queries: FairQueue::new(options.queries_max) }
+        let (queries, waiting_bytes) =
+            (FairQueue::new(options.queries_max), Semaphore::new(3 * options.waiting_bytes_max));
+        Tenants { metadata, options, states, classified_at, queries, waiting_bytes }
     }
 
     /// Creates the tenants of a cluster with fixed policies. For tests of handlers.
@@ -134,22 +140,27 @@ impl Tenants {
                 let (usage, rate, series, redactor) = Default::default();
                 let [writes, queries] = [writes::WINDOW_BYTES_PER_CORE * cores, cores.div_ceil(2)]
                     .map(|window| Lane::new(window, pacing_interval));
-                let waiting_bytes = tokio::sync::Semaphore::new(waiting_bytes_max);
+                let waiting_bytes = Semaphore::new(waiting_bytes_max);
                 Arc::new(TenantState { usage, rate, series, writes, queries, waiting_bytes, redactor })
             });
         state.clone()
     }
 
-    /// Updates which tenants are noisy, if that is due.
-    fn classify(&self) {
-        let Some(mut last) = self.classified_at.try_lock() else { return };
-        if last.elapsed() >= CLASSIFICATION_INTERVAL && !self.options.pacing_interval.is_zero() {
+    /// Counts a request in one of the lanes of `state`, and updates which tenants are noisy if that is due.
+    fn enter<'a>(&self, state: &TenantState, lane: &'a Lane) -> InFlight<'a> {
+        let (was_inactive, in_flight) = (state.idle_time() >= isolation::ACTIVITY_TIMEOUT, lane.enter());
+        if let Some(mut last) = self.classified_at.try_lock()
+            && (was_inactive || last.elapsed() >= CLASSIFICATION_INTERVAL)
+            && !self.options.pacing_interval.is_zero()
+        {
             *last = Instant::now();
-            let states = self.all();
+            let mut states = self.all();
+            states.remove(&Tenant::new(&self.options.telemetry_tenant));
             let active = states.values().filter(|state| state.idle_time() < isolation::ACTIVITY_TIMEOUT);
             isolation::classify(active.clone().map(|state| &state.writes));
             isolation::classify(active.map(|state| &state.queries));
         }
+        in_flight
     }
 
     /// Discards idle tenants and series. Blocks.

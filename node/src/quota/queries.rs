@@ -21,8 +21,7 @@ impl Tenants {
         query: impl Future<Output = T>,
     ) -> Result<T, Throttled> {
         let (state, limit) = (self.state(tenant), self.quota(&tenant.0).concurrent_queries);
-        let _in_flight = state.queries.enter();
-        self.classify();
+        let _in_flight = self.enter(&state, &state.queries);
         let admission = async {
             (self.queries.acquire(tenant, limit.unwrap_or(u64::MAX)).await, state.queries.pace(1).await)
         };
@@ -78,6 +77,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_burst_beside_an_active_tenant_loses_its_priority_at_once() {
+        let tenants = Tenants::with_policies(Policies::default());
+        run(&tenants, "quiet", 0).await.unwrap();
+        let burst = join_all((0..3).map(|_| run(&tenants, "burst", 5))).await;
+        assert!(burst.into_iter().flatten().eq([Priority::Normal, Priority::Low, Priority::Low]));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_flood_does_not_delay_another_tenant_and_loses_its_priority() {
         let (tenants, started) = (Tenants::with_policies(Policies::default()), Instant::now());
         let quiet = async {
@@ -86,9 +93,9 @@ mod tests {
         };
         let (flood, quiet) = tokio::join!(join_all((0..64).map(|_| run(&tenants, "flood", 5))), quiet);
         assert_eq!(quiet, (Priority::Normal, Duration::from_secs(2)));
-        assert_eq!(
-            Vec::from_iter(flood.into_iter().flatten()),
-            [[Priority::Normal; 32], [Priority::Low; 32]].concat()
+        assert!(
+            flood.iter().all(Result::is_ok)
+                && flood[32..].iter().flatten().all(|priority| *priority == Priority::Low)
         );
     }
 }

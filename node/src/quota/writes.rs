@@ -46,8 +46,7 @@ impl Tenants {
         write: impl FnOnce(WritePermit) -> F,
     ) -> Result<F::Output, Throttled> {
         let (state, quota) = (self.state(tenant), self.quota(&tenant.0));
-        let _in_flight = state.writes.enter();
-        self.classify();
+        let _in_flight = self.enter(&state, &state.writes);
         let wait_max = self.options.write_wait_max.saturating_sub(age);
         let deadline = Instant::now() + wait_max;
         let (estimate, delay) = {
@@ -69,8 +68,11 @@ impl Tenants {
             let refuse = || state.refuse(tenant, (!delay.is_zero()).then_some(&quota));
             // Waiting bodies occupy the memory budget of all tenants.
             let bytes = (body_bytes + REQUEST_OVERHEAD_BYTES).min(self.options.waiting_bytes_max);
-            let waiting = state.waiting_bytes.try_acquire_many(bytes.try_into().unwrap_or(u32::MAX));
-            let _waiting = waiting.ok().filter(|_| delay <= wait_max).ok_or_else(refuse)?;
+            let waiting = [&state.waiting_bytes, &self.waiting_bytes]
+                .map(|of| of.try_acquire_many(bytes.try_into().unwrap_or(u32::MAX)));
+            if delay > wait_max || waiting.iter().any(Result::is_err) {
+                return Err(refuse());
+            }
             if !delay.is_zero() {
                 state.usage.lock().delayed_writes += 1;
                 sleep(delay).await;
@@ -122,13 +124,15 @@ impl TenantState {
 }
 
 impl WritePermit {
-    /// Replaces the estimated cost by that of the decoded request. Call it once.
+    /// Replaces the estimated cost by that of the decoded request. An invalid request has no items.
     pub fn charge(&self, items: u64, bytes: usize) {
         let cost = [items as f64, bytes as f64];
         let mut rate = self.state.rate.lock();
         rate.charge(std::mem::take(&mut *self.charged.lock()).map(|estimate| -estimate));
         rate.charge(cost);
-        rate.cost_per_byte = cost.map(|cost| cost / self.body_bytes.max(1) as f64);
+        if items > 0 {
+            rate.cost_per_byte = cost.map(|cost| cost / self.body_bytes as f64);
+        }
         let mut usage = self.state.usage.lock();
         usage.received_items += items;
         usage.received_bytes += bytes as u64;
@@ -158,7 +162,7 @@ impl WritePermit {
 }
 
 impl Drop for WritePermit {
-    /// Refunds the estimate of a request that was refused, cancelled or invalid.
+    /// Refunds the estimate of a request that was refused or cancelled.
     fn drop(&mut self) {
         self.state.rate.lock().charge(self.charged.get_mut().map(|estimate| -estimate));
     }

@@ -1,12 +1,15 @@
 //! Combines the routes of all query APIs and limits query concurrency.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use http::StatusCode;
+use tokio::time::timeout;
 
 use super::{api, jaeger, loki, prometheus, tempo};
 use crate::quota::Tenants;
@@ -16,6 +19,11 @@ use crate::read::profile::StageTimer;
 use crate::read::slow_log::SlowLog;
 use crate::rejection::reject;
 use crate::tenancy::RequestContext;
+
+/// A client that stalls while it sends a form must not keep its permit.
+const FORM_TIMEOUT: Duration = Duration::from_secs(10);
+/// Same as the limit of the handlers' form extractor.
+const FORM_BYTES_MAX: usize = 2 << 20;
 
 /// Routes of all query APIs.
 pub fn router(state: ReadState, slow_log: Arc<SlowLog>, tenants: Arc<Tenants>) -> Router {
@@ -39,7 +47,14 @@ async fn limit_concurrency(State(tenants): State<Arc<Tenants>>, request: Request
     let (queueing, mut request) = (StageTimer::start("queue"), Some(request));
     let query = async {
         drop(queueing);
-        next.run(request.take().expect("the query runs once")).await
+        let (head, body) = request.take().expect("the query runs once").into_parts();
+        match timeout(FORM_TIMEOUT, to_bytes(body, FORM_BYTES_MAX)).await {
+            Ok(Ok(form)) => next.run(Request::from_parts(head, form.into())).await,
+            _ => {
+                let message = "the request body is too large, or did not arrive in time";
+                reject(Request::from_parts(head, Body::empty()), StatusCode::BAD_REQUEST, message).await
+            }
+        }
     };
     match tenants.run_query(&tenant, query).await {
         Ok(response) => response,

@@ -176,6 +176,7 @@ fn quota_options(env: &Env, config: &Config) -> QuotaOptions {
         queries_max: config.query.concurrency_max,
         waiting_bytes_max: config.ingest.memory_bytes_max / 8,
         write_wait_max: config.ingest.timeout / 2,
+        telemetry_tenant: config.telemetry.tenant.clone(),
         pacing_interval: config.tenants.pacing_interval,
     }
 }

@@ -39,8 +39,9 @@ struct ScanPermits {
     idle_cores: Arc<Semaphore>,
 }
 
-/// Maximum concurrent scans per core. Oversubscribed, so that a few long scans do not block short ones.
-const SCANS_PER_CORE: usize = 8;
+/// Maximum concurrent scans per core, by [`Priority`]. Oversubscribed, so that a few long scans do not block short ones.
+/// Many threads of a low priority would together still take a large share of the CPU.
+const SCANS_PER_CORE: [usize; 2] = [8, 2];
 
 /// Minimum number of shards per task when a scan is parallelized.
 const PARTITION_SHARDS_MIN: usize = 4;
@@ -69,8 +70,8 @@ impl Drop for CancelOnDrop {
 impl Leaf {
     pub fn new(env: Env, barrier: ReadBarrier) -> Self {
         let cores = env.tasks.parallelism();
-        let permits = std::array::from_fn(|_| ScanPermits {
-            scans: Arc::new(Semaphore::new(cores * SCANS_PER_CORE)),
+        let permits = SCANS_PER_CORE.map(|scans| ScanPermits {
+            scans: Arc::new(Semaphore::new(cores * scans)),
             idle_cores: Arc::new(Semaphore::new(cores - 1)),
         });
         Leaf { env, barrier, caches: Arc::default(), permits }

@@ -41,11 +41,18 @@ impl Transport {
     /// Makes an exporter use this transport.
     pub(super) fn apply<B: WithTonicConfig>(&self, exporter: B) -> B {
         let (env, path) = (self.env.clone(), self.config.telemetry.token_file.clone());
+        let tenant = self.config.telemetry.tenant.clone();
         exporter.with_channel(self.channel.clone()).with_interceptor(move |mut request: Request<()>| {
             if !path.is_empty() {
                 request
                     .metadata_mut()
                     .insert("authorization", bearer(&env, &path).map_err(Status::unauthenticated)?);
+            }
+            if !tenant.is_empty() {
+                let invalid = |_| Status::invalid_argument("`telemetry.tenant` is not a tenant name");
+                request
+                    .metadata_mut()
+                    .insert(crate::tenancy::TENANT_HEADER, tenant.parse().map_err(invalid)?);
             }
             Ok(request)
         })

@@ -211,14 +211,14 @@ def check_prometheus(node, prometheus):
 
 
 def start_dev():
-    """Runs the three documented commands, and returns the process and a query client for the default tenant."""
+    """Runs the three documented commands, and returns the process and a query client for its own telemetry."""
     otelctl("cert", "init")
     dev, plaintext, _, http = start("oteld", "dev", "--secrets", "secrets")
     cleanup.callback(dev.kill)
     create = ["--endpoint", plaintext.address, "--secrets", "secrets", "token", "create"]
     token, tls = otelctl(*create, "--tenant", "shop", "--scope", "write"), ssl.create_default_context(cafile="secrets/ca.crt")
     checks.equal("oteld dev requires the token", [post_logs(http, tls, each).status for each in (token, None)], [200, 401])
-    return dev, Queries(plaintext.address, tls, otelctl(*create, "--tenant", "default", "--scope", "read"))
+    return dev, Queries(plaintext.address, tls, otelctl(*create, "--tenant", "oteld", "--scope", "read"))
 
 
 def main():

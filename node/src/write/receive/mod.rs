@@ -120,8 +120,11 @@ impl ReceiveState {
     async fn export(&self, export: Export, body: Bytes, ticket: Ticket) -> Result<IngestOutcome, Failure> {
         let (tenant, bytes, age) = (export.tenant.clone(), body.len(), ticket.age());
         self.metrics.of(export.signal, export.protocol).received(bytes);
-        let write =
-            |permit| Box::pin(self.export_admitted(Export { permit: Some(permit), ..export }, body, ticket));
+        let write = |permit| {
+            let mut ticket = ticket;
+            ticket.add_wait(ticket.age() - age);
+            Box::pin(self.export_admitted(Export { permit: Some(permit), ..export }, body, ticket))
+        };
         match self.tenants.run_write(&tenant, bytes, age, write).await {
             Ok(outcome) => outcome,
             Err(throttled) => {
@@ -182,8 +185,12 @@ impl ReceiveState {
         let is_long = export.encoding != Encoding::Identity || body.len() > INLINE_BYTES_MAX;
         let (cache, sampler) = (self.series_cache.clone(), self.sampler.clone());
         let prepare = move || {
-            let mut prepared =
-                export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence, &cache)?;
+            let prepared = export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence, &cache);
+            if let (Some(permit), Err(Failure { retry_after: None, .. })) = (&export.permit, &prepared) {
+                // The memory approximates the work of decompressing and decoding an invalid request.
+                permit.charge(0, ticket.charged());
+            }
+            let mut prepared = prepared?;
             prepared.dropped_spans = sampler.map_or(0, |sampler| sampler.apply(&mut prepared.request));
             Ok((prepared, ticket))
         };
