@@ -21,7 +21,7 @@ use super::gather::Gatherer;
 use super::http::ApiResult;
 use super::topology::AdminError;
 use crate::auth::AuditDetail;
-use crate::tenancy::parse_tenant;
+use crate::tenancy::{TENANT_LENGTH_MAX, parse_tenant};
 
 /// Minimum cluster feature level that supports access policies.
 const POLICIES_LEVEL: u32 = 16;
@@ -150,6 +150,8 @@ pub(super) fn check_tenant(name: &str) -> Result<String, AdminError> {
     match parse_tenant(name) {
         _ if name.is_empty() => Err(AdminError::Invalid("`tenant` must not be empty".to_owned())),
         Ok(_) => Ok(name.to_owned()),
-        Err(error) => Err(AdminError::Invalid(format!("invalid `tenant`: {error}"))),
+        Err(_) => Err(AdminError::Invalid(format!(
+            "invalid `tenant`: expected up to {TENANT_LENGTH_MAX} letters, digits and !-_.*'()"
+        ))),
     }
 }
