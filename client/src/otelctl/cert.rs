@@ -90,7 +90,7 @@ fn create_authority(dir: &Path) -> Result<(), String> {
             dir.display()
         ));
     }
-    let (mut random, key) = (StdRng::from_os_rng(), KeyPair::generate().map_err(failed)?);
+    let (mut random, key) = (StdRng::from_os_rng(), new_key()?);
     // Clients find an issuer by its name, and trust two authorities during a rotation.
     let mut params =
         parameters(&format!("oteld CA {:08x}", random.random::<u32>()), Vec::new(), CA_LIFETIME)?;
@@ -133,8 +133,7 @@ fn issue(dir: &Path, name: &str, hosts: Vec<String>, lifetime: Duration) -> Resu
         true => ("a client".to_owned(), vec![ClientAuth]),
         false => (hosts.join(", "), vec![ServerAuth, ClientAuth]),
     };
-    let (mut params, key, own) =
-        (parameters(name, hosts, lifetime)?, KeyPair::generate().map_err(failed)?, dir.join(name));
+    let (mut params, key, own) = (parameters(name, hosts, lifetime)?, new_key()?, dir.join(name));
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = usages;
@@ -152,6 +151,10 @@ fn parameters(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Cert
     params.distinguished_name.push(DnType::CommonName, name);
     (params.not_before, params.not_after) = ((now - CLOCK_SKEW).into(), (now + lifetime).into());
     Ok(params)
+}
+
+fn new_key() -> Result<KeyPair, String> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
 fn failed(error: rcgen::Error) -> String {

@@ -85,6 +85,9 @@ pub(crate) async fn limits(
     let Some(TenantCommand::Set { name, all_tenants, limits: new }) = command else {
         return list(client, arguments, render_limits).await;
     };
+    if name.as_ref().zip(arguments.tenant.as_ref()).is_some_and(|(name, tenant)| name != tenant) {
+        return Err(ClientError::Invalid("the name and --tenant differ; give only one".to_owned()));
+    }
     change(
         client,
         name.as_ref().or(arguments.tenant.as_ref()),

@@ -115,7 +115,7 @@ async fn change_tenant(
 impl Gatherer {
     /// Returns the latest metadata. Fails unless all nodes can enforce policies.
     async fn read_policies(&self) -> Result<Arc<ClusterState>, AdminError> {
-        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let state = self.latest_state().await?;
         let reason = "cannot change tokens, limits or redaction: some nodes run a version that does not support them; upgrade them first";
         if state.feature_level < POLICIES_LEVEL {
             Err(AdminError::Conflict(reason.to_owned()))

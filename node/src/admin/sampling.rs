@@ -34,7 +34,7 @@ impl Gatherer {
     pub(super) async fn change_sampling(&self, change: ChangeSampling) -> Result<ChangeResponse, AdminError> {
         let tenant = check_tenant(&change.tenant)?;
         change.policy.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
-        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let state = self.latest_state().await?;
         let current = state.sampling_policy(&tenant);
         check_change(&state, &current, &change)
             .map_err(|reason| AdminError::Conflict(format!("cannot change the sampling policy: {reason}")))?;

@@ -85,7 +85,7 @@ impl Gatherer {
 
     /// Lets retention accept a clock jump to the operator's time, and waits until it has.
     pub(super) async fn confirm_time(&self, time: ConfirmTime) -> Result<ChangeResponse, AdminError> {
-        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let state = self.latest_state().await?;
         let lag =
             |state: &ClusterState| Duration::from_nanos(time.unix_nano.saturating_sub(state.time_unix_nano));
         if state.time_unix_nano == 0 || lag(&state) <= LEAP_MAX {

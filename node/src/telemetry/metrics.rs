@@ -91,6 +91,9 @@ impl Collector for MetricSource {
 
 fn encode_value(metric: &Metric, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
     match metric.kind {
+        Kind::Counter if metric.unit == "s" => {
+            encoder.encode_counter::<NoLabelSet, _, u64>(&metric.value, None)
+        }
         Kind::Counter => encoder.encode_counter::<NoLabelSet, _, u64>(&(metric.value as u64), None),
         Kind::Gauge => encoder.encode_gauge(&(metric.value as i64)),
     }

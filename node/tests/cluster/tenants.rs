@@ -45,7 +45,7 @@ async fn limits_apply_to_one_tenant_and_lose_nothing_once_they_are_lifted() {
         assert!(post(write()).await.text().await.unwrap().contains("25 rejected: new series"));
     }
     responds(count(), r#""15"]"#).await;
-    cluster.fronts[1].exports(&[r#"oteld_tenant_active_series{tenant="default"} 15.0"#]).await;
+    cluster.fronts[1].exports(&[r#"oteld_tenant_active_series{tenant="default"} 15"#]).await;
     change(&cluster, "tenant set default --active-series 40", r#""active_series":40"#).await;
     responds(write(), "200 OK {}").await;
     responds(count(), r#""40"]"#).await;
