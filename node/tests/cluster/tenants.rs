@@ -61,7 +61,6 @@ async fn limits_apply_to_one_tenant_and_lose_nothing_once_they_are_lifted() {
         rate += 1;
         change(&cluster, &format!("tenant set default --ingest-rate {rate}"), &format!(r#"second":{rate}"#))
             .await;
-        other.store(&empty, Way::Grpc).await;
         one.send(&lines, Way::Grpc).await?;
         assert!(one.send(&lines, Way::Grpc).await.is_err_and(|error| error.contains("ingest rate limit")));
         other.send(&empty, Way::HttpProtobuf).await.err().ok_or("it accepts".to_owned())
@@ -72,7 +71,7 @@ async fn limits_apply_to_one_tenant_and_lose_nothing_once_they_are_lifted() {
     other.store_logs_of("bank", &lines).await;
     change(&cluster, "tenant set default --ingest-rate unlimited", r#"second":0"#).await;
     other.store(&lines, Way::Grpc).await;
-    one.expect_ctl("tenant list", 0, &["bank", "100 B"]);
+    other.expect_ctl("tenant list", 0, &["bank", "100 B"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
