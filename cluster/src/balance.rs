@@ -147,17 +147,27 @@ impl Balancer {
     }
 
     /// Returns the next replica move from a heavily to a lightly loaded node, or `None` if no move improves
-    /// the balance. Hash ring preference decides which of the node's replicas moves.
+    /// the balance.
     fn next_swap(&self) -> Option<Swap> {
+        // Zone spreading can keep a zone from reaching the mean load, so other moves may still help.
+        self.best_swap(&self.loads.keeps_zones_balanced()).or_else(|| self.best_swap(&|_, _| true))
+    }
+
+    /// Returns the best move between a pair of nodes that `is_allowed` accepts. Hash ring preference decides
+    /// which of the node's replicas moves.
+    fn best_swap(&self, is_allowed: &dyn Fn(NodeId, NodeId) -> bool) -> Option<Swap> {
         let by_load = self.loads.by_load();
         let mean = by_load.iter().map(|(load, _)| load).sum::<u64>() / (by_load.len() as u64).max(1);
         for &(high, from) in by_load.iter().rev() {
-            for &(low, to) in by_load.iter().take_while(|(low, _)| low + mean / 20 < high) {
+            let lighter = by_load.iter().take_while(|(low, _)| low + mean / 20 < high);
+            for &(low, to) in lighter.filter(|(_, to)| is_allowed(from, *to)) {
                 let valid =
                     self.candidates(from, to, high - low).filter(|(swap, _)| self.stays_spread(*swap));
                 let Some(best_gain) = valid.map(|(_, gain)| gain).max() else { continue };
                 // Widen the ring's choice to nodes within 1 % of this load, and to moves at least half as useful.
-                let donors = by_load.iter().filter(|(load, _)| load.abs_diff(high) <= mean / 100);
+                let donors = by_load
+                    .iter()
+                    .filter(|(load, from)| load.abs_diff(high) <= mean / 100 && is_allowed(*from, to));
                 let candidates = donors.flat_map(|&(load, from)| self.candidates(from, to, load - low));
                 let useful = candidates.filter(|(_, gain)| 2 * gain >= best_gain);
                 let mut ranked: Vec<_> = useful.map(|(swap, _)| (self.rank_change(swap), swap)).collect();

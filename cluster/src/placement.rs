@@ -83,6 +83,19 @@ impl Loads {
         loads
     }
 
+    /// Returns a predicate for the moves that stay within a zone, or go from a zone whose nodes have more than
+    /// the mean load to one whose nodes have less. Any other move would have to be offset by a later one.
+    pub fn keeps_zones_balanced(&self) -> impl Fn(NodeId, NodeId) -> bool {
+        let mut totals = vec![0_u128; self.zones.len()];
+        self.nodes.values().for_each(|entry| totals[entry.zone] += u128::from(entry.load));
+        let (total, nodes) = (totals.iter().sum::<u128>(), self.nodes.len() as u128);
+        let compare = move |zone: usize| (totals[zone] * nodes).cmp(&(total * self.zones[zone] as u128));
+        move |from, to| {
+            let (from, to) = (self.nodes[&from].zone, self.nodes[&to].zone);
+            from == to || compare(from).is_gt() && compare(to).is_lt()
+        }
+    }
+
     /// Yields all nodes in consistent-hash ring order, starting with the one most preferred for `shard`.
     pub fn ranking(&self, shard: Shard) -> impl Iterator<Item = NodeId> {
         let names = self.nodes.iter().map(|(node, entry)| (*node, entry.name.as_str()));

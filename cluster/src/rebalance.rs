@@ -262,6 +262,14 @@ mod tests {
     }
 
     #[test]
+    fn replicas_do_not_leave_a_zone_whose_new_nodes_need_them() {
+        let mut world = World::new(&[1, 1, 0], 2);
+        [2, 0, 1, 1].into_iter().for_each(|zone| world.join(zone));
+        let copied = world.settle();
+        assert_eq!(copied, (4..=7).map(|node| world.state.shards_of(NodeId(node)).count()).sum::<usize>());
+    }
+
+    #[test]
     fn a_node_that_joins_during_a_replacement_gets_its_share() {
         let mut world = World::new(&[0, 0, 0], 3);
         world.state.nodes.get_mut(&NodeId(3)).expect("it is there").replica = Some(ReplicaId(33));
