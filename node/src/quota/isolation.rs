@@ -17,6 +17,8 @@ const LOAD_SECONDS: f64 = 1.0;
 const NOISY_LOAD_MIN: f64 = 0.5;
 /// Tenants within this factor of the highest load are treated alike, so that none of them starves.
 const SIMILAR_LOAD_RATIO: f64 = 3.0;
+/// A request that is larger than the window holds it for proportionally longer, up to this many intervals.
+const INTERVALS_MAX: usize = 8;
 
 /// The writes or the queries of one tenant.
 pub(super) struct Lane {
@@ -48,6 +50,12 @@ impl Load {
         (self.average, self.updated) = (self.current(), Some(Instant::now()));
         self.in_flight = self.in_flight.saturating_add_signed(requests);
     }
+}
+
+/// A paced request's part of the window.
+pub(super) struct Slot<'a> {
+    _permit: SemaphorePermit<'a>,
+    duration_max: Duration,
 }
 
 /// Counts a request towards its tenant's load until it is dropped.
@@ -86,23 +94,21 @@ impl Lane {
     }
 
     /// If the tenant is noisy, waits until a request of `weight` may start, and returns its part of the window.
-    pub(super) async fn pace(&self, weight: usize) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn pace(&self, weight: usize) -> Option<Slot<'_>> {
         if !self.is_noisy() {
             return None;
         }
-        self.window.acquire_many(weight.min(self.window_size) as u32).await.ok()
+        let permit = self.window.acquire_many(weight.min(self.window_size) as u32).await.ok()?;
+        let intervals = weight.div_ceil(self.window_size).min(INTERVALS_MAX);
+        Some(Slot { _permit: permit, duration_max: self.interval * intervals as u32 })
     }
 
-    /// Runs a request. It holds its part of the window for one interval at most, which guarantees the tenant a minimum
+    /// Runs a request. It holds its part of the window for a limited time, which guarantees the tenant a minimum
     /// throughput however long its requests wait for disks or other nodes.
-    pub(super) async fn run<T>(
-        &self,
-        slot: Option<SemaphorePermit<'_>>,
-        request: impl Future<Output = T>,
-    ) -> T {
+    pub(super) async fn run<T>(&self, slot: Option<Slot<'_>>, request: impl Future<Output = T>) -> T {
         let mut request = pin!(request);
-        if let Some(_slot) = slot
-            && let Ok(output) = timeout(self.interval, &mut request).await
+        if let Some(slot) = slot
+            && let Ok(output) = timeout(slot.duration_max, &mut request).await
         {
             return output;
         }

@@ -41,7 +41,7 @@ struct ScanPermits {
 
 /// Maximum concurrent scans per core, by [`Priority`]. Oversubscribed, so that a few long scans do not block short ones.
 /// Many threads of a low priority would together still take a large share of the CPU.
-const SCANS_PER_CORE: [usize; 2] = [8, 2];
+const SCANS_PER_CORE: [usize; 2] = [8, 1];
 
 /// Minimum number of shards per task when a scan is parallelized.
 const PARTITION_SHARDS_MIN: usize = 4;

@@ -106,7 +106,7 @@ impl BatchQueues {
     async fn run(self, key: QueueKey) {
         while let Some(waiting) = self.next(&key) {
             let slot = InFlightSlot { queues: &self, key: &key };
-            let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting);
+            let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting).await;
             write.run(&|problem| self.report(&key, problem)).await;
             // No panic occurred: keep the slot for the next batch.
             std::mem::forget(slot);

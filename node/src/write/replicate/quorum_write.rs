@@ -22,6 +22,9 @@ use crate::write::replicate::replica_client::ReplicaError;
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, WriteOutcome};
 
+/// Larger batches are encoded on the blocking pool. On an async worker, they would delay all other requests.
+const INLINE_ROWS_MAX: usize = 512;
+
 /// Backoff before retrying replicas that did not acknowledge.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
@@ -92,7 +95,7 @@ struct Round {
 }
 
 impl<'a> QuorumWrite<'a> {
-    pub(super) fn new(replicas: &'a ReplicaClients, signal: Signal, waiting: Vec<QueuedWrite>) -> Self {
+    pub(super) async fn new(replicas: &'a ReplicaClients, signal: Signal, waiting: Vec<QueuedWrite>) -> Self {
         let begun = Instant::now();
         let deadline = waiting.iter().map(|waiting| waiting.deadline).max().unwrap_or(begun);
         let mut parts: Vec<(PartRows<SeriesRef>, ShardConfig, usize)> = Vec::new();
@@ -115,7 +118,10 @@ impl<'a> QuorumWrite<'a> {
             rows.push(part);
             open.push(OpenPart { request, tally: Tally::new(entry) });
         }
-        let batch = Batch::encode_cached(replicas.view.table_format(), signal, rows);
+        let is_small = rows.iter().map(|part| part.rows.len()).sum::<usize>() <= INLINE_ROWS_MAX;
+        let format = replicas.view.table_format();
+        let encode = move || Batch::encode_cached(format, signal, rows);
+        let batch = if is_small { encode() } else { replicas.env.tasks.blocking(encode).await };
         QuorumWrite { replicas, begun, deadline, batch, parts: open, requests }
     }
 
