@@ -1,4 +1,4 @@
-//! Logs and counts the queries that take longer than `query.slow_threshold`, and counts partial responses.
+//! Counts queries by outcome, and logs those that take longer than `query.slow_threshold`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,6 +15,9 @@ use crate::tenancy::RequestContext;
 /// The query APIs, named after their path prefixes. The first is also served without a prefix.
 const APIS: [&str; 4] = ["prometheus", "loki", "tempo", "jaeger"];
 
+/// The outcomes of a query: a status below 400, below 500, and any other.
+const RESULTS: [&str; 3] = ["ok", "client_error", "server_error"];
+
 /// The status logged if the client disconnects first: nginx's "client closed request".
 const STATUS_CANCELLED: u16 = 499;
 
@@ -23,12 +26,14 @@ pub struct SlowLog {
     threshold: Duration,
     counts: [AtomicU64; APIS.len()],
     partial_counts: [AtomicU64; APIS.len()],
+    response_counts: [[AtomicU64; RESULTS.len()]; APIS.len()],
 }
 
 impl SlowLog {
     /// Creates a log for queries slower than `threshold`. Zero disables the log.
     pub fn new(threshold: Duration) -> Self {
-        SlowLog { threshold, counts: Default::default(), partial_counts: Default::default() }
+        let (counts, partial_counts, response_counts) = Default::default();
+        SlowLog { threshold, counts, partial_counts, response_counts }
     }
 
     /// Returns the name of each API and its number of slow queries.
@@ -39,6 +44,16 @@ impl SlowLog {
     /// Returns the name of each API and its number of partial responses.
     pub fn partial_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         APIS.into_iter().zip(self.partial_counts.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the number of finished queries for each API and outcome.
+    pub fn response_counts(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+        APIS.into_iter().zip(&self.response_counts).flat_map(|(api, counts)| {
+            RESULTS
+                .into_iter()
+                .zip(counts)
+                .map(move |(result, count)| (api, result, count.load(Ordering::Relaxed)))
+        })
     }
 
     pub(super) fn start<'a>(&'a self, request: &Request, recorder: &'a Recorder) -> Entry<'a> {
@@ -61,6 +76,8 @@ impl Drop for Entry<'_> {
     fn drop(&mut self) {
         let prefix = self.uri.path().split('/').nth(1);
         let api = APIS.iter().position(|api| Some(*api) == prefix).unwrap_or(0);
+        let result = usize::from(self.status >= 400) + usize::from(self.status >= 500);
+        self.log.response_counts[api][result].fetch_add(1, Ordering::Relaxed);
         if self.status < 300 && !self.recorder.lock().profile.warnings.is_empty() {
             self.log.partial_counts[api].fetch_add(1, Ordering::Relaxed);
         }

@@ -5,6 +5,7 @@ pub mod listener;
 pub mod health;
 mod cluster_metrics;
 mod node_metrics;
+mod storage_metrics;
 mod tenant_metrics;
 mod front;
 mod not_found;
