@@ -82,6 +82,9 @@ pub struct ClusterStatus {
     /// Default retention of each signal, followed by tenant overrides.
     #[serde(default)]
     pub retention: Vec<RetentionStatus>,
+    /// The cluster's feature level. A version that supports only a lower level cannot join.
+    #[serde(default)]
+    pub feature_level: Option<u32>,
 }
 
 /// Retention of one signal: a tenant's override, or the cluster default if `tenant` is absent.

@@ -51,6 +51,9 @@ pub(crate) fn cluster(status: &ClusterStatus) -> String {
         "\nShards: {} in total, {} under-replicated, {} moving",
         shards.total, shards.under_replicated, shards.moving
     );
+    if let Some(level) = status.feature_level {
+        let _ = writeln!(out, "Feature level: {level}");
+    }
     out
 }
 

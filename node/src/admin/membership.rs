@@ -113,6 +113,12 @@ pub(super) fn notes(gathered: &ClusterReport) -> Vec<String> {
             "the meta group has one member: add two nodes to `meta.members` to tolerate its loss".to_owned(),
         );
     }
+    let newest = state.current_nodes().map(|(_, node)| node.feature_level).max().unwrap_or(0);
+    let older = state.current_nodes().filter(|(_, node)| node.feature_level < newest);
+    let older = Vec::from_iter(older.map(|(_, node)| node.name.as_str())).join(", ");
+    if !older.is_empty() {
+        notes.push(format!("feature level {newest} is waiting for an upgrade of {older}; after that, no node can be downgraded"));
+    }
     notes.extend(gathered.retention_waits.clone());
     let mut nodes_by_warning = std::collections::BTreeMap::<&str, Vec<&str>>::new();
     for own in gathered.own.values() {

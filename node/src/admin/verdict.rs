@@ -84,6 +84,7 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
         nodes: node_statuses(gathered),
         shards: ShardTotals { total: shards_total, under_replicated, moving },
         retention: retention(&gathered.state),
+        feature_level: gathered.state.cluster.map(|_| gathered.state.feature_level),
     }
 }
 
