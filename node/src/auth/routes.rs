@@ -97,6 +97,9 @@ impl Guard {
         {
             return Err(Denial::CrossOrigin);
         }
+        if *scope == Some(Scope::Read) {
+            credentials::apply_subprotocols(&mut head.headers)?;
+        }
         // Without authentication, the header is meant for a proxy.
         let secret = if auth.is_enabled { credentials::parse(&head.headers)? } else { None };
         let mut principal = auth.authenticate(view, secret.as_ref()).await?;

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{query_leaves, respond};
-use crate::auth::is_cross_origin;
+use crate::auth::{WEBSOCKET_PROTOCOL, is_cross_origin};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -109,7 +109,8 @@ async fn tail(
         cursor: Cursor::new(times.start, delay),
         _permit: permit,
     };
-    Ok(upgrade.max_message_size(MESSAGE_BYTES_MAX).on_upgrade(|socket| follower.follow(socket)))
+    let upgrade = upgrade.protocols([WEBSOCKET_PROTOCOL]).max_message_size(MESSAGE_BYTES_MAX);
+    Ok(upgrade.on_upgrade(|socket| follower.follow(socket)))
 }
 
 fn nanos(duration: Duration) -> u64 {
