@@ -1,0 +1,63 @@
+// The read-only part of the admin API (client/src/admin.rs).
+import { ADMIN_API, get } from "./http";
+
+export type Verdict = "healthy" | "degraded" | "unavailable";
+export type NodeState = "joining" | "active" | "unreachable" | "draining" | "down" | "removed";
+export type ReplicaState = "active" | "catching_up" | "unreachable" | "read_only" | "unknown";
+
+export interface ClusterNode {
+  name: string;
+  address: string;
+  roles: ("front" | "storage" | "meta")[];
+  zone: string | null;
+  state: NodeState;
+  shards: number;
+  disk_bytes: number | null;
+  disk_free_bytes: number | null;
+  ingest_items_per_second: number | null;
+}
+
+export interface ClusterStatus {
+  verdict: Verdict;
+  reasons: string[];
+  notes: string[];
+  meta: { leader: string | null };
+  nodes: ClusterNode[];
+  shards: { total: number; under_replicated: number; moving: number };
+}
+
+export interface Replica {
+  node: string;
+  state: ReplicaState;
+}
+
+export interface Shard {
+  shard: number;
+  replicas: Replica[];
+  /** The target replicas, while the shard moves. */
+  new?: Replica[];
+  step?: "fencing" | "copying";
+}
+
+export interface Rebalance {
+  state: "idle" | "running" | "paused" | "cancelled";
+  moves: { shard: number; from: string[]; to: string[]; bytes: number | null; has_begun: boolean }[];
+  /** The estimated time to completion. */
+  seconds: number | null;
+}
+
+export interface StorageUsage {
+  signal: string;
+  /** Absent for segments that mix many tenants. */
+  tenant?: string;
+  rows: number;
+  bytes_by_age: number[];
+  /** The part of the bytes that is in the object store. */
+  tiered_bytes: number;
+  oldest_unix_nano: number;
+}
+
+export const clusterStatus = get<ClusterStatus>(`${ADMIN_API}/cluster/status`);
+export const shardList = get<Shard[]>(`${ADMIN_API}/shards`);
+export const rebalanceStatus = get<Rebalance>(`${ADMIN_API}/rebalance`);
+export const storageUsage = get<StorageUsage[]>(`${ADMIN_API}/storage`);

@@ -1,0 +1,129 @@
+// The Loki API.
+import { countBy } from "../model/logql";
+import { queryString } from "../model/params";
+import { align, bucketGrid, sum, type Grid, type Labels, type Matrix, type Series } from "../model/series";
+import { HOUR, SECOND, toNanos, type TimeRange } from "../model/time";
+import { tenant, token } from "../state/credentials";
+import { all, get, map, rangeParams, type Query } from "./http";
+import { instantQuery, rangeQuery, type NamedCount } from "./metrics";
+
+const API = "/loki/api/v1";
+
+export interface LogLine {
+  /** Unique within a result. */
+  id: string;
+  unixNano: bigint;
+  text: string;
+  /** Stream labels, structured metadata and parsed fields. */
+  fields: Labels;
+}
+
+export interface LogPattern {
+  pattern: string;
+  level: string;
+  count: number;
+  trend: Series["values"];
+}
+
+interface Stream {
+  stream: Labels;
+  values: [unixNano: string, text: string, fields?: { structuredMetadata?: Labels; parsed?: Labels }][];
+}
+
+type Direction = "forward" | "backward";
+
+function mergeStreams(streams: Stream[], direction: Direction): LogLine[] {
+  const ordinals = new Map<string, number>();
+  const lines = streams.flatMap(({ stream, values }) =>
+    values.map(([time, text, own]) => {
+      const ordinal = ordinals.get(time) ?? 0;
+      ordinals.set(time, ordinal + 1);
+      const fields = { ...stream, ...own?.structuredMetadata, ...own?.parsed };
+      return { id: `${time}-${ordinal}`, unixNano: BigInt(time), text, fields };
+    }),
+  );
+  return lines.sort((a, b) => Number(a.unixNano - b.unixNano) * (direction === "forward" ? 1 : -1));
+}
+
+function linesBetween(query: string, start: bigint, end: bigint, limit: number, direction: Direction) {
+  const headers = { "X-Loki-Response-Encoding-Flags": "categorize-labels" };
+  const params = { query, start, end, limit, direction };
+  const request = get<{ data: { result: Stream[] } }>(`${API}/query_range`, params, headers);
+  return map(request, ({ data }) => mergeStreams(data.result, direction));
+}
+
+export function searchLogs(query: string, range: TimeRange, limit: number, direction: Direction): Query<LogLine[]> {
+  return linesBetween(query, toNanos(range.start), toNanos(range.end), limit, direction);
+}
+
+/** Finds up to `count` lines on each side of a line, within an hour of it, the oldest first. */
+export function surroundingLines(query: string, unixNano: bigint, count: number): Query<LogLine[]> {
+  const before = linesBetween(query, unixNano - toNanos(HOUR), unixNano, count, "backward");
+  const after = linesBetween(query, unixNano, unixNano + toNanos(HOUR), count + 1, "forward");
+  return map(all(before, after), ([earlier, later]) => [...earlier.toReversed(), ...later]);
+}
+
+export function logMetrics(query: string, grid: Grid): Query<Matrix> {
+  return rangeQuery(query, grid, API);
+}
+
+export function logVolume(query: string, grid: Grid): Query<Matrix> {
+  return logMetrics(countBy(query, "detected_level", grid.step), grid);
+}
+
+/** Counts the most frequent values of a field over the whole range. The empty value stands for lines without it. */
+export function topValues(query: string, field: string, { start, end }: TimeRange): Query<NamedCount[]> {
+  return map(instantQuery(`topk(10, ${countBy(query, field, end - start)})`, end, API), (rows) =>
+    rows
+      .map(({ labels, value }) => ({ name: labels[field] ?? "", value: Number(value) }))
+      .sort((a, b) => b.value - a.value),
+  );
+}
+
+export function logPatterns(query: string, range: TimeRange): Query<LogPattern[]> {
+  type Body = { data: { pattern: string; level: string; samples: [startSeconds: number, count: number][] }[] };
+  const grid = bucketGrid(range, 30);
+  return map(get<Body>(`${API}/patterns`, { query, ...rangeParams(range), step: grid.step / SECOND }), ({ data }) =>
+    data.map(({ pattern, level, samples }) => ({
+      pattern,
+      level,
+      count: sum(samples.map(([, count]) => count)),
+      trend: align(
+        grid,
+        samples.map(([seconds, count]) => [seconds * SECOND + grid.step, count]),
+      ),
+    })),
+  );
+}
+
+export interface TailListener {
+  onOpen(): void;
+  /** Receives lines, the newest first. `hasGap` means that the server skipped some. */
+  onLines(lines: LogLine[], hasGap: boolean): void;
+  onClose(reason: string): void;
+}
+
+/** Follows a query, beginning with its newest `limit` lines since `start`. Returns a function that stops it. */
+export function tailLogs(query: string, start: bigint | undefined, limit: number, listener: TailListener): () => void {
+  // Browsers cannot set headers on a WebSocket, and proxies log URLs, so credentials travel as subprotocols.
+  const protocols = ["oteld.v1"];
+  if (token.value) protocols.push(`oteld.token.${base64url(token.value)}`);
+  if (tenant.value) protocols.push(`oteld.tenant.${base64url(tenant.value)}`);
+  const origin = location.origin.replace(/^http/, "ws");
+  const socket = new WebSocket(`${origin}${API}/tail${queryString({ query, start, limit })}`, protocols);
+  socket.onopen = listener.onOpen;
+  socket.onclose = (event) => listener.onClose(event.reason);
+  socket.onmessage = (event) => {
+    const message: { streams: Stream[]; dropped_entries?: unknown[] } = JSON.parse(event.data);
+    listener.onLines(mergeStreams(message.streams, "forward").reverse(), message.dropped_entries !== undefined);
+  };
+  return () => {
+    socket.onclose = null;
+    socket.close();
+  };
+}
+
+function base64url(text: string): string {
+  const base64 = btoa(String.fromCharCode(...new TextEncoder().encode(text)));
+  return base64.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+}

@@ -1,0 +1,109 @@
+// Service statistics, error groups and anomalies (client/src/services.rs, client/src/analysis.rs).
+import { rfc3339, type TimeRange } from "../model/time";
+import { get, rangeParams, type Query } from "./http";
+import type { Call } from "./traces";
+
+export interface SpanStatistics {
+  count: number;
+  errors: number;
+  rate: number;
+  latency: { p50_ms: number; p95_ms: number; p99_ms: number } | null;
+}
+
+export interface Operation extends SpanStatistics {
+  name: string;
+  kind: string;
+}
+
+export interface Service {
+  name: string;
+  requests: SpanStatistics;
+  error_logs: number;
+  operations: Operation[];
+}
+
+export interface Dependency {
+  client: string;
+  server: string;
+  calls: number;
+  errors: number;
+  rate: number;
+}
+
+export interface ServiceStatistics {
+  total_services: number;
+  services: Service[];
+  dependencies: Dependency[];
+}
+
+export interface ErrorGroup {
+  source: "log" | "span";
+  service: string;
+  exception_type: string | null;
+  pattern: string;
+  message: string;
+  count: number;
+  first_seen: string;
+  last_seen: string;
+  example_trace_ids: string[];
+}
+
+export interface ErrorGroups {
+  total: number;
+  total_groups: number;
+  groups: ErrorGroup[];
+}
+
+export interface Evidence {
+  kind: "local_latency" | "call_latency" | "failures" | "error_logs" | "missing_calls" | "missing_spans";
+  subject: string;
+  expected: number;
+  observed: number;
+  is_anomaly: boolean;
+  example_trace_id: string | null;
+}
+
+export interface Suspect {
+  service: string;
+  score: number;
+  evidence: Evidence[];
+}
+
+export interface RepeatedCall extends Call {
+  calls_max: number;
+  total_ms: number;
+  is_new: boolean;
+  example_trace_id: string;
+}
+
+export interface Period {
+  start: string;
+  end: string;
+  traces: number;
+}
+
+export interface Anomalies {
+  is_anomalous: boolean;
+  window: Period;
+  baseline: Period;
+  /** The most likely cause first. */
+  services: Suspect[];
+  repeated_calls: RepeatedCall[];
+}
+
+export function serviceStatistics(range: TimeRange, service?: string): Query<ServiceStatistics> {
+  return get("/api/v1/services/stats", { ...rangeParams(range), service });
+}
+
+export function errorGroups(
+  range: TimeRange,
+  filters: { service: string; source: string; q: string },
+): Query<ErrorGroups> {
+  return get("/api/v1/errors", { ...rangeParams(range), ...filters });
+}
+
+/** The default baseline is the hour before the window. */
+export function findAnomalies(window: TimeRange, baseline?: TimeRange): Query<Anomalies> {
+  const params = baseline && { baseline_start: rfc3339(baseline.start), baseline_end: rfc3339(baseline.end) };
+  return get("/api/v1/anomalies", { ...rangeParams(window), ...params });
+}

@@ -1,0 +1,146 @@
+// Tempo's search API, and the JSON API for single traces (client/src/data.rs, client/src/analysis.rs).
+import { align, type Grid, type Labels, type Matrix } from "../model/series";
+import { SECOND, toMillis, type TimeRange } from "../model/time";
+import { isPlainSelection } from "../model/traceql";
+import { get, map, type Query } from "./http";
+
+export type Attributes = Record<string, unknown>;
+
+export interface Span {
+  trace_id: string;
+  span_id: string;
+  parent_span_id: string | null;
+  service: string;
+  name: string;
+  kind: string;
+  start: string;
+  duration_ms: number;
+  status: "unset" | "ok" | "error";
+  status_message: string;
+  attributes: Attributes;
+  resource: Attributes;
+  events: { time: string; name: string; attributes: Attributes }[];
+}
+
+export interface Call {
+  parent_service: string;
+  parent_operation: string;
+  service: string;
+  operation: string;
+}
+
+export interface Breakdown {
+  critical_path: { span_id: string; service: string; operation: string; critical_ms: number }[];
+  repeated_calls: (Call & { parent_span_id: string; calls: number; total_ms: number })[];
+}
+
+export interface SimilarTrace {
+  trace_id: string;
+  service: string;
+  operation: string;
+  start: string;
+  duration_ms: number;
+  spans: number;
+  failed_spans: number;
+  similarity: number;
+}
+
+export interface TraceHit {
+  traceId: string;
+  service: string;
+  operation: string;
+  start: number;
+  /** Rounded down to whole milliseconds. */
+  durationMs: number;
+  matchCount: number;
+  /** Whether any of the matching spans in the response failed. */
+  hasFailed: boolean;
+}
+
+type KeyValue = { key: string; value: Record<string, unknown> };
+
+interface TempoTrace {
+  traceID: string;
+  rootServiceName?: string;
+  rootTraceName?: string;
+  startTimeUnixNano: string;
+  durationMs?: number;
+  spanSet?: { matched: number; spans: { attributes?: KeyValue[] }[] };
+}
+
+/** The number of matching spans per trace that a search checks for failures. */
+const SPANS_PER_HIT = 30;
+
+function toLabels(pairs: KeyValue[] = []): Labels {
+  return Object.fromEntries(pairs.map(({ key, value }) => [key, String(Object.values(value)[0] ?? "")]));
+}
+
+function inSeconds({ start, end }: TimeRange) {
+  return { start: Math.floor(start / SECOND), end: Math.ceil(end / SECOND) };
+}
+
+export function searchTraces(query: string, range: TimeRange, limit: number): Query<TraceHit[]> {
+  const q = isPlainSelection(query) ? `${query} | select(status)` : query;
+  const params = { q, ...inSeconds(range), limit, spss: SPANS_PER_HIT };
+  return map(get<{ traces: TempoTrace[] }>("/tempo/api/search", params), ({ traces }) =>
+    traces.map((trace) => ({
+      traceId: trace.traceID,
+      service: trace.rootServiceName ?? "",
+      operation: trace.rootTraceName ?? "",
+      start: toMillis(BigInt(trace.startTimeUnixNano)),
+      durationMs: trace.durationMs ?? 0,
+      matchCount: trace.spanSet?.matched ?? 0,
+      hasFailed: (trace.spanSet?.spans ?? []).some((span) => toLabels(span.attributes).status === "error"),
+    })),
+  );
+}
+
+/** Lists the values of an attribute or intrinsic among the spans that match `query`. */
+export function tagValues(tag: string, range: TimeRange, query?: string): Query<string[]> {
+  const params = { q: query, ...inSeconds(range) };
+  const request = get<{ tagValues?: { value: string }[] }>(`/tempo/api/v2/search/tag/${tag}/values`, params);
+  return map(request, ({ tagValues = [] }) =>
+    tagValues
+      .map(({ value }) => value)
+      .filter(Boolean)
+      .sort(),
+  );
+}
+
+export function traceMetrics(query: string, grid: Grid): Query<Matrix> {
+  type Body = { series: { labels: KeyValue[]; samples: { timestampMs: string; value?: number }[] }[] };
+  const params = { q: query, ...inSeconds({ start: grid.start - grid.step, end: grid.end }), step: grid.step / SECOND };
+  return map(get<Body>("/tempo/api/metrics/query_range", params), ({ series }) => ({
+    grid,
+    series: series.map(({ labels, samples }) => ({
+      labels: toLabels(labels),
+      values: align(
+        grid,
+        samples.map(({ timestampMs, value = 0 }) => [Number(timestampMs), value]),
+      ),
+    })),
+  }));
+}
+
+export function spanVolume(query: string, grid: Grid): Query<Matrix> {
+  return traceMetrics(`${query} | count_over_time() by (status)`, grid);
+}
+
+function tracePath(traceId: string): string {
+  return `/api/v1/traces/${encodeURIComponent(traceId)}`;
+}
+
+export function traceSpans(traceId: string): Query<Span[]> {
+  return map(get<{ spans: Span[] }>(tracePath(traceId)), ({ spans }) => spans);
+}
+
+export function traceBreakdown(traceId: string): Query<Breakdown> {
+  return get(`${tracePath(traceId)}/breakdown`);
+}
+
+export function similarTraces(traceId: string): Query<SimilarTrace[]> {
+  return map(
+    get<{ similar: SimilarTrace[] }>(`${tracePath(traceId)}/similar`, { limit: 25 }),
+    ({ similar }) => similar,
+  );
+}

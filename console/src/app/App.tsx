@@ -1,0 +1,59 @@
+// The application shell: navigation, sign-in and the page that the URL selects.
+import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
+import { Page } from "../components/layout";
+import { Empty } from "../components/states";
+import { TracePage } from "../pages/trace/TracePage";
+import { signInPrompt, tenant, token } from "../state/credentials";
+import { pageLink, path } from "../state/router";
+import { PAGES } from "./pages";
+import { Sidebar } from "./Sidebar";
+import { SignIn } from "./SignIn";
+
+export function App() {
+  const main = useRef<HTMLElement>(null);
+  const focusPage = () => main.current?.focus();
+  useLayoutEffect(() => {
+    focusPage();
+    main.current?.scrollTo(0, 0);
+  }, [path.value]);
+
+  if (signInPrompt.value) return <SignIn {...signInPrompt.value} />;
+  // The keys discard all loaded data when the credentials or the page change.
+  return (
+    <div class="app" key={`${tenant.value} ${token.value}`}>
+      <button class="button skip" onClick={focusPage}>
+        Skip to the page
+      </button>
+      <Sidebar />
+      <main ref={main} tabIndex={-1}>
+        <CurrentPage key={path.value} />
+      </main>
+    </div>
+  );
+}
+
+function CurrentPage() {
+  const [error] = useErrorBoundary((error) => reportError(error));
+  if (error) return <DeadEnd title="Cannot show this page" reason={`${error}.`} />;
+
+  const traceId = /^traces\/([^/]+)$/.exec(path.value)?.[1];
+  if (traceId) return <TracePage traceId={traceId} />;
+  const page = PAGES.find((page) => page.path === path.value);
+  return page ? (
+    <page.Component />
+  ) : (
+    <DeadEnd title="Page not found" reason="The console has no page at this address." />
+  );
+}
+
+function DeadEnd({ title, reason }: { title: string; reason: string }) {
+  return (
+    <Page title={title}>
+      <Empty title={reason}>
+        <a href={pageLink("")} target="_self">
+          Go to the overview
+        </a>
+      </Empty>
+    </Page>
+  );
+}

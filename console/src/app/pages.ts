@@ -1,0 +1,16 @@
+// The pages in the navigation.
+import { ClusterPage } from "../pages/cluster/ClusterPage";
+import { LogsPage } from "../pages/logs/LogsPage";
+import { MetricsPage } from "../pages/metrics/MetricsPage";
+import { OverviewPage } from "../pages/overview/OverviewPage";
+import { ServicesPage } from "../pages/services/ServicesPage";
+import { TracesPage } from "../pages/traces/TracesPage";
+
+export const PAGES = [
+  { path: "", title: "Overview", icon: "overview", shortcut: "o", Component: OverviewPage },
+  { path: "logs", title: "Logs", icon: "logs", shortcut: "l", Component: LogsPage },
+  { path: "traces", title: "Traces", icon: "traces", shortcut: "t", Component: TracesPage },
+  { path: "metrics", title: "Metrics", icon: "metrics", shortcut: "m", Component: MetricsPage },
+  { path: "services", title: "Services", icon: "services", shortcut: "s", Component: ServicesPage },
+  { path: "cluster", title: "Cluster", icon: "cluster", shortcut: "c", Component: ClusterPage },
+] as const;

@@ -1,0 +1,94 @@
+// A time series chart with a tooltip, a legend, links to exemplars, and zoom by dragging.
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import type uPlot from "uplot";
+import type { Exemplar } from "../../api/metrics";
+import { formatCount, formatNumber, formatTime } from "../../model/format";
+import { plotsByLabels, type Plot } from "../../model/plots";
+import type { Matrix, Series } from "../../model/series";
+import type { TimeRange } from "../../model/time";
+import { setRange } from "../../state/range";
+import { isDark } from "../../state/theme";
+import { Swatch } from "../display";
+import { useSize } from "../useSize";
+import { draw, type Cursor } from "./draw";
+import { ExemplarMarkers } from "./ExemplarMarkers";
+
+const SERIES_MAX = 100;
+const TOOLTIP_ROWS_MAX = 10;
+
+interface ChartProps {
+  label: string;
+  matrix: Matrix;
+  height: number;
+  /** Draws counts as stacked bars. */
+  bars?: boolean;
+  exemplars?: Exemplar[];
+  toPlots?(series: Series[]): Plot[];
+  format?(value: number): string;
+  onSelect?(range: TimeRange): void;
+}
+
+export function Chart({ label, matrix: { grid, series }, height, exemplars, ...options }: ChartProps) {
+  const { bars = false, toPlots = plotsByLabels, format = formatNumber, onSelect = setRange } = options;
+  const canvas = useRef<HTMLDivElement>(null);
+  const { width } = useSize(canvas);
+  const [chart, setChart] = useState<uPlot>();
+  const [cursor, setCursor] = useState<Cursor>();
+  const [soloName, setSoloName] = useState<string>();
+  const all = useMemo(() => toPlots(series.slice(0, SERIES_MAX)), [series]);
+  const solo = all.find(({ name }) => name === soloName);
+  const plots = solo ? [solo] : all;
+
+  useLayoutEffect(() => {
+    if (!canvas.current || width === 0) return;
+    const events = { onSelect, onReady: setChart, onCursor: setCursor };
+    const drawn = draw(canvas.current, { grid, plots, bars, width, height, format, ...events });
+    return () => drawn.destroy();
+  }, [all, solo, width, height, isDark.value]);
+
+  return (
+    <div class="chart">
+      <div ref={canvas} class="chart-canvas" role="img" aria-label={label} style={{ height: `${height}px` }} />
+      {chart && exemplars && <ExemplarMarkers chart={chart} exemplars={exemplars} />}
+      {cursor && (
+        <div
+          class="chart-tooltip"
+          style={cursor.left < width / 2 ? { left: `${cursor.left}px` } : { right: `${width - cursor.left}px` }}
+        >
+          <span class="muted">{formatTime(grid.start + cursor.index * grid.step)}</span>
+          {greatestValues(plots, cursor.index).map(({ name, color, value }) => (
+            <div>
+              <Swatch color={color} />
+              <span class="truncate">{name}</span>
+              <strong>{format(value)}</strong>
+            </div>
+          ))}
+        </div>
+      )}
+      <div class="legend">
+        {all.map((plot) => (
+          <button
+            title="Show only this series"
+            aria-pressed={plot === solo}
+            onClick={() => setSoloName(plot === solo ? undefined : plot.name)}
+          >
+            <Swatch color={plot.color} />
+            <span class="truncate">{plot.name}</span>
+          </button>
+        ))}
+      </div>
+      {series.length > SERIES_MAX && (
+        <p class="footnote">
+          Showing {SERIES_MAX} of {formatCount(series.length)} series. Aggregate them, or use topk.
+        </p>
+      )}
+    </div>
+  );
+}
+
+function greatestValues(plots: Plot[], index: number) {
+  return plots
+    .flatMap(({ name, color, values }) => (values[index] == null ? [] : [{ name, color, value: values[index] }]))
+    .sort((a, b) => b.value - a.value)
+    .slice(0, TOOLTIP_ROWS_MAX);
+}

@@ -1,0 +1,132 @@
+// Buttons, form fields and tabs.
+import type { ComponentChildren } from "preact";
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
+import { param, viewLink } from "../state/router";
+import { Icon, type IconName } from "./Icon";
+
+export function IconButton({ icon, label, onClick }: { icon: IconName; label: string; onClick(): void }) {
+  return (
+    <button type="button" class="icon-button" aria-label={label} title={label} onClick={onClick}>
+      <Icon name={icon} />
+    </button>
+  );
+}
+
+export function LinkButton({ icon, href, children }: { icon: IconName; href: string; children: ComponentChildren }) {
+  return (
+    <a class="button" href={href}>
+      <Icon name={icon} />
+      {children}
+    </a>
+  );
+}
+
+interface ToggleProps {
+  isOn: boolean;
+  onChange(isOn: boolean): void;
+  children: ComponentChildren;
+}
+
+export function Toggle({ isOn, onChange, children }: ToggleProps) {
+  return (
+    <button type="button" class="button" aria-pressed={isOn} onClick={() => onChange(!isOn)}>
+      {children}
+    </button>
+  );
+}
+
+export function CopyButton({ text, label, icon = "copy" }: { text: string; label: string; icon?: IconName }) {
+  const [isCopied, setCopied] = useState(false);
+  useEffect(() => {
+    if (!isCopied) return;
+    const timer = setTimeout(() => setCopied(false), 1500);
+    return () => clearTimeout(timer);
+  }, [isCopied]);
+
+  async function copy() {
+    try {
+      await navigator.clipboard.writeText(text);
+      setCopied(true);
+    } catch {
+      // The clipboard API needs HTTPS or loopback.
+      prompt(label, text);
+    }
+  }
+  return <IconButton icon={isCopied ? "check" : icon} label={isCopied ? "Copied" : label} onClick={copy} />;
+}
+
+export type Option = [value: string, label: string];
+
+interface SelectProps {
+  label: string;
+  value: string;
+  options: Option[];
+  onChange(value: string): void;
+}
+
+/** A value that is not among the options, such as one from a link, becomes an option. */
+export function Select({ label, value, options, onChange }: SelectProps) {
+  const all: Option[] = options.some(([known]) => known === value) ? options : [...options, [value, value]];
+  return (
+    <label class="field">
+      <span>{label}</span>
+      <select value={value} onChange={(event) => onChange(event.currentTarget.value)}>
+        {all.map(([option, text]) => (
+          <option key={option} value={option}>
+            {text}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
+}
+
+interface SearchBoxProps {
+  label: string;
+  value: string;
+  onInput?(text: string): void;
+  /** Runs on Enter, and when the box is emptied. */
+  onSubmit?(text: string): void;
+}
+
+export function SearchBox({ label, value, onInput, onSubmit }: SearchBoxProps) {
+  const [draft, setDraft] = useState(value);
+  useLayoutEffect(() => setDraft(value), [value]);
+
+  function edit(text: string) {
+    setDraft(text);
+    onInput?.(text);
+    if (value && !text) onSubmit?.("");
+  }
+  return (
+    <label class="field search">
+      <Icon name="search" />
+      <input
+        type="search"
+        data-search
+        aria-label={label}
+        placeholder={label}
+        value={draft}
+        onInput={(event) => edit(event.currentTarget.value)}
+        onKeyDown={(event) => event.key === "Enter" && onSubmit?.(event.currentTarget.value)}
+      />
+    </label>
+  );
+}
+
+/** Returns the tab that the URL selects, or else the first. */
+export function currentTab<Key extends string>(tabs: Record<Key, unknown>): Key {
+  return (Object.hasOwn(tabs, param("tab")) ? param("tab") : Object.keys(tabs)[0]) as Key;
+}
+
+export function Tabs({ tabs }: { tabs: Record<string, string> }) {
+  return (
+    <nav class="tabs" aria-label="Views">
+      {Object.entries(tabs).map(([tab, label], index) => (
+        <a key={tab} href={viewLink({ tab: index > 0 ? tab : "" })} aria-current={tab === currentTab(tabs)}>
+          {label}
+        </a>
+      ))}
+    </nav>
+  );
+}

@@ -1,0 +1,97 @@
+// Configures CodeMirror. This module is most of the bundle, so it loads on demand and imports no other console code.
+import {
+  acceptCompletion,
+  autocompletion,
+  closeBrackets,
+  closeBracketsKeymap,
+  closeCompletion,
+  moveCompletionSelection,
+} from "@codemirror/autocomplete";
+import { history, historyKeymap, insertNewline, standardKeymap } from "@codemirror/commands";
+import { HighlightStyle, StreamLanguage, syntaxHighlighting } from "@codemirror/language";
+import { EditorView, keymap, placeholder, type Command } from "@codemirror/view";
+import { tags } from "@lezer/highlight";
+import { PromQLExtension } from "@prometheus-io/codemirror-promql";
+import { theme } from "./theme";
+
+export type Language = "PromQL" | "LogQL" | "TraceQL";
+
+export interface Editor {
+  text: string;
+  destroy(): void;
+}
+
+interface EditorOptions {
+  language: Language;
+  hint: string;
+  fetchFn(url: RequestInfo, init?: RequestInit): Promise<Response>;
+  onSubmit(): void;
+}
+
+const colors = HighlightStyle.define([
+  { tag: tags.string, color: "var(--good)" },
+  { tag: tags.number, color: "var(--warning)" },
+  { tag: [tags.keyword, tags.function(tags.variableName)], color: "var(--info)" },
+  { tag: [tags.operator, tags.comment], color: "var(--muted)" },
+]);
+
+/** Colours the tokens that LogQL and TraceQL share. */
+const pipelineLanguage = StreamLanguage.define({
+  token(stream) {
+    if (stream.match(/^"(?:[^"\\]|\\.)*"?|^`[^`]*`?/)) return "string";
+    if (stream.match(/^\d[\w.]*/)) return "number";
+    if (stream.match(/^[\w.:]+/)) return stream.match(/^\s*\(/, false) ? "keyword" : null;
+    if (stream.match(/^[|&=!~<>]+/)) return "operator";
+    stream.next();
+    return null;
+  },
+});
+
+const acceptFirstCompletion: Command = (view) => moveCompletionSelection(true)(view) && acceptCompletion(view);
+
+export function createEditor(host: HTMLElement, { language, hint, fetchFn, onSubmit }: EditorOptions): Editor {
+  // Only the server judges a query: the library's linter rejects some that oteld accepts.
+  const promql = () =>
+    new PromQLExtension()
+      .activateLinter(false)
+      .setComplete({ remote: { url: "/prometheus", fetchFn } })
+      .asExtension();
+  const submit: Command = (view) => {
+    closeCompletion(view);
+    onSubmit();
+    return true;
+  };
+  const view = new EditorView({
+    // In a shadow root, CodeMirror uses constructed style sheets. The Content-Security-Policy blocks <style> elements.
+    parent: host.attachShadow({ mode: "open" }),
+    extensions: [
+      language === "PromQL" ? promql() : pipelineLanguage,
+      syntaxHighlighting(colors),
+      theme,
+      history(),
+      closeBrackets(),
+      autocompletion({ selectOnOpen: false, icons: false, interactionDelay: 0 }),
+      placeholder(hint),
+      keymap.of([
+        { key: "Enter", run: submit, shift: insertNewline },
+        { key: "Tab", run: (view) => acceptCompletion(view) || acceptFirstCompletion(view) },
+        ...closeBracketsKeymap,
+        ...standardKeymap,
+        ...historyKeymap,
+      ]),
+      EditorView.lineWrapping,
+      EditorView.contentAttributes.of({ "aria-label": `${language} query` }),
+    ],
+  });
+  return {
+    get text() {
+      return view.state.doc.toString();
+    },
+    set text(text) {
+      if (text === this.text) return;
+      const insert = view.state.toText(text);
+      view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert }, selection: { anchor: insert.length } });
+    },
+    destroy: () => view.destroy(),
+  };
+}

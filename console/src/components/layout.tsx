@@ -1,0 +1,66 @@
+// The frames of pages, panels and dialogs.
+import type { ComponentChildren } from "preact";
+import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
+import { IconButton } from "./controls";
+
+interface FrameProps {
+  title: string;
+  actions?: ComponentChildren;
+  children: ComponentChildren;
+}
+
+interface PageProps extends FrameProps {
+  parent?: { title: string; href: string };
+}
+
+export function Page({ title, parent, actions, children }: PageProps) {
+  useEffect(() => {
+    document.title = `${title} · oteld`;
+  }, [title]);
+  return (
+    <>
+      <header class="page-header">
+        {parent && (
+          <a class="breadcrumb" href={parent.href}>
+            {parent.title}
+          </a>
+        )}
+        <h1 class="truncate">{title}</h1>
+        <div class="actions">{actions}</div>
+      </header>
+      <div class="page-body">{children}</div>
+    </>
+  );
+}
+
+export function Panel({ title, note, actions, children }: FrameProps & { note?: ComponentChildren }) {
+  return (
+    <section class="panel" aria-label={title}>
+      <header>
+        <h2 class="truncate">{title}</h2>
+        {note && <span class="muted">{note}</span>}
+        <div class="actions">{actions}</div>
+      </header>
+      {children}
+    </section>
+  );
+}
+
+/** A modal dialog. The browser traps the focus, handles Escape and restores the focus. */
+export function Dialog({ title, actions, onClose, children }: FrameProps & { onClose(): void }) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const close = () => dialog.current?.close();
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  return (
+    <dialog ref={dialog} class="panel" aria-label={title} closedby="any" onClose={onClose}>
+      <header>
+        <h2>{title}</h2>
+        <div class="actions">
+          {actions}
+          <IconButton icon="close" label="Close" onClick={close} />
+        </div>
+      </header>
+      {children}
+    </dialog>
+  );
+}

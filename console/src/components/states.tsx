@@ -1,0 +1,106 @@
+// The loading, empty, error and partial states of a query.
+import type { ComponentChildren } from "preact";
+import { isDenial, statusOf } from "../api/http";
+import { DAY } from "../model/time";
+import { offerSignIn } from "../state/credentials";
+import { range } from "../state/range";
+import { pageLink, refresh, viewLink } from "../state/router";
+import type { QueryState } from "../state/useQuery";
+import type { Tone } from "./display";
+import { Icon } from "./Icon";
+
+interface ResultProps<T> {
+  of: QueryState<T>;
+  children(data: T): ComponentChildren;
+}
+
+/** Renders a query's data, or the reason why it is absent or incomplete. */
+export function Result<T>({ of: { data, error, warnings, isLoading }, children }: ResultProps<T>) {
+  return (
+    <div class="result" aria-busy={isLoading}>
+      {warnings.length > 0 && <PartialResult warnings={warnings} />}
+      {error ? <Failure error={error} /> : data === undefined ? <Skeleton /> : children(data)}
+    </div>
+  );
+}
+
+export function Skeleton() {
+  return (
+    <div class="skeleton" role="status" aria-label="Loading">
+      <span />
+      <span />
+      <span />
+    </div>
+  );
+}
+
+function PartialResult({ warnings }: { warnings: string[] }) {
+  return (
+    <Notice tone="warning">
+      <details>
+        <summary>This result may be incomplete</summary>
+        {warnings.map((warning) => (
+          <p>{warning}</p>
+        ))}
+      </details>
+    </Notice>
+  );
+}
+
+export function Notice({ tone, children }: { tone: Tone; children: ComponentChildren }) {
+  return (
+    <div class="notice" data-tone={tone} role="status">
+      <Icon name={tone === "good" ? "check" : "alert"} />
+      <div>{children}</div>
+    </div>
+  );
+}
+
+export function Empty({ title, children }: { title: string; children?: ComponentChildren }) {
+  return (
+    <div class="state">
+      <strong>{title}</strong>
+      {children && <p>{children}</p>}
+    </div>
+  );
+}
+
+/** An empty result that a longer time range might fill. */
+export function EmptyRange({ title }: { title: string }) {
+  const isShort = range.value.end - range.value.start < 7 * DAY;
+  return (
+    <Empty title={title}>
+      {isShort ? <a href={viewLink({ range: "7d" })}>Search the last 7 days</a> : "Change the time range"}, or see{" "}
+      <a href={pageLink("")}>how to send telemetry</a>.
+    </Empty>
+  );
+}
+
+const FAILURE_TITLES: Record<number, string> = {
+  0: "Cannot reach oteld",
+  400: "The query was rejected",
+  401: "This view needs a token",
+  403: "Your token does not permit this view",
+  404: "Not found",
+  422: "The query was rejected",
+  501: "Not supported",
+  503: "The data is unavailable",
+  504: "The query timed out",
+};
+
+export function Failure({ error }: { error: Error }) {
+  const status = statusOf(error) ?? 500;
+  const isDenied = isDenial(error);
+  return (
+    <div class="state" role="alert" data-tone={isDenied ? "neutral" : "bad"}>
+      <strong>
+        <Icon name={isDenied ? "lock" : "alert"} />
+        {FAILURE_TITLES[status] ?? "Cannot show this view"}
+      </strong>
+      <p>{error.message}</p>
+      <button class="button" onClick={isDenied ? offerSignIn : refresh}>
+        {isDenied ? "Enter a token" : "Retry"}
+      </button>
+    </div>
+  );
+}

@@ -1,0 +1,86 @@
+// Builds LogQL queries from the filters that the user clicked.
+import type { Labels } from "./series";
+import { escapeRegex, quote } from "./syntax";
+
+export const ALL_LOGS = '{service_name=~".+"}';
+
+/** The fields that identify the process or file that a line came from. */
+const SOURCE_FIELDS = [
+  "service_name",
+  "service_namespace",
+  "service_instance_id",
+  "k8s_pod_name",
+  "k8s_container_name",
+  "host_name",
+  "log_file_path",
+];
+
+export interface Filter {
+  field: string;
+  operator: "=" | "!=";
+  value: string;
+}
+
+export interface LogSearch {
+  query?: string;
+  /** Matches anywhere in the line, ignoring case. */
+  text?: string;
+  pattern?: string;
+  filters?: Filter[];
+}
+
+export function equals(field: string, value: string): Filter {
+  return { field, operator: "=", value };
+}
+
+export function encodeFilter({ field, operator, value }: Filter): string {
+  return field + operator + value;
+}
+
+/** Skips malformed filters. */
+export function parseFilters(texts: string[]): Filter[] {
+  return texts.flatMap((text) => {
+    const [, field, negation, value = ""] = /^([\p{L}\p{N}_]+)(!?)=(.*)$/su.exec(text) ?? [];
+    return field ? [{ field, operator: negation ? "!=" : "=", value }] : [];
+  });
+}
+
+/** Adds a filter, and removes the filters that it contradicts or makes redundant. */
+export function addFilter(filters: Filter[], added: Filter): Filter[] {
+  const isReplaced = ({ field, value }: Filter) =>
+    field === added.field && (added.operator === "=" || value === added.value);
+  return [...filters.filter((filter) => !isReplaced(filter)), added];
+}
+
+export function buildLogQuery({ query, text, pattern, filters = [] }: LogSearch): string {
+  // A stream selector skips other services without reading their lines.
+  const service = query
+    ? undefined
+    : filters.find(({ field, operator, value }) => field === "service_name" && operator === "=" && value);
+  const stages = [
+    query || (service ? `{${matcher(service)}}` : ALL_LOGS),
+    pattern && `|> ${quote(pattern)}`,
+    text && `|~ ${quote(`(?i)${escapeRegex(text)}`)}`,
+    ...filters.filter((filter) => filter !== service).map((filter) => `| ${matcher(filter)}`),
+  ];
+  // A line break ends any comment in the user's query.
+  return stages.filter(Boolean).join("\n");
+}
+
+function matcher({ field, operator, value }: Filter): string {
+  return field + operator + quote(value);
+}
+
+/** Counts lines by a field, including lines that a parser stage rejects. */
+export function countBy(query: string, field: string, intervalMs: number): string {
+  return `sum by (${field}) (count_over_time(${query}\n| drop __error__ [${intervalMs}ms]))`;
+}
+
+export function isMetricQuery(query: string): boolean {
+  return /^[^{]/.test(query.replace(/^\s*#.*$/gm, "").replace(/^[\s(]+/, ""));
+}
+
+/** Returns the filters that select all lines from the same source as a line with these fields. */
+export function sourceFilters(fields: Labels): Filter[] {
+  return SOURCE_FIELDS.flatMap((field) => (fields[field] ? [equals(field, fields[field])] : []));
+}

@@ -1,0 +1,15 @@
+// Embeds untrusted text in PromQL, LogQL and TraceQL queries.
+
+/** Returns a string literal. All three languages accept JSON's escapes. */
+export function quote(text: string): string {
+  return JSON.stringify(text);
+}
+
+export function escapeRegex(text: string): string {
+  return text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+}
+
+/** Empties the string literals of a query, so that a search for an operator does not match inside them. */
+export function withoutStrings(query: string): string {
+  return query.replace(/"(?:[^"\\]|\\.)*"|`[^`]*`/g, '""');
+}

@@ -1,0 +1,38 @@
+// The table of nodes.
+import type { ClusterNode, ClusterStatus } from "../../api/cluster";
+import { Badge } from "../../components/display";
+import { Panel } from "../../components/layout";
+import { numberColumn, Table, type Column } from "../../components/Table";
+import { ABSENT, formatBytes, formatRate } from "../../model/format";
+import { NODE_TONES } from "./tones";
+
+export function Nodes({ status: { nodes, meta } }: { status: ClusterStatus }) {
+  const columns: Column<ClusterNode>[] = [
+    { title: "Name", cell: ({ name }) => <strong>{name}</strong>, order: ({ name }) => name },
+    {
+      title: "State",
+      cell: ({ state }) => <Badge tone={NODE_TONES[state]}>{state}</Badge>,
+      order: ({ state }) => state,
+    },
+    {
+      title: "Roles",
+      kind: "wide",
+      cell: ({ name, roles }) => (
+        <span class="row">
+          {roles.join(", ")} {name === meta.leader && <Badge>meta leader</Badge>}
+        </span>
+      ),
+    },
+    { title: "Zone", cell: ({ zone }) => zone ?? ABSENT, order: ({ zone }) => zone ?? "" },
+    { title: "Address", cell: ({ address }) => <code class="muted">{address}</code> },
+    numberColumn("Shards", (node) => node.shards),
+    numberColumn("Ingest", (node) => node.ingest_items_per_second, formatRate),
+    numberColumn("Disk used", (node) => node.disk_bytes, formatBytes),
+    numberColumn("Disk free", (node) => node.disk_free_bytes, formatBytes),
+  ];
+  return (
+    <Panel title="Nodes">
+      <Table name="Nodes" columns={columns} rows={nodes} />
+    </Panel>
+  );
+}

@@ -1,0 +1,66 @@
+// Lists the fields of the loaded lines. An expanded field counts its values over the whole time range.
+import { useMemo, useState } from "preact/hooks";
+import { topValues, type LogLine } from "../../api/logs";
+import type { NamedCount } from "../../api/metrics";
+import { Ranking } from "../../components/display";
+import { Icon } from "../../components/Icon";
+import { Panel } from "../../components/layout";
+import { Result } from "../../components/states";
+import { formatPercent } from "../../model/format";
+import { range } from "../../state/range";
+import { useQuery } from "../../state/useQuery";
+import { FilterButtons } from "./filters";
+
+const PINNED = ["detected_level", "service_name"];
+
+export function Fields({ query, lines }: { query: string; lines: LogLine[] }) {
+  const occurrences = useMemo(
+    () =>
+      Map.groupBy(
+        lines.flatMap(({ fields }) => Object.keys(fields)),
+        (name) => name,
+      ),
+    [lines],
+  );
+  const names = new Set([...PINNED, ...[...occurrences.keys()].sort()]);
+  return (
+    <Panel title="Fields">
+      <div class="side-list">
+        {[...names].map((name) => (
+          <Field key={name} name={name} query={query} share={(occurrences.get(name)?.length ?? 0) / lines.length} />
+        ))}
+      </div>
+    </Panel>
+  );
+}
+
+function Field({ name, query, share }: { name: string; query: string; share: number }) {
+  const [isOpen, setOpen] = useState(PINNED.includes(name));
+  return (
+    <div role="group" aria-label={name}>
+      <button class="side-item" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+        <Icon name={isOpen ? "down" : "right"} />
+        <span class="truncate" title={name}>
+          {name}
+        </span>
+        {share < 1 && <small title="Share of the loaded lines that have this field">{formatPercent(share)}</small>}
+      </button>
+      {isOpen && <FieldValues field={name} query={query} />}
+    </div>
+  );
+}
+
+function FieldValues({ field, query }: { field: string; query: string }) {
+  const result = useQuery(topValues(query, field, range.value));
+  const label = ({ name }: NamedCount) => (
+    <>
+      <span class="truncate" title={name}>
+        {name || <span class="muted">(absent)</span>}
+      </span>
+      <span class="hover-actions">
+        <FilterButtons field={field} value={name} />
+      </span>
+    </>
+  );
+  return <Result of={result}>{(values) => <Ranking items={values} label={label} />}</Result>;
+}

@@ -1,0 +1,82 @@
+// Shows new lines as they arrive, and holds still while the user reads.
+import type { RefObject } from "preact";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { Badge } from "../../components/display";
+import { Icon } from "../../components/Icon";
+import { Empty, Notice } from "../../components/states";
+import { plural } from "../../model/format";
+import { param } from "../../state/router";
+import { LogTable } from "./LogTable";
+import { useTail } from "./useTail";
+import { currentColumns } from "./view";
+
+export function LiveTail({ query }: { query: string }) {
+  const { tail, isOpen, failure } = useTail(query);
+  const list = useRef<HTMLDivElement>(null);
+  const [isPaused, setPaused] = useState(false);
+  const [openId, setOpenId] = useState("");
+  const isReading = useIsReading(list);
+
+  const shown = useRef(tail);
+  const isHeld = isPaused || openId !== "" || (isReading && shown.current.lines.length > 0);
+  if (!isHeld) shown.current = tail;
+  const { lines, received, hasGap } = shown.current;
+
+  function resume() {
+    setPaused(false);
+    setOpenId("");
+    getSelection()?.removeAllRanges();
+    list.current?.scrollTo(0, 0);
+  }
+  return (
+    <>
+      <div class="toolbar">
+        <Badge tone={!isOpen ? "warning" : isHeld ? "info" : "good"}>
+          {!isOpen ? "Connecting" : isHeld ? "Holding" : "Live"}
+        </Badge>
+        <span class="muted truncate">
+          {failure ??
+            (isHeld ? plural(tail.received - received, "new line") : "Point at the lines to hold them still.")}
+        </span>
+        <div class="actions">
+          <button class="button" onClick={isHeld ? resume : () => setPaused(true)}>
+            <Icon name={isHeld ? "play" : "pause"} />
+            {isHeld ? "Resume" : "Pause"}
+          </button>
+        </div>
+      </div>
+      {hasGap && (
+        <Notice tone="warning">
+          The tail skipped lines, because they arrived too fast or a shard was unavailable.
+        </Notice>
+      )}
+      <div ref={list} class="scroll live-tail">
+        {lines.length > 0 ? (
+          <LogTable lines={lines} columns={currentColumns()} match={param("text")} openId={openId} onOpen={setOpenId} />
+        ) : (
+          <Empty title="Waiting for lines" />
+        )}
+      </div>
+    </>
+  );
+}
+
+/** Returns whether the user points at the element, has scrolled it, or has the keyboard focus or a selection in it. */
+function useIsReading(ref: RefObject<HTMLElement | null>): boolean {
+  const [isReading, setReading] = useState(false);
+  useEffect(() => {
+    const element = ref.current;
+    if (!element) return;
+    const update = () => {
+      const selection = getSelection();
+      const hasSelection = selection?.type === "Range" && element.contains(selection.anchorNode);
+      setReading(hasSelection || element.scrollTop > 0 || element.matches(":hover, :has(:focus-visible)"));
+    };
+    const controller = new AbortController();
+    for (const type of ["mouseover", "mouseout", "scroll", "focusin", "focusout", "selectionchange"]) {
+      document.addEventListener(type, update, { capture: true, signal: controller.signal });
+    }
+    return () => controller.abort();
+  }, []);
+  return isReading;
+}

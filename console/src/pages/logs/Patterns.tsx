@@ -1,0 +1,35 @@
+// Summarizes the matching lines as patterns.
+import { logPatterns, type LogPattern } from "../../api/logs";
+import { Sparkline } from "../../components/display";
+import { EmptyRange, Result } from "../../components/states";
+import { numberColumn, Table, type Column } from "../../components/Table";
+import { PatternText } from "../../components/text";
+import { levelColor } from "../../model/plots";
+import { range } from "../../state/range";
+import { viewLink } from "../../state/router";
+import { useQuery } from "../../state/useQuery";
+import { Level } from "./Level";
+
+const COLUMNS: Column<LogPattern>[] = [
+  numberColumn("Lines", ({ count }) => count),
+  { title: "Trend", cell: ({ trend, level }) => <Sparkline values={trend} color={levelColor(level)} /> },
+  { title: "Level", cell: ({ level }) => <Level level={level} />, order: ({ level }) => level },
+  {
+    title: "Pattern",
+    kind: "wide",
+    cell: ({ pattern }) => (
+      <a class="plain" href={viewLink({ pattern, tab: "" })}>
+        <PatternText pattern={pattern} />
+      </a>
+    ),
+  },
+];
+
+export function Patterns({ query }: { query: string }) {
+  const result = useQuery(logPatterns(query, range.value));
+  return (
+    <Result of={result}>
+      {(rows) => <Table name="Patterns" columns={COLUMNS} rows={rows} empty={<EmptyRange title="No lines match" />} />}
+    </Result>
+  );
+}

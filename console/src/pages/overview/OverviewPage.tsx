@@ -1,0 +1,72 @@
+// The start page: anomalies, the telemetry that arrives now, and how to send more.
+import { sliding } from "../../api/http";
+import { findAnomalies, serviceStatistics, type Anomalies } from "../../api/services";
+import { Page, Panel } from "../../components/layout";
+import { Empty, Notice, Result } from "../../components/states";
+import { MINUTE } from "../../model/time";
+import { pageLink } from "../../state/router";
+import { useQuery } from "../../state/useQuery";
+import { describeChange, EVIDENCE_TITLES, likelyCause } from "../services/evidence";
+import { ServiceTable } from "../services/ServiceTable";
+import { ActiveSeries, LogArrivals, POLL_INTERVAL, RECENT, RECENT_RANGE, SpanArrivals } from "./Arrivals";
+import { SendPanel } from "./SendPanel";
+
+export function OverviewPage() {
+  const anomalies = useQuery(sliding(RECENT, findAnomalies), MINUTE);
+  const statistics = useQuery(sliding(RECENT, serviceStatistics), POLL_INTERVAL);
+  const link = (service?: string) => pageLink("services", { service, range: RECENT_RANGE });
+  return (
+    <Page title="Overview" actions={<span class="muted">Last 15 minutes, updated automatically</span>}>
+      <Result of={anomalies}>{(data) => <AnomalySummary anomalies={data} />}</Result>
+      <div class="columns">
+        <SpanArrivals />
+        <LogArrivals />
+        <ActiveSeries />
+      </div>
+      <Panel title="Services" actions={<a href={link()}>Service map</a>}>
+        <Result of={statistics}>
+          {({ services }) =>
+            services.length > 0 ? (
+              <ServiceTable services={services} link={link} pageSize={10} />
+            ) : (
+              <Empty title="No services yet">
+                A service appears when it sends spans. For sample data, run <code>oteld dev --demo</code>.
+              </Empty>
+            )
+          }
+        </Result>
+      </Panel>
+      <SendPanel />
+    </Page>
+  );
+}
+
+function AnomalySummary({ anomalies }: { anomalies: Anomalies }) {
+  const suspect = likelyCause(anomalies);
+  if (!suspect) {
+    return anomalies.baseline.traces > 0 ? (
+      <Notice tone="good">No anomalies, compared with the hour before.</Notice>
+    ) : null;
+  }
+  const [evidence] = suspect.evidence;
+  return (
+    <Notice tone="bad">
+      <div class="row">
+        <p>
+          <strong>Anomaly detected. The likely cause is in {suspect.service}.</strong>
+          <br />
+          {evidence && (
+            <>
+              {EVIDENCE_TITLES[evidence.kind]}: <code>{evidence.subject}</code>, {describeChange(evidence)}
+            </>
+          )}
+        </p>
+        <div class="actions">
+          <a class="button" href={pageLink("services", { tab: "anomalies", range: "" })}>
+            Show the evidence
+          </a>
+        </div>
+      </div>
+    </Notice>
+  );
+}

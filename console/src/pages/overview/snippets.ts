@@ -1,0 +1,50 @@
+// Commands and configurations that send telemetry to oteld.
+
+export const SENDERS = { curl: "curl", sdk: "SDKs", collector: "Collector", prometheus: "Prometheus" };
+
+const LOG_RECORD = `{"resourceLogs":[{
+  "resource":{"attributes":[{"key":"service.name","value":{"stringValue":"my-service"}}]},
+  "scopeLogs":[{"logRecords":[{"severityText":"INFO","body":{"stringValue":"hello from curl"}}]}]}]}`;
+
+export function snippets(origin: string, tenant: string, needsToken: boolean): Record<keyof typeof SENDERS, string> {
+  const { protocol, hostname } = new URL(origin);
+  const otlp = `${protocol}//${hostname}:4318`;
+  // The tenant comes from the URL, and the snippet goes into a shell.
+  const safeTenant = /^[\w.-]*$/.test(tenant) ? tenant : "TENANT";
+  const headers: [name: string, value: string][] = [];
+  if (needsToken) headers.push(["Authorization", "Bearer WRITE_TOKEN"]);
+  if (tenant) headers.push(["X-Scope-OrgID", safeTenant]);
+
+  return {
+    curl: lines(
+      `curl ${otlp}/v1/logs -H 'Content-Type: application/json' \\`,
+      ...headers.map(([name, value]) => `  -H '${name}: ${value}' \\`),
+      `  -d '${LOG_RECORD}'`,
+    ),
+    sdk: lines(
+      "export OTEL_SERVICE_NAME=my-service",
+      "export OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf",
+      `export OTEL_EXPORTER_OTLP_ENDPOINT=${otlp}`,
+      headers.length > 0 &&
+        `export OTEL_EXPORTER_OTLP_HEADERS=${encodeURI(headers.map((pair) => pair.join("=")).join())}`,
+    ),
+    collector: lines(
+      "# Add otlphttp/oteld to the exporters of each pipeline.",
+      "exporters:",
+      "  otlphttp/oteld:",
+      `    endpoint: ${otlp}`,
+      headers.length > 0 && "    headers:",
+      ...headers.map(([name, value]) => `      ${name}: "${value}"`),
+    ),
+    prometheus: lines(
+      "remote_write:",
+      `  - url: ${otlp}/api/v1/write`,
+      needsToken && "    authorization: { credentials: WRITE_TOKEN }",
+      tenant && `    headers: { X-Scope-OrgID: "${safeTenant}" }`,
+    ),
+  };
+}
+
+function lines(...texts: (string | false)[]): string {
+  return texts.filter(Boolean).join("\n");
+}

@@ -1,0 +1,99 @@
+// The requests, operations and neighbours of one service.
+import { requestHistory } from "../../api/history";
+import { serviceStatistics, type SpanStatistics } from "../../api/services";
+import { Chart } from "../../components/chart/Chart";
+import { Stats } from "../../components/display";
+import { Panel } from "../../components/layout";
+import { EmptyRange, Result } from "../../components/states";
+import { formatCount, formatDuration, formatRate, optional } from "../../model/format";
+import { BLUE, paletteColor, RED, type Plot } from "../../model/plots";
+import { timestamps, type Matrix, type Series } from "../../model/series";
+import { SECOND } from "../../model/time";
+import { range } from "../../state/range";
+import { useQuery } from "../../state/useQuery";
+import { ServiceMap } from "./ServiceMap";
+import { ErrorRatio, OperationTable } from "./ServiceTable";
+
+const CHART_PIXELS = 160;
+
+export function ServiceDetails({ service }: { service: string }) {
+  const result = useQuery(serviceStatistics(range.value, service));
+  return (
+    <Result of={result}>
+      {({ services: [found], dependencies }) =>
+        !found ? (
+          <EmptyRange title="This service sent no spans" />
+        ) : (
+          <div class="stack">
+            <Totals requests={found.requests} />
+            <History service={service} />
+            <Panel title="Operations">
+              <OperationTable service={found} />
+            </Panel>
+            <ServiceMap services={[found]} dependencies={dependencies} />
+          </div>
+        )
+      }
+    </Result>
+  );
+}
+
+function Totals({ requests }: { requests: SpanStatistics }) {
+  const items = {
+    Requests: formatCount(requests.count),
+    Errors: <ErrorRatio of={requests} />,
+    p50: optional(requests.latency?.p50_ms, formatDuration),
+    p95: optional(requests.latency?.p95_ms, formatDuration),
+    p99: optional(requests.latency?.p99_ms, formatDuration),
+  };
+  return <Stats items={items} />;
+}
+
+function History({ service }: { service: string }) {
+  const result = useQuery(requestHistory(service, range.value));
+  return (
+    <Result of={result}>
+      {([rate, errors, duration]) => (
+        <div class="columns">
+          <Panel title="Rate">
+            <RateChart name="requests" color={BLUE} matrix={rate} />
+          </Panel>
+          <Panel title="Errors">
+            <RateChart name="failed requests" color={RED} matrix={errors} />
+          </Panel>
+          <Panel title="Duration">
+            <Chart
+              label="Duration percentiles"
+              matrix={duration}
+              height={CHART_PIXELS}
+              toPlots={plotsByQuantile}
+              format={(seconds) => formatDuration(seconds * SECOND)}
+            />
+          </Panel>
+        </div>
+      )}
+    </Result>
+  );
+}
+
+function RateChart({ name, color, matrix }: { name: string; color: string; matrix: Matrix }) {
+  // An interval without requests has no sample.
+  const values = timestamps(matrix.grid).map((_, index) => matrix.series[0]?.values[index] ?? 0);
+  return (
+    <Chart
+      label={`Rate of ${name}`}
+      matrix={matrix}
+      height={CHART_PIXELS}
+      toPlots={() => [{ name, color, values }]}
+      format={formatRate}
+    />
+  );
+}
+
+function plotsByQuantile(series: Series[]): Plot[] {
+  return series.map(({ labels, values }, index) => ({
+    name: `p${Math.round(Number(labels.p) * 100)}`,
+    color: paletteColor(index),
+    values,
+  }));
+}

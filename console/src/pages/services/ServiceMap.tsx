@@ -1,0 +1,91 @@
+// Draws the calls between services.
+import { useMemo } from "preact/hooks";
+import type { Dependency, Service, SpanStatistics } from "../../api/services";
+import { Panel } from "../../components/layout";
+import { formatCount, formatDuration, formatPercent, formatRate, optional, plural } from "../../model/format";
+import { serviceLink } from "../../state/links";
+import { layOut, NODE_SIZE, type ServiceGraph } from "./graph";
+import { errorRatio, isFailing } from "./health";
+
+/** A larger map is unreadable, and its layout blocks the page. */
+const SERVICES_MAX = 40;
+const DEPENDENCIES_MAX = 80;
+
+/** The caller that the API reports for requests without a parent span. */
+const USER = "user";
+
+export function ServiceMap({ services, dependencies }: { services: Service[]; dependencies: Dependency[] }) {
+  const { width, height, nodes, edges } = useMemo(() => {
+    const busiest = new Set(dependencies.toSorted((a, b) => b.calls - a.calls).slice(0, DEPENDENCIES_MAX));
+    const names = services.slice(0, SERVICES_MAX).map(({ name }) => name);
+    return layOut(
+      names,
+      dependencies.filter((dependency) => busiest.has(dependency)),
+    );
+  }, [services, dependencies]);
+  const isTruncated = services.length > SERVICES_MAX || dependencies.length > DEPENDENCIES_MAX;
+  return (
+    <Panel
+      title="Service map"
+      note={isTruncated ? "Only the busiest services and calls are shown." : "Red marks at least 1% errors."}
+    >
+      <div class="scroll">
+        <div class="service-map" style={{ width: `${width}px`, height: `${height}px` }}>
+          <svg width={width} height={height}>
+            <marker
+              id="arrow"
+              markerWidth="8"
+              markerHeight="8"
+              refX="7"
+              refY="4"
+              orient="auto"
+              markerUnits="userSpaceOnUse"
+            >
+              <path d="M0 .5 8 4 0 7.5z" />
+            </marker>
+            {edges.map((edge) => (
+              <Edge {...edge} />
+            ))}
+          </svg>
+          {nodes.map(({ name, x, y }) => (
+            <Node name={name} x={x} y={y} requests={services.find((service) => service.name === name)?.requests} />
+          ))}
+        </div>
+      </div>
+    </Panel>
+  );
+}
+
+function Edge({ dependency: { client, server, calls, errors, rate }, path, label }: ServiceGraph["edges"][number]) {
+  return (
+    <g class="map-edge" role="img" data-failing={isFailing({ count: calls, errors })}>
+      <title>{`${client} to ${server}: ${plural(calls, "call")}, ${formatCount(errors)} failed`}</title>
+      <path d={path} marker-end="url(#arrow)" />
+      <text x={label.x} y={label.y - 5}>
+        {formatRate(rate)}
+      </text>
+    </g>
+  );
+}
+
+function Node({ name, x, y, requests }: ServiceGraph["nodes"][number] & { requests?: SpanStatistics }) {
+  const style = { left: `${x}px`, top: `${y}px`, width: `${NODE_SIZE.width}px`, height: `${NODE_SIZE.height}px` };
+  if (name === USER && !requests)
+    return (
+      <span class="map-node external" style={style}>
+        External callers
+      </span>
+    );
+  return (
+    <a class="map-node" href={serviceLink(name)} style={style} data-failing={requests && isFailing(requests)}>
+      <strong class="truncate" title={name}>
+        {name || "(unnamed)"}
+      </strong>
+      {requests && (
+        <small class="truncate">
+          {formatPercent(errorRatio(requests))} errors · p95 {optional(requests.latency?.p95_ms, formatDuration)}
+        </small>
+      )}
+    </a>
+  );
+}

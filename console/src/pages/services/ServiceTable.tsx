@@ -1,0 +1,52 @@
+// Rate, errors and duration by service or by operation.
+import type { Operation, Service, SpanStatistics } from "../../api/services";
+import { numberColumn, Table, type Column } from "../../components/Table";
+import { formatDuration, formatPercent, formatRate } from "../../model/format";
+import { traceSearchLink } from "../../state/links";
+import { errorRatio, isFailing } from "./health";
+
+function statisticsColumns<Row>(of: (row: Row) => SpanStatistics): Column<Row>[] {
+  return [
+    numberColumn("Rate", (row) => of(row).rate, formatRate),
+    { ...numberColumn("Errors", (row) => errorRatio(of(row))), cell: (row) => <ErrorRatio of={of(row)} /> },
+    numberColumn("p50", (row) => of(row).latency?.p50_ms, formatDuration),
+    numberColumn("p95", (row) => of(row).latency?.p95_ms, formatDuration),
+    numberColumn("p99", (row) => of(row).latency?.p99_ms, formatDuration),
+  ];
+}
+
+export function ErrorRatio({ of }: { of: SpanStatistics }) {
+  return <span class={isFailing(of) ? "bad" : undefined}>{formatPercent(errorRatio(of))}</span>;
+}
+
+interface ServiceTableProps {
+  services: Service[];
+  link(service: string): string;
+  pageSize?: number;
+}
+
+export function ServiceTable({ services, link, pageSize }: ServiceTableProps) {
+  const columns: Column<Service>[] = [
+    {
+      title: "Service",
+      kind: "wide",
+      cell: ({ name }) => (name ? <a href={link(name)}>{name}</a> : "(unnamed)"),
+      order: ({ name }) => name,
+    },
+    ...statisticsColumns((service: Service) => service.requests),
+    numberColumn("Error logs", (service) => service.error_logs),
+  ];
+  return <Table name="Services" columns={columns} rows={services} pageSize={pageSize} />;
+}
+
+export function OperationTable({ service }: { service: Service }) {
+  const link = ({ name }: Operation) => (
+    <a href={traceSearchLink({ service: service.name, operation: name })}>{name || "(unnamed)"}</a>
+  );
+  const columns: Column<Operation>[] = [
+    { title: "Operation", kind: "wide", cell: link, order: ({ name }) => name },
+    { title: "Kind", cell: ({ kind }) => <span class="muted">{kind}</span>, order: ({ kind }) => kind },
+    ...statisticsColumns((operation: Operation) => operation),
+  ];
+  return <Table name="Operations" columns={columns} rows={service.operations} />;
+}

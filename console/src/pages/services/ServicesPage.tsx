@@ -1,0 +1,75 @@
+// The services: their map and statistics, error groups and anomalies.
+import { serviceStatistics } from "../../api/services";
+import { currentTab, LinkButton, Tabs } from "../../components/controls";
+import { Page, Panel } from "../../components/layout";
+import { EmptyRange, Result } from "../../components/states";
+import { TimeControls } from "../../components/TimeControls";
+import { formatCount } from "../../model/format";
+import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
+import { range } from "../../state/range";
+import { pageLink, param } from "../../state/router";
+import { useQuery } from "../../state/useQuery";
+import { AnomalyReport } from "./AnomalyReport";
+import { ErrorGroups } from "./ErrorGroups";
+import { ServiceDetails } from "./ServiceDetails";
+import { ServiceMap } from "./ServiceMap";
+import { ServiceTable } from "./ServiceTable";
+
+const TABS = { map: "Map", errors: "Error groups", anomalies: "Anomalies" };
+const SERVICE_TABS = { requests: "Requests", errors: "Error groups" };
+
+export function ServicesPage() {
+  const service = param("service");
+  if (service) return <ServicePage key={service} service={service} />;
+  const tab = currentTab(TABS);
+  return (
+    <Page title="Services" actions={<TimeControls />}>
+      <Tabs tabs={TABS} />
+      {tab === "map" && <AllServices />}
+      {tab === "errors" && <ErrorGroups />}
+      {tab === "anomalies" && <AnomalyReport />}
+    </Page>
+  );
+}
+
+function AllServices() {
+  const result = useQuery(serviceStatistics(range.value));
+  return (
+    <Result of={result}>
+      {({ services, dependencies, total_services: total }) =>
+        total === 0 ? (
+          <EmptyRange title="No service sent spans" />
+        ) : (
+          <div class="stack">
+            <ServiceMap services={services} dependencies={dependencies} />
+            <Panel title="Requests" note={total > services.length && `The busiest of ${formatCount(total)} services`}>
+              <ServiceTable services={services} link={serviceLink} />
+            </Panel>
+          </div>
+        )
+      }
+    </Result>
+  );
+}
+
+function ServicePage({ service }: { service: string }) {
+  return (
+    <Page title={service} parent={{ title: "Services", href: pageLink("services") }} actions={<TimeControls />}>
+      <div class="row">
+        <Tabs tabs={SERVICE_TABS} />
+        <div class="actions">
+          <LinkButton icon="logs" href={logsLink({ service_name: service })}>
+            Logs
+          </LinkButton>
+          <LinkButton icon="traces" href={traceSearchLink({ service })}>
+            Traces
+          </LinkButton>
+          <LinkButton icon="metrics" href={pageLink("metrics", { service })}>
+            Metrics
+          </LinkButton>
+        </div>
+      </div>
+      {currentTab(SERVICE_TABS) === "errors" ? <ErrorGroups service={service} /> : <ServiceDetails service={service} />}
+    </Page>
+  );
+}

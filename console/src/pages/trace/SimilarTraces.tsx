@@ -1,0 +1,41 @@
+// Lists the traces that resemble a given one.
+import { similarTraces, type SimilarTrace } from "../../api/traces";
+import { Meter } from "../../components/display";
+import { Panel } from "../../components/layout";
+import { Empty, Result } from "../../components/states";
+import { numberColumn, Table, type Column } from "../../components/Table";
+import { formatDuration, formatPercent, formatPreciseTime } from "../../model/format";
+import { traceLink } from "../../state/links";
+import { useQuery } from "../../state/useQuery";
+
+const COLUMNS: Column<SimilarTrace>[] = [
+  {
+    title: "Start",
+    cell: ({ start }) => <code class="muted">{formatPreciseTime(start)}</code>,
+    order: ({ start }) => start,
+  },
+  { title: "Service", cell: ({ service }) => service },
+  {
+    title: "Root span",
+    kind: "wide",
+    cell: (trace) => <a href={traceLink(trace.trace_id)}>{trace.operation || trace.trace_id}</a>,
+  },
+  numberColumn("Spans", (trace) => trace.spans),
+  numberColumn("Failed spans", (trace) => trace.failed_spans),
+  numberColumn("Duration", (trace) => trace.duration_ms, formatDuration),
+  {
+    ...numberColumn("Similarity", ({ similarity }) => similarity),
+    cell: ({ similarity }) => <Meter share={similarity}>{formatPercent(similarity)}</Meter>,
+  },
+];
+
+export function SimilarTraces({ traceId }: { traceId: string }) {
+  const result = useQuery(similarTraces(traceId));
+  return (
+    <Panel title="Similar traces" note="By call paths, timing and failures, within a day of this trace">
+      <Result of={result}>
+        {(rows) => <Table name="Similar" columns={COLUMNS} rows={rows} empty={<Empty title="No trace is similar" />} />}
+      </Result>
+    </Panel>
+  );
+}

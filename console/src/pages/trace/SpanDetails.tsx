@@ -1,0 +1,86 @@
+// The status, logs, attributes and events of one span.
+import type { Attributes } from "../../api/traces";
+import { IconButton, LinkButton } from "../../components/controls";
+import { Properties } from "../../components/display";
+import { Panel } from "../../components/layout";
+import { Notice } from "../../components/states";
+import { formatDuration } from "../../model/format";
+import { parseUnixNano, toMillis } from "../../model/time";
+import { attributeQuery } from "../../model/traceql";
+import { serviceLink, traceSearchLink } from "../../state/links";
+import { navigate, pageLink, replaceParams, viewLink } from "../../state/router";
+import { TraceLogs } from "./TraceLogs";
+import { hasFailed, type SpanNode, type TraceTree } from "./tree";
+
+export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree }) {
+  const { span } = node;
+  const sinceStart = (time: string) => formatDuration(toMillis(parseUnixNano(time) - parseUnixNano(span.start)));
+  return (
+    <Panel
+      title="Span"
+      note={<code>{span.span_id}</code>}
+      actions={<IconButton icon="close" label="Close the span" onClick={() => replaceParams({ span: "" })} />}
+    >
+      <div class="scroll inspector">
+        <p>
+          <strong>{span.name}</strong>
+          <br />
+          <span class="muted">
+            {formatDuration(span.duration_ms)} · starts at {formatDuration(node.offsetMs)} · {span.kind}
+          </span>
+        </p>
+        <div class="row">
+          <LinkButton icon="services" href={serviceLink(span.service)}>
+            <span class="truncate">{span.service || "Services"}</span>
+          </LinkButton>
+          <LinkButton icon="traces" href={traceSearchLink({ service: span.service, operation: span.name })}>
+            Same operation
+          </LinkButton>
+          <LinkButton icon="search" href={viewLink({ zoom: node.key })}>
+            Zoom
+          </LinkButton>
+        </div>
+        {hasFailed(node) && <Notice tone="bad">{span.status_message || "The span failed."}</Notice>}
+        <h3>Logs</h3>
+        <TraceLogs ids={{ trace_id: span.trace_id, span_id: span.span_id }} range={tree.range} />
+        <SearchableAttributes title="Attributes" scope="span" values={span.attributes} />
+        {span.events.map(({ name, time, attributes }) => (
+          <>
+            <h3>
+              Event: {name} <span class="muted">after {sinceStart(time)}</span>
+            </h3>
+            <Properties values={attributes} />
+          </>
+        ))}
+        <SearchableAttributes title="Resource" scope="resource" values={span.resource} />
+      </div>
+    </Panel>
+  );
+}
+
+interface AttributesProps {
+  title: string;
+  scope: "span" | "resource";
+  values: Attributes;
+}
+
+function SearchableAttributes({ title, scope, values }: AttributesProps) {
+  function searchButton(key: string, value: unknown) {
+    const q = attributeQuery(scope, key, value);
+    return (
+      q && (
+        <IconButton
+          icon="search"
+          label={`Find traces with this ${key}`}
+          onClick={() => navigate(pageLink("traces", { q }))}
+        />
+      )
+    );
+  }
+  return Object.keys(values).length === 0 ? null : (
+    <>
+      <h3>{title}</h3>
+      <Properties values={values} actions={searchButton} />
+    </>
+  );
+}

@@ -1,0 +1,23 @@
+// Links between the signals.
+import { encodeFilter, equals } from "../model/logql";
+import type { Params } from "../model/params";
+import type { Labels } from "../model/series";
+import type { SpanSearch } from "../model/traceql";
+import { pageLink } from "./router";
+
+export function traceLink(traceId: string, spanId?: string): string {
+  return pageLink(`traces/${encodeURIComponent(traceId)}`, { span: spanId });
+}
+
+export function traceSearchLink(search: SpanSearch): string {
+  return pageLink("traces", search);
+}
+
+export function logsLink(fields: Labels, params: Params = {}): string {
+  const filter = Object.entries(fields).map(([field, value]) => encodeFilter(equals(field, value)));
+  return pageLink("logs", { filter, ...params });
+}
+
+export function serviceLink(service: string): string {
+  return pageLink("services", { service });
+}
