@@ -1,0 +1,298 @@
+# Unit tests for `promtool test rules`. Each check lists all firing alerts, so it also detects unexpected ones.
+rule_files: [alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: A short restart and a burst of errors are quiet
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_cluster_nodes_unreachable{job="oteld", instance="a"}
+        values: 0 1 1 1 0x60
+      - series: oteld_cluster_shards_under_replicated{job="oteld", instance="a"}
+        values: 0 64x5 0x60
+      - series: oteld_receive_requests_total{job="oteld", instance="a"}
+        values: 0+100x60
+      - series: oteld_receive_replication_failures_total{job="oteld", instance="a"}
+        values: 0 0 100x60
+      - series: oteld_receive_refused_total{job="oteld", instance="a"}
+        values: 0 0 100x60
+      - series: oteld_process_start_time_seconds{job="oteld", instance="a"}
+        values: 1 1 120x60
+      - series: up{job="other", instance="a"}
+        values: 0x60
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
+        eval_time: 1h
+        exp_samples: []
+
+  - name: A lost node is reported without the general alert
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: up{job="oteld", instance="b"}
+        values: 0x60
+      - series: oteld_cluster_nodes_unreachable{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_cluster_shards_under_replicated{job="oteld", instance="a"}
+        values: 64x60
+      - series: oteld_cluster_state{job="oteld", instance="a", state="healthy"}
+        values: 0x60
+    promql_expr_test:
+      - expr: &firing count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="OteldScrapeFailing", instance="b"}', value: 1 }
+          - { labels: '{alertname="OteldNodeUnreachable"}', value: 1 }
+          - { labels: '{alertname="OteldShardsUnderReplicated"}', value: 1 }
+
+  - name: A healthy cluster does not mask the lost majority of another
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld-staging", instance="a"}
+        values: 1x60
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 0x60
+      - series: oteld_cluster_shards_without_quorum{job="oteld", instance="a"}
+        values: 64x60
+      - series: oteld_receive_requests_total{job="oteld", instance="a"}
+        values: 0+100x60
+      - series: oteld_receive_replication_failures_total{job="oteld", instance="a"}
+        values: 0+2x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="OteldShardsWithoutQuorum"}', value: 1 }
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="OteldShardsWithoutQuorum"}', value: 1 }
+          - { labels: '{alertname="OteldMetaWithoutLeader"}', value: 1 }
+          - { labels: '{alertname="OteldWritesFailing"}', value: 1 }
+
+  - name: Metrics stop arriving
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1 1 stale
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="OteldMetricsAbsent"}', value: 1 }
+
+  - name: The cluster is unstable
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_process_start_time_seconds{job="oteld", instance="a"}
+        values: 0+60x60
+      - series: oteld_meta_term{job="oteld", instance="a"}
+        values: 1+1x60
+      - series: oteld_cluster_state{job="oteld", instance="a", state="healthy"}
+        values: 0x60
+      - series: oteld_cluster_shards_under_replicated{job="oteld", instance="a"}
+        values: 0x60
+      - series: oteld_security_warnings{job="oteld", instance="a"}
+        values: 1x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="OteldNodeRestarting", instance="a"}', value: 1 }
+          - { labels: '{alertname="OteldFrequentElections"}', value: 1 }
+          - { labels: '{alertname="OteldClusterUnhealthy"}', value: 1 }
+          - { labels: '{alertname="OteldSecurityWarning", instance="a"}', value: 1 }
+
+  - name: Only the transfer without progress is stalled
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x400
+      - series: oteld_cluster_shards_moving{job="oteld", instance="a"}
+        values: 4x400
+      - series: oteld_catch_up_size_bytes{job="oteld", instance="a"}
+        values: 900x400
+      - series: oteld_catch_up_copied_bytes{job="oteld", instance="a"}
+        values: 5x400
+      - series: oteld_catch_up_size_bytes{job="oteld", instance="b"}
+        values: 900x400
+      - series: oteld_catch_up_copied_bytes{job="oteld", instance="b"}
+        values: 5+1x400
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="OteldCatchUpStalled", instance="a"}', value: 1 }
+      - expr: *firing
+        eval_time: 6h
+        exp_samples:
+          - { labels: '{alertname="OteldCatchUpStalled", instance="a"}', value: 1 }
+          - { labels: '{alertname="OteldMovesSlow"}', value: 1 }
+
+  - name: Clients exceed limits
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_receive_refused_total{job="oteld", instance="a"}
+        values: 0+1x60
+      - series: oteld_receive_invalid_total{job="oteld", instance="a"}
+        values: 0+1x60
+      - series: oteld_receive_items_rejected_total{job="oteld", instance="a"}
+        values: 0+1x60
+      - series: oteld_tenant_refused_writes_total{job="oteld", instance="a"}
+        values: 0x60
+      - series: oteld_tenant_rejected_points_total{job="oteld", instance="a"}
+        values: 0+1x60
+      - series: oteld_admit_memory_bytes{job="oteld", instance="a"}
+        values: 81x60
+      - series: oteld_admit_memory_limit_bytes{job="oteld", instance="a"}
+        values: 100x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="OteldWritesRefused"}', value: 1 }
+          - { labels: '{alertname="OteldWritesInvalid"}', value: 1 }
+          - { labels: '{alertname="OteldItemsRejected"}', value: 1 }
+          - { labels: '{alertname="OteldTenantAtLimit"}', value: 1 }
+          - { labels: '{alertname="OteldIngestMemoryHigh", instance="a"}', value: 1 }
+
+  - name: Only the slow disk is named
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="a", stage="receive", le="1"}
+        values: 0+98x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="a", stage="receive", le="2.5"}
+        values: 0+100x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="a", stage="receive", le="+Inf"}
+        values: 0+100x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="a", stage="fsync", le="1"}
+        values: 0+98x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="a", stage="fsync", le="2.5"}
+        values: 0+100x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="a", stage="fsync", le="+Inf"}
+        values: 0+100x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="b", stage="fsync", le="1"}
+        values: 0+100x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="b", stage="fsync", le="2.5"}
+        values: 0+100x60
+      - series: oteld_write_duration_seconds_bucket{job="oteld", instance="b", stage="fsync", le="+Inf"}
+        values: 0+100x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="OteldWritesSlow"}', value: 1 }
+          - { labels: '{alertname="OteldDiskSlow", instance="a"}', value: 1 }
+
+  - name: A disk that lasts 15 hours is reported, and one that lasts 31 hours is not
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x90
+      - series: oteld_store_disk_free_bytes{job="oteld", instance="a"}
+        values: 2000-1x90
+      - series: oteld_store_disk_reserve_bytes{job="oteld", instance="a"}
+        values: 1100x90
+      - series: oteld_store_disk_free_bytes{job="oteld", instance="b"}
+        values: 2000-1x90
+      - series: oteld_store_disk_reserve_bytes{job="oteld", instance="b"}
+        values: 140x90
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="OteldDiskFillingUp", instance="a"}', value: 1 }
+
+  - name: Storage and background tasks fail
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x90
+      - series: oteld_store_read_only{job="oteld", instance="a"}
+        values: 1x30
+      - series: oteld_store_maintenance_failing{job="oteld", instance="a"}
+        values: 1x30
+      - series: oteld_object_store_faulty_objects{job="oteld", instance="a"}
+        values: 1x30
+      - series: oteld_cluster_retention_paused{job="oteld", instance="a"}
+        values: 1x30
+      - series: oteld_object_store_errors_total{job="oteld", instance="a"}
+        values: 0+1x90
+      - series: oteld_rollups_failures_total{job="oteld", instance="a"}
+        values: 0+1x90
+      - series: oteld_sampling_failures_total{job="oteld", instance="a"}
+        values: 0+1x90
+      - series: oteld_statistics_failures_total{job="oteld", instance="a"}
+        values: 0+1x90
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="OteldStoreReadOnly", instance="a"}', value: 1 }
+          - { labels: '{alertname="OteldMaintenanceFailing", instance="a"}', value: 1 }
+          - { labels: '{alertname="OteldObjectsFaulty"}', value: 1 }
+          - { labels: '{alertname="OteldRetentionPaused"}', value: 1 }
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="OteldObjectStoreFailing"}', value: 1 }
+          - { labels: '{alertname="OteldRollupsFailing"}', value: 1 }
+          - { labels: '{alertname="OteldSamplingFailing"}', value: 1 }
+          - { labels: '{alertname="OteldStatisticsFailing"}', value: 1 }
+
+  - name: Backups stop, and a cluster that never had one is quiet
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x3000
+      - series: oteld_backup_last_success_timestamp_seconds{job="oteld", instance="a"}
+        values: 60x3000
+      - series: oteld_backup_last_success_timestamp_seconds{job="oteld-staging", instance="a"}
+        values: 0x3000
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 47h
+        exp_samples: []
+      - expr: *firing
+        eval_time: 49h
+        exp_samples:
+          - { labels: '{alertname="OteldBackupStale"}', value: 1 }
+
+  - name: Queries fail, and client errors do not count
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_query_responses_total{job="oteld", instance="a", result="client_error"}
+        values: 0+94x60
+      - series: oteld_query_responses_total{job="oteld", instance="a", result="server_error"}
+        values: 0x19 6+6x40
+      - series: oteld_query_partial_total{job="oteld", instance="a"}
+        values: 0+1x60
+      - series: oteld_query_slow_total{job="oteld", instance="a"}
+        values: 0+11x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="OteldQueriesPartial"}', value: 1 }
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="OteldQueriesPartial"}', value: 1 }
+          - { labels: '{alertname="OteldQueriesFailing"}', value: 1 }
+          - { labels: '{alertname="OteldQueriesSlow"}', value: 1 }
