@@ -1,0 +1,49 @@
+{{/* The configuration file of all nodes. It must not depend on replica counts, or scaling would restart every pod. */}}
+
+{{- define "oteld.managedConfig" -}}
+node:
+  data_dir: /var/lib/oteld
+listen:
+  otlp_grpc: 0.0.0.0:4317
+  otlp_http: 0.0.0.0:4318
+  query: 0.0.0.0:8081
+  admin: ""
+  node: 0.0.0.0:7070
+meta:
+  members:
+    {{- range until (int .Values.cluster.metaMembers) }}
+    {{- $node := printf "%s-%d" (include "oteld.storageName" $) . }}
+    - {{ $node }}={{ $node }}.{{ include "oteld.storageDomain" $ }}:7070
+    {{- end }}
+  replication_factor: {{ .Values.cluster.replicationFactor }}
+  shards: {{ .Values.cluster.shards }}
+{{- if .Values.tls.enabled }}
+tls:
+  cert_file: /etc/oteld/tls/tls.crt
+  key_file: /etc/oteld/tls/tls.key
+  ca_file: /etc/oteld/tls/ca.crt
+{{- end }}
+{{- if .Values.auth.enabled }}
+auth:
+  admin_token_file: /etc/oteld/auth/admin.token
+{{- end }}
+{{- if .Values.objectStore.url }}
+object_store:
+  url: {{ .Values.objectStore.url | quote }}
+  tier_after: {{ .Values.objectStore.tierAfter }}
+  cache_bytes_max: {{ .Values.objectStore.cacheSize }}
+{{- end }}
+{{- end }}
+
+{{- define "oteld.config" -}}
+{{- $managed := include "oteld.managedConfig" . | fromYaml -}}
+{{- $fromVariables := list "node.name" "node.roles" "node.zone" -}}
+{{- range $section, $keys := .Values.config -}}
+  {{- range $key, $_ := $keys -}}
+    {{- if or (hasKey (dig $section dict $managed) $key) (has (print $section "." $key) $fromVariables) -}}
+      {{- fail (printf "cannot set config.%s.%s: the chart manages this key" $section $key) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- mergeOverwrite $managed (.Values.config | default dict) | toYaml -}}
+{{- end }}

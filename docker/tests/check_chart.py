@@ -1,0 +1,164 @@
+"""Checks that an API server and oteld accept the chart's output, and that the chart rejects harmful values."""
+
+import json
+import os
+import re
+import shlex
+import tempfile
+from pathlib import Path
+
+import api_server
+from api_server import get
+from harness import ROOT, Servers, expect_failure, run, step
+
+CHART = "docker/helm/oteld"
+# Helm's own dry run misses unknown fields and selectors that do not match. Pod Security violations are warnings.
+VALIDATE = "kubectl create --dry-run=server --validate=strict --warnings-as-errors -f -"
+
+SCHEMA_VIOLATIONS = """
+    replicas=3 storage.replica=3 storage.replicas=0 storage.replicas=three storage.persistence.size=50GB
+    storage.zoneSpread=always cluster.metaMembers=2 cluster.shards=48 cluster.replicationFactor=8 tls.enabled=no
+    objectStore.url=bucket objectStore.tierAfter=2 config.querry.timeout=1m service.type=Ingress""".split()
+
+CONFLICTS = {
+    "image.repository=": "image.repository is required",
+    "tls.secretName=": "tls.secretName is required",
+    "auth.secretName=": "auth.secretName is required",
+    "serviceMonitor.enabled=true": "tokenSecretName is required",
+    "cluster.metaMembers=5": "at least cluster.metaMembers",
+    "cluster.replicationFactor=4": "at least cluster.replicationFactor",
+    "front.autoscaling.minReplicas=7": "must not exceed",
+    "config.listen.query=:80": "the chart manages this key",
+    "config.node.name=a": "the chart manages this key",
+    f"fullnameOverride={'a' * 45}": "at most 44",
+}
+
+
+def helm(command, values="secure"):
+    """Returns a command for the release of a value set, which has a namespace of the same name."""
+    return f"helm -n {values} {command} test {CHART} -f docker/tests/values/{values}.yaml"
+
+
+def check_installation(values):
+    run(f"""
+        helm lint --strict {CHART} -f docker/tests/values/{values}.yaml
+        kubectl create namespace {values}
+        kubectl label namespace {values} pod-security.kubernetes.io/{{enforce,warn}}=restricted
+        kubectl -n {values} create serviceaccount default
+        {helm("template --skip-tests", values)} | {VALIDATE}
+        {helm("install", values)}
+        helm -n {values} get hooks test | {VALIDATE}""")
+    storage, front = get("statefulsets,deployments", values)
+    (config,) = get("configmaps", values)
+    # The API server validates a StatefulSet's volume mounts only in its pods.
+    storage["spec"]["template"]["spec"]["volumes"].append({"name": "data", "emptyDir": {}})
+    templates = {}
+    for workload in [storage, front]:
+        pod = {"apiVersion": "v1", "kind": "Pod", **workload["spec"]["template"]}
+        pod["metadata"].update(name=workload["metadata"]["name"] + "-0", namespace=values)
+        run(VALIDATE, json.dumps(pod))
+        check_configuration(pod, config["data"]["oteld.yaml"])
+        templates[workload["metadata"]["labels"]["app.kubernetes.io/component"]] = pod
+    for item in get("services,poddisruptionbudgets", values):
+        check_selector(item, templates)
+
+
+def check_configuration(pod, config):
+    """Runs a pod's command with its variables and `--check`."""
+    (container,) = pod["spec"]["containers"]
+    fields, variables = {"metadata.name": pod["metadata"]["name"], "status.podIP": "10.0.0.1"}, {}
+    for entry in container["env"]:
+        value = entry.get("value") or fields.get(entry["valueFrom"]["fieldRef"]["fieldPath"], "")
+        variables[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], value)
+    Path("mounts/config/oteld.yaml").write_text(config.replace("/etc/oteld", "mounts"))
+    command = ["env", *(f"{name}={value}" for name, value in variables.items()), *container["command"], "--check"]
+    run(shlex.join(command).replace("/etc/oteld", "mounts"))
+
+
+def check_selector(item, templates):
+    selector = item["spec"]["selector"].get("matchLabels", item["spec"]["selector"])
+    selected = [name for name, pod in templates.items() if selector.items() <= pod["metadata"]["labels"].items()]
+    assert selected == [item["metadata"]["labels"]["app.kubernetes.io/component"]], item
+    ports = {port["name"] for port in templates[selected[0]]["spec"]["containers"][0]["ports"]}
+    assert {port["targetPort"] for port in item["spec"].get("ports", [])} <= ports, item
+
+
+def the_validation_detects_mistakes():
+    manifest = run(helm("template --skip-tests --set fullnameOverride=other"))
+    expect_failure(VALIDATE, "unknown field", manifest.replace("readinessProbe", "readynessProbe"))
+    expect_failure(VALIDATE, "PodSecurity", manifest.replace("RuntimeDefault", "Unconfined"))
+
+
+def invalid_values_are_rejected():
+    for setting, message in (dict.fromkeys(SCHEMA_VIOLATIONS, "specifications of the schema") | CONFLICTS).items():
+        expect_failure(helm(f"template --set {setting}"), message)
+
+
+def configuration_restarts_pods_but_scaling_does_not():
+    def templates():
+        return [workload["spec"]["template"] for workload in get("statefulsets,deployments", "secure")]
+
+    before = templates()
+    run(helm("upgrade --set storage.replicas=5"))
+    assert templates() == before
+    run(helm("upgrade --set storage.replicas=5,config.query.timeout=2m"))
+    assert all(new != old for new, old in zip(templates(), before))
+
+
+def harmful_upgrades_are_rejected():
+    expect_failure(helm("upgrade"), "cannot lower storage.replicas from 5 to 3")
+    expect_failure(helm("upgrade --set storage.replicas=5,cluster.metaMembers=5"), "cannot change cluster.metaMembers")
+    (claim,) = get("statefulset test-oteld-storage", "secure")["spec"]["volumeClaimTemplates"]
+    claim["metadata"]["name"] += "-test-oteld-storage-5"
+    run("kubectl -n secure create -f -", json.dumps(claim))
+    expect_failure(helm("upgrade --set storage.replicas=6"), "existing volume claim")
+
+
+def scaling_down_waits_for_the_drain():
+    upgrade = helm("upgrade --set storage.allowScaleDown=true")
+    hooks = json.loads(run(f"{upgrade} --dry-run=server -o json"))["hooks"]
+    run(VALIDATE, "\n---\n".join(hook["manifest"] for hook in hooks))
+    # Without controllers, the drain never finishes.
+    expect_failure(f"{upgrade} --timeout 1s", "pre-upgrade")
+    assert get("statefulset test-oteld-storage", "secure")["spec"]["replicas"] == 5
+    pod = get("job test-oteld-drain", "secure")["spec"]["template"]["spec"]
+    commands = [" ".join(container["command"]) for container in pod["initContainers"] + pod["containers"]]
+    assert commands[-2:] == [f"otelctl node drain test-oteld-storage-{ordinal}" for ordinal in (3, 4)], commands
+
+
+def a_reinstallation_needs_every_volume():
+    run("helm -n secure uninstall test")
+    expect_failure(helm("install --set storage.replicas=5"), "cannot reinstall with fewer storage nodes")
+    run(helm("install --set storage.replicas=6"))
+
+
+def the_default_tag_is_the_version_of_oteld():
+    version = run("oteld --version").split()[1]
+    assert f'/oteld:{version}"' in run(helm("template")), f"set appVersion in {CHART}/Chart.yaml to {version}"
+
+
+def main():
+    with tempfile.TemporaryDirectory() as work, Servers(work) as servers:
+        os.chdir(work)
+        os.symlink(ROOT / "docker", "docker")
+        run("otelctl --secrets mounts cert init tls; mkdir mounts/{auth,config}; mv mounts/admin.token mounts/auth")
+        api_server.start(servers)
+        for values in ["secure", "minimal", "full"]:
+            step(f"install with the {values} values")
+            check_installation(values)
+        for check in [
+            the_validation_detects_mistakes,
+            invalid_values_are_rejected,
+            configuration_restarts_pods_but_scaling_does_not,
+            harmful_upgrades_are_rejected,
+            scaling_down_waits_for_the_drain,
+            a_reinstallation_needs_every_volume,
+            the_default_tag_is_the_version_of_oteld,
+        ]:
+            step(check.__name__.replace("_", " "))
+            check()
+    step("passed")
+
+
+if __name__ == "__main__":
+    main()
