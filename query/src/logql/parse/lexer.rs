@@ -94,6 +94,7 @@ pub(super) fn tokens(text: &str) -> std::result::Result<Vec<Token>, QueryError> 
         let kind = token(&mut rest).map_err(|_| {
             let what = match rest.chars().next() {
                 Some('"' | '`' | '\'') => "unterminated string or invalid escape sequence",
+                Some('.') => "unexpected `.`; in label names, dots become underscores",
                 _ => "unexpected character or invalid number",
             };
             QueryError::bad(format!("{}: {what}", error_prefix(text, at)))

@@ -65,7 +65,7 @@ impl Parser<'_> {
 
     fn binary_op(&self, level: usize) -> Option<BinaryOp> {
         let (found, op) = match self.peek() {
-            TokenKind::Identifier(word) => match word.as_str() {
+            TokenKind::Identifier(word) => match word.to_ascii_lowercase().as_str() {
                 "or" => (0, BinaryOp::Or),
                 "and" => (1, BinaryOp::And),
                 "unless" => (1, BinaryOp::Unless),

@@ -79,7 +79,7 @@ impl<'a> Parser<'a> {
     }
 
     fn peek_word(&self, word: &str) -> bool {
-        matches!(self.peek(), TokenKind::Identifier(found) if found == word)
+        matches!(self.peek(), TokenKind::Identifier(found) if found.eq_ignore_ascii_case(word))
     }
 
     /// Advances by one token, stopping at the final `End` token.

@@ -197,3 +197,16 @@ proptest::proptest! {
         let _ = parse(&text, 16_384);
     }
 }
+
+/// Grafana's link from a trace to its logs can contain `OR`.
+#[test]
+fn keywords_ignore_case() {
+    for text in [r#"{a="1"} | b="2" OR c="3" AND d="4""#, r#"sum BY (a) (rate({a="1"}[1m])) OR vector(0)"#] {
+        assert_eq!(query(text), query(&text.to_lowercase()));
+    }
+}
+
+#[test]
+fn a_dotted_label_gets_a_hint() {
+    assert!(refused(r#"{service.name="a"}"#).message.contains("dots become underscores"));
+}
