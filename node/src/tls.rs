@@ -255,7 +255,11 @@ fn client_config(
 
 /// Reads the file that the configuration key `key` names. The error omits the path, in case the secret itself was given.
 pub fn read_secret(env: &Env, key: &str, path: &str) -> Result<Vec<u8>, ConfigError> {
-    env.disk.read(Path::new(path)).map_err(|error| error.kind()).map_err(invalid(key, "cannot read the file"))
+    let cause = |error: std::io::Error| match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file".to_owned(),
+        kind => kind.to_string(),
+    };
+    env.disk.read(Path::new(path)).map_err(cause).map_err(invalid(key, "cannot read the file"))
 }
 
 /// Reads one or more PEM certificates, or none if `path` is empty.

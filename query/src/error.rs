@@ -38,7 +38,7 @@ impl QueryError {
 
     /// Creates an error saying that the query language feature `what` is not supported.
     pub fn not_supported(what: impl fmt::Display) -> Self {
-        QueryError::new(QueryErrorKind::NotSupported, format!("{what} is not supported yet"))
+        QueryError::new(QueryErrorKind::NotSupported, format!("{what} is not supported"))
     }
 }
 

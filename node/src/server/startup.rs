@@ -263,7 +263,9 @@ fn placement_blocker(state: &ClusterState, is_alone: bool) -> Option<String> {
     let Settings { expected_storage_nodes: expected, replication_factor, .. } = state.settings;
     let joined = state.placeable().len();
     let advice = match is_alone && replication_factor > 1 {
-        true => ". For a single-node cluster, bootstrap with meta.replication_factor: 1",
+        true => {
+            ". For a single-node cluster, start with meta.replication_factor: 1 in an empty data directory"
+        }
         false => "",
     };
     state.shards.is_empty().then(|| {

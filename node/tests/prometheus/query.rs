@@ -112,7 +112,7 @@ async fn errors_have_prometheus_types_and_statuses() {
             "execution",
             "many-to-many matching not allowed",
         ),
-        ("query?query=limitk(1,load)", 422, "execution", "limitk is not supported yet"),
+        ("query?query=limitk(1,load)", 422, "execution", "limitk is not supported"),
         ("query?query=load&consistency=maybe", 400, "bad_data", "consistency"),
         ("series", 400, "bad_data", "no match[] parameter provided"),
         ("labels?match[]=sum(x)", 400, "bad_data", r#"invalid parameter \"match[]\""#),

@@ -79,9 +79,11 @@ pub(crate) fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Q
     if used <= limit {
         return Ok(());
     }
+    let setting = if what == "series" { "query.series_max" } else { "query.samples_max" };
+    let remedy = format!("select fewer series or a shorter time range, or raise `{setting}`");
     Err(QueryError::new(
         QueryErrorKind::Limit,
-        format!("the query reached its limit of {limit} {what}: select fewer series or a shorter time range"),
+        format!("the query reached its limit of {limit} {what}: {remedy}"),
     ))
 }
 

@@ -43,7 +43,11 @@ pub(crate) fn parse(query: &str, limits: &Limits) -> Result<Expr, QueryError> {
     // The parser panics on some durations that overflow.
     let parsed = catch_unwind(|| parse_promql(&rewrite(query)))
         .map_err(|_| QueryError::bad("parse error: the query has a number or a duration out of range"))?;
-    parsed.map_err(|error| QueryError::bad(format!("parse error: {error}")))
+    parsed.map_err(|error| {
+        let hint =
+            if error.contains("'.'") { "; in metric and label names, dots become underscores" } else { "" };
+        QueryError::bad(format!("parse error: {error}{hint}"))
+    })
 }
 
 /// Pretty-prints a query like Prometheus' formatter. Fails if the query is invalid or exceeds `limits`.

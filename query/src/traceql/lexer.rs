@@ -136,9 +136,12 @@ impl Lexer<'_> {
                 return Ok(Token::ParentAttribute(format!("parent.{key}")));
             }
             _ => {
+                let at = self.at;
+                self.at += 1;
+                let key = self.attribute_key().unwrap_or_default();
                 return Err(error_at(
-                    self.at,
-                    format!("unknown attribute scope {word:?}; write .{word} for any scope"),
+                    at,
+                    format!("unknown attribute scope {word:?}; write .{word}.{key} for any scope"),
                 ));
             }
         };

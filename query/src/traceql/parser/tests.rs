@@ -207,7 +207,7 @@ fn invalid_queries_are_rejected_with_a_position() {
         ("{.a = 1", "expected \"}\", found the end"),
         ("{.a = 1} {.b}", "expected &&, ||"),
         ("{a = 1}", ".a"),
-        ("{foo.a = 1}", "unknown attribute scope \"foo\""),
+        ("{foo.a = 1}", "unknown attribute scope \"foo\"; write .foo.a for"),
         ("{. = 1}", "attribute name is missing"),
         (r#"{.a = "x}"#, "not closed"),
         ("{name = 5}", "types differ"),
