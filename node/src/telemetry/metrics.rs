@@ -2,11 +2,14 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
+use tokio::time::Instant;
 
 /// Whether a metric is a monotonic counter or a gauge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +58,16 @@ impl MetricSource {
 
     pub fn read(&self) -> Vec<Metric> {
         (self.0)()
+    }
+
+    /// Returns a source that reads this one at most once per `lifetime`.
+    pub(super) fn cached(self, lifetime: Duration) -> Self {
+        let cache = Mutex::new(None::<(Instant, Vec<Metric>)>);
+        MetricSource::new(move || {
+            let mut cache = cache.lock();
+            cache.take_if(|(time, _)| time.elapsed() >= lifetime);
+            cache.get_or_insert_with(|| (Instant::now(), self.read())).1.clone()
+        })
     }
 }
 

@@ -28,7 +28,7 @@ use tracing_subscriber::{Layer, Registry};
 
 use self::delivery::MonitoredExporter;
 use self::metrics::{Kind, Metric};
-use self::transport::Transport;
+pub(crate) use self::transport::Transport;
 use crate::config::Config;
 use crate::telemetry::metrics::MetricSource;
 
@@ -93,6 +93,8 @@ impl Telemetry {
         let mut names: Vec<Metric> = source.read();
         names.sort_by(|a, b| a.name.cmp(b.name));
         names.dedup_by(|a, b| a.name == b.name);
+        // Every instrument's callback reads all metrics.
+        let source = source.clone().cached(Duration::from_millis(100));
         for metric in names {
             register(&meter, &metric, node_name.clone(), source.clone());
         }
@@ -113,7 +115,6 @@ impl Telemetry {
 /// Registers an observable instrument that reads the values of `metric` from `source`.
 fn register(meter: &Meter, metric: &Metric, node: Arc<str>, source: MetricSource) {
     let name = metric.name;
-    // Each callback reads all metrics again; the skew within one collection is negligible.
     let source = Arc::new(Mutex::new(source));
     let observe = move |observe: &dyn Fn(f64, &[KeyValue])| {
         let metrics = source.lock().unwrap_or_else(PoisonError::into_inner).read();

@@ -10,24 +10,26 @@ use oteld_env::{Conn, Env};
 use oteld_policy::Secret;
 use rustls::pki_types::ServerName;
 use tonic::metadata::AsciiMetadataValue;
+use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
-use crate::config::Config;
+use crate::config::{Config, TelemetryConfig};
 use crate::tls::{exporter_config, read_secret};
 
 /// The default of OTLP exporters.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the certificates for each connection and the token for each export, so that both can be replaced.
-pub(super) struct Transport {
+#[derive(Clone)]
+pub(crate) struct Transport {
     env: Env,
     config: Arc<Config>,
     channel: Channel,
 }
 
 impl Transport {
-    pub(super) fn new(env: &Env, config: &Config) -> Result<Self, tonic::transport::Error> {
+    pub(crate) fn new(env: &Env, config: &Config) -> Result<Self, tonic::transport::Error> {
         let (env, config) = (env.clone(), Arc::new(config.clone()));
         let scheme = if uses_tls(&config) { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", config.telemetry.address()))?;
@@ -40,22 +42,27 @@ impl Transport {
 
     /// Makes an exporter use this transport.
     pub(super) fn apply<B: WithTonicConfig>(&self, exporter: B) -> B {
-        let (env, path) = (self.env.clone(), self.config.telemetry.token_file.clone());
-        let tenant = self.config.telemetry.tenant.clone();
-        exporter.with_channel(self.channel.clone()).with_interceptor(move |mut request: Request<()>| {
-            if !path.is_empty() {
-                request
-                    .metadata_mut()
-                    .insert("authorization", bearer(&env, &path).map_err(Status::unauthenticated)?);
-            }
-            if !tenant.is_empty() {
-                let invalid = |_| Status::invalid_argument("`telemetry.tenant` is not a tenant name");
-                request
-                    .metadata_mut()
-                    .insert(crate::tenancy::TENANT_HEADER, tenant.parse().map_err(invalid)?);
-            }
-            Ok(request)
-        })
+        exporter.with_channel(self.channel.clone()).with_interceptor(self.clone())
+    }
+
+    /// Returns the connection for a gRPC client.
+    pub(crate) fn service(&self) -> InterceptedService<Channel, Self> {
+        InterceptedService::new(self.channel.clone(), self.clone())
+    }
+}
+
+impl Interceptor for Transport {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let (TelemetryConfig { token_file, tenant, .. }, metadata) =
+            (&self.config.telemetry, request.metadata_mut());
+        if !token_file.is_empty() {
+            metadata.insert("authorization", bearer(&self.env, token_file).map_err(Status::unauthenticated)?);
+        }
+        if !tenant.is_empty() {
+            let invalid = |_| Status::invalid_argument("`telemetry.tenant` is not a tenant name");
+            metadata.insert(crate::tenancy::TENANT_HEADER, tenant.parse().map_err(invalid)?);
+        }
+        Ok(request)
     }
 }
 
