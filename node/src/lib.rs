@@ -18,6 +18,7 @@ pub mod read;
 pub mod derived;
 pub mod moves;
 pub mod admin;
+mod console;
 
 pub mod server;
 pub mod dev;

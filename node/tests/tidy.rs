@@ -92,10 +92,11 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("read", "tenancy cluster_view peers rejection auth quota storage"),
             ("moves", "cluster_view peers"),
             ("admin", "tenancy peers auth"),
+            ("console", ""),
             ("derived", "cluster_view write read admin"),
             (
                 "server",
-                "config tls telemetry cluster_view peers rejection auth quota storage write read derived moves admin",
+                "config tls telemetry cluster_view peers rejection auth quota storage write read derived moves admin console",
             ),
             ("dev", "config signals telemetry server"),
             ("inspect", ""),

@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::rejection::{DRAIN_BYTES_MAX, drain};
 
 const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
+    \n  /ui/                     the web console\
     \n  /prometheus/api/v1/...   PromQL, for Grafana's Prometheus data source (URL http://HOST:PORT/prometheus)\
     \n  /loki/api/v1/...         LogQL, for its Loki data source (URL http://HOST:PORT)\
     \n  /tempo/api/...           TraceQL and traces, for its Tempo data source (URL http://HOST:PORT/tempo)\
@@ -64,7 +65,9 @@ pub(super) async fn query_fallback(method: Method, uri: Uri) -> Response {
         }
         // Prometheus logs the first line.
         None if method == Method::POST => {
-            let text = format!("no endpoint at {path}: remote write goes to /api/v1/write\n\n{QUERY_PATHS}");
+            let advice =
+                if path.starts_with("/v1/") { SEND_OTLP } else { "remote write goes to /api/v1/write" };
+            let text = format!("no endpoint at {path}: {advice}\n\n{QUERY_PATHS}");
             (StatusCode::NOT_FOUND, text).into_response()
         }
         None => (StatusCode::NOT_FOUND, format!("no endpoint at {path}\n\n{QUERY_PATHS}")).into_response(),

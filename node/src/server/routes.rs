@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use axum::middleware::from_fn;
-use axum::routing::{any, get};
+use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use oteld_client::data::OPENAPI_PATH;
 use oteld_client::openapi;
@@ -13,7 +13,6 @@ use super::connections::{self, Connections};
 use super::front::Front;
 use super::listener::{self, ListenerTls};
 use super::{Addresses, Node, StartError, health, not_found};
-use crate::admin;
 use crate::admin::gather::Gatherer;
 use crate::auth::{Routes, tls_required};
 use crate::cluster_view::ClusterView;
@@ -21,6 +20,7 @@ use crate::storage::service::NodeService;
 use crate::tls::Audience;
 use crate::write::receive::{cors, grpc_routes, http_router, remote_write_router};
 use crate::write::{remote_sampling, restore};
+use crate::{admin, console};
 
 const NODE_LISTENER: &str = "listen.node";
 
@@ -46,6 +46,7 @@ impl Node {
                 health::router(self.readiness.clone())
                     .route(OPENAPI_PATH, get(async || Json(openapi::document()))),
             )
+            .public(console::router().route("/", post(not_found::query_fallback)))
             .allow(Scope::Monitor, self.metrics.router());
         let with_admin = |routes: Routes| {
             let restore = front.map(|front| restore::router(front.restore.clone())).unwrap_or_default();

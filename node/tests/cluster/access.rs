@@ -33,7 +33,7 @@ fn permitted(path: &str) -> Option<&'static str> {
         operations traces dependencies metrics logs errors anomalies rollups search echo v2 v3";
     Some(match call {
         _ if is_in(
-            "/health /healthz /readyz openapi.json admin/{*path} /grpc.health.v1.Health/{*rest}",
+            "/ui /ui/ /ui/{*path} /health /healthz /readyz openapi.json admin/{*path} /grpc.health.v1.Health/{*rest}",
             call,
         ) =>
         {
@@ -97,10 +97,13 @@ async fn every_route_admits_exactly_its_scopes_and_no_other_tenant() {
         }
         let mut count = 0;
         for (address, router) in node.client_routes() {
-            for path in paths(router) {
-                assert!(*address == admin || permitted(&path) != Some("admin"), "{path}");
-                check_route(&http, *address, Some(*address) == node.addresses().otlp_grpc, &path, &tokens)
-                    .await;
+            let paths = paths(router);
+            for path in &paths {
+                // With the console, `/` redirects to it. Otherwise, `/` belongs to the fallback.
+                let scopes = permitted(if path == "/" && paths.contains("/ui") { "/ui" } else { path });
+                assert!(*address == admin || scopes != Some("admin"), "{path}");
+                let is_grpc = Some(*address) == node.addresses().otlp_grpc;
+                check_route(&http, *address, is_grpc, path, scopes, &tokens).await;
                 count += 1;
             }
         }
@@ -114,6 +117,7 @@ async fn check_route(
     address: SocketAddr,
     is_grpc: bool,
     path: &str,
+    scopes: Option<&str>,
     tokens: &[(Scope, String)],
 ) {
     for method in [Method::GET, Method::POST, Method::OPTIONS] {
@@ -125,7 +129,6 @@ async fn check_route(
                 if path.contains("{tenant}") { request } else { request.header("x-scope-orgid", tenant) };
             if is_grpc { request.header("content-type", "application/grpc") } else { request }
         };
-        let scopes = permitted(path);
         for unknown in [request("shop"), request("shop").bearer_auth("wrong")] {
             assert_eq!(denial(unknown).await, scopes.map(|_| 401), "{method} {path}");
         }
