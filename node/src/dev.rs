@@ -16,6 +16,7 @@ use crate::config::{
     Config, ConfigError, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, RetentionConfig, Role,
     StorageConfig, TelemetryConfig, check_address, check_origin,
 };
+use crate::demo::Demo;
 use crate::server::{Node, StartError};
 use crate::signals::Signals;
 use crate::telemetry;
@@ -27,17 +28,21 @@ const NODES_DEFAULT: u32 = 3;
 
 const EXAMPLES: &str = "Examples:
   oteld dev
+  oteld dev --demo
   oteld dev --nodes 5 --data-dir /tmp/five
   oteld dev --otlp-grpc 127.0.0.1:14317 --otlp-http 127.0.0.1:14318 --query 127.0.0.1:18081 --node-port 17070";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct DevOptions {
+    /// Generate the telemetry of a small shop with an incident; the default data directory becomes ./oteld-demo
+    #[arg(long)]
+    pub demo: bool,
     /// Run this many storage nodes, each also a meta member (default: as many as in the data directory, or 3)
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     pub nodes: Option<u32>,
     /// Store all data in this directory; existing data is reused
-    #[arg(long, default_value = "./oteld-data")]
+    #[arg(long, default_value = "./oteld-data", default_value_if("demo", "true", "./oteld-demo"))]
     pub data_dir: PathBuf,
     /// Listen for OTLP/gRPC on this address
     #[arg(long, default_value = "127.0.0.1:4317", value_parser = address)]
@@ -101,6 +106,8 @@ pub enum DevError {
     Node { name: String, error: StartError },
     #[error("cannot set up logging: {0}")]
     Telemetry(String),
+    #[error("cannot generate the demo's history: {0}")]
+    Demo(String),
     #[error(
         "the cluster did not form within {} s ({reasons}); {data_dir} may belong to another or a larger cluster; \
          use the same options as before (--nodes), or an empty directory",
@@ -132,8 +139,10 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
             () = signals.next() => return Ok(()),
         }
     }
-    print_stdout(&welcome(&options, &nodes[0].cluster(), &nodes[0].retention()));
-    signals.next().await;
+    let outcome = tokio::select! {
+        outcome = serve(&env, &options, front, &nodes) => outcome,
+        () = signals.next() => Ok(()),
+    };
     print_stdout("Stopping: finishing in-flight requests and closing the stores.\n");
     telemetry.stop();
     // Stop the front first, so that no writes arrive while stores close. Stop the rest concurrently, so that
@@ -142,7 +151,28 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
         front.stop().await;
     }
     futures_util::future::join_all(nodes.into_iter().map(Node::stop)).await;
-    Ok(())
+    outcome
+}
+
+/// Prints the banner, and runs the demo if it is enabled. Returns only after an error.
+async fn serve(env: &Env, options: &DevOptions, mut front: Config, nodes: &[Node]) -> Result<(), DevError> {
+    let banner = &welcome(options, &nodes[0].cluster(), &nodes[0].retention());
+    if options.demo {
+        print_stdout("Generating the demo shop's history...\n");
+        // With --secrets, the banner suggests a token for the tenant `shop`.
+        front.telemetry = exporter(options, if options.secrets.is_some() { "shop" } else { "" });
+        let mut demo = Demo::new(env, &front).map_err(DevError::Demo)?;
+        demo.catch_up().await.map_err(DevError::Demo)?;
+        // The storage statistics count only flushed data.
+        for store in nodes.iter().filter_map(Node::store) {
+            store.flush().await.map_err(|error| DevError::Demo(error.to_string()))?;
+        }
+        print_stdout(banner);
+        demo.run().await;
+    } else {
+        print_stdout(banner);
+    }
+    std::future::pending().await
 }
 
 /// Returns the number of storage nodes to start. Fails if `--nodes` is lower than the number in the data
@@ -244,8 +274,7 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
     }
     front.ingest.cors_origins = options.cors_origin.clone();
     if !options.no_self_telemetry {
-        front.telemetry =
-            TelemetryConfig { endpoint: options.otlp_grpc.clone(), ..TelemetryConfig::default() };
+        front.telemetry = exporter(options, self_telemetry_tenant(options));
     }
     configs.push(front);
     if let Some(secrets) = &options.secrets {
@@ -256,17 +285,28 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
 
 fn secure(config: &mut Config, secrets: &Path) {
     let file = |name| secrets.join(name).display().to_string();
-    let Config { node, tls, auth, audit, telemetry, .. } = config;
+    let Config { node, tls, auth, audit, .. } = config;
     [tls.cert_file, tls.key_file, tls.ca_file] =
         ["localhost/tls.crt", "localhost/tls.key", "localhost/ca.crt"].map(file);
     auth.admin_token_file = file("admin.token");
     audit.file = node.data_dir.join("audit.log").display().to_string();
-    if !telemetry.endpoint.is_empty() {
-        telemetry.endpoint = format!("https://{}", telemetry.endpoint.replace("0.0.0.0:", "127.0.0.1:"));
-        // The slow query log quotes the queries of all tenants.
-        telemetry.tenant = "oteld".to_owned();
-        telemetry.token_file = file("admin.token");
-    }
+}
+
+/// Returns the settings with which an exporter writes to the front. An empty `tenant` is the default tenant.
+fn exporter(options: &DevOptions, tenant: &str) -> TelemetryConfig {
+    let (endpoint, token_file) = match &options.secrets {
+        None => (options.otlp_grpc.clone(), String::new()),
+        Some(secrets) => (
+            format!("https://{}", options.otlp_grpc.replace("0.0.0.0:", "127.0.0.1:")),
+            secrets.join("admin.token").display().to_string(),
+        ),
+    };
+    TelemetryConfig { endpoint, token_file, tenant: tenant.to_owned(), ..TelemetryConfig::default() }
+}
+
+/// Self-telemetry needs its own tenant if it would clutter the demo, or reveal the slow queries of other tenants.
+fn self_telemetry_tenant(options: &DevOptions) -> &'static str {
+    if options.demo || options.secrets.is_some() { "oteld" } else { "" }
 }
 
 /// Builds the startup banner with usage instructions. Node counts come from the metadata, which may date from
@@ -287,9 +327,21 @@ fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> Str
             ),
         ),
     };
+    let hint = if options.demo { "   the demo shop's checkouts are failing: find out why" } else { "" };
+    let self_telemetry = match self_telemetry_tenant(options) {
+        _ if options.no_self_telemetry => String::new(),
+        "" => {
+            "The cluster also stores its own telemetry, even when idle (disable with --no-self-telemetry).\n"
+                .to_owned()
+        }
+        tenant => format!(
+            "The cluster stores its own telemetry in the tenant `{tenant}` (disable with --no-self-telemetry).\n"
+        ),
+    };
     format!(
         r#"oteld is ready: {nodes} storage nodes ({replicas} replicas per shard), a meta group of {members} and a front; data in {}, retention: {retention}
 
+  console      {scheme}://{query}/ui/{hint}
   send OTLP    gRPC {scheme}://{otlp_grpc}   HTTP {scheme}://{otlp_http}
   query        {scheme}://{query}/prometheus  /loki  /jaeger  /tempo
 
@@ -299,8 +351,7 @@ fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> Str
 Read it back:
   {curl} -G {scheme}://{query}/loki/api/v1/query_range --data-urlencode 'query={{service_name="shop"}}'
 
-The cluster also stores its own telemetry, even when idle (disable with --no-self-telemetry).
-Press Ctrl-C to stop; the data stays in the directory for the next run.
+{self_telemetry}Press Ctrl-C to stop; the data stays in the directory for the next run.
 "#,
         data_dir.display()
     )

@@ -21,6 +21,7 @@ pub mod admin;
 mod console;
 
 pub mod server;
+mod demo;
 pub mod dev;
 mod inspect;
 pub mod cli;

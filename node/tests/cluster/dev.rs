@@ -136,3 +136,19 @@ async fn a_development_cluster_shows_itself_stops_cleanly_and_finds_its_data() {
     let output = terminate(process).await;
     assert_eq!(complaints(&output), Vec::<String>::new(), "nothing to complain of");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_demo_blames_payment_and_a_restart_does_not_repeat_its_history() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::free());
+    let (arguments, front) = (ports.arguments(&dir.path().join("data")), ports.front());
+    let arguments = Vec::from_iter(arguments.iter().map(String::as_str).chain(["--demo", "--nodes=1"]));
+    let (history, mut counts) = (now() - 20 * 60_000_000_000..now() - 19 * 60_000_000_000, Vec::new());
+    for log in ["first.log", "second.log"] {
+        let process = until_ready(Process::start(&arguments, &dir.path().join(log))).await;
+        let anomalies = front.ask("/api/v1/anomalies", &[]).await.unwrap();
+        assert_eq!(anomalies["services"][0]["service"], "payment", "{anomalies}");
+        counts.push(front.lines("frontend", history.clone()).await.unwrap().len());
+        terminate(process).await;
+    }
+    assert!(counts[0] > 0 && counts[0] == counts[1], "{counts:?}");
+}

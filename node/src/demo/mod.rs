@@ -1,0 +1,103 @@
+//! `oteld dev --demo`: simulates a small shop with a recurring incident, and sends its telemetry over OTLP/gRPC.
+
+mod topology;
+mod shop;
+mod process;
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use opentelemetry_proto::tonic::collector::logs::v1::logs_service_client::LogsServiceClient;
+use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
+use oteld_env::Env;
+use tokio::time::sleep;
+use tonic::{Request, Status};
+use tracing::warn;
+
+use self::process::{Exports, SECOND};
+use self::shop::Shop;
+use crate::config::Config;
+use crate::telemetry::Transport;
+
+/// The history covers the default window and baseline of the anomaly API.
+const HISTORY_SECONDS: u64 = 75 * 60;
+/// The first incident begins this long before the demo starts.
+const INCIDENT_AGE_SECONDS: u64 = 10 * 60;
+/// The simulation runs behind the clock, so that no span ends in the future.
+const LAG_SECONDS: u64 = 4;
+const BATCH_SECONDS_MAX: u64 = 120;
+const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
+const EXPORT_ATTEMPTS: u32 = 10;
+
+pub(crate) struct Demo {
+    env: Env,
+    transport: Transport,
+    shop: Shop,
+    /// The first second that has not been simulated, since the Unix epoch.
+    next_second: u64,
+    /// Stores `next_second`, so that a restart does not send the history twice.
+    checkpoint: PathBuf,
+}
+
+impl Demo {
+    /// Prepares to send to the endpoint and tenant in `config.telemetry`.
+    pub(crate) fn new(env: &Env, config: &Config) -> Result<Self, String> {
+        let checkpoint = config.node.data_dir.join("demo-checkpoint");
+        let next_second = match env.disk.read(&checkpoint) {
+            Ok(text) => String::from_utf8_lossy(&text).parse().unwrap_or(0),
+            Err(error) if error.kind() == ErrorKind::NotFound => 0,
+            Err(error) => return Err(format!("cannot read {}: {error}", checkpoint.display())),
+        };
+        let transport = Transport::new(env, config).map_err(|error| error.to_string())?;
+        let shop = Shop::new(env.random.clone(), env.clock.now_unix_nanos() / SECOND - INCIDENT_AGE_SECONDS);
+        Ok(Demo { env: env.clone(), transport, shop, next_second, checkpoint })
+    }
+
+    /// Sends the telemetry up to the present.
+    pub(crate) async fn catch_up(&mut self) -> Result<(), String> {
+        let end = self.env.clock.now_unix_nanos() / SECOND - LAG_SECONDS;
+        self.next_second = self.next_second.max(end - HISTORY_SECONDS);
+        while self.next_second < end {
+            let seconds = self.next_second..end.min(self.next_second + BATCH_SECONDS_MAX);
+            self.next_second = seconds.end;
+            let exports = self.shop.simulate(seconds);
+            self.send(&exports).await.map_err(|status| status.message().to_owned())?;
+            let (disk, path, text) =
+                (self.env.disk.clone(), self.checkpoint.clone(), self.next_second.to_string());
+            let saved = self.env.tasks.blocking(move || disk.replace(&path, text.as_bytes())).await;
+            saved.map_err(|error| format!("cannot write {}: {error}", self.checkpoint.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps sending until the future is dropped.
+    pub(crate) async fn run(mut self) {
+        loop {
+            sleep(EXPORT_INTERVAL).await;
+            if let Err(error) = self.catch_up().await {
+                warn!(error, "cannot send the demo's telemetry");
+            }
+        }
+    }
+
+    async fn send(&self, exports: &Exports) -> Result<(), Status> {
+        for _ in 1..EXPORT_ATTEMPTS {
+            if self.try_send(exports).await.is_ok() {
+                return Ok(());
+            }
+            sleep(EXPORT_INTERVAL).await;
+        }
+        self.try_send(exports).await
+    }
+
+    async fn try_send(&self, Exports { traces, logs, metrics }: &Exports) -> Result<(), Status> {
+        let mut logs = Request::new(logs.clone());
+        logs.metadata_mut().insert("idempotency-key", self.next_second.into());
+        TraceServiceClient::new(self.transport.service()).export(traces.clone()).await?;
+        LogsServiceClient::new(self.transport.service()).export(logs).await?;
+        MetricsServiceClient::new(self.transport.service()).export(metrics.clone()).await?;
+        Ok(())
+    }
+}
