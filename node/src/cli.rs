@@ -14,16 +14,18 @@ use oteld_env::{Backoff, Env, ObjectStores, machine};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info};
 
-use crate::config;
+use crate::config::{self, Config};
 use crate::dev::{self, DevOptions};
 use crate::faults::Faults;
 use crate::inspect;
 use crate::server::{Node, health};
 use crate::signals::Signals;
 use crate::telemetry;
+use crate::tls::Tls;
 
 const EXAMPLES: &str = "Examples:
   oteld dev                                  a whole cluster in this process, data in ./oteld-data
+  oteld dev --demo                           the same, with the telemetry of a sample shop
   oteld dev --nodes 5 --data-dir /tmp/five   five storage nodes
   oteld run --config /etc/oteld/node-1.yaml  one node of a cluster
   OTELD_LISTEN_QUERY=0.0.0.0:8081 oteld run --config node-1.yaml --set node.zone=a
@@ -62,6 +64,9 @@ struct RunOptions {
     /// Set a configuration key, overriding the file and the environment; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_and_value)]
     set: Vec<(String, String)>,
+    /// Validate the configuration and its certificates, and exit without starting the node
+    #[arg(long)]
+    check: bool,
     /// Inject the faults that FILE describes: for fault tests only, never in production
     #[arg(long, value_name = "FILE")]
     faults: Option<PathBuf>,
@@ -72,6 +77,9 @@ struct HealthOptions {
     /// Address of the node's query port
     #[arg(long, default_value = "127.0.0.1:8081", env = "OTELD_HEALTH_ENDPOINT")]
     endpoint: String,
+    /// Wait up to this long for the node to become ready, such as 90s or 5m
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    wait: Duration,
 }
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
@@ -84,6 +92,8 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 /// Backoff before restarting a node whose store failed. Doubles on repeated failures.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RESTART_BACKOFF_MAX);
 const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time allowed for blocking tasks to finish at process exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,8 +118,9 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
             Command::Dev(options) => dev::run(Env { objects, ..Env::real() }, options, signals)
                 .await
                 .map_err(|error| error.to_string()),
+            Command::Run(options) if options.check => check_config(&Env::real(), options),
             Command::Run(options) => run(options, objects, signals).await,
-            Command::Health(options) => health::check_ready(&Env::real(), &options.endpoint).await,
+            Command::Health(options) => check_health(&options, signals).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
                 let text = inspect::describe(&Env::real(), file).map_err(|error| error.to_string())?;
                 writeln!(std::io::stdout(), "{text}").map_err(|error| error.to_string())
@@ -137,12 +148,41 @@ fn fail(error: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
+async fn check_health(
+    HealthOptions { endpoint, wait }: &HealthOptions,
+    mut signals: Signals,
+) -> Result<(), String> {
+    let (env, started) = (Env::real(), Instant::now());
+    loop {
+        let readiness = health::check_ready(&env, endpoint).await;
+        if readiness.is_ok()
+            || started.elapsed() >= *wait
+            || timeout(HEALTH_POLL_INTERVAL, signals.next()).await.is_ok()
+        {
+            return readiness;
+        }
+    }
+}
+
+fn load_config(env: &Env, options: RunOptions) -> Result<Config, String> {
+    let environment: BTreeMap<String, String> = std::env::vars().collect();
+    config::load(&*env.disk, options.config.as_deref(), environment, options.set)
+        .map_err(|error| error.to_string())
+}
+
+fn check_config(env: &Env, options: RunOptions) -> Result<(), String> {
+    let config = load_config(env, options)?;
+    if config.tls.is_enabled() {
+        Tls::load(env, &config.tls).map_err(|error| error.to_string())?;
+    }
+    writeln!(std::io::stdout(), "the configuration of {} is valid", config.node.name)
+        .map_err(|error| error.to_string())
+}
+
 async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -> Result<(), String> {
     let faults = options.faults.as_deref().map(Faults::from_file).transpose()?;
     let env = Env { objects, ..faults.as_ref().map_or_else(Env::real, Faults::env) };
-    let environment: BTreeMap<String, String> = std::env::vars().collect();
-    let mut config = config::load(&*env.disk, options.config.as_deref(), environment, options.set)
-        .map_err(|error| error.to_string())?;
+    let mut config = load_config(&env, options)?;
     let telemetry = telemetry::start(&env, &config, &config.node.name, "info")?;
     let (bytes, lowered) = config.share_memory(machine::memory_bytes());
     if !lowered.is_empty() {

@@ -101,7 +101,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("demo", "config telemetry"),
             ("dev", "config signals telemetry server demo"),
             ("inspect", ""),
-            ("cli", "config faults signals telemetry server dev inspect"),
+            ("cli", "config faults signals tls telemetry server dev inspect"),
         ],
     ),
 ];
