@@ -9,7 +9,7 @@ use super::Denial;
 use crate::tenancy::TENANT_HEADER;
 
 /// The subprotocol that the server selects. A browser closes the connection if it offers subprotocols and none is selected.
-pub const WEBSOCKET_PROTOCOL: &str = "oteld.v1";
+pub const SUBPROTOCOL_NAME: &str = "oteld.v1";
 
 /// Converts the subprotocols `oteld.token.BASE64URL` and `oteld.tenant.BASE64URL` to headers. A browser cannot set headers
 /// on a WebSocket, and proxies would log a token in the URL. Existing headers take precedence.
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn subprotocols_carry_the_token_and_the_tenant_but_do_not_override_a_proxy() {
         let offered = HeaderValue::from_static("oteld.v1, oteld.token.YWJj, oteld.tenant.c2hvcA");
-        let mut headers = HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, offered)]);
+        let mut headers = HeaderMap::from_iter([("sec-websocket-protocol".parse().unwrap(), offered)]);
         apply_subprotocols(&mut headers).unwrap();
         assert_eq!(parse(&headers).unwrap().unwrap().expose(), "abc");
         assert_eq!(headers[TENANT_HEADER], "shop");

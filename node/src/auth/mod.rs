@@ -19,7 +19,7 @@ use parking_lot::RwLock;
 use tokio::time::timeout;
 
 pub use self::audit::{AuditDetail, AuditLog};
-pub use self::credentials::WEBSOCKET_PROTOCOL;
+pub use self::credentials::SUBPROTOCOL_NAME;
 use self::denial::Denial;
 pub use self::denial::tls_required;
 pub use self::oidc::Oidc;

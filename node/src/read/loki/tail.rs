@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::{query_leaves, respond};
-use crate::auth::{WEBSOCKET_PROTOCOL, is_cross_origin};
+use crate::auth::{SUBPROTOCOL_NAME, is_cross_origin};
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::RequestContext;
 
@@ -109,7 +109,7 @@ async fn tail(
         cursor: Cursor::new(times.start, delay),
         _permit: permit,
     };
-    let upgrade = upgrade.protocols([WEBSOCKET_PROTOCOL]).max_message_size(MESSAGE_BYTES_MAX);
+    let upgrade = upgrade.protocols([SUBPROTOCOL_NAME]).max_message_size(MESSAGE_BYTES_MAX);
     Ok(upgrade.on_upgrade(|socket| follower.follow(socket)))
 }
 
