@@ -18,7 +18,7 @@ export async function bundle(): Promise<Bundle> {
     entryPoints: ["src/main.tsx", "src/main.css"],
     outdir: "dist/assets",
     chunkNames: "[name]",
-    target: ["chrome123", "firefox121", "safari17.5"],
+    target: ["chrome123", "firefox126", "safari17.5"],
     format: "esm",
     bundle: true,
     splitting: true,

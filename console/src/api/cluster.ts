@@ -41,7 +41,7 @@ export interface Shard {
 
 export interface Rebalance {
   state: "idle" | "running" | "paused" | "cancelled";
-  moves: { shard: number; from: string[]; to: string[]; bytes: number | null; has_begun: boolean }[];
+  moves: { shard: number; from: string[]; to: string[]; bytes: number | null }[];
   /** The estimated time to completion. */
   seconds: number | null;
 }
@@ -54,7 +54,7 @@ export interface StorageUsage {
   bytes_by_age: number[];
   /** The part of the bytes that is in the object store. */
   tiered_bytes: number;
-  oldest_unix_nano: number;
+  oldest_unix_nano: number | bigint;
 }
 
 export const clusterStatus = get<ClusterStatus>(`${ADMIN_API}/cluster/status`);

@@ -1,8 +1,10 @@
-// The rate, errors and duration of a service's requests over time.
-import { rateGrid, type Matrix } from "../model/series";
+// A service's request rate, errors, durations and versions over time.
+import { bucketGrid, rateGrid, type Matrix } from "../model/series";
 import { quote } from "../model/syntax";
 import { MINUTE, SECOND, type TimeRange } from "../model/time";
-import { all, type Query } from "./http";
+import { buildTraceQuery } from "../model/traceql";
+import { now } from "../state/router";
+import { all, orElse, type Query } from "./http";
 import { rangeQuery } from "./metrics";
 import { traceMetrics } from "./traces";
 
@@ -17,19 +19,17 @@ export type RequestHistory = [rate: Matrix, errors: Matrix, duration: Matrix];
 
 /** Prefers the stored statistics, which are cheap and correct for sampling. Scans spans if there are none. */
 export function requestHistory(service: string, range: TimeRange): Query<RequestHistory> {
-  const scan = fromSpans(service, range);
-  return {
-    key: scan.key,
-    async run(signal) {
-      const stored = await fromStatistics(service, range).run(signal);
-      const [rate] = stored.data;
-      return rate.series.length > 0 ? stored : scan.run(signal);
-    },
-  };
+  return orElse(fromStatistics(service, range), ([rate]) => rate.series.length > 0, fromSpans(service, range));
+}
+
+/** Counts a service's spans by its version, which shows deployments. */
+export function versionHistory(service: string, range: TimeRange): Query<Matrix> {
+  const query = `${buildTraceQuery({ service })} | count_over_time() by (resource.service.version)`;
+  return traceMetrics(query, bucketGrid(range, STEPS_MAX));
 }
 
 function fromStatistics(service: string, { start, end }: TimeRange): Query<RequestHistory> {
-  const settled = { start, end: Math.max(start + MINUTE, Math.min(end, Date.now() - STATISTICS_DELAY)) };
+  const settled = { start, end: Math.max(start + MINUTE, Math.min(end, now.value - STATISTICS_DELAY)) };
   const grid = rateGrid(settled, Math.min(STEPS_MAX, Math.ceil((settled.end - start) / MINUTE)));
   const requests = `service=${quote(service)}, span_kind=~"SPAN_KIND_(SERVER|CONSUMER)"`;
   const rate = (metric: string, matchers: string) =>

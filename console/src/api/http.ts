@@ -1,4 +1,5 @@
 // Describes API requests as values, and gives the errors and partial results of all APIs one form.
+import { parseJson } from "../model/json";
 import { queryString, type Params } from "../model/params";
 import { endingAt, rfc3339, type TimeRange } from "../model/time";
 import { signInPrompt, signOut, tenant, token } from "../state/credentials";
@@ -42,7 +43,7 @@ export function get<Body>(path: string, params: Params = {}, headers: HeadersIni
         if (error.status === 401 && (token.value || !path.startsWith(ADMIN_API))) requireSignIn(error);
         throw error;
       }
-      const data: Body & { warnings?: string[] } = await response.json();
+      const data = parseJson(await response.text()) as Body & { warnings?: string[] };
       const tempoWarning = response.headers.get("Warning")?.replace(/^199 \S+ "(.*)"$/, "$1");
       return { data, warnings: tempoWarning ? [tempoWarning] : (data.warnings ?? []) };
     },
@@ -65,6 +66,14 @@ export function all<T extends unknown[]>(...queries: { [Index in keyof T]: Query
       const warnings = new Set(results.flatMap((result) => result.warnings));
       return { data: results.map(({ data }) => data) as T, warnings: [...warnings] };
     },
+  };
+}
+
+/** Runs `fallback` unless the result of `first` is sufficient. */
+export function orElse<T>(first: Query<T>, isSufficient: (data: T) => boolean, fallback: Query<T>): Query<T> {
+  return {
+    key: `${first.key} ${fallback.key}`,
+    run: (signal) => first.run(signal).then((result) => (isSufficient(result.data) ? result : fallback.run(signal))),
   };
 }
 

@@ -1,13 +1,17 @@
 // The Loki API.
+import { withoutAnsiColors } from "../model/line";
 import { countBy } from "../model/logql";
 import { queryString } from "../model/params";
 import { align, bucketGrid, sum, type Grid, type Labels, type Matrix, type Series } from "../model/series";
 import { HOUR, SECOND, toNanos, type TimeRange } from "../model/time";
 import { tenant, token } from "../state/credentials";
-import { all, get, map, rangeParams, type Query } from "./http";
+import { all, get, map, orElse, rangeParams, type Query } from "./http";
 import { instantQuery, rangeQuery, type NamedCount } from "./metrics";
 
 const API = "/loki/api/v1";
+
+/** The default of `query.entries_max`. A server may have a lower limit, so ask for this many only if necessary. */
+const ENTRIES_MAX = 5000;
 
 export interface LogLine {
   /** Unique within a result. */
@@ -39,7 +43,7 @@ function mergeStreams(streams: Stream[], direction: Direction): LogLine[] {
       const ordinal = ordinals.get(time) ?? 0;
       ordinals.set(time, ordinal + 1);
       const fields = { ...stream, ...own?.structuredMetadata, ...own?.parsed };
-      return { id: `${time}-${ordinal}`, unixNano: BigInt(time), text, fields };
+      return { id: `${time}-${ordinal}`, unixNano: BigInt(time), text: withoutAnsiColors(text), fields };
     }),
   );
   return lines.sort((a, b) => Number(a.unixNano - b.unixNano) * (direction === "forward" ? 1 : -1));
@@ -56,11 +60,15 @@ export function searchLogs(query: string, range: TimeRange, limit: number, direc
   return linesBetween(query, toNanos(range.start), toNanos(range.end), limit, direction);
 }
 
-/** Finds up to `count` lines on each side of a line, within an hour of it, the oldest first. */
+/** Finds the lines with a timestamp, and up to `count` lines within an hour on each side, the oldest first. */
 export function surroundingLines(query: string, unixNano: bigint, count: number): Query<LogLine[]> {
-  const before = linesBetween(query, unixNano - toNanos(HOUR), unixNano, count, "backward");
-  const after = linesBetween(query, unixNano, unixNano + toNanos(HOUR), count + 1, "forward");
-  return map(all(before, after), ([earlier, later]) => [...earlier.toReversed(), ...later]);
+  const ties = (limit: number) => linesBetween(query, unixNano, unixNano + 1n, limit, "forward");
+  const parts = all(
+    linesBetween(query, unixNano - toNanos(HOUR), unixNano, count, "backward"),
+    orElse(ties(count), (lines) => lines.length < count, ties(ENTRIES_MAX)),
+    linesBetween(query, unixNano + 1n, unixNano + toNanos(HOUR), count, "forward"),
+  );
+  return map(parts, ([earlier, equal, later]) => [...earlier.toReversed(), ...equal, ...later]);
 }
 
 export function logMetrics(query: string, grid: Grid): Query<Matrix> {
@@ -103,14 +111,14 @@ export interface TailListener {
   onClose(reason: string): void;
 }
 
-/** Follows a query, beginning with its newest `limit` lines since `start`. Returns a function that stops it. */
-export function tailLogs(query: string, start: bigint | undefined, limit: number, listener: TailListener): () => void {
+/** Follows a query, beginning with its newest `limit` lines. Returns a function that stops it. */
+export function tailLogs(query: string, limit: number, listener: TailListener): () => void {
   // Browsers cannot set headers on a WebSocket, and proxies log URLs, so credentials travel as subprotocols.
   const protocols = ["oteld.v1"];
   if (token.value) protocols.push(`oteld.token.${base64url(token.value)}`);
   if (tenant.value) protocols.push(`oteld.tenant.${base64url(tenant.value)}`);
   const origin = location.origin.replace(/^http/, "ws");
-  const socket = new WebSocket(`${origin}${API}/tail${queryString({ query, start, limit })}`, protocols);
+  const socket = new WebSocket(`${origin}${API}/tail${queryString({ query, limit })}`, protocols);
   socket.onopen = listener.onOpen;
   socket.onclose = (event) => listener.onClose(event.reason);
   socket.onmessage = (event) => {

@@ -68,7 +68,11 @@ export function rangeQuery(query: string, grid: Grid, api = API): Query<Matrix> 
     };
   };
   const request = get<{ data: { result: ResultSeries[] } }>(`${api}/query_range`, params);
-  return map(request, ({ data }) => ({ grid, series: data.result.map(convert) }));
+  return map(request, ({ data }) => ({
+    grid,
+    series: data.result.map(convert),
+    hasNonFinite: data.result.some(({ values }) => values?.some(([, value]) => !Number.isFinite(Number(value)))),
+  }));
 }
 
 export function instantQuery(query: string, time: number, api = API): Query<InstantValue[]> {

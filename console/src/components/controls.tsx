@@ -85,7 +85,7 @@ interface SearchBoxProps {
   label: string;
   value: string;
   onInput?(text: string): void;
-  /** Runs on Enter, and when the box is emptied. */
+  /** Runs on Enter, and when the box is emptied or left with a new text. */
   onSubmit?(text: string): void;
 }
 
@@ -108,6 +108,7 @@ export function SearchBox({ label, value, onInput, onSubmit }: SearchBoxProps) {
         placeholder={label}
         value={draft}
         onInput={(event) => edit(event.currentTarget.value)}
+        onBlur={() => draft !== value && onSubmit?.(draft)}
         onKeyDown={(event) => event.key === "Enter" && onSubmit?.(event.currentTarget.value)}
       />
     </label>

@@ -29,7 +29,7 @@ export function formatPercent(ratio: number): string {
 }
 
 export function formatDuration(millis: number): string {
-  const magnitude = Math.abs(millis);
+  const magnitude = Math.abs(Number(millis.toPrecision(3)));
   if (magnitude === 0) return "0 ms";
   if (magnitude < 1) return `${short.format(millis * 1000)} µs`;
   if (magnitude < SECOND) return `${short.format(millis)} ms`;
@@ -68,5 +68,6 @@ export function formatTime(time: number | string): string {
 
 /** Formats an attribute value of any type. */
 export function formatValue(value: unknown): string {
-  return typeof value === "string" ? value : JSON.stringify(value);
+  if (typeof value !== "object") return String(value);
+  return JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? String(inner) : inner));
 }

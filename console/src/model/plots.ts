@@ -1,17 +1,27 @@
 // Gives series their names and colours. The colours suit both themes.
-import { pickLabels, seriesName, stack, varyingLabels, type Series } from "./series";
+import { pickLabels, seriesName, stack, varyingLabels, type Labels, type Series } from "./series";
 
 export const BLUE = "#5b84ec";
 export const RED = "#e5545b";
-const AMBER = "#dd9a26";
+export const TEAL = "#25a995";
+export const AMBER = "#dd9a26";
+const PURPLE = "#a078e8";
 const GREY = "#8b94a5";
 
 /** Red is reserved for errors. */
-const PALETTE = [BLUE, "#25a995", AMBER, "#a078e8", "#3aaedb", "#7fae3c", "#d677bd", "#b08560", GREY];
+const PALETTE = [BLUE, TEAL, PURPLE, "#d677bd", "#3aaedb", AMBER, "#7fae3c", "#b08560", GREY];
 
 /** In stacking order: errors are at the baseline, which makes them easy to compare. */
 const LEVEL_COLORS = new Map(
-  Object.entries({ fatal: "#b83280", critical: "#b83280", error: RED, warn: AMBER, info: BLUE }),
+  Object.entries({
+    fatal: "#b83280",
+    critical: "#b83280",
+    error: RED,
+    warn: AMBER,
+    info: BLUE,
+    debug: TEAL,
+    trace: PURPLE,
+  }),
 );
 
 export interface Plot {
@@ -28,11 +38,16 @@ export function levelColor(level: string): string {
   return LEVEL_COLORS.get(level) ?? GREY;
 }
 
-/** Names each series by the labels that distinguish it. */
+/** Names each series by the labels that distinguish it, or by the value alone if one label does. */
 export function plotsByLabels(series: Series[]): Plot[] {
   const varying = varyingLabels(series.map(({ labels }) => labels));
+  const name = (labels: Labels) => {
+    if (varying.length === 0) return seriesName(labels);
+    const own = pickLabels(labels, varying);
+    return (varying.length === 1 && Object.values(own)[0]) || seriesName(own);
+  };
   return series.map(({ labels, values }, index) => ({
-    name: seriesName(series.length > 1 ? pickLabels(labels, varying) : labels),
+    name: name(labels),
     color: paletteColor(index),
     values,
   }));

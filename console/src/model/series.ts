@@ -18,6 +18,8 @@ export interface Series {
 export interface Matrix {
   grid: Grid;
   series: Series[];
+  /** Whether some gaps stand for NaN or infinite values. */
+  hasNonFinite?: boolean;
 }
 
 const STEPS = [

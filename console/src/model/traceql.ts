@@ -22,7 +22,7 @@ export function buildTraceQuery({ service, operation, status, slower }: SpanSear
 /** Selects the spans with an attribute value. Returns nothing for arrays and maps, which have no literals. */
 export function attributeQuery(scope: "span" | "resource", key: string, value: unknown): string | undefined {
   if (typeof value === "object") return undefined;
-  return `{ ${scope}.${/^[\w.]+$/.test(key) ? key : quote(key)} = ${JSON.stringify(value)} }`;
+  return `{ ${scope}.${/^[\w.]+$/.test(key) ? key : quote(key)} = ${typeof value === "string" ? quote(value) : value} }`;
 }
 
 export function isTraceId(text: string): boolean {

@@ -28,3 +28,8 @@ export function signOut() {
   localStorage.removeItem(STORAGE_KEY);
   token.value = "";
 }
+
+// Signing out in one tab also ends the use of a remembered token in the others.
+addEventListener("storage", (event) => {
+  if (event.key === STORAGE_KEY && event.oldValue === token.value) token.value = "";
+});

@@ -30,6 +30,7 @@ export function Graph({ query, exemplars, actions }: GraphProps) {
           )
         }
       </Result>
+      {result.data?.hasNonFinite && <p class="footnote">NaN and infinite values appear as gaps.</p>}
     </Panel>
   );
 }

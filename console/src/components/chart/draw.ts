@@ -54,7 +54,7 @@ export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
       {
         ...axis,
         size: 56,
-        space: 26,
+        space: Math.max(20, height / 8),
         grid: { stroke: GRID_COLOR, width: 1 },
         values: (_, ticks) => ticks.map(format),
         ...(bars && { incrs: COUNT_TICKS }),

@@ -5,6 +5,7 @@ import {
   closeBrackets,
   closeBracketsKeymap,
   closeCompletion,
+  insertBracket,
   moveCompletionSelection,
 } from "@codemirror/autocomplete";
 import { history, historyKeymap, insertNewline, standardKeymap } from "@codemirror/commands";
@@ -49,6 +50,18 @@ const pipelineLanguage = StreamLanguage.define({
 
 const acceptFirstCompletion: Command = (view) => moveCompletionSelection(true)(view) && acceptCompletion(view);
 
+/** If Chromium itself replaces coloured text, it adds an inline style, which the Content-Security-Policy reports. */
+const replaceSelection = EditorView.domEventHandlers({
+  beforeinput({ inputType, data }, view) {
+    const { state } = view;
+    if (inputType !== "insertText" || !data || state.selection.main.empty) return false;
+    view.dispatch(
+      insertBracket(state, data) ?? state.update(state.replaceSelection(data), { userEvent: "input.type" }),
+    );
+    return true;
+  },
+});
+
 export function createEditor(host: HTMLElement, { language, hint, fetchFn, onSubmit }: EditorOptions): Editor {
   // Only the server judges a query: the library's linter rejects some that oteld accepts.
   const promql = () =>
@@ -69,6 +82,7 @@ export function createEditor(host: HTMLElement, { language, hint, fetchFn, onSub
       syntaxHighlighting(colors),
       theme,
       history(),
+      replaceSelection,
       closeBrackets(),
       autocompletion({ selectOnOpen: false, icons: false, interactionDelay: 0 }),
       placeholder(hint),

@@ -35,7 +35,7 @@ function columns(clusterBytes: number): Column<StorageUsage>[] {
   return [
     { title: "Tenant", cell: ({ tenant }) => tenant ?? "(several tenants)", order: ({ tenant }) => tenant ?? "" },
     { title: "Signal", kind: "wide", cell: ({ signal }) => signal, order: ({ signal }) => signal },
-    numberColumn("Oldest", (usage) => usage.oldest_unix_nano / 1e6, formatTime),
+    numberColumn("Oldest window", (usage) => Number(usage.oldest_unix_nano) / 1e6, formatTime),
     numberColumn("Rows", ({ rows }) => rows),
     numberColumn("Disk", localBytes, formatBytes),
     numberColumn("Object store", tieredBytes, formatBytes),

@@ -6,7 +6,6 @@ import { Ranking } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
 import { Result } from "../../components/states";
-import { formatPercent } from "../../model/format";
 import { range } from "../../state/range";
 import { useQuery } from "../../state/useQuery";
 import { FilterButtons } from "./filters";
@@ -14,27 +13,22 @@ import { FilterButtons } from "./filters";
 const PINNED = ["detected_level", "service_name"];
 
 export function Fields({ query, lines }: { query: string; lines: LogLine[] }) {
-  const occurrences = useMemo(
-    () =>
-      Map.groupBy(
-        lines.flatMap(({ fields }) => Object.keys(fields)),
-        (name) => name,
-      ),
-    [lines],
-  );
-  const names = new Set([...PINNED, ...[...occurrences.keys()].sort()]);
+  const names = useMemo(() => {
+    const found = new Set(lines.flatMap(({ fields }) => Object.keys(fields)));
+    return new Set([...PINNED, ...[...found].sort()]);
+  }, [lines]);
   return (
     <Panel title="Fields">
       <div class="side-list">
         {[...names].map((name) => (
-          <Field key={name} name={name} query={query} share={(occurrences.get(name)?.length ?? 0) / lines.length} />
+          <Field key={name} name={name} query={query} />
         ))}
       </div>
     </Panel>
   );
 }
 
-function Field({ name, query, share }: { name: string; query: string; share: number }) {
+function Field({ name, query }: { name: string; query: string }) {
   const [isOpen, setOpen] = useState(PINNED.includes(name));
   return (
     <div role="group" aria-label={name}>
@@ -43,7 +37,6 @@ function Field({ name, query, share }: { name: string; query: string; share: num
         <span class="truncate" title={name}>
           {name}
         </span>
-        {share < 1 && <small title="Share of the loaded lines that have this field">{formatPercent(share)}</small>}
       </button>
       {isOpen && <FieldValues field={name} query={query} />}
     </div>

@@ -22,7 +22,8 @@ export function LiveTail({ query }: { query: string }) {
   if (!isHeld) shown.current = tail;
   const { lines, received, hasGap } = shown.current;
 
-  function resume() {
+  function resume(event: { currentTarget: HTMLElement }) {
+    event.currentTarget.focus();
     setPaused(false);
     setOpenId("");
     getSelection()?.removeAllRanges();
@@ -39,7 +40,12 @@ export function LiveTail({ query }: { query: string }) {
             (isHeld ? plural(tail.received - received, "new line") : "Point at the lines to hold them still.")}
         </span>
         <div class="actions">
-          <button class="button" onClick={isHeld ? resume : () => setPaused(true)}>
+          {/* If the button took the focus on mouse down, the hold could end, and the click would pause. */}
+          <button
+            class="button"
+            onMouseDown={(event) => event.preventDefault()}
+            onClick={isHeld ? resume : () => setPaused(true)}
+          >
             <Icon name={isHeld ? "play" : "pause"} />
             {isHeld ? "Resume" : "Pause"}
           </button>

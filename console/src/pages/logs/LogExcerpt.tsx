@@ -23,17 +23,17 @@ function reveal(element: HTMLElement | null) {
 
 interface LogExcerptProps {
   lines: LogLine[];
-  /** Highlights the lines with this timestamp. */
-  anchor?: bigint;
+  /** Highlights this line. */
+  anchorId?: string;
   linksToSpans?: boolean;
 }
 
-export function LogExcerpt({ lines, anchor, linksToSpans }: LogExcerptProps) {
+export function LogExcerpt({ lines, anchorId, linksToSpans }: LogExcerptProps) {
   const shown = varyingLabels(lines.map(({ fields }) => fields)).filter((name) => !IMPLIED_FIELDS.includes(name));
   return (
     <ol class="log-excerpt">
       {lines.map(({ id, unixNano, text, fields }) => (
-        <li key={id} aria-current={unixNano === anchor} ref={unixNano === anchor ? reveal : undefined}>
+        <li key={id} aria-current={id === anchorId} ref={id === anchorId ? reveal : undefined}>
           <span class="muted">{formatPreciseTime(toMillis(unixNano))}</span>
           <Level level={fields.detected_level} />
           <pre>

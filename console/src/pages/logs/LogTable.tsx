@@ -5,12 +5,13 @@ import { CopyButton, IconButton, LinkButton } from "../../components/controls";
 import { Properties } from "../../components/display";
 import { Highlight } from "../../components/text";
 import { formatPreciseTime } from "../../model/format";
+import { guessParser } from "../../model/line";
 import { toMillis } from "../../model/time";
 import { traceLink } from "../../state/links";
 import { FilterButtons } from "./filters";
 import { Level } from "./Level";
 import { surroundingLink } from "./SurroundingLines";
-import { toggleColumn } from "./view";
+import { parserLink, toggleColumn } from "./view";
 
 /** More than fits in a row. It keeps huge lines out of the layout until they are expanded. */
 const PREVIEW_LENGTH_MAX = 500;
@@ -87,6 +88,8 @@ function moveFocus(event: KeyboardEvent & { currentTarget: HTMLElement }) {
 
 function LineDetails({ line }: { line: LogLine }) {
   const { trace_id: traceId, span_id: spanId } = line.fields;
+  const parser = guessParser(line.text);
+  const parsedLink = parser && parserLink(parser);
   const actions = (field: string, value: string) => (
     <>
       <FilterButtons field={field} value={value} />
@@ -105,6 +108,11 @@ function LineDetails({ line }: { line: LogLine }) {
         {traceId && (
           <LinkButton icon="traces" href={traceLink(traceId, spanId)}>
             Open the trace
+          </LinkButton>
+        )}
+        {parsedLink && (
+          <LinkButton icon="column" href={parsedLink}>
+            Extract {parser} fields
           </LinkButton>
         )}
         <CopyButton label="Copy the line" text={line.text} />

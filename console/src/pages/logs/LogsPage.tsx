@@ -51,15 +51,15 @@ function Explorer() {
   const hasLines = Boolean(result.data?.length);
   return (
     <>
-      <FilterChips />
+      <div class="row">
+        <Tabs tabs={TABS} />
+        <FilterChips />
+      </div>
       <div class="split">
         {hasLines && <Fields query={query} lines={result.data ?? []} />}
         <div class="stack">
           {hasLines && tab !== "live" && <Histogram query={query} />}
           <section class="panel" aria-label={TABS[tab]}>
-            <header>
-              <Tabs tabs={TABS} />
-            </header>
             {tab === "lines" && <Result of={result}>{(lines) => <Lines lines={lines} limit={limit} />}</Result>}
             {tab === "patterns" && <Patterns query={query} />}
             {/* A browser hides why a WebSocket was refused, so the search reports errors for the tail. */}

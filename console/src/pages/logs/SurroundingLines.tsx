@@ -3,6 +3,7 @@ import { surroundingLines, type LogLine } from "../../api/logs";
 import { Select } from "../../components/controls";
 import { Dialog } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
+import { digest } from "../../model/line";
 import { buildLogQuery, encodeFilter, parseFilters, sourceFilters } from "../../model/logql";
 import { param, paramList, replaceParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
@@ -10,8 +11,8 @@ import { LogExcerpt } from "./LogExcerpt";
 
 const COUNTS = [20, 100, 500] as const;
 
-export function surroundingLink({ unixNano, fields }: LogLine): string {
-  return viewLink({ around: unixNano, source: sourceFilters(fields).map(encodeFilter) });
+export function surroundingLink({ unixNano, text, fields }: LogLine): string {
+  return viewLink({ around: unixNano, digest: digest(text), source: sourceFilters(fields).map(encodeFilter) });
 }
 
 export function SurroundingLines() {
@@ -34,22 +35,28 @@ function SurroundingDialog({ anchor }: { anchor: bigint }) {
     <Dialog
       title="Surrounding lines"
       actions={select}
-      onClose={() => replaceParams({ around: "", source: "", context: "" })}
+      onClose={() => replaceParams({ around: "", digest: "", source: "", context: "" })}
     >
-      <div class="scroll surrounding-lines" tabIndex={0}>
-        <Result of={result}>
-          {(lines) =>
-            lines.length > 0 ? (
-              <LogExcerpt lines={lines} anchor={anchor} linksToSpans />
-            ) : (
-              <Empty title="No lines within an hour" />
-            )
-          }
-        </Result>
+      <div class="scroll surrounding-lines" tabIndex={0} autofocus>
+        <Result of={result}>{(lines) => <Neighbourhood lines={lines} unixNano={anchor} count={count} />}</Result>
       </div>
       <p class="footnote">
         <code>{query}</code>
       </p>
     </Dialog>
+  );
+}
+
+function Neighbourhood({ lines, unixNano, count }: { lines: LogLine[]; unixNano: bigint; count: number }) {
+  const exact = lines.findIndex((line) => line.unixNano === unixNano && digest(line.text) === param("digest"));
+  // The text differs if the query has formatted the line.
+  const index = exact >= 0 ? exact : lines.findIndex((line) => line.unixNano === unixNano);
+  if (index < 0) return <Empty title="Cannot find the line">It may have expired.</Empty>;
+  return (
+    <LogExcerpt
+      lines={lines.slice(Math.max(0, index - count), index + count + 1)}
+      anchorId={lines[exact]?.id}
+      linksToSpans
+    />
   );
 }

@@ -23,7 +23,7 @@ export function FilterButtons({ field, value }: { field: string; value: string }
 
 export function FilterChips() {
   return (
-    <div class="row">
+    <>
       {currentFilters().map((filter) => (
         <Chip
           text={`${filter.field} ${filter.operator} ${quote(filter.value)}`}
@@ -31,7 +31,7 @@ export function FilterChips() {
         />
       ))}
       {param("pattern") && <Chip text={`pattern ${param("pattern")}`} onRemove={() => setParams({ pattern: "" })} />}
-    </div>
+    </>
   );
 }
 

@@ -19,21 +19,20 @@ export function useTail(query: string) {
   const [connection, setConnection] = useState<{ isOpen: boolean; failure?: string }>({ isOpen: false });
 
   useEffect(() => {
-    let resumeAt: bigint | undefined;
     let retryDelay = SECOND;
     let timer: number | undefined;
     let stop = connect();
 
     function connect() {
-      return tailLogs(query, resumeAt, LINES_MAX, {
+      let messages = 0;
+      return tailLogs(query, LINES_MAX, {
         onOpen() {
           retryDelay = SECOND;
           setConnection({ isOpen: true });
         },
         onLines(lines, hasGap) {
-          const [newest] = lines;
-          if (newest && newest.unixNano >= (resumeAt ?? 0n)) resumeAt = newest.unixNano + 1n;
-          setTail((tail) => prepend(tail, lines, hasGap));
+          const merge = messages++ === 0 ? restart : append;
+          setTail((tail) => merge(tail, lines, hasGap));
         },
         onClose(reason) {
           setConnection({ isOpen: false, failure: reason || "the connection failed" });
@@ -51,11 +50,19 @@ export function useTail(query: string) {
   return { tail, ...connection };
 }
 
-function prepend(tail: Tail, lines: LogLine[], hasGap: boolean): Tail {
+/** The first message of a connection has the newest lines, some of which an earlier connection has delivered. */
+function restart(tail: Tail, lines: LogLine[], hasGap: boolean): Tail {
+  const identity = ({ unixNano, text }: LogLine) => `${unixNano} ${text}`;
+  const known = new Set(tail.lines.map(identity));
+  const unseen = lines.filter((line) => !known.has(identity(line)));
+  return append(tail, unseen, hasGap);
+}
+
+function append(tail: Tail, lines: LogLine[], hasGap: boolean): Tail {
   // The ids of different messages can collide.
-  const numbered = lines.map((line, index) => ({ ...line, id: `${tail.received + index}` }));
+  const numbered = lines.map((line) => ({ ...line, id: `${line.id}-${tail.received}` }));
   return {
-    lines: [...numbered, ...tail.lines].slice(0, LINES_MAX),
+    lines: [...numbered, ...tail.lines].sort((a, b) => Number(b.unixNano - a.unixNano)).slice(0, LINES_MAX),
     received: tail.received + lines.length,
     hasGap: tail.hasGap || hasGap,
   };

@@ -1,6 +1,6 @@
 // The filters and columns of the Logs page, which live in the URL.
-import { addFilter, buildLogQuery, encodeFilter, parseFilters, type Filter } from "../../model/logql";
-import { param, paramList, setParams } from "../../state/router";
+import { addFilter, ALL_LOGS, buildLogQuery, encodeFilter, parseFilters, type Filter } from "../../model/logql";
+import { param, paramList, setParams, viewLink } from "../../state/router";
 
 export function currentFilters(): Filter[] {
   return parseFilters(paramList("filter"));
@@ -16,11 +16,17 @@ export function currentQuery(): string {
 }
 
 export function applyFilter(filter: Filter) {
-  setParams({ filter: addFilter(currentFilters(), filter).map(encodeFilter), line: "" });
+  setParams({ filter: addFilter(currentFilters(), filter).map(encodeFilter) });
 }
 
 export function removeFilter(filter: Filter) {
   setParams({ filter: paramList("filter").filter((text) => text !== encodeFilter(filter)) });
+}
+
+/** Links to the view with a parser stage added, unless the query already has it. */
+export function parserLink(parser: string): string | undefined {
+  const query = param("q") || ALL_LOGS;
+  return query.includes(`| ${parser}`) ? undefined : viewLink({ q: `${query} | ${parser}` });
 }
 
 export function currentColumns(): string[] {

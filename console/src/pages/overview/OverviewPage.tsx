@@ -12,12 +12,11 @@ import { ActiveSeries, LogArrivals, POLL_INTERVAL, RECENT, RECENT_RANGE, SpanArr
 import { SendPanel } from "./SendPanel";
 
 export function OverviewPage() {
-  const anomalies = useQuery(sliding(RECENT, findAnomalies), MINUTE);
   const statistics = useQuery(sliding(RECENT, serviceStatistics), POLL_INTERVAL);
   const link = (service?: string) => pageLink("services", { service, range: RECENT_RANGE });
   return (
     <Page title="Overview" actions={<span class="muted">Last 15 minutes, updated automatically</span>}>
-      <Result of={anomalies}>{(data) => <AnomalySummary anomalies={data} />}</Result>
+      <AnomalyBanner />
       <div class="columns">
         <SpanArrivals />
         <LogArrivals />
@@ -41,13 +40,16 @@ export function OverviewPage() {
   );
 }
 
+function AnomalyBanner() {
+  const result = useQuery(sliding(RECENT, findAnomalies), MINUTE);
+  // A new installation has nothing to compare with, which does not deserve a warning on the start page.
+  if (result.data?.baseline.traces === 0 && !result.data.is_anomalous) return null;
+  return <Result of={result}>{(anomalies) => <AnomalySummary anomalies={anomalies} />}</Result>;
+}
+
 function AnomalySummary({ anomalies }: { anomalies: Anomalies }) {
   const suspect = likelyCause(anomalies);
-  if (!suspect) {
-    return anomalies.baseline.traces > 0 ? (
-      <Notice tone="good">No anomalies, compared with the hour before.</Notice>
-    ) : null;
-  }
+  if (!suspect) return <Notice tone="good">No anomalies, compared with the hour before.</Notice>;
   const [evidence] = suspect.evidence;
   return (
     <Notice tone="bad">

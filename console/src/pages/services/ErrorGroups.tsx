@@ -23,7 +23,7 @@ const COLUMNS: Column<ErrorGroup>[] = [
   numberColumn("Count", ({ count }) => count),
   {
     title: "Service",
-    cell: ({ service }) => service && <a href={serviceLink(service)}>{service}</a>,
+    cell: ({ service }) => (service ? <a href={serviceLink(service)}>{service}</a> : "(unnamed)"),
     order: ({ service }) => service,
   },
   { title: "Source", cell: ({ source }) => <Badge>{source}</Badge> },
@@ -32,7 +32,7 @@ const COLUMNS: Column<ErrorGroup>[] = [
     kind: "wide",
     cell: ({ exception_type: type, pattern, message }) => (
       <span title={message}>
-        {type && <strong>{type} </strong>}
+        {type && <strong>{type}: </strong>}
         <PatternText pattern={pattern} />
       </span>
     ),

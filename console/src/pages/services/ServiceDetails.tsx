@@ -1,14 +1,14 @@
 // The requests, operations and neighbours of one service.
-import { requestHistory } from "../../api/history";
+import { requestHistory, versionHistory } from "../../api/history";
 import { serviceStatistics, type SpanStatistics } from "../../api/services";
 import { Chart } from "../../components/chart/Chart";
 import { Stats } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
 import { formatCount, formatDuration, formatRate, optional } from "../../model/format";
-import { BLUE, paletteColor, RED, type Plot } from "../../model/plots";
+import { AMBER, BLUE, RED, TEAL, type Plot } from "../../model/plots";
 import { timestamps, type Matrix, type Series } from "../../model/series";
-import { SECOND } from "../../model/time";
+import { DAY, SECOND } from "../../model/time";
 import { range } from "../../state/range";
 import { useQuery } from "../../state/useQuery";
 import { ServiceMap } from "./ServiceMap";
@@ -27,6 +27,7 @@ export function ServiceDetails({ service }: { service: string }) {
           <div class="stack">
             <Totals requests={found.requests} />
             <History service={service} />
+            <Versions service={service} />
             <Panel title="Operations">
               <OperationTable service={found} />
             </Panel>
@@ -76,6 +77,19 @@ function History({ service }: { service: string }) {
   );
 }
 
+/** Appears if several versions ran. It scans spans, so long ranges omit it. */
+function Versions({ service }: { service: string }) {
+  const result = useQuery(
+    range.value.end - range.value.start <= DAY ? versionHistory(service, range.value) : undefined,
+  );
+  if (!result.data || result.data.series.length < 2) return null;
+  return (
+    <Panel title="Versions" note="Spans by service.version">
+      <Result of={result}>{(matrix) => <Chart label="Spans by version" matrix={matrix} height={90} bars />}</Result>
+    </Panel>
+  );
+}
+
 function RateChart({ name, color, matrix }: { name: string; color: string; matrix: Matrix }) {
   // An interval without requests has no sample.
   const values = timestamps(matrix.grid).map((_, index) => matrix.series[0]?.values[index] ?? 0);
@@ -93,7 +107,7 @@ function RateChart({ name, color, matrix }: { name: string; color: string; matri
 function plotsByQuantile(series: Series[]): Plot[] {
   return series.map(({ labels, values }, index) => ({
     name: `p${Math.round(Number(labels.p) * 100)}`,
-    color: paletteColor(index),
+    color: [BLUE, TEAL][index] ?? AMBER,
     values,
   }));
 }

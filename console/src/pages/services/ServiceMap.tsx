@@ -1,21 +1,27 @@
 // Draws the calls between services.
-import { useMemo } from "preact/hooks";
+import { useMemo, useRef } from "preact/hooks";
 import type { Dependency, Service, SpanStatistics } from "../../api/services";
+import { Toggle } from "../../components/controls";
 import { Panel } from "../../components/layout";
+import { useSize } from "../../components/useSize";
 import { formatCount, formatDuration, formatPercent, formatRate, optional, plural } from "../../model/format";
 import { serviceLink } from "../../state/links";
-import { layOut, NODE_SIZE, type ServiceGraph } from "./graph";
+import { param, replaceParams } from "../../state/router";
+import { layOut, type ServiceGraph } from "./graph";
 import { errorRatio, isFailing } from "./health";
 
 /** A larger map is unreadable, and its layout blocks the page. */
-const SERVICES_MAX = 40;
+const SERVICES_MAX = 80;
 const DEPENDENCIES_MAX = 80;
+
+/** The share of the window's height that a fitted map can take. */
+const HEIGHT_SHARE_MAX = 0.78;
 
 /** The caller that the API reports for requests without a parent span. */
 const USER = "user";
 
 export function ServiceMap({ services, dependencies }: { services: Service[]; dependencies: Dependency[] }) {
-  const { width, height, nodes, edges } = useMemo(() => {
+  const { width, height, isCompact, nodes, edges } = useMemo(() => {
     const busiest = new Set(dependencies.toSorted((a, b) => b.calls - a.calls).slice(0, DEPENDENCIES_MAX));
     const names = services.slice(0, SERVICES_MAX).map(({ name }) => name);
     return layOut(
@@ -23,14 +29,28 @@ export function ServiceMap({ services, dependencies }: { services: Service[]; de
       dependencies.filter((dependency) => busiest.has(dependency)),
     );
   }, [services, dependencies]);
+  const frame = useRef<HTMLDivElement>(null);
+  const fit = Math.min(1, useSize(frame).width / width, (HEIGHT_SHARE_MAX * innerHeight) / height);
+  const isActualSize = param("map") === "actual";
   const isTruncated = services.length > SERVICES_MAX || dependencies.length > DEPENDENCIES_MAX;
   return (
     <Panel
       title="Service map"
+      actions={
+        fit < 1 && (
+          <Toggle isOn={isActualSize} onChange={(isOn) => replaceParams({ map: isOn ? "actual" : "" })}>
+            Actual size
+          </Toggle>
+        )
+      }
       note={isTruncated ? "Only the busiest services and calls are shown." : "Red marks at least 1% errors."}
     >
-      <div class="scroll">
-        <div class="service-map" style={{ width: `${width}px`, height: `${height}px` }}>
+      <div ref={frame} class="scroll">
+        <div
+          class="service-map"
+          data-compact={isCompact}
+          style={{ zoom: isActualSize ? 1 : fit, width: `${width}px`, height: `${height}px` }}
+        >
           <svg width={width} height={height}>
             <marker
               id="arrow"
@@ -47,8 +67,8 @@ export function ServiceMap({ services, dependencies }: { services: Service[]; de
               <Edge {...edge} />
             ))}
           </svg>
-          {nodes.map(({ name, x, y }) => (
-            <Node name={name} x={x} y={y} requests={services.find((service) => service.name === name)?.requests} />
+          {nodes.map((node) => (
+            <Node {...node} requests={services.find((service) => service.name === node.name)?.requests} />
           ))}
         </div>
       </div>
@@ -68,8 +88,8 @@ function Edge({ dependency: { client, server, calls, errors, rate }, path, label
   );
 }
 
-function Node({ name, x, y, requests }: ServiceGraph["nodes"][number] & { requests?: SpanStatistics }) {
-  const style = { left: `${x}px`, top: `${y}px`, width: `${NODE_SIZE.width}px`, height: `${NODE_SIZE.height}px` };
+function Node({ name, x, y, width, height, requests }: ServiceGraph["nodes"][number] & { requests?: SpanStatistics }) {
+  const style = { left: `${x}px`, top: `${y}px`, width: `${width}px`, height: `${height}px` };
   if (name === USER && !requests)
     return (
       <span class="map-node external" style={style}>

@@ -1,13 +1,16 @@
 // Rate, errors and duration by service or by operation.
 import type { Operation, Service, SpanStatistics } from "../../api/services";
+import { Meter } from "../../components/display";
 import { numberColumn, Table, type Column } from "../../components/Table";
 import { formatDuration, formatPercent, formatRate } from "../../model/format";
 import { traceSearchLink } from "../../state/links";
 import { errorRatio, isFailing } from "./health";
 
-function statisticsColumns<Row>(of: (row: Row) => SpanStatistics): Column<Row>[] {
+function statisticsColumns<Row>(rows: Row[], of: (row: Row) => SpanStatistics): Column<Row>[] {
+  const rate = (row: Row) => of(row).rate;
+  const peak = Math.max(...rows.map(rate));
   return [
-    numberColumn("Rate", (row) => of(row).rate, formatRate),
+    { ...numberColumn("Rate", rate), cell: (row) => <Meter share={rate(row) / peak}>{formatRate(rate(row))}</Meter> },
     { ...numberColumn("Errors", (row) => errorRatio(of(row))), cell: (row) => <ErrorRatio of={of(row)} /> },
     numberColumn("p50", (row) => of(row).latency?.p50_ms, formatDuration),
     numberColumn("p95", (row) => of(row).latency?.p95_ms, formatDuration),
@@ -33,7 +36,7 @@ export function ServiceTable({ services, link, pageSize }: ServiceTableProps) {
       cell: ({ name }) => (name ? <a href={link(name)}>{name}</a> : "(unnamed)"),
       order: ({ name }) => name,
     },
-    ...statisticsColumns((service: Service) => service.requests),
+    ...statisticsColumns(services, (service) => service.requests),
     numberColumn("Error logs", (service) => service.error_logs),
   ];
   return <Table name="Services" columns={columns} rows={services} pageSize={pageSize} />;
@@ -46,7 +49,7 @@ export function OperationTable({ service }: { service: Service }) {
   const columns: Column<Operation>[] = [
     { title: "Operation", kind: "wide", cell: link, order: ({ name }) => name },
     { title: "Kind", cell: ({ kind }) => <span class="muted">{kind}</span>, order: ({ kind }) => kind },
-    ...statisticsColumns((operation: Operation) => operation),
+    ...statisticsColumns(service.operations, (operation) => operation),
   ];
   return <Table name="Operations" columns={columns} rows={service.operations} />;
 }

@@ -5,6 +5,7 @@ import { buildLogQuery, equals } from "../../model/logql";
 import type { Labels } from "../../model/series";
 import { encodeRange, MINUTE, widen, type TimeRange } from "../../model/time";
 import { logsLink } from "../../state/links";
+import { viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { LogExcerpt } from "../logs/LogExcerpt";
 
@@ -21,7 +22,10 @@ export function TraceLogs({ ids, range }: { ids: Labels; range: TimeRange }) {
     <Result of={result}>
       {(lines) =>
         lines.length === 0 ? (
-          <p class="footnote">No log record has the id of this {ids.span_id ? "span" : "trace"}.</p>
+          <p class="footnote">
+            No log record has the id of this {ids.span_id ? "span" : "trace"}.
+            {ids.span_id && <a href={viewLink({ tab: "logs" })}>All logs of the trace</a>}
+          </p>
         ) : (
           <>
             <LogExcerpt lines={lines} linksToSpans={!ids.span_id} />
