@@ -1,0 +1,63 @@
+// Tests the span tree, especially with malformed traces.
+import { expect, test } from "@playwright/test";
+import type { Span } from "../../api/traces";
+import { buildTree, failureOrigins, matchesText, visibleRows, type SpanNode } from "./tree";
+
+function span(id: string, parent: string | null = null, fields: Partial<Span> = {}): Span {
+  return {
+    trace_id: "1",
+    span_id: id,
+    parent_span_id: parent,
+    service: "web",
+    name: id,
+    kind: "server",
+    start: "2026-01-01T00:00:00Z",
+    duration_ms: 1,
+    status: "unset",
+    status_message: "",
+    attributes: {},
+    resource: {},
+    events: [],
+    ...fields,
+  };
+}
+
+/** Writes a dot for each level of depth. */
+const outline = (nodes: SpanNode[]) => nodes.map(({ depth, key }) => ".".repeat(depth) + key).join(" ");
+
+test("a child follows its parent, even if its clock is behind", () => {
+  const tree = buildTree([span("b", "a"), span("a", null, { start: "2026-01-01T00:00:00.000250Z" })]);
+  expect(outline(tree.nodes)).toBe("a .b");
+  expect(tree.durationMs).toBe(1.25);
+});
+
+test("orphans, cycles and shared ids each appear once", () => {
+  expect(outline(buildTree([span("a", "absent"), span("b", "b")]).nodes)).toBe("a b");
+  expect(outline(buildTree([span("a", "b"), span("b", "a")]).nodes)).toBe("a .b");
+  expect(outline(buildTree([span("a"), span("a"), span("b", "a")]).nodes)).toBe("a a-1 .b");
+});
+
+test("depth is not limited by the call stack", () => {
+  const { nodes } = buildTree(Array.from({ length: 30_000 }, (_, index) => span(`${index + 1}`, `${index}`)));
+  expect(visibleRows(nodes, new Set(), new Set(nodes.slice(-1))).length).toBe(30_000);
+});
+
+test("collapsing hides descendants, and filtering keeps ancestors", () => {
+  const { nodes } = buildTree([span("a"), span("b", "a"), span("c", "b"), span("d", "a"), span("e", "d")]);
+  expect(outline(visibleRows(nodes, new Set(["b"])))).toBe("a .b .d ..e");
+  expect(outline(visibleRows(nodes, new Set(), new Set(nodes.slice(-1))))).toBe("a .d ..e");
+});
+
+test("every word of a filter must match", () => {
+  const request = span("a", null, { attributes: { code: 503 } });
+  expect(["WEB code=503", "web code=200"].map((words) => matchesText(request, words))).toEqual([true, false]);
+});
+
+test("a propagated failure is not an origin", () => {
+  const { nodes } = buildTree([
+    span("a", null, { status: "error" }),
+    span("b", "a", { status: "error" }),
+    span("c", "b"),
+  ]);
+  expect(outline(failureOrigins(nodes))).toBe(".b");
+});

@@ -1,0 +1,58 @@
+// The investigation of the incident in `oteld dev --demo`.
+import { expect, test } from "./harness/fixtures";
+import { Oteld } from "./harness/oteld";
+import { button, editor, expectAccessible, heading, link, loaded, messages, panel, rows, select } from "./harness/page";
+
+let demo: Oteld;
+
+test.beforeAll(async () => {
+  demo = await Oteld.create("demo");
+  await demo.runDemo();
+});
+
+test.afterAll(() => demo.dispose());
+
+test("the cause of the incident is three clicks from the overview", async ({ page }) => {
+  await page.goto(demo.ui());
+  await expect(page.getByText("The likely cause is in payment")).toBeVisible();
+
+  await link(page, "Show the evidence").click();
+  await expect(panel(page, "payment")).toContainText("Likely cause");
+  await expect(panel(page, "payment")).toContainText("connection pool exhausted");
+  await expectAccessible(page);
+
+  await link(rows(page, "Evidence for payment").filter({ hasText: "More failures" }).first(), "Trace").click();
+  await expect(panel(page, "Summary")).toContainText("connection pool exhausted: all 5 connections");
+
+  await link(page, "payment: acquire connection").click();
+  await expect(panel(page, "Span")).toContainText("PoolTimeoutError");
+  await expect(panel(page, "Span")).toContainText(/service.version\s*1\.5\.0/);
+});
+
+test("evidence depends on the baseline, and leads to logs", async ({ page }) => {
+  await page.goto(demo.ui("services?tab=anomalies&baseline=7d&range=15m"));
+  await expect(page.getByText("The baseline has no traces to compare")).toBeVisible();
+  await select(page, "Baseline").selectOption("The hour before");
+  await expect(page.getByText("Anomaly detected")).toBeVisible();
+  await link(panel(page, "payment"), "Logs").first().click();
+  await expect(messages(page).first()).toContainText("connection pool exhausted");
+});
+
+test("a service shows its deployment, and its exemplars lead to traces", async ({ page }) => {
+  await page.goto(demo.ui("services?service=payment&range=30m"));
+  await expect(panel(page, "Versions").getByRole("button")).toHaveText(["1.4.2", "1.5.0"]);
+  await link(page.getByRole("main"), "Metrics").click();
+  await link(page, "http_server_request_duration_seconds").click();
+  await expect(editor(page)).toContainText('_bucket{service_name="payment"}');
+  await expect(rows(page, "Exemplars")).toHaveCount(5);
+  await expectAccessible(page);
+
+  // Markers can overlap, and the last one is on top.
+  await page.locator(".exemplar").last().click();
+  await expect(heading(page)).toHaveText("frontend: POST /checkout");
+  await page.goBack();
+  await expect(page.locator(".exemplar").first()).toBeVisible();
+  await loaded(page);
+  await button(page, "Exemplars").click();
+  await expect(page.locator(".exemplar")).toHaveCount(0);
+});

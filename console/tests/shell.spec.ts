@@ -1,0 +1,86 @@
+// Behaviour that all pages share: keyboard, themes, time ranges, loading and empty states, and narrow windows.
+import { DAY } from "../src/model/time";
+import { expect, test } from "./harness/fixtures";
+import { button, editor, expectAccessible, heading, link, loaded, messages, submit } from "./harness/page";
+import { CHECKOUT, traceId } from "./harness/telemetry";
+
+test("the keyboard reaches every page, the search and a line's fields", async ({ page, open, send }) => {
+  await send.logs([{ text: "got one" }, { text: "got two" }, { text: "other" }]);
+  await open("nowhere");
+  await expect(heading(page)).toHaveText("Page not found");
+  await page.keyboard.press("?");
+  await expect(page.getByRole("dialog")).toContainText("Go to Logs");
+  await page.keyboard.press("Escape");
+  await expect(page.locator("dialog")).toHaveCount(0);
+  for (const title of ["Overview", "Traces", "Metrics", "Services", "Cluster", "Logs"]) {
+    await page.keyboard.type(`g${title.charAt(0).toLowerCase()}`);
+    await expect(page).toHaveTitle(`${title} · oteld`);
+  }
+  await page.keyboard.type("/got\n");
+  await expect(messages(page)).toHaveCount(2);
+  await expect(editor(page)).toBeVisible();
+  await page.keyboard.press("Tab");
+  await expect(editor(page)).toBeFocused();
+  await page.keyboard.press("Tab");
+  await expect(button(page, "Run")).toBeFocused();
+
+  await page.locator(".log-row button").first().press("ArrowDown");
+  await page.keyboard.press("Enter");
+  await expect(page.locator(".log-details pre")).toHaveText("got one");
+  await page.keyboard.press("Tab");
+  await expect(link(page, "Surrounding lines")).toBeFocused();
+});
+
+test("the selected theme overrides the system's and persists", async ({ page, open }) => {
+  await open("logs");
+  await button(page, "Dark theme").click();
+  await page.reload();
+  await expect(page.locator("html")).toHaveCSS("color-scheme", "dark");
+});
+
+test("an empty page offers a longer range, which other pages keep", async ({ page, open, send }) => {
+  await send.logs([{ text: "old", at: -2 * DAY }]);
+  await open("logs", { range: "nonsense" });
+  await link(page, "Search the last 7 days").click();
+  await expect(messages(page)).toHaveText(["old"]);
+  const empty = { Traces: "No traces match", Metrics: "No metrics match", Services: "No service sent spans" };
+  for (const [title, text] of Object.entries(empty)) {
+    await link(page, title).click();
+    await expect(page.getByText(text)).toBeVisible();
+    await expect(button(page, "Last 7 days")).toBeVisible();
+  }
+});
+
+test("a custom range is entered in local time, and links have it in UTC", async ({ page, open }) => {
+  await open("logs");
+  await button(page, "Last hour").click();
+  await expectAccessible(page);
+  await page.getByLabel("To", { exact: true }).fill("2026-01-02T13:00");
+  await expect(button(page, "Apply")).toBeDisabled();
+  await submit(page.getByLabel("From"), "2026-01-02T12:00");
+  await expect(page).toHaveURL((url) => url.searchParams.get("range") === "2026-01-02T06:30:00Z/2026-01-02T07:30:00Z");
+  await expect(page.getByTitle("Time range")).toHaveText("2026-01-02 12:00:00 – 2026-01-02 13:00:00");
+});
+
+test("a slow query shows a placeholder, and the next query cancels it", async ({ page, open, send }) => {
+  await send.logs([{ text: "slow" }, { text: "fast" }]);
+  const slowQuery = /query_range.*slow/;
+  await page.route(slowQuery, () => {});
+  await Promise.all([page.waitForRequest(slowQuery), open("logs", { text: "slow" })]);
+  await expect(page.getByRole("status", { name: "Loading" })).toBeVisible();
+  const cancelled = page.waitForEvent("requestfailed", (request) => slowQuery.test(request.url()));
+  await submit(page.getByRole("searchbox"), "fast");
+  await cancelled;
+  await expect(messages(page)).toHaveText(["fast"]);
+});
+
+test("no page is wider than a narrow window", async ({ page, open, send }) => {
+  await send.trace(1, CHECKOUT);
+  await send.logs([{ text: "long ".repeat(200) }]);
+  await page.setViewportSize({ width: 400, height: 800 });
+  for (const view of ["", "logs", "traces", `traces/${traceId(1)}`, "metrics", "services", "cluster"]) {
+    await open(view);
+    await loaded(page);
+    await expect(page.getByRole("main"), view).toHaveJSProperty("scrollWidth", 400);
+  }
+});
