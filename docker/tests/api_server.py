@@ -43,9 +43,10 @@ def start(servers):
         openssl genrsa -out accounts.key 2048""")
     servers.start("etcd", f"""etcd --data-dir etcd --unsafe-no-fsync --listen-peer-urls http://127.0.0.1:{peer_port}
         --listen-client-urls {etcd} --advertise-client-urls {etcd}""")
+    # The watch cache needs progress notifications that this version of etcd does not send reliably.
     servers.start("apiserver", f"""kube-apiserver --etcd-servers {etcd} --bind-address 127.0.0.1 --secure-port {port}
         --advertise-address 127.0.0.1 --endpoint-reconciler-type none --service-cluster-ip-range {SERVICE_RANGE}
-        --tls-cert-file api/localhost/tls.crt --tls-private-key-file api/localhost/tls.key
+        --tls-cert-file api/localhost/tls.crt --tls-private-key-file api/localhost/tls.key --watch-cache=false
         --token-auth-file tokens.csv --authorization-mode RBAC --service-account-issuer https://localhost
         --service-account-key-file accounts.key --service-account-signing-key-file accounts.key
         --kubelet-preferred-address-types InternalIP --feature-gates PodTopologyLabelsAdmission=true""")

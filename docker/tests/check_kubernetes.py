@@ -182,7 +182,7 @@ def storage_pods_receive_the_bucket_settings():
     find_node = "grep -lsz ^AWS_ACCESS_KEY_ID=test-id $(pgrep -x oteld | sed 's|.*|/proc/&/environ|') | head -1"
     process = Path(wait_for("a node with the credentials", lambda: run(find_node))).parent
     assert "s3://telemetry/oteld" in (process / "root/etc/oteld/config/oteld.yaml").read_text()
-    wait_for("readiness", lambda: run(f"{KUBECTL} exec oteld-storage-2 -- oteld health"))
+    wait_for("readiness", lambda: attempt(f"{KUBECTL} exec oteld-storage-2 -- oteld health").returncode == 0)
 
 
 def storage_spreads_over_zones_and_machines():
