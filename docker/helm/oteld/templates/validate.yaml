@@ -1,5 +1,12 @@
 {{- /* Rejects combinations of values that the schema cannot express, and upgrades that would damage the cluster. */}}
 
+{{- /* Converts a Kubernetes quantity to bytes. The result is 0 if it is absent or has an unusual suffix. */}}
+{{- define "oteld.bytes" }}
+  {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+  {{- $suffix := regexFind "[A-Za-z]*$" (toString .) }}
+  {{- mulf (trimSuffix $suffix (toString .)) (get $units $suffix) | int64 }}
+{{- end }}
+
 {{- if not .Values.image.repository }}
   {{- fail "image.repository is required: build docker/Dockerfile and push it (docs/guides/kubernetes.md)" }}
 {{- end }}
@@ -17,6 +24,19 @@
   {{- if lt $replicas (int $minimum) }}
     {{- fail (printf "storage.replicas must be at least cluster.%s (%v)" $key $minimum) }}
   {{- end }}
+{{- end }}
+{{- range $component, $minimum := dict "storage" "512Mi" "front" "256Mi" }}
+  {{- $own := get $.Values $component }}
+  {{- $limit := include "oteld.bytes" (($own.resources).limits).memory | int64 }}
+  {{- if and $limit (lt $limit (include "oteld.bytes" $minimum | int64)) }}
+    {{- fail (printf "%s.resources.limits.memory must be at least %s" $component $minimum) }}
+  {{- end }}
+  {{- if and $limit (lt $limit (include "oteld.bytes" (($own.resources).requests).memory | int64)) }}
+    {{- fail (printf "%s.resources.requests.memory exceeds the limit; lower it too" $component) }}
+  {{- end }}
+{{- end }}
+{{- range $key, $_ := pick ((.Values.config).tls | default dict) "client_ca_file" "public_cert_file" }}
+  {{- fail (printf "config.tls.%s is not supported, because the chart's hooks could not connect" $key) }}
 {{- end }}
 {{- with .Values.front.autoscaling }}
   {{- if and .enabled (gt (int .minReplicas) (int .maxReplicas)) }}
