@@ -119,7 +119,7 @@ test("a pattern leads to its lines", async ({ page, open }) => {
 });
 
 test("a long result says that it is cut, and older lines can be reached", async ({ page, open, send }) => {
-  await send.logs(Array.from({ length: 1000 }, (_, index) => ({ text: `line ${index}`, at: 100 + index * 100 })));
+  await send.logs(Array.from({ length: 1000 }, (_, index) => ({ text: `line ${index}`, at: 100 + index / 2 })));
   await open("logs");
   await expect(messages(page)).toHaveCount(200);
   await page.getByText("Show more").click();

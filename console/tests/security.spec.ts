@@ -43,13 +43,10 @@ test("a read token opens its tenant, but not the cluster, until it is revoked", 
   await page.goto(secured.ui("cluster"));
   await expect(page.getByRole("alert")).toContainText("needs the monitor scope");
 
-  // Leave the console, so that only the next visit meets the revocation.
-  await page.goto(secured.ui("assets/licenses.txt"));
+  await page.goto(secured.ui("logs?tab=live"));
+  await expect(messages(page)).toHaveCount(1);
+  await loaded(page);
   await secured.post("query", `/api/v1/admin/tokens/${id}/revoke`, {}, AS_ADMIN);
-  const status = async () =>
-    (await fetch(`${secured.url("query")}/spans`, { headers: { Authorization: `Bearer ${token}` } })).status;
-  await expect.poll(status).toBe(401);
-  await page.goto(secured.ui("logs"));
   await expect(heading(page)).toHaveText("Sign in to oteld");
   await expect(page.getByText("was revoked")).toBeVisible();
 });

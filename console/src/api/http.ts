@@ -6,6 +6,9 @@ import { signInPrompt, signOut, tenant, token } from "../state/credentials";
 
 export const ADMIN_API = "/api/v1/admin";
 
+/** The cheapest endpoint that needs credentials. */
+export const PROBE_PATH = "/api/v1/status/buildinfo";
+
 export interface Query<T> {
   /** Equal for equal requests. */
   key: string;
@@ -98,7 +101,7 @@ export function authorizedFetch(url: RequestInfo, init: RequestInit = {}): Promi
 
 /** Fails unless the server knows the token. Any scope will do. */
 export async function verifyToken(secret: string) {
-  const response = await send("/api/v1/status/buildinfo", { headers: { Authorization: `Bearer ${secret}` } });
+  const response = await send(PROBE_PATH, { headers: { Authorization: `Bearer ${secret}` } });
   if (response.status === 401 || response.status === 503) throw await readError(response);
 }
 

@@ -26,10 +26,10 @@ export function parseRange(text: string, now: number): TimeRange | undefined {
   return start >= 0 && start < end ? { start, end } : undefined;
 }
 
-/** The inverse of `parseRange`, widened to whole seconds. */
-export function encodeRange({ start, end }: TimeRange): string {
-  const seconds = [Math.floor(start / SECOND), Math.ceil(end / SECOND)];
-  return seconds.map((time) => rfc3339(time * SECOND).replace(".000", "")).join("/");
+/** The inverse of `parseRange`, widened to multiples of `precision`. */
+export function encodeRange({ start, end }: TimeRange, precision = SECOND): string {
+  const multiples = [Math.floor(start / precision), Math.ceil(end / precision)];
+  return multiples.map((multiple) => rfc3339(multiple * precision).replace(".000", "")).join("/");
 }
 
 export function endingAt(end: number, duration: number): TimeRange {

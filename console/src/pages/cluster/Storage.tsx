@@ -27,6 +27,12 @@ export function Storage({ isPartial }: { isPartial: boolean }) {
       <Result of={result}>
         {() => <Table name="Storage" columns={columns(local + tiered)} rows={rows} empty={empty} />}
       </Result>
+      {rows.length > 0 && (
+        <p class="footnote">
+          These figures count flushed segments, in two-hour windows; “Disk used” also includes the write-ahead log.
+          After a move, they are estimates until compaction.
+        </p>
+      )}
     </Panel>
   );
 }

@@ -86,7 +86,7 @@ function Histogram({ query }: { query: string }) {
 function Lines({ lines, limit }: { lines: LogLine[]; limit: number }) {
   const oldest = lines.at(-1);
   if (!oldest) return <EmptyRange title="No lines match" />;
-  const olderRange = encodeRange({ start: range.value.start, end: toMillis(oldest.unixNano) + 1 });
+  const olderRange = encodeRange({ start: range.value.start, end: Math.floor(toMillis(oldest.unixNano)) + 1 }, 1);
   return (
     <>
       <LogTable

@@ -17,11 +17,7 @@ const COLUMNS: Column<LogPattern>[] = [
   {
     title: "Pattern",
     kind: "wide",
-    cell: ({ pattern }) => (
-      <a class="plain" href={viewLink({ pattern, tab: "" })}>
-        <PatternText pattern={pattern} />
-      </a>
-    ),
+    cell: ({ pattern }) => <PatternLink pattern={pattern} />,
   },
 ];
 
@@ -31,5 +27,16 @@ export function Patterns({ query }: { query: string }) {
     <Result of={result}>
       {(rows) => <Table name="Patterns" columns={COLUMNS} rows={rows} empty={<EmptyRange title="No lines match" />} />}
     </Result>
+  );
+}
+
+function PatternLink({ pattern }: { pattern: string }) {
+  const text = <PatternText pattern={pattern} />;
+  // As a filter, a pattern without words would match nearly every line.
+  if (pattern.replaceAll("<_>", "").trim() === "") return text;
+  return (
+    <a class="plain" href={viewLink({ pattern, tab: "" })}>
+      {text}
+    </a>
   );
 }

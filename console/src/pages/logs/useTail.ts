@@ -1,7 +1,9 @@
 // Keeps the newest lines of a live tail, and reconnects when the connection ends.
 import { useEffect, useState } from "preact/hooks";
+import { get, PROBE_PATH } from "../../api/http";
 import { tailLogs, type LogLine } from "../../api/logs";
 import { SECOND } from "../../model/time";
+import { useQuery } from "../../state/useQuery";
 
 const LINES_MAX = 500;
 const RETRY_DELAY_MAX = 30 * SECOND;
@@ -17,6 +19,9 @@ export interface Tail {
 export function useTail(query: string) {
   const [tail, setTail] = useState<Tail>({ lines: [], received: 0, hasGap: false });
   const [connection, setConnection] = useState<{ isOpen: boolean; failure?: string }>({ isOpen: false });
+
+  // A WebSocket hides the status 401. An ordinary request leads to the sign-in form if the token has expired.
+  useQuery(connection.failure ? get(PROBE_PATH) : undefined, RETRY_DELAY_MAX);
 
   useEffect(() => {
     let retryDelay = SECOND;
