@@ -155,7 +155,7 @@ pub(super) async fn heartbeat(inner: Arc<Inner>) {
         let name = inner.my.name.clone();
         let time_unix_nano = inner.env.clock.now_unix_nanos();
         if inner.member().is_some_and(|member| member.is_leader()) {
-            inner.record_heartbeat(name, time_unix_nano);
+            inner.record_heartbeat(name, &inner.replica_bytes(), time_unix_nano);
             reset::announce_leader(&inner, time_unix_nano).await;
         } else {
             let ask = inner.call_leader(HEARTBEAT_TIMEOUT, true, |mut client| {
@@ -166,6 +166,7 @@ pub(super) async fn heartbeat(inner: Arc<Inner>) {
                     time_unix_nano,
                     heard_index,
                     cluster,
+                    replica: inner.replica_bytes(),
                     ..HeartbeatRequest::default()
                 };
                 async move {

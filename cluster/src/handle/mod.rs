@@ -380,8 +380,18 @@ impl Inner {
         cluster.map(|id| Bytes::copy_from_slice(&id.0.to_be_bytes())).unwrap_or_default()
     }
 
-    fn record_heartbeat(&self, name: String, time_unix_nano: u64) {
-        if self.state.borrow().node_by_name(&name).is_some() {
+    /// Returns the id of this node's store in wire format, or empty bytes if it has none.
+    fn replica_bytes(&self) -> Bytes {
+        self.my.replica.map(|id| Bytes::copy_from_slice(&id.0.to_be_bytes())).unwrap_or_default()
+    }
+
+    /// Ignores a node until it has registered its store. Otherwise the heartbeat of a wiped node would reactivate the
+    /// store that it lost, and shards without a quorum would appear to have one.
+    fn record_heartbeat(&self, name: String, replica: &[u8], time_unix_nano: u64) {
+        let is_registered = self.state.borrow().node_by_name(&name).is_some_and(|(_, node)| {
+            replica.is_empty() || node.replica.is_some_and(|id| id.0.to_be_bytes() == replica)
+        });
+        if is_registered {
             self.heartbeats.lock().insert(name, Heartbeat { at: Instant::now(), time_unix_nano });
         }
     }

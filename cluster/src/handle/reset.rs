@@ -176,6 +176,7 @@ pub(super) async fn announce_leader(inner: &Inner, time_unix_nano: u64) {
             time_unix_nano,
             heard_index: state.changed_at,
             leader_address: inner.my.address.clone(),
+            replica: inner.replica_bytes(),
             cluster: inner.cluster_bytes(),
         };
         async move {

@@ -198,7 +198,7 @@ impl Meta for MetaService {
         &self,
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatReply>, Status> {
-        let HeartbeatRequest { name, time_unix_nano, heard_index, leader_address, cluster } =
+        let HeartbeatRequest { name, time_unix_nano, heard_index, leader_address, cluster, replica } =
             request.into_inner();
         self.check_cluster(&cluster)?;
         let leads = self.inner.member().is_some_and(|member| member.is_leader());
@@ -207,7 +207,7 @@ impl Meta for MetaService {
             tracing::warn!(node = name, "a recovered meta group has superseded this member's; joining it");
             self.inner.request_reset(MemberReset::Rejoin);
         } else if leads && !other_leads {
-            self.inner.record_heartbeat(name, time_unix_nano);
+            self.inner.record_heartbeat(name, &replica, time_unix_nano);
             return Ok(Response::new(HeartbeatReply { not_leader: None }));
         }
         if other_leads && heard_index > self.inner.state.borrow().changed_at {

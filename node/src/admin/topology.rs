@@ -150,15 +150,7 @@ impl Gatherer {
             tries += 1;
             let Some(now) = now else {
                 let mut members = state.shard(lost.shard).into_iter().flat_map(|shard| &shard.entry.old);
-                if !members.any(|member| lost.lost.contains(member)) {
-                    return Ok(());
-                }
-                if tries == ACCEPT_TRIES {
-                    return committed;
-                }
-                // A wiped node may count as alive until it has registered its new store.
-                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-                continue;
+                return if members.any(|member| lost.lost.contains(member)) { committed } else { Ok(()) };
             };
             if tries == ACCEPT_TRIES || (&now.lost, &now.left) != (&lost.lost, &lost.left) {
                 return committed;

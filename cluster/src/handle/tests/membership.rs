@@ -1,5 +1,7 @@
 //! Tests nodes that join and leave a running cluster.
 
+use oteld_proto::meta::HeartbeatRequest;
+
 use super::*;
 use crate::state::{FEATURE_LEVEL, NodeState};
 
@@ -9,9 +11,12 @@ impl Process {
         self.run(async { drop(registration.wait_for(|now| now == expected).await.expect("is open")) });
     }
 
+    fn commit(&self, command: &Command) {
+        self.run(async { while self.handle.propose(command.clone()).await.is_err() {} });
+    }
+
     fn remove(&self, node: NodeId) {
-        let remove = Command::SetNodeState { node, expect: NodeState::Active, to: NodeState::Removed };
-        self.run(async { while self.handle.propose(remove.clone()).await.is_err() {} });
+        self.commit(&Command::SetNodeState { node, expect: NodeState::Active, to: NodeState::Removed });
     }
 }
 
@@ -87,4 +92,40 @@ fn a_silent_front_expires_and_a_running_one_registers_again() {
     let _ = leader.run(leader.handle.propose(remove));
     let state = leader.wait(|state| state.node_by_name("front").is_some_and(|(again, _)| again > id));
     assert!(!state.nodes.contains_key(&id), "records of fronts do not accumulate");
+}
+
+#[test]
+fn a_wiped_node_does_not_reactivate_the_store_that_it_lost() {
+    let places = [place("a", true)];
+    let leader = Process::start(&places[0], &options(&places));
+    leader.wait(|state| state.cluster.is_some());
+    // The leader reactivates nodes in this order, so the wiped one would be first.
+    let nodes = [("wiped", 1, 3_u128), ("intact", 2, 2)];
+    let [wiped, intact] = nodes.map(|(name, registered_store, _)| {
+        let register = Command::RegisterNode {
+            name: name.into(),
+            address: "127.0.0.1:1".into(),
+            roles: Roles { storage: true, ..Roles::default() },
+            zone: None,
+            replica: Some(ReplicaId(registered_store)),
+            feature_level: FEATURE_LEVEL,
+        };
+        leader.commit(&register);
+        let (node, _) = leader.wait(|state| state.node_by_name(name).is_some()).node_by_name(name).unwrap();
+        leader.commit(&Command::SetNodeState { node, expect: NodeState::Active, to: NodeState::Down });
+        node
+    });
+    leader.wait(|state| state.nodes[&intact].state == NodeState::Down);
+    let service = MetaService { inner: leader.handle.inner.clone() };
+    leader.run(async {
+        while leader.handle.state().nodes[&intact].state == NodeState::Down {
+            for (name, _, actual_store) in nodes {
+                let replica = Bytes::copy_from_slice(&actual_store.to_be_bytes());
+                let request = HeartbeatRequest { name: name.into(), replica, ..Default::default() };
+                service.heartbeat(tonic::Request::new(request)).await.unwrap();
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    });
+    assert_eq!(leader.handle.state().nodes[&wiped].state, NodeState::Down);
 }
