@@ -20,7 +20,6 @@ use tracing::{info, warn};
 use crate::cluster_view::ClusterView;
 use crate::read::analysis;
 use crate::read::leaf_client::ReadState;
-use crate::read::traces::MergedResult;
 use crate::write::{Ingest, WriteRequest};
 
 /// Size of a write, in bytes.
@@ -29,6 +28,7 @@ const WRITE_BYTES: usize = 2 << 20;
 /// Reads and writes the cluster's data on behalf of a background task.
 #[derive(Clone)]
 pub struct DataAccess {
+    /// Its queries must fail if the result is partial.
     pub read: ReadState,
     pub ingest: Arc<dyn Ingest>,
 }
@@ -42,7 +42,7 @@ impl DataAccess {
     where
         R: Request<Reply: Send + 'static> + 'static,
     {
-        require_complete(analysis::run(&self.read, tenant, request).await?)
+        Ok(analysis::run(&self.read, tenant, request).await?.value)
     }
 
     /// Writes rows, each with its size in bytes, in as many requests as they need.
@@ -79,14 +79,6 @@ impl DataAccess {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot write the {signal}: {error}"))
         };
         self.ingest.write(request).await.map(drop).map_err(failed)
-    }
-}
-
-/// Fails if a result may lack rows: data derived from it would be stored as complete.
-fn require_complete<T>(found: MergedResult<T>) -> Result<T, QueryError> {
-    match found.incomplete.is_empty() {
-        true => Ok(found.value),
-        false => Err(QueryError::new(QueryErrorKind::Unavailable, found.incomplete.join("; "))),
     }
 }
 

@@ -51,7 +51,7 @@ pub struct FanOut {
     local: Arc<OnceLock<StorageParts>>,
     limits: Limits,
     memory: Arc<QueryMemory>,
-    applies_quotas: bool,
+    is_internal: bool,
     suspects: Arc<Mutex<BTreeMap<NodeId, (Suspicion, Instant)>>>,
 }
 
@@ -125,19 +125,20 @@ impl FanOut {
             local,
             limits,
             memory,
-            applies_quotas: true,
+            is_internal: false,
             suspects: Arc::default(),
         }
     }
 
-    /// Returns a client for oteld's own queries, which a tenant's limits must not stall.
+    /// Returns a client for oteld's own queries. A tenant's limits do not apply, and a partial result is an error: data
+    /// derived from it would be stored as complete, and missing rows could fire or resolve an alert.
     #[must_use]
-    pub fn without_quotas(&self) -> Self {
-        FanOut { applies_quotas: false, ..self.clone() }
+    pub fn internal(&self) -> Self {
+        FanOut { is_internal: true, ..self.clone() }
     }
 
     fn memory_limit(&self, tenant: &Tenant) -> Option<u64> {
-        self.view.state().policies.quota(&tenant.0).query_memory_bytes.filter(|_| self.applies_quotas)
+        self.view.state().policies.quota(&tenant.0).query_memory_bytes.filter(|_| !self.is_internal)
     }
 
     /// Returns the memory pool for query results on this front node.
@@ -507,7 +508,7 @@ impl LeafClient for FanOut {
             );
         }
         record_warnings(&answer.incomplete);
-        Ok(answer)
+        if self.is_internal { answer.require_complete() } else { Ok(answer) }
     }
 }
 

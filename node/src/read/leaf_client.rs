@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::result_cache::ResultCache;
-use oteld_query::{LeafReply, LeafRequest, Limits, QueryError};
+use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
 
@@ -23,6 +23,17 @@ pub struct LeafResponses {
     pub bytes_scanned: u64,
     /// Memory reservation for the replies and the results derived from them; released on drop.
     pub budget: Arc<ScanBudget>,
+}
+
+impl LeafResponses {
+    /// Fails with [`QueryErrorKind::Unavailable`] if the result may be partial.
+    pub(super) fn require_complete(self) -> Result<Self, QueryError> {
+        if self.incomplete.is_empty() {
+            return Ok(self);
+        }
+        let message = format!("the result is partial: {}", self.incomplete.join("; "));
+        Err(QueryError::new(QueryErrorKind::Unavailable, message))
+    }
 }
 
 /// Consistency and timeout options of a query sent to storage nodes.

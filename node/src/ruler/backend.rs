@@ -3,54 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
-use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::promql::{Data, Labels, Plan, QueryOutput, Sample};
 use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
 use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
 use oteld_store::model::{RequestId, Tenant};
-use oteld_store::scan::ScanBudget;
 use tokio::time::timeout;
 
 use super::{Ruler, samples};
-use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
+use crate::read::leaf_client::{LeafOptions, LeafResponses};
 use crate::read::prometheus::query::execute;
 use crate::write::WriteRequest;
 
 const SAMPLES_PER_WRITE: usize = 5000;
-
-/// Turns partial results into errors. Missing rows could resolve an alert, fire one, or be recorded as a drop in traffic.
-pub(super) struct CompleteReads(pub Arc<dyn LeafClient>);
-
-#[async_trait]
-impl LeafClient for CompleteReads {
-    async fn query(
-        &self,
-        tenant: &Tenant,
-        request: LeafRequest,
-        options: LeafOptions,
-    ) -> Result<LeafResponses, QueryError> {
-        match self.0.query(tenant, request, options).await? {
-            responses if responses.incomplete.is_empty() => Ok(responses),
-            partial => Err(unavailable(format!("the result is partial: {}", partial.incomplete.join("; ")))),
-        }
-    }
-
-    fn budget(&self, tenant: &Tenant) -> Arc<ScanBudget> {
-        self.0.budget(tenant)
-    }
-
-    fn layout_start_unix_nano(&self, time_unix_nano: u64) -> u64 {
-        self.0.layout_start_unix_nano(time_unix_nano)
-    }
-
-    fn rollup_policy(&self, tenant: &Tenant) -> RollupPolicy {
-        self.0.rollup_policy(tenant)
-    }
-}
 
 pub(super) struct TenantBackend {
     pub ruler: Arc<Ruler>,

@@ -57,12 +57,11 @@ impl Ruler {
     pub fn new(
         config: &Config,
         view: ClusterView,
-        mut data: DataAccess,
+        data: DataAccess,
         receive: ReceiveState,
         readiness: watch::Receiver<Result<(), String>>,
     ) -> Result<Arc<Self>, ConfigError> {
         let (env, rules) = (data.read.env.clone(), &config.rules);
-        data.read.leaf_client = Arc::new(backend::CompleteReads(data.read.leaf_client));
         Ok(Arc::new(Ruler {
             node_name: config.node.name.clone(),
             started_at_ms: (env.clock.now_unix_nanos() / 1_000_000) as i64,

@@ -112,7 +112,7 @@ impl Front {
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
         let data = DataAccess {
-            read: ReadState { leaf_client: Arc::new(fan_out.without_quotas()), ..read.clone() },
+            read: ReadState { leaf_client: Arc::new(fan_out.internal()), ..read.clone() },
             ingest,
         };
         let ruler = Ruler::new(config, view.clone(), data.clone(), receive.clone(), readiness)?;

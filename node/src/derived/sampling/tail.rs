@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::SamplingTasks;
-use crate::derived::{FailureLog, require_complete, splits};
+use crate::derived::{FailureLog, splits};
 use crate::read::traces;
 
 /// The longest wait for late spans to stop arriving, and the longest backoff after a failure, in rounds.
@@ -156,13 +156,10 @@ impl SamplingTasks {
             let (is_divisible, middle) = (traces.len() > 1, time.start.midpoint(time.end));
             if !is_divisible || traces.iter().map(|(_, spans)| u64::from(*spans)).sum::<u64>() <= READ_SPANS {
                 let ids = traces.iter().map(|(id, _)| *id).collect();
-                match traces::by_id(&self.data.read, tenant, ids, time.clone())
-                    .await
-                    .and_then(require_complete)
-                {
+                match traces::by_id(&self.data.read, tenant, ids, time.clone()).await {
                     Err(error) if error.kind == QueryErrorKind::Limit && middle > time.start => {}
                     found => {
-                        let mut spans = Vec::from_iter(found?.into_values().flatten());
+                        let mut spans = Vec::from_iter(found?.value.into_values().flatten());
                         spans.retain(|row| time.contains(&row.span.start_time_unix_nano));
                         self.write_spans(&sampled_tenant(tenant), spans).await?;
                         continue;
