@@ -11,6 +11,7 @@ pub mod tempo;
 pub mod api;
 pub(crate) mod analysis;
 mod result_cache;
+pub(crate) mod logs;
 pub(crate) mod traces;
 mod trace_proto;
 mod trace_json;

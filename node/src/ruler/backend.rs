@@ -7,13 +7,14 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Data, Labels, Plan, QueryOutput, Sample};
-use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
+use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
 use oteld_store::model::{RequestId, Tenant};
 use tokio::time::timeout;
 
 use super::{Ruler, samples};
-use crate::read::leaf_client::{LeafOptions, LeafResponses};
+use crate::read::leaf_client::LeafOptions;
+use crate::read::logs::{LogReplies, query_leaves};
 use crate::read::prometheus::query::execute;
 use crate::write::WriteRequest;
 
@@ -78,24 +79,9 @@ impl TenantBackend {
         let kind = QueryTime::Instant { time_unix_nano };
         let parameters = QueryParameters { kind, limit: 1, direction: Direction::Backward };
         let plan = self.compute(move || logql::plan(&text, parameters, &limits)).await?;
-        let LeafResponses { replies, budget, .. } = match plan.request() {
-            Some(mut request) => {
-                request.bind_now(time_unix_nano);
-                read.leaf_client
-                    .query(&self.tenant, LeafRequest::Log(request), LeafOptions::default())
-                    .await?
-            }
-            None => {
-                LeafResponses { budget: read.leaf_client.budget(&self.tenant), ..LeafResponses::default() }
-            }
-        };
-        let replies = replies.into_iter().map(|reply| match reply {
-            LeafReply::Log(reply) => Ok(reply),
-            _ => {
-                Err(QueryError::new(QueryErrorKind::Internal, "a storage node returned the wrong reply type"))
-            }
-        });
-        let (replies, limits) = (replies.collect::<Result<_, _>>()?, read.limits.clone());
+        let LogReplies { replies, budget, .. } =
+            query_leaves(read, &self.tenant, plan.request(), time_unix_nano).await?;
+        let limits = read.limits.clone();
         let finish = move || match plan.finish(replies, &limits, &budget)? {
             QueryResult::Vector { samples, .. } => Ok(samples
                 .into_iter()

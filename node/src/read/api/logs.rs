@@ -2,12 +2,11 @@
 
 use oteld_client::data::{LogParameters, LogRecord, Logs};
 use oteld_query::logql::{self, Direction, Entry, QueryParameters, QueryResult, QueryTime};
-use oteld_query::regexp;
-use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
+use oteld_query::{QueryError, regexp};
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, invalid, quoted};
-use crate::read::leaf_client::{LeafOptions, LeafResponses};
+use crate::read::logs::{LogReplies, query_leaves, wrong_reply};
 use crate::read::traces::trace_id;
 
 const DEFAULT_LIMIT: usize = 100;
@@ -22,18 +21,12 @@ pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<LogParame
     };
     let (text, limits) = (query_text(&parameters)?, state.limits.clone());
     let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
-    let request = LeafRequest::Log(plan.request().expect("a log query reads rows"));
-    let LeafResponses { replies, incomplete, budget, .. } =
-        state.leaf_client.query(&context.tenant, request, LeafOptions::default()).await?;
+    let LogReplies { replies, incomplete, budget, .. } =
+        query_leaves(state, &context.tenant, plan.request(), state.env.clock.now_unix_nanos()).await?;
     let limits = state.limits.clone();
     let render = move || {
-        let wrong = || {
-            QueryError::new(QueryErrorKind::Internal, "a storage node returned the wrong reply type for logs")
-        };
-        let unwrap = |reply| if let LeafReply::Log(reply) = reply { Ok(reply) } else { Err(wrong()) };
-        let replies = replies.into_iter().map(unwrap).collect::<Result<_, _>>()?;
         let QueryResult::Entries(entries) = plan.finish(replies, &limits, &budget)? else {
-            return Err(wrong());
+            return Err(wrong_reply());
         };
         let body = Logs { logs: entries.into_iter().map(convert).collect(), warnings: incomplete };
         respond(&body, &body.warnings, budget)

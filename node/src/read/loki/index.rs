@@ -143,7 +143,7 @@ async fn volumes(
     let mut found = query_leaves(state, parameters, request).await?;
     let mut volumes = Volumes::new();
     for reply in std::mem::take(&mut found.replies) {
-        let LeafReply::Volumes(streams) = reply else { return Err(wrong_reply()) };
+        let LeafReply::Volumes(streams) = reply else { return Err(wrong_reply().into()) };
         for stream in streams {
             let volume = volumes.entry(stream.labels).or_default();
             *volume = (volume.0 + stream.entries, volume.1 + stream.bytes);

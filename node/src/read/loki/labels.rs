@@ -71,7 +71,7 @@ async fn streams(
     let LogReplies { replies, incomplete, .. } = query_leaves(state, parameters, request).await?;
     let mut streams = BTreeSet::new();
     for reply in replies {
-        let LeafReply::Streams(found) = reply else { return Err(wrong_reply()) };
+        let LeafReply::Streams(found) = reply else { return Err(wrong_reply().into()) };
         streams.extend(found);
     }
     Ok((streams, incomplete))

@@ -17,17 +17,15 @@ mod drilldown;
 mod respond;
 mod error;
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::routing::{MethodRouter, get};
 use oteld_query::QueryError;
-use oteld_query::logql::{LeafReply, LeafRequest};
-use oteld_store::scan::ScanBudget;
+use oteld_query::logql::LeafRequest;
 
 use error::LokiError;
 
-use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
+use crate::read::leaf_client::ReadState;
+use crate::read::logs::{self, LogReplies, wrong_reply};
 
 /// Path prefix of all Loki endpoints.
 const PREFIX: &str = "/loki/api/v1";
@@ -68,41 +66,14 @@ pub fn router() -> Router<ReadState> {
     router
 }
 
-/// The storage nodes' replies to a LogQL request, with warnings and scan statistics.
-#[derive(Default)]
-struct LogReplies {
-    replies: Vec<LeafReply>,
-    incomplete: Vec<String>,
-    rows_scanned: u64,
-    bytes_scanned: u64,
-    budget: Arc<ScanBudget>,
-}
-
-/// Sends a LogQL request to the storage nodes and collects their replies.
+/// Runs [`logs::query_leaves`] for the client's tenant at the current time.
 async fn query_leaves(
     state: &ReadState,
     parameters: &parameters::Parameters,
-    mut request: LeafRequest,
+    request: impl Into<Option<LeafRequest>>,
 ) -> Result<LogReplies, LokiError> {
-    request.bind_now(state.env.clock.now_unix_nanos());
-    let request = oteld_query::LeafRequest::Log(request);
-    let LeafResponses { replies, incomplete, rows_scanned, bytes_scanned, budget } =
-        state.leaf_client.query(&parameters.tenant, request, LeafOptions::default()).await?;
-    let replies = replies.into_iter().map(|reply| match reply {
-        oteld_query::LeafReply::Log(reply) => Ok(reply),
-        _ => Err(wrong_reply()),
-    });
-    Ok(LogReplies {
-        replies: replies.collect::<Result<_, _>>()?,
-        incomplete,
-        rows_scanned,
-        bytes_scanned,
-        budget,
-    })
-}
-
-fn wrong_reply() -> LokiError {
-    LokiError::internal("a storage node returned the wrong reply type for a LogQL request")
+    Ok(logs::query_leaves(state, &parameters.tenant, request.into(), state.env.clock.now_unix_nanos())
+        .await?)
 }
 
 #[cfg(test)]

@@ -58,10 +58,7 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     if let Some(lookup) = &lookup {
         plan.start_at(lookup.remaining().start_ms);
     }
-    let found = match plan.request() {
-        Some(request) => query_leaves(&state, &parameters, request).await?,
-        None => LogReplies { budget: state.leaf_client.budget(&parameters.tenant), ..LogReplies::default() },
-    };
+    let found = query_leaves(&state, &parameters, plan.request()).await?;
     let _merging = time_stage(&state.env.stages, Stage::Merge);
     let (limits, categorized) = (state.limits.clone(), parameters.categorized);
     let respond = move || {

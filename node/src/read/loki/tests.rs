@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::*;
-use crate::read::leaf_client::LeafClient;
+use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
 
 /// Timestamp of the first test row in Unix seconds: 2020-05-07T22:07:01Z.
 const BASE: u64 = 1_588_889_221;
