@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use oteld_query::analysis::Request;
 use oteld_query::{QueryError, QueryErrorKind};
+use oteld_store::batch::SeriesRef;
 use oteld_store::model::{RequestId, Rows, Splits, Tenant};
 use tracing::{info, warn};
 
@@ -64,7 +65,15 @@ impl DataAccess {
     }
 
     /// Writes rows whose size is about `bytes`.
-    async fn write(&self, tenant: &Tenant, rows: Rows, bytes: usize) -> Result<(), QueryError> {
+    pub(crate) async fn write<S>(
+        &self,
+        tenant: &Tenant,
+        rows: Rows<S>,
+        bytes: usize,
+    ) -> Result<(), QueryError>
+    where
+        SeriesRef: From<S>,
+    {
         let signal = rows.signal().name();
         let request = WriteRequest {
             tenant: tenant.clone(),

@@ -20,13 +20,13 @@ use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, tr
 use oteld_store::model::{Resolution, Shard, Signal, Tenant};
 use oteld_store::scan::{QueryMemory, ScanBudget};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, epoch_only, epoch_with_config, needed_configs};
-use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
+use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, QueryDeadline};
 use crate::read::profile::{LeafTimer, record_warnings, time_stage};
 use crate::storage::service::{StorageParts, leaf_replies};
 
@@ -456,7 +456,7 @@ impl LeafClient for FanOut {
             may_lack: false,
         };
         let timeout_ms = options.timeout_ms.unwrap_or(self.limits.timeout_ms).min(self.limits.timeout_ms);
-        let time = QueryDeadline { timeout_ms, deadline: Instant::now() + Duration::from_millis(timeout_ms) };
+        let time = QueryDeadline::after(timeout_ms);
         let mut known = self.shards_of(tenant, &request);
         if known.is_empty() {
             let reason = "the cluster has not placed its shards yet: not enough storage nodes have joined";
@@ -509,22 +509,6 @@ impl LeafClient for FanOut {
         }
         record_warnings(&answer.incomplete);
         if self.is_internal { answer.require_complete() } else { Ok(answer) }
-    }
-}
-
-/// A query's timeout and the resulting deadline.
-#[derive(Clone, Copy)]
-struct QueryDeadline {
-    timeout_ms: u64,
-    deadline: Instant,
-}
-
-impl QueryDeadline {
-    /// Awaits `next`, failing with a timeout error at the deadline.
-    async fn wait<T>(self, next: impl Future<Output = T>) -> Result<T, QueryError> {
-        let reason = || format!("query timed out after {} ms", self.timeout_ms);
-        let over = |_| QueryError::new(QueryErrorKind::Timeout, reason());
-        timeout_at(self.deadline, next).await.map_err(over)
     }
 }
 

@@ -2,6 +2,7 @@
 //! to the storage nodes and collects their replies.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_env::Env;
@@ -10,6 +11,7 @@ use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
+use tokio::time::{Instant, timeout_at};
 
 /// The replies of all storage nodes to one query, with warnings and scan statistics.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +48,26 @@ pub struct LeafOptions {
     pub timeout_ms: Option<u64>,
     /// Reads no rollups, even if the raw points have expired.
     pub only_raw: bool,
+}
+
+/// A query's timeout and the resulting deadline.
+#[derive(Clone, Copy)]
+pub(crate) struct QueryDeadline {
+    timeout_ms: u64,
+    pub deadline: Instant,
+}
+
+impl QueryDeadline {
+    pub(crate) fn after(timeout_ms: u64) -> Self {
+        QueryDeadline { timeout_ms, deadline: Instant::now() + Duration::from_millis(timeout_ms) }
+    }
+
+    /// Awaits `work`, failing with a timeout error at the deadline.
+    pub(crate) async fn wait<T>(self, work: impl Future<Output = T>) -> Result<T, QueryError> {
+        timeout_at(self.deadline, work).await.map_err(|_| {
+            QueryError::new(QueryErrorKind::Timeout, format!("query timed out after {} ms", self.timeout_ms))
+        })
+    }
 }
 
 /// Runs the storage-side part of a query on all shards. Production fans out to the cluster; tests use

@@ -1,7 +1,6 @@
 //! Connects rule evaluation to the query path and the write path.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
@@ -10,13 +9,11 @@ use oteld_query::promql::{Data, Labels, Plan, QueryOutput, Sample};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
 use oteld_store::model::{RequestId, Tenant};
-use tokio::time::timeout;
 
 use super::{Ruler, samples};
-use crate::read::leaf_client::LeafOptions;
+use crate::read::leaf_client::{LeafOptions, QueryDeadline};
 use crate::read::logs::{LogReplies, query_leaves};
 use crate::read::prometheus::query::execute;
-use crate::write::WriteRequest;
 
 const SAMPLES_PER_WRITE: usize = 5000;
 
@@ -35,9 +32,7 @@ impl Backend for TenantBackend {
                 Language::LogQl => self.logql(query).await,
             }
         };
-        let timed_out =
-            |_| QueryError::new(QueryErrorKind::Timeout, format!("query timed out after {timeout_ms} ms"));
-        timeout(Duration::from_millis(timeout_ms), Box::pin(run)).await.map_err(timed_out)?
+        QueryDeadline::after(timeout_ms).wait(Box::pin(run)).await?
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
@@ -105,15 +100,11 @@ impl TenantBackend {
             (decode_remote_write(context, &Default::default(), &message, &mut ticket), ticket)
         };
         let (decoded, _ticket) = self.compute(decode).await;
-        let decoded = decoded.map_err(|error| unavailable(format!("cannot store the result: {error}")))?;
-        let (tenant, rows) = (self.tenant.clone(), decoded.rows);
-        if !rows.is_empty() {
-            let request =
-                WriteRequest { tenant, id, digest: 0, bytes, age: Duration::ZERO, restored: None, rows };
-            data.ingest
-                .write(request)
-                .await
-                .map_err(|error| unavailable(format!("cannot store the result: {error}")))?;
+        let decoded = decoded.map_err(|error| {
+            QueryError::new(QueryErrorKind::Unavailable, format!("cannot store the result: {error}"))
+        })?;
+        if !decoded.rows.is_empty() {
+            data.write(&self.tenant, decoded.rows, bytes).await?;
         }
         match decoded.rejection.filter(|rejection| rejection.rejected > 0) {
             Some(rejection) => {
@@ -122,10 +113,6 @@ impl TenantBackend {
             None => Ok(()),
         }
     }
-}
-
-fn unavailable(message: String) -> QueryError {
-    QueryError::new(QueryErrorKind::Unavailable, message)
 }
 
 fn wrong_type() -> QueryError {

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::response::Response;
 use oteld_client::data::{Metric, MetricParameters, Metrics, Point, Series};
@@ -10,13 +9,12 @@ use oteld_query::promql::{
     self, Catalog, CatalogWhat, Data, LOOKBACK_MS, MatrixSeries, MetadataEntry, Plan, QueryOutput, Timeline,
     merge_catalogs,
 };
-use oteld_query::{LeafRequest, QueryError, QueryErrorKind};
+use oteld_query::{LeafRequest, QueryError};
 use oteld_store::scan::ScanBudget;
-use tokio::time::timeout;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, duration_nanos, invalid};
-use crate::read::leaf_client::LeafOptions;
+use crate::read::leaf_client::{LeafOptions, QueryDeadline};
 use crate::read::prometheus::query::{execute, prom_replies};
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -43,11 +41,8 @@ pub(super) async fn list_or_query(
     let plan = plan.map_err(|error| {
         QueryError::new(error.kind, format!("invalid `query` or `step`: {}", error.message))
     })?;
-    let (timeout_ms, work) =
-        (state.limits.timeout_ms, execute(state, &context.tenant, LeafOptions::default(), plan, render));
-    let timed_out =
-        |_| QueryError::new(QueryErrorKind::Timeout, format!("query timed out after {timeout_ms} ms"));
-    Ok(timeout(Duration::from_millis(timeout_ms), work).await.map_err(timed_out)??)
+    let work = execute(state, &context.tenant, LeafOptions::default(), plan, render);
+    Ok(QueryDeadline::after(state.limits.timeout_ms).wait(work).await??)
 }
 
 async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> Result<Response, QueryError> {
