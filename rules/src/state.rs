@@ -54,6 +54,9 @@ pub struct Alert {
     /// The time since which the expression has not returned this alert.
     pub absent_since_ms: Option<i64>,
     pub resolved_at_ms: Option<i64>,
+    /// The alert does not resolve before this time.
+    #[serde(default)]
+    hold_until_ms: i64,
 }
 
 /// Ordered by severity.
@@ -83,6 +86,7 @@ impl Alert {
             fired_at_ms: None,
             absent_since_ms: None,
             resolved_at_ms: None,
+            hold_until_ms: 0,
         }
     }
 
@@ -104,6 +108,16 @@ impl GroupState {
     /// Yields the time at which the alerts of each rule were computed.
     pub fn progress(&self) -> impl Iterator<Item = Option<i64>> {
         self.rules.values().map(|rule| rule.advanced_at_ms)
+    }
+
+    /// Keeps each alert that fired after `published_ms` firing for as long as its notification is late at `now_ms`.
+    /// Otherwise Alertmanager would never announce an alert that began and ended during a failover.
+    pub fn hold_late_alerts(&mut self, published_ms: i64, now_ms: i64) {
+        for alert in self.rules.values_mut().flat_map(|rule| rule.alerts.values_mut()) {
+            if let Some(fired_ms) = alert.fired_at_ms.filter(|fired_ms| *fired_ms > published_ms) {
+                alert.hold_until_ms = now_ms + (now_ms - fired_ms);
+            }
+        }
     }
 
     /// Adopts the rules that `older` has evaluated successfully more recently. The newest state alone is not enough: a front
@@ -167,11 +181,15 @@ impl RuleState {
                 (Some(_), AlertState::Inactive) => {}
                 (None, AlertState::Pending) if may_resolve => {}
                 (Some(alert), _) => {
-                    (alert.active_at_ms, alert.fired_at_ms) = (previous.active_at_ms, previous.fired_at_ms)
+                    (alert.active_at_ms, alert.fired_at_ms) = (previous.active_at_ms, previous.fired_at_ms);
+                    alert.hold_until_ms = previous.hold_until_ms;
                 }
                 (None, _) => {
                     let absent_ms = time_ms - *previous.absent_since_ms.get_or_insert(time_ms);
-                    if may_resolve && absent_ms >= rule.keep_firing_for_ms {
+                    if may_resolve
+                        && absent_ms >= rule.keep_firing_for_ms
+                        && time_ms >= previous.hold_until_ms
+                    {
                         previous.resolved_at_ms.get_or_insert(time_ms);
                     }
                     if previous.resolved_at_ms.is_none_or(|at_ms| time_ms - at_ms <= RESOLVED_RETENTION_MS) {

@@ -157,6 +157,25 @@ proptest! {
         }
     }
 
+    #[test]
+    fn an_alert_that_fired_during_a_failover_fires_for_as_long_as_it_is_late(
+        missed in prop::collection::vec(any::<bool>(), 1..6),
+    ) {
+        let mut world = World::new("{alert: A, expr: input}");
+        world.step(false);
+        let (published_ms, now_ms) = (world.time_ms, world.time_ms + missed.len() as i64 * MINUTE + 1);
+        let mut state = Inactive;
+        for has_input in &missed {
+            state = world.step(*has_input);
+            world.state.hold_late_alerts(published_ms, now_ms);
+        }
+        for _ in missed.iter().skip_while(|has_input| !**has_input) {
+            prop_assert_eq!(state, Firing);
+            state = world.step(false);
+        }
+        prop_assert_eq!(state, Inactive);
+    }
+
     /// The rules are in reverse order, like rules in different groups: each reads the result of the previous minute.
     #[test]
     fn outages_never_resolve_an_alert_whose_condition_holds(

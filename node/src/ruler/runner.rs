@@ -108,7 +108,7 @@ impl GroupTask {
     }
 
     /// Evaluates the group if its time has come. After a takeover, it also makes up for the missed evaluations, and
-    /// publishes only the last result, so that no outdated alert is sent.
+    /// publishes only the last result, so that no outdated resolution is sent.
     async fn evaluate_due(
         &mut self,
         group: &Group,
@@ -118,7 +118,8 @@ impl GroupTask {
     ) {
         let (ruler, id) = (&self.ruler, &self.id);
         let last_ms = previous.as_ref().filter(|of| of.is_plausible(now_ms)).map(|of| of.state.time_ms);
-        let mut due = schedule.due(last_ms, now_ms, self.evaluator.is_none());
+        let is_takeover = self.evaluator.is_none();
+        let mut due = schedule.due(last_ms, now_ms, is_takeover);
         if previous.is_none() && schedule.next(now_ms) - ruler.started_at_ms <= STARTUP_DELAY_MS_MAX {
             // If no front has a state, the cluster may have been down, and lack the data of that time.
             due.retain(|time_ms| *time_ms >= ruler.started_at_ms);
@@ -135,6 +136,9 @@ impl GroupTask {
             (previous.state.clone(), last_ms.map_or(1, |last_ms| schedule.count(last_ms, now_ms)));
         while !due.is_empty() {
             state = evaluator.evaluate(group, state, due.remove(0), &incomplete).await;
+            if is_takeover && let Some(last_ms) = last_ms {
+                state.hold_late_alerts(last_ms, ruler.now_ms());
+            }
             ruler.counters.count_evaluation(&state);
             missed -= 1;
             if ruler.now_ms() - now_ms > CATCH_UP_TIMEOUT_MS {

@@ -137,8 +137,10 @@ class Scenario:
         before = self.active_since()
         self.servers.processes[self.owner].kill()
         killed, last_evaluation = now_ms(), unix_ms(self.group()["lastEvaluation"])
-        self.switch("firing", "in-gap")
+        self.switch("firing", "in-gap", "brief")
         switched = now_ms()
+        self.wait("an evaluation is due", lambda: now_ms() > switched + INTERVAL_MS)
+        self.switch("resolved", "brief")
 
         self.wait("the killed front's alerts have expired", lambda: now_ms() > killed + EXPIRY_MS)
         self.wait_for_delivery()
