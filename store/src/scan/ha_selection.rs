@@ -202,6 +202,17 @@ mod tests {
     }
 
     proptest! {
+        /// Visitors of a series rely on it having a point.
+        #[test]
+        fn a_point_and_all_values_of_the_preferred_replica_remain(
+            stored in prop::collection::btree_map(0..900_u64, prop::sample::select(&b"abcABC"[..]), 1..7),
+        ) {
+            let stored = Vec::from_iter(stored);
+            let shown = visible(&stored);
+            prop_assert!(!shown.is_empty());
+            prop_assert!(stored.iter().all(|point| point.1 != b'a' || shown.contains(point)));
+        }
+
         #[test]
         fn failed_scrapes_of_one_replica_never_end_the_series(
             shift in 1..30_u64,
