@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::options::Parsing;
-use super::timestamps::{DAY_NANOS, TimestampParser};
+use super::timestamps::{Confidence, DAY_NANOS, TimestampParser};
 
 /// A batch is sent when it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -42,8 +42,9 @@ pub(super) struct TextState {
     /// The last distinct timestamps in Unix nanoseconds, each with the number of records that have used it. The first is
     /// the current one. Access logs are slightly out of order, and return to the others.
     recent: [(u64, u64); 16],
-    /// Whether the last timestamp was in the header of its line, and not in prose.
-    has_header_times: bool,
+    /// The confidence in the current timestamp.
+    #[serde(default)]
+    confidence: Confidence,
 }
 
 impl TextState {
@@ -57,14 +58,14 @@ impl TextState {
     fn next_time(&mut self, line: &str, timestamps: &TimestampParser) -> u64 {
         let (previous, _) = self.recent[0];
         if let Some(time) = timestamps.parse(line, Some(previous)) {
-            let is_in_prose = timestamps.is_in_prose(line);
+            let confidence = timestamps.confidence(line);
             // A date in a message must not move the rest of a stack trace, or change the year of all later lines.
-            if !(is_in_prose && self.has_header_times && time.abs_diff(previous) > DAY_NANOS) {
+            if confidence >= self.confidence || time.abs_diff(previous) <= DAY_NANOS {
                 let known = self.recent.iter().position(|(other, _)| *other == time);
                 let (slot, uses) =
                     known.map_or((self.recent.len() - 1, 0), |slot| (slot, self.recent[slot].1));
                 self.recent[..=slot].rotate_right(1);
-                (self.recent[0], self.has_header_times) = ((time, uses), !is_in_prose);
+                (self.recent[0], self.confidence) = ((time, uses), confidence);
             }
         }
         let (time, uses) = self.recent[0];
@@ -149,9 +150,12 @@ mod tests {
             ("last login: Jul 1 10:00:00", 2),
             ("Dec 20 00:00:01 next", 1_000_000_000),
             ("Dec 20 00:00:00 late", 3),
+            ("1234567890 rows", 4),
             ("::1 - ann [23/Dec/2023:00:00:00 +0000] GET", 3 * DAY_NANOS),
             ("info 2023-12-24 00:00:00 another format", 4 * DAY_NANOS),
             ("info 2023-12-29 00:00:00 days later", 9 * DAY_NANOS),
+            ("1704067200 a third format", 12 * DAY_NANOS),
+            ("since 2020-01-01 00:00:00", 12 * DAY_NANOS + 1),
         ] {
             assert_eq!(state.next_time(line, &parser), start + nanos, "{line}");
         }

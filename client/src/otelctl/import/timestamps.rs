@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use chrono::format::{Parsed, StrftimeItems, parse, parse_and_remainder};
 use chrono::{DateTime, Datelike};
 use regex::Regex;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::options::Parsing;
@@ -34,6 +35,17 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
         (?: \ (?<year> 20\d\d ) \b )?";
     Regex::new(pattern).expect("the pattern is valid")
 });
+
+/// How likely a timestamp is the time of its line, least likely first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Confidence {
+    /// It follows a lower-case word, as a date in a message does.
+    #[default]
+    Prose,
+    /// It is a leading number, which could also be a count or an id.
+    Number,
+    Header,
+}
 
 pub(super) struct TimestampParser {
     pub(super) options: Parsing,
@@ -64,20 +76,23 @@ impl TimestampParser {
         if is_logfmt(line) { field().or_else(|| parse(line)) } else { parse(line).or_else(field) }
     }
 
-    /// Returns whether the line's timestamp follows a lower-case word, as a date in a message does.
-    pub(super) fn is_in_prose(&self, line: &str) -> bool {
-        if self.options.time_format.is_some()
-            || line.starts_with('{')
-            || is_logfmt(line)
-            || epoch(line).is_some()
-        {
-            return false;
+    /// Classifies the timestamp that [`Self::parse`] found in a line.
+    pub(super) fn confidence(&self, line: &str) -> Confidence {
+        if self.options.time_format.is_some() || line.starts_with('{') || is_logfmt(line) {
+            return Confidence::Header;
+        }
+        if epoch(line).is_some() {
+            return Confidence::Number;
         }
         let start =
             TIMESTAMP.find(&line[..line.floor_char_boundary(PREFIX_BYTES)]).map_or(0, |found| found.start());
         let word =
             line[..start].trim_end_matches([' ', '\'', '"', '(', ':']).rsplit(' ').next().unwrap_or_default();
-        !word.is_empty() && word.chars().all(char::is_lowercase)
+        if !word.is_empty() && word.chars().all(char::is_lowercase) {
+            Confidence::Prose
+        } else {
+            Confidence::Header
+        }
     }
 
     fn resolve(&self, parsed: Parsed, previous: Option<u64>) -> Option<u64> {
